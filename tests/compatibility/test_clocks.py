@@ -14,7 +14,7 @@ from collegium.system.clock import SystemClock
 from tests.chain.provider import Quirks, running_provider
 from tests.faults.hub import TASK, eventually
 from tests.faults.snapshot import Snapshot
-from tests.integration.deploy.hub.test_proxy import activated, calling, register
+from tests.integration.deploy.hub.test_proxy import activate_node, register, supernode_stub
 from tests.support.certificates import self_signed
 from tests.support.flower_rig import SUPERLINK, FlowerRig
 from tier_global.errors import NodeRefusalError
@@ -84,11 +84,11 @@ def test_the_superlink_lets_a_node_be_minutes_off_and_names_it(
         monkeypatch.setattr("flwr.supernode.node_auth_http_interceptor.now", lambda: datetime.now(UTC) + off)
 
     key, fragment = register(rig, tmp_path_factory.mktemp("node")), "ahead of" if direction > 0 else "behind"
-    with calling(rig, key) as client:
+    with supernode_stub(rig, key) as client:
         set_clock(600)
         with pytest.raises(httpx.HTTPStatusError) as refusal:
-            activated(client, key)
+            activate_node(client, key)
         assert f"s {fragment} that of the hub" in refusal.value.response.text
         set_clock(240)
-        node = activated(client, key)
+        node = activate_node(client, key)
     assert f"the clock of node {node.node_id} is" in rig.log_of(SUPERLINK)

@@ -90,12 +90,12 @@ class Hub:
         """A round once it is in one of the phases."""
         path = f"/v1/tasks/{task}/rounds/{number}"
 
-        def look() -> Any:
+        def poll() -> Any:
             response = self.session.get(path)
             state = response.json() if response.is_success else {}
             return state if state.get("phase") in phases else None
 
-        return eventually(look)
+        return eventually(poll)
 
     def admit(self, node: str, signer: str, group: int, name: str) -> None:
         """Order a node's admission."""
@@ -108,10 +108,10 @@ class Hub:
         self.worker = start(self.environment, self.folder, "worker")
 
 
-def eventually(look: Callable[[], Any]) -> Any:
+def eventually(poll: Callable[[], Any]) -> Any:
     """What ``look`` finds, before a deadline."""
     deadline_s = time.monotonic() + DEADLINE_S
-    while not (found := look()):
+    while not (found := poll()):
         assert time.monotonic() < deadline_s, "it did not happen in time"
         time.sleep(0.1)
     return found
@@ -224,18 +224,18 @@ def play_round(hub: Hub, task: int, number: int, *, kill: bool = False) -> Any:
 
 def refused_wallets(hub: Hub, task: int, terms_digest: str) -> list[str]:
     """What the hub answers when contracts that misbehave are to speak for nodes, one for each."""
-    answers = []
-    for index, answer in enumerate(HOSTILE):
+    responses = []
+    for index, response in enumerate(HOSTILE):
         network = Network(f"hostile {index}", 9.0)
-        signer = deploy_wallet(hub.chain, network.address, answer)
+        signer = deploy_wallet(hub.chain, network.address, response)
         hub.admit(network.address, signer, 10 + index, network.name)
         where = f"/v1/nodes/{network.address}"
         eventually(lambda where=where: hub.session.get(where).is_success)
         body = network.approval(hub.deployment, task, terms_digest, int(time.time()) + 600)
         refusal = hub.session.post(f"/v1/tasks/{task}/approvals", json=body)
         assert refusal.status_code == 422, refusal.text
-        answers.append(refusal.json()["code"])
-    return answers
+        responses.append(refusal.json()["code"])
+    return responses
 
 
 def test_a_task_of_two_rounds(hub: Hub, tmp_path: Path) -> None:

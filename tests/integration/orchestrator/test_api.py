@@ -84,8 +84,8 @@ def test_a_network_hands_in_its_own_approval(rig: Rig) -> None:
     body = NETWORKS[0].approval(DEPLOYMENT, 1, task_terms().digest, until_unix_s)
     assert rig.anonymous.post(path, json=body).status_code == 401
     operator, other = rig.operator(NETWORKS[0].address), rig.operator(NETWORKS[1].address)
-    for stranger in (rig.auditor, other):
-        refused = stranger.post(path, json=body)
+    for unauthorized in (rig.auditor, other):
+        refused = unauthorized.post(path, json=body)
         assert (refused.status_code, refused.json()["code"]) == (403, "not_allowed")
     forged = body | {
         "signature": NETWORKS[1].approval(DEPLOYMENT, 1, task_terms().digest, until_unix_s)["signature"]
@@ -100,20 +100,20 @@ def test_a_network_hands_in_its_own_approval(rig: Rig) -> None:
 
 
 def test_problems_have_one_shape(rig: Rig) -> None:
-    answers = [
+    responses = [
         rig.admin.get("/v1/tasks/1"),
         rig.admin.get("/v1/tasks/0"),
         rig.admin.get("/v1/nothing"),
         rig.admin.delete("/v1/tasks"),
         rig.admin.post("/v1/tasks", content=b"{", headers={"Content-Type": "application/json"}),
     ]
-    assert [answer.status_code for answer in answers] == [404, 422, 404, 405, 422]
-    for answer in answers:
-        assert answer.headers["content-type"] == "application/problem+json"
-        problem = answer.json()
+    assert [response.status_code for response in responses] == [404, 422, 404, 405, 422]
+    for response in responses:
+        assert response.headers["content-type"] == "application/problem+json"
+        problem = response.json()
         assert set(problem) == {"type", "title", "status", "code", "detail", "correlation_id"}
-        assert problem["status"] == answer.status_code
-        assert problem["correlation_id"] == answer.headers["x-correlation-id"]
+        assert problem["status"] == response.status_code
+        assert problem["correlation_id"] == response.headers["x-correlation-id"]
 
 
 def test_correlation_ids_of_callers_are_kept_when_harmless(rig: Rig) -> None:
@@ -142,8 +142,8 @@ def test_large_bodies_are_refused(rig: Rig) -> None:
     large = b'{"x": "' + b"y" * BODY_LIMIT_BYTES + b'"}'
     response = rig.admin.post("/v1/tasks", content=large)
     assert (response.status_code, response.json()["code"]) == (413, "too_large")
-    pieces = (large[start : start + 65_536] for start in range(0, len(large), 65_536))
-    assert rig.admin.post("/v1/tasks", content=pieces).status_code == 413
+    chunks = (large[start : start + 65_536] for start in range(0, len(large), 65_536))
+    assert rig.admin.post("/v1/tasks", content=chunks).status_code == 413
     data = b"z" * (ARTIFACT_LIMIT_BYTES + 1)
     response = rig.coordinator.put(f"/v1/artifacts/{sha256_digest(data)}", content=data)
     assert (response.status_code, response.json()["code"]) == (413, "too_large")
@@ -325,10 +325,10 @@ def begin_upload(rig: Rig, url: str, data: bytes) -> socket.socket:
 def test_an_upload_that_stops_is_ended(rig: Rig, server: str) -> None:
     rig.app.state.uploads = Uploads(progress_timeout_s=0.3)
     with begin_upload(rig, server, b"never whole") as connection:
-        answer = b"".join(iter(lambda: connection.recv(4096), b""))
-    assert answer.startswith(b"HTTP/1.1 408")
-    assert b"application/problem+json" in answer
-    assert b'"code":"too_slow"' in answer
+        response = b"".join(iter(lambda: connection.recv(4096), b""))
+    assert response.startswith(b"HTTP/1.1 408")
+    assert b"application/problem+json" in response
+    assert b'"code":"too_slow"' in response
     assert not any((rig.artifacts._folder / "incoming").iterdir())
 
 

@@ -48,9 +48,9 @@ def send(rig: Rig, message: SignedMessage, by: Network = NODE) -> tuple[int, Any
     kind = f"{type(message).__name__.lower()}s"
     path = f"/v1/tasks/{message.task}/{kind}" if of_tasks else f"/v1/nodes/{message.node}/{kind}"  # type: ignore[union-attr]
     domain = DEPLOYMENT.tasks_domain if of_tasks else DEPLOYMENT.registry_domain
-    answer = rig.operator(by.address).post(path, json=by.signed(message, domain))
+    response = rig.operator(by.address).post(path, json=by.signed(message, domain))
     rig.step()
-    return answer.status_code, answer.json()
+    return response.status_code, response.json()
 
 
 def rotation(rig: Rig, node: Network = NODE) -> Rotation:
@@ -87,11 +87,11 @@ def test_a_message_that_changes_nothing_is_refused_and_costs_nothing(rig: Rig) -
 def test_approving_and_revoking_in_turns_ends_at_the_allowance(rig: Rig) -> None:
     rig.start_task()
     rig.step_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == len(NETWORKS))
-    answers = []
+    responses = []
     for _ in range(PAID):
-        answers.append(send(rig, Revocation(**header(rig, NODE, "tasks"), task=1))[0])
-        answers.append(approve(rig)[0])
-    assert answers == [202] * PAID + [429, 409, 429]
+        responses.append(send(rig, Revocation(**header(rig, NODE, "tasks"), task=1))[0])
+        responses.append(approve(rig)[0])
+    assert responses == [202] * PAID + [429, 409, 429]
 
 
 def test_past_the_allowance_the_answer_says_until_when_and_others_are_served(rig: Rig) -> None:
@@ -103,11 +103,11 @@ def test_past_the_allowance_the_answer_says_until_when_and_others_are_served(rig
     assert (status, problem["code"]) == (429, "gas_allowance_used")
     assert "UTC" in problem["detail"]
     assert rotate(rig, OTHER)[0] == 202, "one member's allowance is nobody else's"
-    answer = rig.operator(NODE.address).post(
+    response = rig.operator(NODE.address).post(
         f"/v1/nodes/{NODE.address}/rotations",
         json=NODE.signed(rotation(rig, NODE), DEPLOYMENT.registry_domain),
     )
-    rig.clock.unix_s += int(answer.headers["retry-after"])
+    rig.clock.unix_s += int(response.headers["retry-after"])
     assert rotate(rig)[0] == 202, "the next day"
 
 
@@ -143,9 +143,9 @@ def test_what_a_round_needs_is_not_charged_until_the_chain_refused_it(rig: Rig) 
             # As a wallet does that accepts its signature when asked, and refuses it in the block.
             refused = replace(queued, status=IntentStatus.REFUSED, gas_used=(attempt + 1) * GAS)
             unit[OutboxRepository].save(refused, IntentStatus.QUEUED)
-    answer = rig.admin.post(commits, json=body)
+    response = rig.admin.post(commits, json=body)
     # Not 429: the coordinator would wait, and with it all others.
-    assert (answer.status_code, "allowance" in answer.text or "pays" in answer.text) == (409, True)
+    assert (response.status_code, "allowance" in response.text or "pays" in response.text) == (409, True)
     others = [BY_ADDRESS[each] for each in state["voters"][1:]]
     assert all(rig.admin.post(commits, json=each.commit(DOMAIN, state)).is_success for each in others)
 

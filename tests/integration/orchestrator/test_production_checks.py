@@ -26,7 +26,7 @@ def rig(tmp_path: Path) -> Iterator[Rig]:
     rig.close()
 
 
-def client_of(rig: Rig, options: AppOptions, like: TestClient | None = None) -> TestClient:
+def make_client(rig: Rig, options: AppOptions, like: TestClient | None = None) -> TestClient:
     app = create_app(rig.database, rig.artifacts, DEPLOYMENT, rig.clock, options=options)
     client = TestClient(app, base_url=options.public_url, follow_redirects=False)
     if like is not None:
@@ -39,17 +39,17 @@ def client_of(rig: Rig, options: AppOptions, like: TestClient | None = None) -> 
 )
 def test_every_answer_carries_the_headers(rig: Rig, path: str) -> None:
     for public_url, is_https in (("http://hub.test", False), ("https://hub.test", True)):
-        answer = client_of(rig, AppOptions(public_url)).get(path)
+        response = make_client(rig, AppOptions(public_url)).get(path)
         for name in DEFAULT_HEADERS:
-            assert answer.headers[name], name
-        policy = answer.headers["content-security-policy"]
+            assert response.headers[name], name
+        policy = response.headers["content-security-policy"]
         assert "default-src 'none'" in policy
         assert "frame-ancestors 'none'" in policy
         assert "unsafe" not in policy
-        assert answer.headers["x-content-type-options"] == "nosniff"
-        assert ("strict-transport-security" in answer.headers) == is_https
+        assert response.headers["x-content-type-options"] == "nosniff"
+        assert ("strict-transport-security" in response.headers) == is_https
         if not path.startswith("/static/"):
-            assert "no-store" in answer.headers["cache-control"]
+            assert "no-store" in response.headers["cache-control"]
 
 
 def test_an_error_of_ours_carries_them_too(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -57,19 +57,19 @@ def test_an_error_of_ours_carries_them_too(rig: Rig, monkeypatch: pytest.MonkeyP
         raise RuntimeError("a mistake")
 
     monkeypatch.setattr(ProjectionRepository, "tasks", fail)
-    answer = rig.admin.get("/v1/tasks")
-    assert answer.status_code == 500
-    assert answer.headers["x-content-type-options"] == "nosniff"
+    response = rig.admin.get("/v1/tasks")
+    assert response.status_code == 500
+    assert response.headers["x-content-type-options"] == "nosniff"
 
 
 def test_the_cookie_is_secure_when_the_hub_is_reached_over_tls(rig: Rig) -> None:
     """Also behind a proxy that ends TLS and speaks plain http to the hub."""
-    client = client_of(rig, AppOptions("https://hub.test"))
+    client = make_client(rig, AppOptions("https://hub.test"))
     token = str(rig.auditor.headers["Authorization"]).removeprefix("Bearer ")
-    answer = client.post(
+    response = client.post(
         "http://hub.test/login", data={"token": token}, headers={"origin": "https://hub.test"}
     )
-    assert "; secure" in answer.headers["set-cookie"].lower()
+    assert "; secure" in response.headers["set-cookie"].lower()
 
 
 def test_deep_nesting_is_refused_whatever_the_interpreter_allows(rig: Rig) -> None:
@@ -77,12 +77,12 @@ def test_deep_nesting_is_refused_whatever_the_interpreter_allows(rig: Rig) -> No
     # As a library leaves it; Python's own parser would overflow the stack and end the process.
     sys.setrecursionlimit(100_000)
     try:
-        answer = rig.admin.post(
+        response = rig.admin.post(
             "/v1/nodes", content=b"[" * 100_000, headers={"Content-Type": "application/json"}
         )
     finally:
         sys.setrecursionlimit(before)
-    assert (answer.status_code, answer.json()["code"]) == (422, "invalid_request")
+    assert (response.status_code, response.json()["code"]) == (422, "invalid_request")
 
 
 # --- settings

@@ -201,11 +201,11 @@ def test_a_model_card_tells_where_the_model_comes_from(rig: Rig) -> None:
 def test_a_card_for_people(rig: Rig) -> None:
     base = str(task_spec().base_model.source)
     digest = rig.get("/v1/models")["items"][0]["digest"]
-    answer = rig.auditor.get(f"/v1/models/{digest}/card")
-    assert answer.headers["content-type"].startswith("text/markdown")
-    text = answer.text
+    response = rig.auditor.get(f"/v1/models/{digest}/card")
+    assert response.headers["content-type"].startswith("text/markdown")
+    text = response.text
     assert text.startswith(f"# Model {digest}\n")
-    for words in (
+    for fragment in (
         "## Lineage",
         sha256_digest(INITIAL_ADAPTER),
         "| 900 |",
@@ -213,7 +213,7 @@ def test_a_card_for_people(rig: Rig) -> None:
         base,
         "aurora",
     ):
-        assert words in text
+        assert fragment in text
     for line in text.splitlines():
         assert line.replace("\\|", "").count("|") in (0, 3, 5, 6, 7), line
 

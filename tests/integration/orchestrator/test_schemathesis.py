@@ -55,9 +55,9 @@ CHECKS = [
     unsupported_method,
 ]
 ADMIN: Role = "admin"
-OF_TOKENS = ("revoke_token", "revoke_current_token", "rotate_token")
+TOKEN_OPERATIONS = ("revoke_token", "revoke_current_token", "rotate_token")
 """They may end the token that they come with."""
-BESIDE_NUMBERS = ("/v1/tokens/current", "/v1/enrolments/invites")
+AMBIGUOUS_PATHS = ("/v1/tokens/current", "/v1/enrolments/invites")
 """Where another method means another operation, with a number in that place."""
 KNOWN = {
     "task": 1,
@@ -71,7 +71,7 @@ KNOWN = {
     "withdrawal": 1,
 }
 """What exists in the hub."""
-ALONE = settings(
+STATELESS = settings(
     # Of each operation for each role; `make check-deep` tries more.
     max_examples=20 if os.environ.get("COLLEGIUM_DEEP") == "1" else 2,
     deadline=None,
@@ -80,7 +80,7 @@ ALONE = settings(
     phases=(Phase.explicit, Phase.generate),
     suppress_health_check=list(HealthCheck),
 )
-TOGETHER = settings(ALONE, max_examples=12, stateful_step_count=8)
+STATEFUL = settings(STATELESS, max_examples=12, stateful_step_count=8)
 
 
 @cache
@@ -98,7 +98,7 @@ def rig() -> Rig:
 
 
 @pytest.fixture(scope="module", autouse=True)
-def _ended() -> Iterator[None]:
+def _close_rig() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         # Streams end after what there is.
         patch.setattr(feed, "_HEARTBEAT_S", 0.01)
@@ -118,7 +118,7 @@ def _ended() -> Iterator[None]:
     rig().close()
 
 
-def described() -> Any:
+def load_schema() -> Any:
     """The API, without its tokens: who asks is the test's business, and not left to chance."""
     description = copy.deepcopy(DESCRIPTION)
     for item in description["paths"].values():
@@ -136,10 +136,10 @@ async def hub(scope: Any, receive: Any, send: Any) -> None:
     await rig().app(scope, receive, send)
 
 
-API = described()
+API = load_schema()
 
 
-def headers_of(role: Role) -> dict[str, str]:
+def make_headers(role: Role) -> dict[str, str]:
     """Those of a new token: an operation may have ended the one before."""
     node = NETWORKS[0].address if role == "operator" else None
     secret = TokenService(rig().database, rig().clock).issue(role, f"{role} of a test", node=node)
@@ -147,7 +147,7 @@ def headers_of(role: Role) -> dict[str, str]:
 
 
 def checks_for(case: Any) -> list[Any]:
-    of_other_methods = (unsupported_method, allow_header_conformance) if case.path in BESIDE_NUMBERS else ()
+    of_other_methods = (unsupported_method, allow_header_conformance) if case.path in AMBIGUOUS_PATHS else ()
     return [check for check in CHECKS if check not in of_other_methods]
 
 
@@ -164,15 +164,15 @@ def test_what_exists_is_found() -> None:
         if "get" not in item or not names:
             continue
         operation = item["get"]["operationId"]
-        answer = rig().admin.get(
-            path.format(**{name: KNOWN[name] for name in names}), headers=headers_of(ADMIN)
+        response = rig().admin.get(
+            path.format(**{name: KNOWN[name] for name in names}), headers=make_headers(ADMIN)
         )
         # Nobody was at fault in that round, and no network has declared a policy.
         expected = 404 if operation in ("get_action", "get_policy", "get_model", "get_model_card") else 200
-        assert answer.status_code == expected, operation
+        assert response.status_code == expected, operation
 
 
-def requests_of(operation: Any, description: dict[str, Any]) -> Iterator[st.SearchStrategy[Any]]:
+def request_strategy(operation: Any, description: dict[str, Any]) -> Iterator[st.SearchStrategy[Any]]:
     """What is allowed, what is forbidden where anything is, and what is about things that exist."""
     parameters = description.get("parameters", ())
     yield operation.as_strategy(generation_mode=GenerationMode.POSITIVE)
@@ -187,15 +187,15 @@ def requests_of(operation: Any, description: dict[str, Any]) -> Iterator[st.Sear
 def test_an_operation_answers_every_role_as_described(
     path: str, method: str, description: dict[str, Any]
 ) -> None:
-    kept_headers = {role: headers_of(role) for role in ROLES}
-    ends_tokens = description["operationId"] in OF_TOKENS
-    for requests in requests_of(API[path][method], description):
+    kept_headers = {role: make_headers(role) for role in ROLES}
+    revokes_tokens = description["operationId"] in TOKEN_OPERATIONS
+    for requests in request_strategy(API[path][method], description):
 
-        @ALONE
+        @STATELESS
         @given(case=requests)
         def check(case: Any) -> None:
             for role in ROLES:
-                headers = headers_of(role) if ends_tokens else kept_headers[role]
+                headers = make_headers(role) if revokes_tokens else kept_headers[role]
                 case.call_and_validate(headers=headers, checks=checks_for(case))
 
         check()
@@ -206,21 +206,21 @@ def test_operations_one_after_another_answer_as_described() -> None:
 
     class Admin(machine):  # type: ignore[misc, valid-type]
         def get_call_kwargs(self, case: Any) -> dict[str, Any]:
-            return {"headers": headers_of(ADMIN)}
+            return {"headers": make_headers(ADMIN)}
 
         def validate_response(self, response: Any, case: Any, **options: Any) -> None:
             case.validate_response(response, checks=checks_for(case))
 
-    run_state_machine_as_test(Admin, settings=TOGETHER)
+    run_state_machine_as_test(Admin, settings=STATEFUL)
 
 
 @pytest.mark.parametrize(("path", "method", "description"), OPERATIONS)
 def test_edges_of_schemas_are_answered_as_described(
     path: str, method: str, description: dict[str, Any]
 ) -> None:
-    @settings(ALONE, max_examples=1)
+    @settings(STATELESS, max_examples=1)
     def check(case: Any) -> None:
-        case.call_and_validate(headers=headers_of(ADMIN), checks=checks_for(case))
+        case.call_and_validate(headers=make_headers(ADMIN), checks=checks_for(case))
 
     # As API.parametrize() does it, but when the test runs: to make all cases takes seconds, and every process
     # that collects tests would make them.

@@ -52,16 +52,16 @@ class ReceiversDouble:
         return 204
 
 
-def declare(rig: Rig, node: str, number: int) -> Any:
+def report(rig: Rig, node: str, number: int) -> Any:
     document = {"document": {"number": number}}
     return rig.operator(node).put(f"/v1/nodes/{node}/policy", json=document)
 
 
 def test_a_callers_changes_of_a_day_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(usage, "MAX_CHANGES", {"operator": FEW})
-    answers = [declare(rig, NODE, number) for number in range(FEW + 1)]
-    assert [answer.status_code for answer in answers] == [200] * FEW + [429]
-    assert answers[-1].json()["code"] == "daily_limit"
+    responses = [report(rig, NODE, number) for number in range(FEW + 1)]
+    assert [response.status_code for response in responses] == [200] * FEW + [429]
+    assert responses[-1].json()["code"] == "daily_limit"
     # Another token of the same node is no way around it.
     again = TokenService(rig.database, rig.clock).issue("operator", "another", node=NODE)
     path, body = f"/v1/nodes/{NODE}/policy", {"document": {}}
@@ -69,9 +69,9 @@ def test_a_callers_changes_of_a_day_are_bounded(rig: Rig, monkeypatch: pytest.Mo
     assert rig.anonymous.put(path, json=body, headers=headers).status_code == 429
     thiefs = rig.anonymous.get("/v1/tokens/current", headers=headers).json()["token"]
     assert rig.operator(NODE).delete(f"/v1/tokens/{thiefs}").is_success, "a thief cannot prevent that"
-    assert declare(rig, OTHER, 1).status_code == 200, "others have their own"
-    rig.clock.unix_s += int(answers[-1].headers["retry-after"])
-    assert declare(rig, NODE, FEW).status_code == 200, "the next day"
+    assert report(rig, OTHER, 1).status_code == 200, "others have their own"
+    rig.clock.unix_s += int(responses[-1].headers["retry-after"])
+    assert report(rig, NODE, FEW).status_code == 200, "the next day"
 
 
 def test_a_callers_bytes_of_a_day_are_bounded(rig: Rig) -> None:
@@ -80,8 +80,8 @@ def test_a_callers_bytes_of_a_day_are_bounded(rig: Rig) -> None:
     assert rig.put(last), "it begins within the bound"
     path = f"/v1/artifacts/{sha256_digest(second)}"
     for headers in ({}, {"Content-Range": "bytes 0-5999/6000"}):
-        answer = rig.coordinator.put(path, content=second, headers=headers)
-        assert (answer.status_code, answer.json()["code"]) == (429, "daily_limit")
+        response = rig.coordinator.put(path, content=second, headers=headers)
+        assert (response.status_code, response.json()["code"]) == (429, "daily_limit")
     assert rig.coordinator.put(f"/v1/artifacts/{sha256_digest(first)}", content=first).status_code == 429
     assert rig.admin.put(path, content=second).status_code == 201, "another caller"
 
@@ -102,8 +102,8 @@ def test_a_nodes_tokens_are_bounded_and_its_key_still_signs_in(
 ) -> None:
     monkeypatch.setattr(tokens, "MAX_TOKENS_PER_NODE", FEW)
     operator, body = rig.operator(NODE), {"name": "more", "role": "operator", "node": NODE, "ttl_s": 60}
-    answers = [operator.post("/v1/tokens", json=body).status_code for _ in range(FEW)]
-    assert answers == [201] * (FEW - 1) + [409], "the first is the operator's own"
+    responses = [operator.post("/v1/tokens", json=body).status_code for _ in range(FEW)]
+    assert responses == [201] * (FEW - 1) + [409], "the first is the operator's own"
     assert operator.post("/v1/tokens", json=body | {"name": tokens.BY_KEY}).status_code == 422
     service = TokenService(rig.database, rig.clock)
     issued = [service.issue_to_signer(NODE, NODE, 3600).secret for _ in range(FEW + 1)]
@@ -113,7 +113,7 @@ def test_a_nodes_tokens_are_bounded_and_its_key_still_signs_in(
 def test_kept_idempotency_keys_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(idempotency, "MAX_KEYS", FEW)
 
-    def ask(node: str, key: int) -> int:
+    def send_request(node: str, key: int) -> int:
         headers = {"Idempotency-Key": str(key)}
         message = {"node": node, "signer": node, "nonce": 9, "expiry_unix_s": 1 << 40}
         body = {"message": message, "signature": "0x" + "1b" * 65}
@@ -121,17 +121,17 @@ def test_kept_idempotency_keys_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyP
             rig.operator(node).post(f"/v1/nodes/{node}/rotations", json=body, headers=headers).status_code
         )
 
-    assert [ask(NODE, key) for key in range(FEW + 1)] == [409] * FEW + [429]
-    assert ask(NODE, 0) == 409, "what is kept is given again"
-    assert ask(OTHER, 0) == 409
+    assert [send_request(NODE, key) for key in range(FEW + 1)] == [409] * FEW + [429]
+    assert send_request(NODE, 0) == 409, "what is kept is given again"
+    assert send_request(OTHER, 0) == 409
     rig.clock.unix_s += idempotency.RETENTION_S
-    assert ask(NODE, FEW) == 409
+    assert send_request(NODE, FEW) == 409
 
 
 def test_versions_of_a_policy_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(policies, "MAX_POLICY_VERSIONS", FEW)
     for number in range(FEW + 2):
-        declare(rig, NODE, number)
+        report(rig, NODE, number)
     kept = rig.get(f"/v1/nodes/{NODE}/policy/versions")["items"]
     assert [policy["version"] for policy in kept] == [3, 4, 5]
 

@@ -34,7 +34,7 @@ from tier_global.node.status import read_status
 
 NODES = 2
 ROUND_TIMEOUT_S = 240.0
-ANSWER_TIMEOUT_S = 120.0
+REPLY_TIMEOUT_S = 120.0
 
 HOSTILE_TOML = """
 [project]
@@ -318,18 +318,18 @@ def test_a_hostile_hub_that_sends_another_bundle_runs_nothing_at_a_node(
     rig.plain_superlink = True
     rig.start_superlink()
     rig.start_plain_node("plain")
-    until(lambda: "SuperNode ID" in rig.log_of("plain"), ANSWER_TIMEOUT_S, "the plain SuperNode")
+    until(lambda: "SuperNode ID" in rig.log_of("plain"), REPLY_TIMEOUT_S, "the plain SuperNode")
     try:
         run_id = rig.submit(1, 1, hostile_app)
-        said = rig.run_log(run_id)
+        log = rig.run_log(run_id)
     finally:
         rig.kill("plain")
 
     # The attack is a real one: Flower's own SuperNode runs it.
     assert list(consortium.folder.rglob("was-here")) == [consortium.folder / "plain-home" / "was-here"]
     hostile = installed_bundle(hostile_app)
-    assert said.count("REPLY: obeyed") == 1
-    assert said.count(f"REPLY: app bundle {hostile}") == NODES
+    assert log.count("REPLY: obeyed") == 1
+    assert log.count(f"REPLY: app bundle {hostile}") == NODES
     for node in consortium.world.nodes:
         status = read_status(NodeConfig.load(consortium.node_folder(node) / "node.toml"))
         assert status.allowed_bundles == (installed_bundle(),)
@@ -343,9 +343,9 @@ def test_a_hostile_hub_that_sends_another_bundle_runs_nothing_at_a_node(
     assert len(consortium.hub.chain.round(task, 1).proposals) == NODES
 
 
-def supernode_of(consortium: Consortium, node: str) -> int:
+def find_supernode(consortium: Consortium, node: str) -> int:
     """The process of the node's connection, as soon as there is one."""
-    until(lambda: consortium.rig.supernode_pids(node) != [], ANSWER_TIMEOUT_S, "the node's SuperNode")
+    until(lambda: consortium.rig.supernode_pids(node) != [], REPLY_TIMEOUT_S, "the node's SuperNode")
     (pid,) = consortium.rig.supernode_pids(node)
     return pid
 
@@ -353,13 +353,13 @@ def supernode_of(consortium: Consortium, node: str) -> int:
 def test_a_supernode_that_ends_is_started_again(consortium: Consortium) -> None:
     node = next(iter(consortium.world.nodes))
     connections = consortium.rig.log_of(node).count("SuperNode ID")
-    victim = supernode_of(consortium, node)
+    victim = find_supernode(consortium, node)
 
     os.kill(victim, signal.SIGKILL)
 
     until(
         lambda: consortium.rig.log_of(node).count("SuperNode ID") > connections,
-        ANSWER_TIMEOUT_S,
+        REPLY_TIMEOUT_S,
         "another connection",
     )
     assert "flower-supernode exited with code -9; restarting" in consortium.rig.log_of(node)
@@ -368,11 +368,11 @@ def test_a_supernode_that_ends_is_started_again(consortium: Consortium) -> None:
 
 def test_a_node_that_is_killed_leaves_no_supernode(consortium: Consortium) -> None:
     node = next(iter(consortium.world.nodes))
-    supernode = supernode_of(consortium, node)
+    supernode = find_supernode(consortium, node)
 
     os.kill(consortium.rig.daemons[node].pid, signal.SIGKILL)
 
-    until(lambda: not psutil.pid_exists(supernode), ANSWER_TIMEOUT_S, "the SuperNode's end")
+    until(lambda: not psutil.pid_exists(supernode), REPLY_TIMEOUT_S, "the SuperNode's end")
     consortium.rig.kill(node)
 
 
@@ -401,15 +401,15 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
             key_file = str(tmp_path / name)
             write_node(consortium, account, name, hub_ca_file=str(tls[0]), flower_key_file=key_file)
             consortium.start_node(name)
-        until(lambda: "SuperNode ID" in rig.log_of("honest"), ANSWER_TIMEOUT_S, "the honest node")
-        until(lambda: "SuperNode ID" in rig.log_of("thief"), ANSWER_TIMEOUT_S, "the thief")
-        until(lambda: "; restarting in" in rig.log_of("stranger"), ANSWER_TIMEOUT_S, "a refusal")
+        until(lambda: "SuperNode ID" in rig.log_of("honest"), REPLY_TIMEOUT_S, "the honest node")
+        until(lambda: "SuperNode ID" in rig.log_of("thief"), REPLY_TIMEOUT_S, "the thief")
+        until(lambda: "; restarting in" in rig.log_of("stranger"), REPLY_TIMEOUT_S, "a refusal")
         task = consortium.open_round()
 
         rig.submit(task, 1)
 
         claim = f"claims to be {node}, but its Flower key is registered for {other}"
-        until(lambda: claim in rig.log_of(SUPERLINK), ANSWER_TIMEOUT_S, "the thief's claim")
+        until(lambda: claim in rig.log_of(SUPERLINK), REPLY_TIMEOUT_S, "the thief's claim")
         until(
             lambda: [seal.node for seal in consortium.hub.chain.round(task, 1).seals] == [node],
             ROUND_TIMEOUT_S,

@@ -19,20 +19,20 @@ from tests.support.certificates import self_signed
 
 CHAIN_ID = 7
 TIMEOUT_S = 0.4
-PATIENCE_S = 20.0
+DEADLINE_S = 20.0
 """Far more than a timeout on a busy machine, and far less than a trickling answer takes."""
 BODY = b'{"jsonrpc": "2.0", "id": 1, "result": "0x7"}'
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n" % len(BODY)
 
-Answer = Callable[[socket.socket, threading.Event], None]
+Responder = Callable[[socket.socket, threading.Event], None]
 
 
-class Node:
+class FakeRpcServer:
     """A server that answers every request on a connection in a certain way."""
 
-    def __init__(self, answer: Answer, context: ssl.SSLContext | None = None) -> None:
+    def __init__(self, respond: Responder, context: ssl.SSLContext | None = None) -> None:
         self.connections = 0
-        self._answer, self._context = answer, context
+        self._respond, self._context = respond, context
         self._stop = threading.Event()
         self._connections: list[socket.socket] = []
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -49,7 +49,7 @@ class Node:
             with connection, suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
         for thread in self._threads:
-            thread.join(PATIENCE_S)
+            thread.join(DEADLINE_S)
             assert not thread.is_alive()
 
     def _accept(self) -> None:
@@ -63,48 +63,48 @@ class Node:
 
     def _serve(self, connection: socket.socket) -> None:
         with connection, suppress(OSError):
-            connection.settimeout(PATIENCE_S)
+            connection.settimeout(DEADLINE_S)
             served = connection
             if self._context is not None:
                 served = self._context.wrap_socket(connection, server_side=True)
             with served:
-                asked = b""
+                pending = b""
                 while received := served.recv(1 << 16):
-                    asked += received
-                    if asked.endswith((b"}", b"}]")):
-                        asked = b""
-                        self._answer(served, self._stop)
+                    pending += received
+                    if pending.endswith((b"}", b"}]")):
+                        pending = b""
+                        self._respond(served, self._stop)
 
 
-def trickle(data: bytes) -> Answer:
+def trickle(data: bytes) -> Responder:
     """A byte at a time, each long before any silence would be too long; without end."""
 
-    def answer(connection: socket.socket, stop: threading.Event) -> None:
+    def respond(connection: socket.socket, stop: threading.Event) -> None:
         at = 0
         while not stop.wait(TIMEOUT_S / 8):
             connection.sendall(data[at : at + 1] or b" ")
             at += 1
 
-    return answer
+    return respond
 
 
-def says(*bodies: bytes, head: bytes = b"") -> Answer:
+def respond_with(*bodies: bytes, head: bytes = b"") -> Responder:
     """One body after the other, the last of them for ever."""
     left = [*bodies]
 
-    def answer(connection: socket.socket, stop: threading.Event) -> None:
+    def respond(connection: socket.socket, stop: threading.Event) -> None:
         body = left.pop(0) if len(left) > 1 else left[0]
         length = b"Content-Length: %d\r\n" % len(body)
         connection.sendall(b"HTTP/1.1 200 OK\r\n" + head + length + b"\r\n" + body)
 
-    return answer
+    return respond
 
 
-def silent(connection: socket.socket, stop: threading.Event) -> None:
-    stop.wait(PATIENCE_S)
+def never_respond(connection: socket.socket, stop: threading.Event) -> None:
+    stop.wait(DEADLINE_S)
 
 
-def well(connection: socket.socket, stop: threading.Event) -> None:
+def respond_ok(connection: socket.socket, stop: threading.Event) -> None:
     connection.sendall(HEAD + BODY)
 
 
@@ -115,11 +115,11 @@ def redirect(connection: socket.socket, stop: threading.Event) -> None:
 
 
 @pytest.fixture
-def make_node() -> Iterator[Callable[..., Node]]:
-    made: list[Node] = []
+def make_server() -> Iterator[Callable[..., FakeRpcServer]]:
+    made: list[FakeRpcServer] = []
 
-    def make(answer: Answer, context: ssl.SSLContext | None = None) -> Node:
-        made.append(Node(answer, context))
+    def make(respond: Responder, context: ssl.SSLContext | None = None) -> FakeRpcServer:
+        made.append(FakeRpcServer(respond, context))
         return made[-1]
 
     yield make
@@ -127,14 +127,14 @@ def make_node() -> Iterator[Callable[..., Node]]:
         node.close()
 
 
-def block_number(node: Node) -> int:
+def block_number(node: FakeRpcServer) -> int:
     return Rpc(node.url, timeout_s=TIMEOUT_S).request_int("eth_blockNumber")
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "respond",
     [
-        silent,
+        never_respond,
         trickle(b"H" * 10_000),
         trickle(b"HTTP/1.1 200 OK\r\nX: " + b"x" * 10_000),
         trickle(HEAD + b" " * 10_000),
@@ -143,15 +143,15 @@ def block_number(node: Node) -> int:
     ],
     ids=["silent", "status", "headers", "body", "body without a length", "chunks"],
 )
-def test_nobody_is_held_by_an_endpoint(make_node: Callable[..., Node], answer: Answer) -> None:
-    node, began_s = make_node(answer), time.monotonic()
+def test_nobody_is_held_by_an_endpoint(make_server: Callable[..., FakeRpcServer], respond: Responder) -> None:
+    node, began_s = make_server(respond), time.monotonic()
     with pytest.raises(ChainError):
         block_number(node)
-    assert TIMEOUT_S * 0.9 <= time.monotonic() - began_s < PATIENCE_S
+    assert TIMEOUT_S * 0.9 <= time.monotonic() - began_s < DEADLINE_S
 
 
 def test_nobody_is_held_in_a_tls_handshake_or_behind_it(
-    make_node: Callable[..., Node], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    make_server: Callable[..., FakeRpcServer], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     certificate, key = self_signed(tmp_path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -159,35 +159,35 @@ def test_nobody_is_held_in_a_tls_handshake_or_behind_it(
     # A ticket that comes after the answer makes the client's pool think that the connection was dropped.
     context.num_tickets = 0
     monkeypatch.setenv(CA_VARIABLE, str(certificate))
-    good = make_node(well, context)
-    rpc = Rpc(good.url, timeout_s=PATIENCE_S)
+    good = make_server(respond_ok, context)
+    rpc = Rpc(good.url, timeout_s=DEADLINE_S)
     assert [rpc.request_int(BLOCK_NUMBER) for _ in range(2)] == [7, 7]
     assert good.connections == 1, "a connection is used again"
-    for node in (make_node(trickle(HEAD), context), make_node(silent)):
+    for node in (make_server(trickle(HEAD), context), make_server(never_respond)):
         with pytest.raises(RpcUnavailableError, match="timed out"):
             Rpc(node.url.replace("http:", "https:"), timeout_s=TIMEOUT_S).request(BLOCK_NUMBER)
 
 
-def test_an_exchange_after_one_that_took_too_long_is_fine(make_node: Callable[..., Node]) -> None:
-    answers = [trickle(HEAD), well]
-    node = make_node(lambda connection, stop: answers.pop(0)(connection, stop))
+def test_an_exchange_after_one_that_took_too_long_is_fine(make_server: Callable[..., FakeRpcServer]) -> None:
+    responders = [trickle(HEAD), respond_ok]
+    node = make_server(lambda connection, stop: responders.pop(0)(connection, stop))
     endpoints = EndpointPool([node.url])
     with pytest.raises(RpcTimeoutError):
         Rpc(endpoints, timeout_s=TIMEOUT_S).request(BLOCK_NUMBER)
-    assert Rpc(endpoints, timeout_s=PATIENCE_S).request_int(BLOCK_NUMBER) == 7
+    assert Rpc(endpoints, timeout_s=DEADLINE_S).request_int(BLOCK_NUMBER) == 7
     assert node.connections == 2
 
 
-def test_threads_do_not_end_one_anothers_exchanges(make_node: Callable[..., Node]) -> None:
-    slow, good = make_node(trickle(HEAD)), Rpc(make_node(well).url, timeout_s=PATIENCE_S)
+def test_threads_do_not_end_one_anothers_exchanges(make_server: Callable[..., FakeRpcServer]) -> None:
+    slow, good = make_server(trickle(HEAD)), Rpc(make_server(respond_ok).url, timeout_s=DEADLINE_S)
     with ThreadPoolExecutor() as threads:
-        asked = threads.submit(block_number, slow)
-        while not asked.done():
+        pending = threads.submit(block_number, slow)
+        while not pending.done():
             assert good.request_int(BLOCK_NUMBER) == 7
-    assert isinstance(asked.exception(), RpcTimeoutError)
+    assert isinstance(pending.exception(), RpcTimeoutError)
 
 
-USELESS = {
+UNUSABLE_RESPONSES = {
     "a limit that is used up": b'{"id": 1, "error": {"code": -32005, "message": "daily limit reached"}}',
     "an error of another shape": b'{"id": 1, "error": "busy"}',
     "a page": b"<html>maintenance</html>",
@@ -201,54 +201,58 @@ TWO = b'[{"id": 1, "result": "0x7"}, {"id": 2, "result": "0x7"}]'
 BLOCK_NUMBER = "eth_blockNumber"
 
 
-@pytest.mark.parametrize("useless", USELESS.values(), ids=USELESS)
+@pytest.mark.parametrize("useless", UNUSABLE_RESPONSES.values(), ids=UNUSABLE_RESPONSES)
 def test_what_one_endpoint_does_not_answer_another_does(
-    make_node: Callable[..., Node], useless: bytes
+    make_server: Callable[..., FakeRpcServer], useless: bytes
 ) -> None:
-    bad = make_node(says(BODY, useless))
-    for good_answer in (BODY, TWO):
-        good = make_node(says(BODY, good_answer))
-        connection = Rpc(EndpointPool([bad.url, good.url]), CHAIN_ID, timeout_s=PATIENCE_S)
-        if good_answer == BODY:
+    bad = make_server(respond_with(BODY, useless))
+    for good_response in (BODY, TWO):
+        good = make_server(respond_with(BODY, good_response))
+        connection = Rpc(EndpointPool([bad.url, good.url]), CHAIN_ID, timeout_s=DEADLINE_S)
+        if good_response == BODY:
             assert connection.request_int(BLOCK_NUMBER) == 7
         else:
             assert len(connection.batch([(BLOCK_NUMBER, []), (BLOCK_NUMBER, [])])) == 2
 
 
-def test_what_all_endpoints_refuse_is_refused_in_few_words(make_node: Callable[..., Node]) -> None:
+def test_what_all_endpoints_refuse_is_refused_in_few_words(make_server: Callable[..., FakeRpcServer]) -> None:
     refusals = [b'{"id": 1, "error": {"message": "%s"}}' % (word * 10_000) for word in (b"one ", b"two ")]
-    nodes = [make_node(says(BODY, refusal)) for refusal in refusals]
-    connection = Rpc(EndpointPool([node.url for node in nodes]), CHAIN_ID, timeout_s=PATIENCE_S)
+    nodes = [make_server(respond_with(BODY, refusal)) for refusal in refusals]
+    connection = Rpc(EndpointPool([node.url for node in nodes]), CHAIN_ID, timeout_s=DEADLINE_S)
     with pytest.raises(ChainError, match="one one") as refused:
         connection.request(BLOCK_NUMBER)
     assert len(str(refused.value)) < 400
 
 
-def test_a_transaction_goes_to_every_endpoint(make_node: Callable[..., Node]) -> None:
+def test_a_transaction_goes_to_every_endpoint(make_server: Callable[..., FakeRpcServer]) -> None:
     """One that swallows transactions, and is right in all else, would stop every round."""
-    swallows, passes_on, is_away = make_node(well), make_node(well), make_node(silent)
+    swallows, passes_on, is_away = (
+        make_server(respond_ok),
+        make_server(respond_ok),
+        make_server(never_respond),
+    )
     endpoints = EndpointPool([swallows.url, is_away.url, passes_on.url])
     endpoints.mark_failed(endpoints.all[1])
-    connection = Rpc(endpoints, CHAIN_ID, timeout_s=PATIENCE_S)
+    connection = Rpc(endpoints, CHAIN_ID, timeout_s=DEADLINE_S)
     connection.request(BLOCK_NUMBER)
     assert passes_on.connections == 0
     connection.request("eth_sendRawTransaction", "0x00")
     assert (passes_on.connections, is_away.connections) == (1, 0)
 
 
-def test_an_answer_has_a_size(make_node: Callable[..., Node]) -> None:
-    def bounded(node: Node) -> Rpc:
-        return Rpc(EndpointPool([node.url], max_bytes=2 * len(BODY)), timeout_s=PATIENCE_S)
+def test_an_answer_has_a_size(make_server: Callable[..., FakeRpcServer]) -> None:
+    def limited(node: FakeRpcServer) -> Rpc:
+        return Rpc(EndpointPool([node.url], max_bytes=2 * len(BODY)), timeout_s=DEADLINE_S)
 
-    compressed = make_node(says(gzip.compress(BODY), head=b"Content-Encoding: gzip\r\n"))
-    for node in (compressed, make_node(says(BODY + b" " * len(BODY) + b" "))):
+    compressed = make_server(respond_with(gzip.compress(BODY), head=b"Content-Encoding: gzip\r\n"))
+    for node in (compressed, make_server(respond_with(BODY + b" " * len(BODY) + b" "))):
         with pytest.raises(ChainError, match=r"compressed|more than"):
-            bounded(node).request(BLOCK_NUMBER)
+            limited(node).request(BLOCK_NUMBER)
     # What is too much at once is asked for by halves.
-    node = make_node(says(TWO + b" " * len(BODY), BODY))
-    assert bounded(node).batch([(BLOCK_NUMBER, [])] * 2) == ["0x7", "0x7"]
+    node = make_server(respond_with(TWO + b" " * len(BODY), BODY))
+    assert limited(node).batch([(BLOCK_NUMBER, [])] * 2) == ["0x7", "0x7"]
 
 
-def test_a_redirect_is_not_followed(make_node: Callable[..., Node]) -> None:
+def test_a_redirect_is_not_followed(make_server: Callable[..., FakeRpcServer]) -> None:
     with pytest.raises(ChainError, match="redirect"):
-        block_number(make_node(redirect))
+        block_number(make_server(redirect))

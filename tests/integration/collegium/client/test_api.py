@@ -53,16 +53,16 @@ def api(rig: Rig, url: str) -> Iterator[Client]:
 
 
 def test_what_it_reads(api: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[str] = []
+    requested: list[str] = []
     real = Session.get
 
     def get(session: Session, path: str, **query: Any) -> Any:
-        asked.append(path)
+        requested.append(path)
         return real(session, path, **query | ({"limit": 2} if path == "/v1/nodes" else {}))
 
     monkeypatch.setattr(Session, "get", get)
     nodes = list(api.nodes())
-    assert asked == ["/v1/nodes"] * 2
+    assert requested == ["/v1/nodes"] * 2
     assert {node.node for node in nodes} == {network.address for network in NETWORKS}
     assert {node.group for node in nodes} == {1, 2, 3, 4}
     task = api.task(1)
@@ -81,7 +81,7 @@ def test_what_it_reads(api: Client, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @contextmanager
-def breaking(monkeypatch: pytest.MonkeyPatch, at: list[int]) -> Iterator[list[int]]:
+def interrupt_uploads(monkeypatch: pytest.MonkeyPatch, at: list[int]) -> Iterator[list[int]]:
     """Let uploads break off after so many bytes, one after the other; where they began."""
     begun: list[int] = []
     real = artifacts._chunks
@@ -104,7 +104,7 @@ def test_an_upload_that_breaks_off_goes_on(
     monkeypatch.setattr(artifacts, "RESUMABLE_FROM_BYTES", 1_000)
     file = tmp_path / "file"
     file.write_bytes(DATA)
-    with breaking(monkeypatch, [10_000, 30_000]) as begun:
+    with interrupt_uploads(monkeypatch, [10_000, 30_000]) as begun:
         api.upload(DIGEST, file)
     assert begun[0] == 0
     assert len(begun) == 3
@@ -120,7 +120,7 @@ def test_an_upload_that_gets_nowhere_ends(
     monkeypatch.setattr(artifacts, "RESUMABLE_FROM_BYTES", 1_000)
     file = tmp_path / "file"
     file.write_bytes(DATA[1:])
-    with breaking(monkeypatch, [0] * 9), pytest.raises(HubUnavailableError):
+    with interrupt_uploads(monkeypatch, [0] * 9), pytest.raises(HubUnavailableError):
         api.upload(sha256_digest(DATA[1:]), file)
 
 
@@ -131,13 +131,15 @@ def test_a_download_is_whole_or_not_there(
     api.download(digest, tmp_path / "file")
     assert (tmp_path / "file").read_bytes() == DATA[2:]
 
-    real, asked = Session.stream, []
+    real, requested = Session.stream, []
 
     @contextmanager
-    def breaking_off(session: Session, method: str, path: str, **arguments: Any) -> Iterator[httpx.Response]:
-        asked.append(arguments["headers"])
+    def interrupted_download(
+        session: Session, method: str, path: str, **arguments: Any
+    ) -> Iterator[httpx.Response]:
+        requested.append(arguments["headers"])
         with real(session, method, path, **arguments) as response:
-            if len(asked) > 2:
+            if len(requested) > 2:
                 yield response
             else:
                 first = next(response.iter_bytes(10_000))
@@ -149,10 +151,10 @@ def test_a_download_is_whole_or_not_there(
                 response.iter_bytes = some  # type: ignore[assignment, method-assign]
                 yield response
 
-    monkeypatch.setattr(Session, "stream", breaking_off)
+    monkeypatch.setattr(Session, "stream", interrupted_download)
     api.download(digest, tmp_path / "again")
     assert (tmp_path / "again").read_bytes() == DATA[2:]
-    assert [headers.get("Range") for headers in asked] == [None, "bytes=10000-", "bytes=20000-"]
+    assert [headers.get("Range") for headers in requested] == [None, "bytes=10000-", "bytes=20000-"]
     assert {file.name for file in tmp_path.iterdir()} >= {"file", "again"}
 
 
@@ -177,14 +179,14 @@ def test_other_bytes_than_asked_for_are_not_kept(api: Client, rig: Rig, tmp_path
 def test_a_download_goes_on_from_what_a_killed_process_left(
     api: Client, tmp_path: Path, left: bytes, ranges: list[str | None]
 ) -> None:
-    asked: list[str | None] = []
-    api._http.event_hooks["request"] = [lambda request: asked.append(request.headers.get("Range"))]
+    requested: list[str | None] = []
+    api._http.event_hooks["request"] = [lambda request: requested.append(request.headers.get("Range"))]
     (tmp_path / "adapter.part").write_bytes(left)
 
     api.download(sha256_digest(INITIAL_ADAPTER), tmp_path / "adapter")
 
     assert {file.name: file.read_bytes() for file in tmp_path.iterdir()} == {"adapter": INITIAL_ADAPTER}
-    assert asked == ranges
+    assert requested == ranges
 
 
 @pytest.mark.parametrize(

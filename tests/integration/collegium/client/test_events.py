@@ -29,9 +29,9 @@ COLLEGIUM = Path(sys.executable).with_name("collegium")
 DEADLINE_S = 120.0
 
 
-def eventually(look: Callable[[], bool]) -> None:
+def eventually(condition: Callable[[], bool]) -> None:
     deadline_s = time.monotonic() + DEADLINE_S
-    while not look():
+    while not condition():
         assert time.monotonic() < deadline_s, "it did not happen in time"
         time.sleep(0.02)
 
@@ -60,14 +60,14 @@ class Hub:
             self._process = subprocess.Popen(
                 [COLLEGIUM, "serve"], env=self._environment, stdout=log, stderr=log
             )
-        eventually(self._answers)
+        eventually(self._is_up)
 
     def kill(self) -> None:
         if self._process is not None:
             self._process.kill()
             self._process.wait(DEADLINE_S)
 
-    def happen(self, count: int) -> None:
+    def publish_events(self, count: int) -> None:
         for _ in range(count):
             with self.database.write() as unit:
                 unit[StreamRepository].append(Announcement("round.training", task=1, round=1), 0)
@@ -75,7 +75,7 @@ class Hub:
     def token(self, role: Role) -> str:
         return self.tokens.issue(role, role)
 
-    def _answers(self) -> bool:
+    def _is_up(self) -> bool:
         assert self._process is not None
         assert self._process.poll() is None, self._log.read_text()
         try:
@@ -93,7 +93,7 @@ def hub(tmp_path: Path) -> Iterator[Hub]:
     hub.database.close()
 
 
-class Following:
+class Follower:
     """A client that follows in a thread of its own, and what it was told."""
 
     def __init__(self, hub: Hub, token: str, after: int | None = None) -> None:
@@ -120,17 +120,17 @@ class Following:
 
 def test_a_hub_that_dies_again_and_again_loses_no_event(hub: Hub) -> None:
     with ExitStack() as stack:
-        hub.happen(3)
-        from_the_start = Following(hub, hub.token("auditor"), after=0)
-        from_now = Following(hub, hub.token("auditor"))
+        hub.publish_events(3)
+        from_the_start = Follower(hub, hub.token("auditor"), after=0)
+        from_now = Follower(hub, hub.token("auditor"))
         stack.callback(hub.kill)
         # Both know where they stand before anything happens: what comes while the hub is away is not missed.
         eventually(lambda: from_the_start.openings == from_now.openings == 1)
         for round_number in range(1, 3):
             hub.kill()
-            hub.happen(10)
+            hub.publish_events(10)
             hub.start()
-            hub.happen(10)
+            hub.publish_events(10)
             last = 3 + 20 * round_number
             eventually(lambda last=last: from_now.numbers[-1:] == from_the_start.numbers[-1:] == [last])  # type: ignore[misc]
         assert from_the_start.numbers == list(range(1, 44))
@@ -141,14 +141,14 @@ def test_a_hub_that_dies_again_and_again_loses_no_event(hub: Hub) -> None:
 
 def test_a_stream_ends_with_its_token(hub: Hub) -> None:
     admin, auditor = hub.token("admin"), hub.token("auditor")
-    following = Following(hub, auditor, after=0)
+    following = Follower(hub, auditor, after=0)
     eventually(lambda: following.openings == 1)
     with Client(hub.url, admin) as api:
         api.revoke_token(next(token.token for token in api.tokens() if token.role == "auditor"))
     deadline_s = time.monotonic() + DEADLINE_S
     while following.error is None:
         assert time.monotonic() < deadline_s
-        hub.happen(1)
+        hub.publish_events(1)
         time.sleep(0.05)
     assert isinstance(following.error, HubRejectedError)
     assert following.error.status == 401

@@ -33,8 +33,8 @@ NAME = "hub.example"
 BODY = b'{"id": 1, "result": "0x7"}'
 LOGIN = "Basic bWU6cGFzc3dvcmQ="
 FAILURES = (HubUnavailableError, ChainError, ArtifactSourceError)
-Ask = Callable[[str], object]
-CLIENTS: dict[str, Ask] = {
+Requester = Callable[[str], object]
+CLIENTS: dict[str, Requester] = {
     "the hub's API": lambda url: Session(url, None).get("/"),
     "the chain": lambda url: Rpc(url).request("eth_chainId"),
     "artifacts": lambda url: HttpSource(url).read("0x00", max_bytes=100),
@@ -43,7 +43,7 @@ EVERY_CLIENT = pytest.mark.parametrize("ask", CLIENTS.values(), ids=CLIENTS)
 
 
 @pytest.fixture(autouse=True)
-def _plain_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+def _clean_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("http_proxy", "https_proxy", "all_proxy", "no_proxy", CA_VARIABLE):
         for spelled in (name, name.upper()):
             monkeypatch.delenv(spelled, raising=False)
@@ -97,59 +97,61 @@ def serving(handler: type[Server] = Server, files: tuple[Path, Path] | None = No
         server.server_close()
 
 
-def sentence(ask: Ask, url: str) -> str:
+def error_message(requester: Requester, url: str) -> str:
     with pytest.raises(FAILURES) as failure:
-        ask(url)
+        requester(url)
     assert "password@" not in str(failure.value)
     return str(failure.value)
 
 
 @EVERY_CLIENT
 def test_a_dead_proxy_is_named_and_is_not_asked_for_loopback(
-    ask: Ask, monkeypatch: pytest.MonkeyPatch
+    ask: Requester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HTTP_PROXY", DEAD)
     with serving() as port:
         for host in ("127.0.0.1", "localhost"):
             assert ask(f"http://{host}:{port}")
-    assert re.search(r"proxy 127\.0\.0\.1:9 \(HTTP_PROXY on .*NO_PROXY", sentence(ask, f"http://{NAME}"))
+    assert re.search(r"proxy 127\.0\.0\.1:9 \(HTTP_PROXY on .*NO_PROXY", error_message(ask, f"http://{NAME}"))
     monkeypatch.setenv("HTTP_PROXY", "socks5://127.0.0.1:9")
-    assert "names no HTTP proxy" in sentence(ask, f"http://{NAME}")
+    assert "names no HTTP proxy" in error_message(ask, f"http://{NAME}")
 
 
 @EVERY_CLIENT
 def test_a_private_authority_through_a_proxy(
-    ask: Ask, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    ask: Requester, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files = self_signed(tmp_path, NAME)
     with serving(files=files) as port, serving(Proxy) as proxy:
         url = f"https://{NAME}:{port}"
         monkeypatch.setenv("https_proxy", f"127.0.0.1:{proxy}")
-        assert "user and password" in sentence(ask, url)
+        assert "user and password" in error_message(ask, url)
         monkeypatch.setenv("https_proxy", f"http://me:password@127.0.0.1:{proxy}")
-        assert re.search(f"of {NAME}:{port} .*CA.* in {CA_VARIABLE}", sentence(ask, url))
+        assert re.search(f"of {NAME}:{port} .*CA.* in {CA_VARIABLE}", error_message(ask, url))
         monkeypatch.setenv(CA_VARIABLE, str(files[0]))
         assert ask(url)
-        assert "is for another name" in sentence(ask, f"https://other.example:{port}")
+        assert "is for another name" in error_message(ask, f"https://other.example:{port}")
 
 
-@pytest.mark.parametrize(("days", "words"), [(-2, "has expired; have its operator"), (2, "is not valid yet")])
+@pytest.mark.parametrize(
+    ("days", "fragment"), [(-2, "has expired; have its operator"), (2, "is not valid yet")]
+)
 def test_a_certificate_out_of_its_time_is_named_with_the_clock(
-    days: int, words: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    days: int, fragment: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files = self_signed(tmp_path, clock_offset=timedelta(days=days))
     monkeypatch.setenv(CA_VARIABLE, str(files[0]))
     with serving(files=files) as port:
-        said = sentence(CLIENTS["the chain"], f"https://localhost:{port}")
-    assert words in said
-    assert f"the clock of {socket.gethostname()}, which shows" in said
+        message = error_message(CLIENTS["the chain"], f"https://localhost:{port}")
+    assert fragment in message
+    assert f"the clock of {socket.gethostname()}, which shows" in message
 
 
 def test_a_wrong_file_of_authorities_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     _, key = self_signed(tmp_path)
     for file, why in ((key, "it holds no certificate"), (tmp_path / "none.pem", "No such file")):
         monkeypatch.setenv(CA_VARIABLE, str(file))
-        assert f"names {file}: {why}" in sentence(CLIENTS["the chain"], "https://127.0.0.1:9")
+        assert f"names {file}: {why}" in error_message(CLIENTS["the chain"], "https://127.0.0.1:9")
 
 
 def test_the_authority_is_added_to_the_systems(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

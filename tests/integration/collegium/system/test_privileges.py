@@ -69,7 +69,7 @@ NETWORK = '[network]\nname = "north"\nenvironment = "production"\nadmin_kit = "a
 
 
 @pytest.fixture
-def top(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+def root_folder(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     """Root's folder, which others can enter, with a secret, a sticky folder and a folder of each user."""
     # This Python may lie in root's home. What the tests run as another user must be imported before.
     monkeypatch.setattr(privileges, "_require_installation", lambda _: None)
@@ -88,21 +88,21 @@ def top(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 def make(folder: Path, user: pwd.struct_passwd | None = None) -> Path:
     folder.mkdir()
     folder.chmod(0o755)
-    return give(folder, user)
+    return chown(folder, user)
 
 
 def write(file: Path, text: str = "", user: pwd.struct_passwd | None = None) -> Path:
     file.write_text(text)
     file.chmod(0o644)
-    return give(file, user)
+    return chown(file, user)
 
 
 def link(name: Path, target: Path, user: pwd.struct_passwd | None = USER) -> Path:
     name.symlink_to(target)
-    return give(name, user)
+    return chown(name, user)
 
 
-def give(path: Path, user: pwd.struct_passwd | None) -> Path:
+def chown(path: Path, user: pwd.struct_passwd | None) -> Path:
     if user is not None:
         os.lchown(path, user.pw_uid, user.pw_gid)
     return path
@@ -134,60 +134,74 @@ def hard_link(name: Path, target: Path) -> Path:
 
 
 USERS_PATHS: dict[str, Callable[[Path], Path]] = {
-    "own file": lambda top: write(top / "roots/file", user=USER),
-    "root's file in their folder": lambda top: write(top / "users/file"),
-    "root's folder in their folder": lambda top: write(make(top / "users/inner") / "file"),
-    "missing file": lambda top: top / "users/missing",
-    "link to root's file": lambda top: link(top / "users/link", top / "secret"),
-    "link on the way": lambda top: write(link(top / "users/link", top / "roots") / "file"),
-    "link in a sticky folder": lambda top: link(top / "sticky/link", top / "roots"),
-    "root's link to their folder": lambda top: link(top / "roots/link", top / "users", None),
-    "out again by ..": lambda top: top / "users/../secret",
+    "own file": lambda root_folder: write(root_folder / "roots/file", user=USER),
+    "root's file in their folder": lambda root_folder: write(root_folder / "users/file"),
+    "root's folder in their folder": lambda root_folder: write(make(root_folder / "users/inner") / "file"),
+    "missing file": lambda root_folder: root_folder / "users/missing",
+    "link to root's file": lambda root_folder: link(root_folder / "users/link", root_folder / "secret"),
+    "link on the way": lambda root_folder: write(
+        link(root_folder / "users/link", root_folder / "roots") / "file"
+    ),
+    "link in a sticky folder": lambda root_folder: link(root_folder / "sticky/link", root_folder / "roots"),
+    "root's link to their folder": lambda root_folder: link(
+        root_folder / "roots/link", root_folder / "users", None
+    ),
+    "out again by ..": lambda root_folder: root_folder / "users/../secret",
 }
 NOBODYS_PATHS: dict[str, Callable[[Path], Path]] = {
-    "sticky folder": lambda top: top / "sticky",
-    "missing in a sticky folder": lambda top: top / "sticky/missing",
-    "hard link in a sticky folder": lambda top: hard_link(top / "sticky/link", top / "secret"),
-    "writable file": lambda top: with_mode(write(top / "roots/file"), 0o666),
-    "writable ancestor": lambda top: write(make(with_mode(top / "roots", 0o777) / "inner") / "file"),
-    "link to a third user": lambda top: link(top / "users/link", top / "others"),
-    ".. to a third user": lambda top: top / "users/../others",
-    "file of a third user": lambda top: write(top / "users/file", user=OTHER),
-    "loop": lambda top: link(top / "roots/loop", top / "roots/loop", None),
+    "sticky folder": lambda root_folder: root_folder / "sticky",
+    "missing in a sticky folder": lambda root_folder: root_folder / "sticky/missing",
+    "hard link in a sticky folder": lambda root_folder: hard_link(
+        root_folder / "sticky/link", root_folder / "secret"
+    ),
+    "writable file": lambda root_folder: with_mode(write(root_folder / "roots/file"), 0o666),
+    "writable ancestor": lambda root_folder: write(
+        make(with_mode(root_folder / "roots", 0o777) / "inner") / "file"
+    ),
+    "link to a third user": lambda root_folder: link(root_folder / "users/link", root_folder / "others"),
+    ".. to a third user": lambda root_folder: root_folder / "users/../others",
+    "file of a third user": lambda root_folder: write(root_folder / "users/file", user=OTHER),
+    "loop": lambda root_folder: link(root_folder / "roots/loop", root_folder / "roots/loop", None),
 }
 
 
 @pytest.mark.parametrize("case", USERS_PATHS)
-def test_root_becomes_the_user_who_controls_a_path_or_refuses_it(top: Path, case: str) -> None:
-    path = USERS_PATHS[case](top)
+def test_root_becomes_the_user_who_controls_a_path_or_refuses_it(root_folder: Path, case: str) -> None:
+    path = USERS_PATHS[case](root_folder)
     assert find_owner(path) == privileges.Account.lookup(USER.pw_uid)
     with pytest.raises(UnsafePathError):
         require_root_only(path)
 
 
 @pytest.mark.parametrize("case", NOBODYS_PATHS)
-def test_a_path_that_no_single_user_controls_is_refused(top: Path, case: str) -> None:
+def test_a_path_that_no_single_user_controls_is_refused(root_folder: Path, case: str) -> None:
     with pytest.raises(UnsafePathError):
-        find_owner(NOBODYS_PATHS[case](top))
+        find_owner(NOBODYS_PATHS[case](root_folder))
 
 
-def test_group_write_access_counts_unless_the_group_is_the_owners_own(top: Path) -> None:
-    require_root_only(with_mode(top / "roots", 0o775))
-    os.chown(top / "roots", 0, OTHER.pw_gid)
+def test_group_write_access_counts_unless_the_group_is_the_owners_own(root_folder: Path) -> None:
+    require_root_only(with_mode(root_folder / "roots", 0o775))
+    os.chown(root_folder / "roots", 0, OTHER.pw_gid)
     with pytest.raises(UnsafePathError):
-        require_root_only(top / "roots/file")
+        require_root_only(root_folder / "roots/file")
 
 
-def test_roots_own_paths_are_accepted(top: Path) -> None:
-    own = make(top / "sticky/own")
-    for path in (own, own / "a/b", top / "sticky/new", link(top / "link", own, None), Path(os.devnull)):
+def test_roots_own_paths_are_accepted(root_folder: Path) -> None:
+    own = make(root_folder / "sticky/own")
+    for path in (
+        own,
+        own / "a/b",
+        root_folder / "sticky/new",
+        link(root_folder / "link", own, None),
+        Path(os.devnull),
+    ):
         require_root_only(path, recursive=True)
     assert find_owner(own) is None
 
 
-def test_dropping_privileges_leaves_no_id_group_or_terminal_of_roots(top: Path) -> None:
+def test_dropping_privileges_leaves_no_id_group_or_terminal_of_roots(root_folder: Path) -> None:
     def drop() -> object:
-        become_owner_of(top / "users")
+        become_owner_of(root_folder / "users")
         try:
             fcntl.ioctl(terminal, termios.TIOCSTI, b"x")
         except OSError:
@@ -205,8 +219,8 @@ def test_dropping_privileges_leaves_no_id_group_or_terminal_of_roots(top: Path) 
         assert in_child(shell) == [[USER.pw_uid] * 3, [USER.pw_gid] * 3, [USER.pw_gid]]
 
 
-def test_a_program_that_is_started_while_acting_as_a_user_cannot_become_root(top: Path) -> None:
-    with as_owner_of(top / "users"):
+def test_a_program_that_is_started_while_acting_as_a_user_cannot_become_root(root_folder: Path) -> None:
+    with as_owner_of(root_folder / "users"):
         status = subprocess.check_output(["/bin/cat", "/proc/self/status"], text=True)
     fields = {name: value.split() for name, _, value in (line.partition(":") for line in status.splitlines())}
     assert (fields["Uid"], fields["Gid"]) == ([str(USER.pw_uid)] * 4, [str(USER.pw_gid)] * 4)
@@ -215,20 +229,25 @@ def test_a_program_that_is_started_while_acting_as_a_user_cannot_become_root(top
 
 
 @pytest.mark.parametrize("kit", ["sticky", "roots", "others"])
-def test_the_nodes_user_cannot_choose_whom_the_server_runs_as(top: Path, kit: str) -> None:
-    settings = write(top / "users/node.toml", f'server_kit = "{top / kit}"' + NODE + NETWORK, USER)
+def test_the_nodes_user_cannot_choose_whom_the_server_runs_as(root_folder: Path, kit: str) -> None:
+    settings = write(
+        root_folder / "users/node.toml", f'server_kit = "{root_folder / kit}"' + NODE + NETWORK, USER
+    )
     with pytest.raises(SetupError) as refused:
         start.run_node(settings, [NodePart.SERVER], None)
     assert isinstance(refused.value.__cause__, UnsafePathError)
     with pytest.raises(UnsafePathError):
         node_setup.renew(settings)
     with pytest.raises(UnsafePathError):
-        units.render_node_units(settings, top / kit, None)
+        units.render_node_units(settings, root_folder / kit, None)
 
 
-def test_the_server_runs_as_the_user_that_root_gave_its_kit_to(top: Path) -> None:
-    settings = write(top / "users/node.toml", user=USER)
-    given, linked = make(top / "users/server", OTHER), link(top / "users/link", top / "roots")
+def test_the_server_runs_as_the_user_that_root_gave_its_kit_to(root_folder: Path) -> None:
+    settings = write(root_folder / "users/node.toml", user=USER)
+    given, linked = (
+        make(root_folder / "users/server", OTHER),
+        link(root_folder / "users/link", root_folder / "roots"),
+    )
     for kit, user in ((given, OTHER), (linked, USER)):
         assert (
             f"User={user.pw_name}\n"
@@ -236,10 +255,10 @@ def test_the_server_runs_as_the_user_that_root_gave_its_kit_to(top: Path) -> Non
         )
 
 
-def test_root_serves_no_kit_with_another_users_file_in_it(top: Path) -> None:
-    write(make(top / "roots/local") / "resources.json", user=USER)
+def test_root_serves_no_kit_with_another_users_file_in_it(root_folder: Path) -> None:
+    write(make(root_folder / "roots/local") / "resources.json", user=USER)
     with pytest.raises(UnsafePathError):
-        become_owner_of(top / "roots")
+        become_owner_of(root_folder / "roots")
 
 
 @pytest.mark.parametrize("character", ["\0", "\t", "\x0b"])
@@ -248,88 +267,101 @@ def test_a_path_adds_no_directive_to_a_unit(character: str) -> None:
         render_paths_directive("InaccessiblePaths", [Path(f"/x{character}ExecStartPre=+/bin/evil")])
 
 
-def test_giving_a_kit_away_changes_only_the_previous_owners_files(top: Path) -> None:
-    kit = make(top / "users/kit", USER)
-    own = [kit, write(kit / "key", user=USER), link(kit / "link", top / "secret")]
-    hard_link(kit / "hard", top / "secret")
-    machine.chown_subfolder(top / "users", Path("kit"), OTHER.pw_name)
+def test_giving_a_kit_away_changes_only_the_previous_owners_files(root_folder: Path) -> None:
+    kit = make(root_folder / "users/kit", USER)
+    own = [kit, write(kit / "key", user=USER), link(kit / "link", root_folder / "secret")]
+    hard_link(kit / "hard", root_folder / "secret")
+    machine.chown_subfolder(root_folder / "users", Path("kit"), OTHER.pw_name)
     assert {path.lstat().st_uid for path in own} == {OTHER.pw_uid}
-    link(top / "users/federation", top)
+    link(root_folder / "users/federation", root_folder)
     with pytest.raises(NotADirectoryError):
-        machine.chown_subfolder(top / "users", Path("federation/roots"), OTHER.pw_name)
-    assert (top / "secret").stat().st_uid == (top / "roots").stat().st_uid == 0
+        machine.chown_subfolder(root_folder / "users", Path("federation/roots"), OTHER.pw_name)
+    assert (root_folder / "secret").stat().st_uid == (root_folder / "roots").stat().st_uid == 0
 
 
-def test_init_takes_no_folder_behind_a_users_link(top: Path) -> None:
-    for folder in (link(top / "users/node", top / "roots"), link(top / "sticky/node", top / "roots")):
+def test_init_takes_no_folder_behind_a_users_link(root_folder: Path) -> None:
+    for folder in (
+        link(root_folder / "users/node", root_folder / "roots"),
+        link(root_folder / "sticky/node", root_folder / "roots"),
+    ):
         with pytest.raises(UnsafePathError):
             machine.make_folder(folder, USER.pw_name)
         with pytest.raises(UnsafePathError):
             folders.make_folder(folder, 0o700, folders.SystemUser(OTHER.pw_name, OTHER.pw_uid, OTHER.pw_gid))
-    assert (top / "roots").stat().st_uid == 0
+    assert (root_folder / "roots").stat().st_uid == 0
 
 
 @pytest.mark.skipif(shutil.which("setfacl") is None, reason="needs the package acl")
-def test_a_user_cannot_have_roots_files_opened_to_the_site(top: Path) -> None:
-    records = link(top / "users/records", with_mode(top / "roots", 0o700))
+def test_a_user_cannot_have_roots_files_opened_to_the_site(root_folder: Path) -> None:
+    records = link(root_folder / "users/records", with_mode(root_folder / "roots", 0o700))
     with pytest.raises(SystemSetupError):
         machine.grant_read_access(OTHER.pw_name, records, [])
-    assert os.listxattr(top / "roots") == []
+    assert os.listxattr(root_folder / "roots") == []
 
 
-def test_roots_settings_name_no_path_of_a_user(top: Path) -> None:
-    text = f'name = "one"\nnetwork = "north"\nca_fingerprint = "{"ab" * 32}"\ndata_folder = "{top / "users"}"'
-    for settings in (write(top / "roots/hospital.toml", text), write(top / "users/hospital.toml", text)):
+def test_roots_settings_name_no_path_of_a_user(root_folder: Path) -> None:
+    text = f'name = "one"\nnetwork = "north"\nca_fingerprint = "{"ab" * 32}"\ndata_folder = "{root_folder / "users"}"'
+    for settings in (
+        write(root_folder / "roots/hospital.toml", text),
+        write(root_folder / "users/hospital.toml", text),
+    ):
         with pytest.raises(InvalidInputError, match="root does not use"):
             HospitalSettings.read(settings)
-    config = top / "roots/hub.toml"
+    config = root_folder / "roots/hub.toml"
     with pytest.raises(SettingsError, match="artifact_folder"):
-        build_settings({"artifact_folder": top / "users"}, config)
+        build_settings({"artifact_folder": root_folder / "users"}, config)
     with pytest.raises(SettingsError, match="certificate_key_file"):
-        build_settings({"user": USER.pw_name, "certificate_key_file": top / "users/key"}, config)
+        build_settings({"user": USER.pw_name, "certificate_key_file": root_folder / "users/key"}, config)
 
 
-def hub_settings(top: Path, **values: object) -> Settings:
-    return build_settings({"user": USER.pw_name, **values}, top / "roots/hub.toml")
+def hub_settings(root_folder: Path, **values: object) -> Settings:
+    return build_settings({"user": USER.pw_name, **values}, root_folder / "roots/hub.toml")
 
 
-def test_a_backup_holds_nothing_that_the_hubs_user_cannot_read(top: Path) -> None:
-    config, digest = write(top / "roots/hub.toml"), sha256_digest(SECRET.encode())
+def test_a_backup_holds_nothing_that_the_hubs_user_cannot_read(root_folder: Path) -> None:
+    config, digest = write(root_folder / "roots/hub.toml"), sha256_digest(SECRET.encode())
     settings = hub_settings(
-        top,
-        relayer_key_file=link(top / "users/relayer", top / "secret"),
-        artifact_folder=top / "users",
-        database_url=f"sqlite:///{top}/users/hub.sqlite3",
+        root_folder,
+        relayer_key_file=link(root_folder / "users/relayer", root_folder / "secret"),
+        artifact_folder=root_folder / "users",
+        database_url=f"sqlite:///{root_folder}/users/hub.sqlite3",
     )
     with pytest.raises(PermissionError):
-        backup.back_up_keys(settings, config, top / "keys")
-    link(make(top / "users" / digest[2:4], USER) / digest[2:], top / "secret")
+        backup.back_up_keys(settings, config, root_folder / "keys")
+    link(make(root_folder / "users" / digest[2:4], USER) / digest[2:], root_folder / "secret")
     with pytest.raises(PermissionError):
         list(backup._read_as(find_service_user(settings), open_artifacts(settings), digest))
 
-    with as_owner_of(top / "users"), closing(sqlite3.connect(top / "users/hub.sqlite3")) as database:
+    with (
+        as_owner_of(root_folder / "users"),
+        closing(sqlite3.connect(root_folder / "users/hub.sqlite3")) as database,
+    ):
         database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t (x); INSERT INTO t VALUES (7)")
-    copy = with_mode(make(top / "backup"), 0o700) / "copy"
+    copy = with_mode(make(root_folder / "backup"), 0o700) / "copy"
     database_dump.dump_database(settings, copy)
     with closing(sqlite3.connect(copy)) as database:
         assert database.execute("SELECT x FROM t").fetchall() == [(7,)]
-    (top / "users/hub.sqlite3").unlink()
-    link(top / "users/hub.sqlite3", copy)
+    (root_folder / "users/hub.sqlite3").unlink()
+    link(root_folder / "users/hub.sqlite3", copy)
     with pytest.raises(CommandError):
         database_dump.dump_database(settings, copy.with_name("second"))
 
 
-def test_root_sends_the_hub_no_secret_in_place_of_a_token(top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    config = write(top / "roots/hub.toml", f'user = "{USER.pw_name}"\ntoken_folder = "{top / "users"}"')
+def test_root_sends_the_hub_no_secret_in_place_of_a_token(
+    root_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = write(
+        root_folder / "roots/hub.toml", f'user = "{USER.pw_name}"\ntoken_folder = "{root_folder / "users"}"'
+    )
     monkeypatch.setenv("COLLEGIUM_CONFIG", str(config))
-    link(top / "users/admin", top / "secret")
+    link(root_folder / "users/admin", root_folder / "secret")
     with pytest.raises(CommandError) as refused:
         open_hub()
     assert refused.value.code == "bad_token_file"
 
 
-def test_root_refuses_a_users_path_on_the_command_line(top: Path) -> None:
-    theirs = str(link(top / "users/link", top / "secret"))
+def test_root_refuses_a_users_path_on_the_command_line(root_folder: Path) -> None:
+    theirs = str(link(root_folder / "users/link", root_folder / "secret"))
     job = ["local", "network", "policy", "--network", os.devnull, "--out", theirs]
     for command in (["hub", "restore", theirs], ["node", "login", "--out", theirs], job):
         result = CliRunner().invoke(app, command)
@@ -337,17 +369,22 @@ def test_root_refuses_a_users_path_on_the_command_line(top: Path) -> None:
     assert run_job_command(["status", "--network", os.devnull, "--out", theirs]) == ExitCode.BAD_INPUT
 
 
-def test_root_refuses_a_users_path_within_a_text_option(top: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    theirs = link(top / "users/link", top / "secret")
-    model = make(top / "roots/model")
+def test_root_refuses_a_users_path_within_a_text_option(
+    root_folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    theirs = link(root_folder / "users/link", root_folder / "secret")
+    model = make(root_folder / "roots/model")
     write(model / "config.json", user=USER)
     monkeypatch.setenv(CA_VARIABLE, str(theirs))
     for use, error in (
-        (lambda: model_cache.resolve_source(str(top / "users"), top / "roots/cache"), InvalidInputError),
-        (lambda: model_cache.resolve_source(str(model), top / "roots/cache"), InvalidInputError),
+        (
+            lambda: model_cache.resolve_source(str(root_folder / "users"), root_folder / "roots/cache"),
+            InvalidInputError,
+        ),
+        (lambda: model_cache.resolve_source(str(model), root_folder / "roots/cache"), InvalidInputError),
         (lambda: inner_cli.parse_named_files([f"new={theirs}"], "--adapter", ()), InvalidInputError),
         (lambda: inputs.read_json_object(theirs), CommandError),
-        (lambda: open_source(str(top / "users")), ArtifactSourceError),
+        (lambda: open_source(str(root_folder / "users")), ArtifactSourceError),
         (load_ssl_context, CaBundleError),
     ):
         with pytest.raises(error) as refused:
@@ -355,14 +392,16 @@ def test_root_refuses_a_users_path_within_a_text_option(top: Path, monkeypatch: 
         assert isinstance(refused.value.__cause__, UnsafePathError)
 
 
-def test_root_uses_no_path_through_another_process(top: Path) -> None:
+def test_root_uses_no_path_through_another_process(root_folder: Path) -> None:
     # Its owner can make it root's, by running a setuid program, after root has checked the path.
     with (
-        subprocess.Popen(["/bin/cat"], stdin=subprocess.PIPE, cwd=top / "roots", user=USER.pw_uid) as process,
+        subprocess.Popen(
+            ["/bin/cat"], stdin=subprocess.PIPE, cwd=root_folder / "roots", user=USER.pw_uid
+        ) as process,
         pytest.raises(UnsafePathError),
     ):
         privileges.require_delegated(Path(f"/proc/{process.pid}/cwd"), privileges.Account.lookup(USER.pw_uid))
-    require_root_only(Path(f"/proc/self/root{top}/secret"))
+    require_root_only(Path(f"/proc/self/root{root_folder}/secret"))
 
 
 def test_every_path_option_is_checked_or_opened_as_the_services_user() -> None:
@@ -387,8 +426,10 @@ def test_every_path_option_is_checked_or_opened_as_the_services_user() -> None:
     }
 
 
-def test_a_federations_processes_import_nothing_from_the_current_folder(top: Path) -> None:
-    write(top / "users/planted.py", user=USER)
-    environment = federation_environment(1, top)
-    done = subprocess.run([sys.executable, "-m", "planted"], cwd=top / "users", env=environment, check=False)
+def test_a_federations_processes_import_nothing_from_the_current_folder(root_folder: Path) -> None:
+    write(root_folder / "users/planted.py", user=USER)
+    environment = federation_environment(1, root_folder)
+    done = subprocess.run(
+        [sys.executable, "-m", "planted"], cwd=root_folder / "users", env=environment, check=False
+    )
     assert done.returncode == 1

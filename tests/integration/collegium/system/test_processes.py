@@ -82,7 +82,7 @@ def wait_until(condition: Callable[[], bool], what: str) -> None:
         time.sleep(0.02)
 
 
-def marked(identity: str) -> list[int]:
+def find_marked_processes(identity: str) -> list[int]:
     """Processes with the mark, found independently of the module under test."""
     found = []
     for folder in Path("/proc").iterdir():
@@ -124,16 +124,16 @@ def test_leaving_the_with_ends_daemons_in_their_own_sessions() -> None:
     with ProcessTree.create() as tree:
         tree.start([sys.executable, "-c", DAEMON], start_new_session=True)
         wait_until(lambda: len(tree.members()) == 2, "the daemon and its child run")
-        assert sorted(tree.members()) == sorted(marked(tree.identity))
-    assert marked(tree.identity) == []
+        assert sorted(tree.members()) == sorted(find_marked_processes(tree.identity))
+    assert find_marked_processes(tree.identity) == []
     assert not tree.has_watchdog
 
 
 def test_sigterm_comes_first_when_there_is_a_grace(tmp_path: Path) -> None:
-    said_goodbye = tmp_path / "goodbye"
+    goodbye_file = tmp_path / "goodbye"
     polite = (
         "import signal, sys, time, pathlib\n"
-        f"file = pathlib.Path({str(said_goodbye)!r})\n"
+        f"file = pathlib.Path({str(goodbye_file)!r})\n"
         "signal.signal(signal.SIGTERM, lambda *_: sys.exit(file.write_text('x') - 1))\n"
         "print('ready', flush=True)\n"
         "time.sleep(600)"
@@ -142,15 +142,15 @@ def test_sigterm_comes_first_when_there_is_a_grace(tmp_path: Path) -> None:
         daemon = tree.start([sys.executable, "-c", polite], stdout=subprocess.PIPE)
         assert daemon.stdout is not None
         daemon.stdout.readline()
-    assert said_goodbye.exists()
+    assert goodbye_file.exists()
     assert daemon.wait() == 0
 
 
 def test_what_is_started_within_the_grace_is_asked_too(tmp_path: Path) -> None:
-    said_goodbye = tmp_path / "goodbye"
+    goodbye_file = tmp_path / "goodbye"
     late = (
         "import signal, sys, time, pathlib\n"
-        f"file = pathlib.Path({str(said_goodbye)!r})\n"
+        f"file = pathlib.Path({str(goodbye_file)!r})\n"
         "signal.signal(signal.SIGTERM, lambda *_: sys.exit(file.write_text('x') - 1))\n"
         "signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})\n"
         "time.sleep(600)"
@@ -170,7 +170,7 @@ def test_what_is_started_within_the_grace_is_asked_too(tmp_path: Path) -> None:
         daemon = tree.start([sys.executable, "-c", stubborn], stdout=subprocess.PIPE)
         assert daemon.stdout is not None
         daemon.stdout.readline()
-    assert said_goodbye.exists()
+    assert goodbye_file.exists()
     assert daemon.wait() == 0
 
 
@@ -192,10 +192,10 @@ def test_a_process_that_becomes_another_program_is_not_gone(
 
 def test_when_the_supervisor_is_killed_the_guardian_ends_the_tree(scratch: Path) -> None:
     supervisor, identity, _ = start_and_read_identity(SUPERVISOR, str(scratch))
-    assert len(marked(identity)) == 4
+    assert len(find_marked_processes(identity)) == 4
     supervisor.kill()
     supervisor.wait()
-    wait_until(lambda: not marked(identity), "the tree is gone")
+    wait_until(lambda: not find_marked_processes(identity), "the tree is gone")
     wait_until(lambda: not scratch.exists(), "the scratch folder is gone")
 
 
@@ -206,7 +206,7 @@ def test_when_the_guardian_is_killed_the_supervisor_knows_and_can_still_stop() -
         assert tree.has_watchdog
         tree._watchdog.kill()
         wait_until(lambda: not tree.has_watchdog, "the death is noticed")
-    assert marked(tree.identity) == []
+    assert find_marked_processes(tree.identity) == []
 
 
 @pytest.mark.parametrize("exits", [True, False])
@@ -215,11 +215,14 @@ def test_the_parents_death_ends_the_tree_if_asked(scratch: Path, exits: bool) ->
     parent.kill()
     parent.wait()
     if exits:
-        wait_until(lambda: not marked(identity), "the tree is gone")
+        wait_until(lambda: not find_marked_processes(identity), "the tree is gone")
     else:
-        assert len(marked(identity)) == 4
+        assert len(find_marked_processes(identity)) == 4
         os.kill(supervisor, signal.SIGKILL)
-        wait_until(lambda: not marked(identity), "the guardian of the killed supervisor ended the tree")
+        wait_until(
+            lambda: not find_marked_processes(identity),
+            "the guardian of the killed supervisor ended the tree",
+        )
 
 
 def test_a_parent_that_died_before_the_tree_was_asked_for_is_noticed(scratch: Path) -> None:
@@ -257,9 +260,9 @@ def test_an_outer_tree_ends_an_inner_one_with_its_supervisor(scratch: Path) -> N
         )
         assert supervisor.stdout is not None
         inner = supervisor.stdout.readline().split()[0].decode()
-        assert len(marked(inner)) == 4
-    assert marked(inner) == []
-    assert marked(outer.identity) == []
+        assert len(find_marked_processes(inner)) == 4
+    assert find_marked_processes(inner) == []
+    assert find_marked_processes(outer.identity) == []
     assert supervisor.wait() == -signal.SIGKILL
 
 

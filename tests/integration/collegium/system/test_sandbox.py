@@ -110,7 +110,7 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
 
 
 @pytest.fixture(scope="module")
-def done(machine: Machine) -> dict[str, str]:
+def probe_results(machine: Machine) -> dict[str, str]:
     """What a confined process tried, and the error that each attempt ended with, "" for none."""
     kept = Sandbox(write=(machine.folder / "here",), connect_ports=(machine.port,))
     numbers = (machine.outsider, machine.port, machine.other_port)
@@ -120,12 +120,14 @@ def done(machine: Machine) -> dict[str, str]:
     return results
 
 
-def test_a_confined_process_works_with_what_is_its_own(done: dict[str, str]) -> None:
-    assert {name: done[name] for name in ALLOWED} == dict.fromkeys(ALLOWED, "")
+def test_a_confined_process_works_with_what_is_its_own(probe_results: dict[str, str]) -> None:
+    assert {name: probe_results[name] for name in ALLOWED} == dict.fromkeys(ALLOWED, "")
 
 
-def test_a_confined_process_reaches_nothing_of_others(done: dict[str, str], machine: Machine) -> None:
-    assert [name for name, error in done.items() if not error and name not in ALLOWED] == []
+def test_a_confined_process_reaches_nothing_of_others(
+    probe_results: dict[str, str], machine: Machine
+) -> None:
+    assert [name for name, error in probe_results.items() if not error and name not in ALLOWED] == []
     assert (machine.folder / "neighbour" / "record").read_text() == "neighbour"
 
 

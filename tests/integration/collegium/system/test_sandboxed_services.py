@@ -167,7 +167,7 @@ def test_without_a_signer_what_answers_the_hub_reads_the_key_itself(
     assert files["node/node.key"] in readable(kept, files.values())
 
 
-def reach_when_served(kit: Kit) -> Sandbox:
+def served_sandbox_profile(kit: Kit) -> Sandbox:
     """What the kit's processes keep, with the folders that its start makes."""
     reach = build_kit_profile(kit)
     make_workspace(kit, reach)
@@ -191,15 +191,15 @@ def test_a_site_reads_its_own_records_and_nothing_of_its_neighbour(federation: F
     others = {neighbour.data_folder / "train.jsonl", neighbour.policy_file, other_kit.key_file}
     others |= {federation.kits[name].key_file for name in ("server", "admin")}
 
-    assert readable(reach_when_served(kit), allowed | others) == allowed
-    assert readable(reach_when_served(federation.kits["server"]), allowed | others) == {
+    assert readable(served_sandbox_profile(kit), allowed | others) == allowed
+    assert readable(served_sandbox_profile(federation.kits["server"]), allowed | others) == {
         federation.kits["server"].key_file
     }
 
 
 def test_a_site_cannot_say_what_it_may_read_after_its_next_start(federation: Federation) -> None:
     kit = federation.kits["hospital-1"]
-    reach = reach_when_served(kit)
+    reach = served_sandbox_profile(kit)
     own_file = kit.site_files_folder / "hospital-1.json"
     before = own_file.read_bytes()
     script = """
@@ -231,7 +231,7 @@ def test_a_policy_among_files_of_others_opens_none_of_them(federation: Federatio
     secret = file.with_name("others")
     secret.write_text("a secret")
 
-    assert readable(reach_when_served(federation.kits["hospital-1"]), [file, secret]) == {file}
+    assert readable(served_sandbox_profile(federation.kits["hospital-1"]), [file, secret]) == {file}
 
 
 def test_temporary_files_of_a_node_have_short_paths_and_are_gone_at_its_next_start(

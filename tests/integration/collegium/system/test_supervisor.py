@@ -32,7 +32,7 @@ WITH_A_CHILD = 'sleep 600 & echo $$ $! >> "$0"; wait'
 WAIT_S = 60.0
 
 
-def lives(pid: int) -> bool:
+def is_alive(pid: int) -> bool:
     try:
         return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
@@ -51,12 +51,12 @@ def test_a_part_comes_back_and_nothing_is_left(tmp_path: Path, end: signal.Signa
         until(lambda: len(pids()) == 2, WAIT_S, "the part")
         psutil.Process(pids()[0]).kill()
         until(lambda: len(pids()) == 4, WAIT_S, "its second start")
-        assert [lives(pid) for pid in pids()] == [False, False, True, True]
+        assert [is_alive(pid) for pid in pids()] == [False, False, True, True]
         everything = [each.pid for each in psutil.Process(supervisor.pid).children(recursive=True)]
     finally:
         supervisor.send_signal(end)
     assert supervisor.wait(WAIT_S) == code
-    until(lambda: not any(map(lives, everything)), WAIT_S, "the end of all")
+    until(lambda: not any(map(is_alive, everything)), WAIT_S, "the end of all")
 
 
 def test_linked_programs_restart_together_and_a_fatal_exit_stops_all(tmp_path: Path) -> None:
@@ -64,7 +64,7 @@ def test_linked_programs_restart_together_and_a_fatal_exit_stops_all(tmp_path: P
         (tmp_path / name).touch()
     result = subprocess.run([sys.executable, "-c", UNTIL_FATAL], cwd=tmp_path, timeout=WAIT_S, check=False)
     assert result.returncode == 2
-    assert [lives(int(pid)) for pid in (tmp_path / "starts").read_text().split()] == [False, False]
+    assert [is_alive(int(pid)) for pid in (tmp_path / "starts").read_text().split()] == [False, False]
 
 
 @pytest.mark.parametrize(

@@ -167,13 +167,13 @@ def read_artifact(url: str) -> None:
     HttpSource(url).read(DIGEST, max_bytes=100)
 
 
-def ask_endpoint(url: str) -> None:
+def call_endpoint(url: str) -> None:
     Rpc(EndpointPool([url], max_bytes=100)).request("eth_chainId")
 
 
 @pytest.mark.parametrize(
     ("ask", "failure"),
-    [(read_artifact, ArtifactSourceError), (ask_endpoint, ChainError)],
+    [(read_artifact, ArtifactSourceError), (call_endpoint, ChainError)],
     ids=["artifact", "endpoint"],
 )
 def test_what_is_compressed_twice_is_never_unpacked(

@@ -25,8 +25,8 @@ def test_the_verifier_runs_after_a_plain_install(tmp_path: Path) -> None:
     pip = (sys.executable, "-m", "pip", "--python", tmp_path / "venv")
     run([*pip, "install", "--quiet", "--no-compile", f"{source}[verify]"])
 
-    said = run([bin_folder / "collegium", "verify", "--help"])
-    assert "--rpc-url" in said
+    output = run([bin_folder / "collegium", "verify", "--help"])
+    assert "--rpc-url" in output
     assert "--validator" in run([bin_folder / "collegium", "verdicts", "--help"])
     checked = run([bin_folder / "python", "-c", "import collegium.verify.cli, sys; print(*sys.modules)"])
     assert "collegium.verify.rounds" in checked.split()

@@ -32,7 +32,7 @@ RELAYER = "0x" + "c0" * 20
 
 
 @dataclass
-class Around:
+class MaintenanceRig:
     """The SuperLink and the relayer's account, and a worker that looks at them."""
 
     rig: Rig
@@ -64,7 +64,7 @@ class Around:
 
 
 @pytest.fixture
-def around(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Around]:
+def maintenance_rig(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[MaintenanceRig]:
     (tmp_path / "artifacts").mkdir()
     settings = Settings(
         flower_home=tmp_path,
@@ -72,22 +72,22 @@ def around(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Around]:
         artifact_folder=tmp_path / "artifacts",
         artifact_limit_bytes=1000,
     )
-    around = Around(Rig(tmp_path), settings)
+    maintenance_rig = MaintenanceRig(Rig(tmp_path), settings)
     monkeypatch.setattr(expiry_checks, "gas_price_wei", lambda _chain: 7)
-    monkeypatch.setattr(service, "fetch_superlink_nodes", around.nodes)
-    monkeypatch.setattr(service, "register_node", lambda _home, *key: around.keys.append(key))
-    monkeypatch.setattr(service, "unregister_node", lambda _home, place: around.keys.pop(place))
-    yield around
-    around.rig.close()
+    monkeypatch.setattr(service, "fetch_superlink_nodes", maintenance_rig.nodes)
+    monkeypatch.setattr(service, "register_node", lambda _home, *key: maintenance_rig.keys.append(key))
+    monkeypatch.setattr(service, "unregister_node", lambda _home, place: maintenance_rig.keys.pop(place))
+    yield maintenance_rig
+    maintenance_rig.rig.close()
 
 
 def test_the_coordinators_token_is_renewed_and_the_one_at_work_stays_good(
-    around: Around, tmp_path: Path
+    maintenance_rig: MaintenanceRig, tmp_path: Path
 ) -> None:
-    rig, file, seen = around.rig, tmp_path / "token", []
+    rig, file, seen = maintenance_rig.rig, tmp_path / "token", []
     for days in (0, 44, 2):
         rig.clock.unix_s += days * DAY_S
-        around.run_due_checks()
+        maintenance_rig.run_due_checks()
         seen.append(file.read_text().strip())
     assert seen[0] == seen[1] != seen[2]
     for token in seen:
@@ -98,15 +98,17 @@ def test_the_coordinators_token_is_renewed_and_the_one_at_work_stays_good(
     assert file.stat().st_mode & 0o777 == 0o640
 
 
-def test_a_round_waits_for_coordinator_gas_and_nodes_and_says_which(around: Around, tmp_path: Path) -> None:
-    rig, everybody, sound = around.rig, around.online, around.settings
-    around.online = None
-    around.run_due_checks()
+def test_a_round_waits_for_coordinator_gas_and_nodes_and_says_which(
+    maintenance_rig: MaintenanceRig, tmp_path: Path
+) -> None:
+    rig, everybody, sound = maintenance_rig.rig, maintenance_rig.online, maintenance_rig.settings
+    maintenance_rig.online = None
+    maintenance_rig.run_due_checks()
     rig.start_task()
 
-    def waits_for(words: str) -> None:
-        (warning,) = around.run_due_checks()
-        assert words in warning
+    def waits_for(fragment: str) -> None:
+        (warning,) = maintenance_rig.run_due_checks()
+        assert fragment in warning
         for _ in range(3):
             rig.clock.unix_s += 10
             rig.worker.reconciler.run_once()
@@ -114,25 +116,29 @@ def test_a_round_waits_for_coordinator_gas_and_nodes_and_says_which(around: Arou
         assert rig.get("/v1/tasks/1/rounds")["items"] == []
 
     waits_for("SuperLink")
-    around.online = {NETWORKS[0].address, RELAYER}
+    maintenance_rig.online = {NETWORKS[0].address, RELAYER}
     waits_for("1 of these are connected")
-    around.online, around.rounds_of_gas = everybody, 0
+    maintenance_rig.online, maintenance_rig.rounds_of_gas = everybody, 0
     waits_for(f"pay {RELAYER}")
-    around.rounds_of_gas = 1000
-    around.settings = sound.model_copy(update={"coordinator_token_file": tmp_path / "gone" / "token"})
+    maintenance_rig.rounds_of_gas = 1000
+    maintenance_rig.settings = sound.model_copy(
+        update={"coordinator_token_file": tmp_path / "gone" / "token"}
+    )
     waits_for("token cannot be renewed")
-    around.settings = sound
-    assert around.run_due_checks() == []
+    maintenance_rig.settings = sound
+    assert maintenance_rig.run_due_checks() == []
     rig.worker.reconciler.run_once()
     rig.step_until(lambda: rig.get("/v1/tasks/1/rounds")["items"])
 
 
-def test_a_task_that_lacks_approvals_is_a_warning_and_no_trouble_of_the_hub(around: Around) -> None:
-    rig = around.rig
+def test_a_task_that_lacks_approvals_is_a_warning_and_no_trouble_of_the_hub(
+    maintenance_rig: MaintenanceRig,
+) -> None:
+    rig = maintenance_rig.rig
     rig.admit_networks()
     rig.execute_create_task()
     rig.step_until(lambda: rig.get("/v1/tasks")["items"])
-    (warning,) = around.run_due_checks()
+    (warning,) = maintenance_rig.run_due_checks()
     assert "0 have approved it" in warning
     found = rig.get("/v1/overview")
     assert "approvals" in [each["kind"] for each in found["decisions"]]
@@ -140,28 +146,30 @@ def test_a_task_that_lacks_approvals_is_a_warning_and_no_trouble_of_the_hub(arou
 
 
 def test_what_ends_is_said_weeks_before(
-    around: Around, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    maintenance_rig: MaintenanceRig, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    rig, now_unix_s = around.rig, SystemClock().now_unix_s()
+    rig, now_unix_s = maintenance_rig.rig, SystemClock().now_unix_s()
     ensure_ca(authority := tmp_path / "ca.pem")
     rig.artifacts.put(sha256_digest(bytes(600)), [bytes(600)])
-    around.settings = around.settings.model_copy(update={"ca_file": authority, "artifact_quota_bytes": 2000})
-    rig.clock.unix_s, around.rounds_of_gas = now_unix_s, 29
-    disk, gas = around.run_due_checks()
+    maintenance_rig.settings = maintenance_rig.settings.model_copy(
+        update={"ca_file": authority, "artifact_quota_bytes": 2000}
+    )
+    rig.clock.unix_s, maintenance_rig.rounds_of_gas = now_unix_s, 29
+    disk, gas = maintenance_rig.run_due_checks()
     assert "artifact_quota_bytes" in disk
     assert "29 rounds" in gas
 
-    rig.clock.unix_s, around.rounds_of_gas = now_unix_s + (3650 - 29 - 61) * DAY_S, 30
+    rig.clock.unix_s, maintenance_rig.rounds_of_gas = now_unix_s + (3650 - 29 - 61) * DAY_S, 30
     token = TokenService(rig.database, rig.clock).issue("auditor", "lasts 90 days")
-    assert around.run_due_checks() == []
+    assert maintenance_rig.run_due_checks() == []
     rig.clock.unix_s += 61 * DAY_S
-    certificate, tokens = around.run_due_checks()
+    certificate, tokens = maintenance_rig.run_due_checks()
     assert "CA" in certificate
     assert "tokens rotate" in tokens
     assert caplog.messages.count(certificate) == 1
-    figures = rig.anonymous.get("/metrics", headers={"Authorization": f"Bearer {token}"}).text
-    assert 'collegium_warning{subject="certificates"} 1' in figures
-    assert 'collegium_warning{subject="gas"} 0' in figures
+    metrics = rig.anonymous.get("/metrics", headers={"Authorization": f"Bearer {token}"}).text
+    assert 'collegium_warning{subject="certificates"} 1' in metrics
+    assert 'collegium_warning{subject="gas"} 0' in metrics
 
 
 def test_the_gas_of_a_round_is_not_underrated() -> None:
@@ -170,14 +178,14 @@ def test_the_gas_of_a_round_is_not_underrated() -> None:
 
 
 def test_a_flower_key_is_registered_once_when_the_council_has_admitted_its_node(
-    around: Around, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    maintenance_rig: MaintenanceRig, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    rig = around.rig
+    rig = maintenance_rig.rig
     rig.post("/v1/enrolments", statement(invite(rig)))
     rig.index_council()
     action = rig.post("/v1/enrolments/1/approval", {})["action"]
-    around.run_due_checks()
-    assert around.keys == []
+    maintenance_rig.run_due_checks()
+    assert maintenance_rig.keys == []
     rig.sign_action(rig.get(f"/v1/governance-actions/{action}"))
     rig.step_until(lambda: rig.get("/v1/nodes")["items"])
 
@@ -187,20 +195,22 @@ def test_a_flower_key_is_registered_once_when_the_council_has_admitted_its_node(
     with monkeypatch.context() as patch:
         patch.setattr(service, "register_node", refuse)
         patch.setitem(service._INTERVALS_S, "nodes", 0)
-        assert around.run_due_checks() == []
-        around.upkeep.run_due_checks()
+        assert maintenance_rig.run_due_checks() == []
+        maintenance_rig.upkeep.run_due_checks()
     assert sum("could not be registered" in line for line in caplog.messages) == 1, "not again at once"
     for _ in range(2):
-        around.run_due_checks()
-    assert around.keys == [(ACCOUNT, FLOWER_KEY)]
+        maintenance_rig.run_due_checks()
+    assert maintenance_rig.keys == [(ACCOUNT, FLOWER_KEY)]
 
 
-def test_a_dismissed_nodes_flower_key_goes_at_once_also_during_a_round(around: Around) -> None:
-    rig, (dismissed, other) = around.rig, (each.address for each in NETWORKS[:2])
-    around.keys += [(dismissed, "a key"), (other, "another"), (RELAYER, "registered by hand")]
-    around.run_due_checks()
+def test_a_dismissed_nodes_flower_key_goes_at_once_also_during_a_round(
+    maintenance_rig: MaintenanceRig,
+) -> None:
+    rig, (dismissed, other) = maintenance_rig.rig, (each.address for each in NETWORKS[:2])
+    maintenance_rig.keys += [(dismissed, "a key"), (other, "another"), (RELAYER, "registered by hand")]
+    maintenance_rig.run_due_checks()
     rig.start_task(rounds=1)
     rig.round_in("training")
     rig.execute_action(Dismiss(node=dismissed))
-    around.run_due_checks()
-    assert [node for node, _ in around.keys] == [other, RELAYER]
+    maintenance_rig.run_due_checks()
+    assert [node for node, _ in maintenance_rig.keys] == [other, RELAYER]

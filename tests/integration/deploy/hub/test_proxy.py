@@ -37,7 +37,7 @@ from tests.support.certificates import self_signed
 from tests.support.flower_rig import BINARIES, FlowerRig, free_port, until
 from tier_global.flower.bundle import APP_FOLDER
 
-OF_A_NODE = frozenset(
+NODE_CALLS = frozenset(
     f"/v1/fleet/{name}"
     for name in (
         "activate-node",
@@ -54,9 +54,9 @@ OF_A_NODE = frozenset(
 )
 REFUSED = ("/v1/control/", "/v1/runtime/", "/v1/fleet/register-node", "/v1/fleet/unregister-node")
 """Calls that start programs, read results, or register nodes: for the hub's own machine."""
-OF_NO_INTEREST = ("/health", "/docs", "/openapi.json")
+NOT_FORWARDED = ("/health", "/docs", "/openapi.json")
 """The hub's API answers at these addresses, and the SuperLink is not asked."""
-REQUESTS_AT_ONCE, PIECES_OF_ONE = 500, 32
+REQUEST_BURST, MAX_CHUNKS_PER_NODE = 500, 32
 """As the proxy's file has them."""
 Keys = tuple[ec.EllipticCurvePrivateKey, ec.EllipticCurvePrivateKey]
 
@@ -69,7 +69,7 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FlowerRig]:
 
 
 @pytest.fixture(scope="module")
-def outside(rig: FlowerRig) -> Iterator[httpx.Client]:
+def outside_client(rig: FlowerRig) -> Iterator[httpx.Client]:
     """Somebody who reaches the port that nodes dial."""
     assert rig.tls is not None
     trust = ssl.create_default_context(cafile=rig.tls[0])
@@ -78,21 +78,21 @@ def outside(rig: FlowerRig) -> Iterator[httpx.Client]:
 
 
 def test_every_call_of_the_installed_superlink_is_judged_and_treated_so(
-    rig: FlowerRig, outside: httpx.Client
+    rig: FlowerRig, outside_client: httpx.Client
 ) -> None:
     calls = {
         (method, context.route.path)
         for context in iter_route_contexts(create_app().routes)
         for method in context.route.methods or ()
-        if not context.route.path.startswith(OF_NO_INTEREST)
+        if not context.route.path.startswith(NOT_FORWARDED)
     }
-    assert {path for _, path in calls} > OF_A_NODE
-    unjudged = {path for _, path in calls if path not in OF_A_NODE and not path.startswith(REFUSED)}
+    assert {path for _, path in calls} > NODE_CALLS
+    unjudged = {path for _, path in calls if path not in NODE_CALLS and not path.startswith(REFUSED)}
     assert not unjudged, "does a node need them? say so here and in deploy/proxy/nginx.conf.template"
     headers = {"Content-Type": PROTOBUF_MEDIA_TYPE}
     for method, path in sorted(calls):
-        status = outside.request(method, path, headers=headers).status_code
-        assert status == (401 if path in OF_A_NODE else 403), (method, path)
+        status = outside_client.request(method, path, headers=headers).status_code
+        assert status == (401 if path in NODE_CALLS else 403), (method, path)
     assert "POST /v1/fleet/" not in rig.log_of("superlink"), "strangers fill the log"
 
 
@@ -109,15 +109,15 @@ def test_every_call_of_the_installed_superlink_is_judged_and_treated_so(
     ],
 )
 def test_no_spelling_of_a_path_reaches_the_control_api(rig: FlowerRig, path: str) -> None:
-    answer = raw_answer(rig, f"POST {path} HTTP/1.1\r\nHost: hub\r\nContent-Length: 0\r\n\r\n")
+    response = raw_response(rig, f"POST {path} HTTP/1.1\r\nHost: hub\r\nContent-Length: 0\r\n\r\n")
     # 502: it went to the hub's API, which is not there.
-    assert answer.split()[1] in (b"400", b"403", b"502")
+    assert response.split()[1] in (b"400", b"403", b"502")
 
 
 def test_no_line_break_reaches_the_superlink(rig: FlowerRig) -> None:
     for call in ("pull-messages", "push-messages", "activate-node"):
         head = f"POST /v1/fleet/{call}%0a HTTP/1.1\r\nHost: hub\r\nContent-Length: 0\r\n\r\n"
-        assert raw_answer(rig, head).split()[1] == b"403"
+        assert raw_response(rig, head).split()[1] == b"403"
 
 
 def test_flwr_is_refused_from_outside_whatever_it_asks_for(rig: FlowerRig, tmp_path: Path) -> None:
@@ -147,10 +147,10 @@ def test_flwr_is_refused_from_outside_whatever_it_asks_for(rig: FlowerRig, tmp_p
         return done.stdout + done.stderr
 
     with ThreadPoolExecutor(2) as pool:
-        answers = list(pool.map(lambda arguments: flwr(arguments, tmp_path), attempts))
+        responses = list(pool.map(lambda arguments: flwr(arguments, tmp_path), attempts))
         assert "403" not in flwr(("list", CONNECTION), rig.client_home)
-    for arguments, answer in zip(attempts, answers, strict=True):
-        assert "403" in answer, (arguments, answer)
+    for arguments, response in zip(attempts, responses, strict=True):
+        assert "403" in response, (arguments, response)
 
 
 @pytest.fixture(scope="module")
@@ -175,27 +175,27 @@ def register(rig: FlowerRig, folder: Path) -> ec.EllipticCurvePrivateKey:
     return private
 
 
-def named(key: ec.EllipticCurvePrivateKey) -> dict[str, str]:
+def identity_header(key: ec.EllipticCurvePrivateKey) -> dict[str, str]:
     """The header that says whose request it is, and does not prove it."""
     return {"flwr-public-key": base64.b64encode(public_key_to_bytes(key.public_key())).decode()}
 
 
-def test_a_request_has_the_size_that_its_call_needs(outside: httpx.Client, keys: Keys) -> None:
+def test_a_request_has_the_size_that_its_call_needs(outside_client: httpx.Client, keys: Keys) -> None:
     for name, max_bytes in (("get-fab", 4 << 10), ("push-messages", 16 << 10), ("push-object", 80 << 10)):
         path = f"/v1/fleet/{name}"
-        headers = {"Content-Type": PROTOBUF_MEDIA_TYPE} | named(keys[0])
-        assert outside.post(path, content=bytes(max_bytes + 1), headers=headers).status_code == 413
-        assert outside.post(path, content=bytes(max_bytes), headers=headers).status_code in (400, 401)
+        headers = {"Content-Type": PROTOBUF_MEDIA_TYPE} | identity_header(keys[0])
+        assert outside_client.post(path, content=bytes(max_bytes + 1), headers=headers).status_code == 413
+        assert outside_client.post(path, content=bytes(max_bytes), headers=headers).status_code in (400, 401)
 
 
 @pytest.fixture(scope="module")
 def member(rig: FlowerRig, keys: Keys) -> Iterator[tuple[FleetHttpClient, Node]]:
     """A registered node's own way to the SuperLink, for whoever holds its key."""
-    with calling(rig, keys[0]) as client:
-        yield client, activated(client, keys[0])
+    with supernode_stub(rig, keys[0]) as client:
+        yield client, activate_node(client, keys[0])
 
 
-def calling(rig: FlowerRig, key: ec.EllipticCurvePrivateKey) -> FleetHttpClient:
+def supernode_stub(rig: FlowerRig, key: ec.EllipticCurvePrivateKey) -> FleetHttpClient:
     """What a SuperNode calls the SuperLink with."""
     assert rig.tls is not None
     return FleetHttpClient.from_server_address(
@@ -206,7 +206,7 @@ def calling(rig: FlowerRig, key: ec.EllipticCurvePrivateKey) -> FleetHttpClient:
     )
 
 
-def activated(client: FleetHttpClient, key: ec.EllipticCurvePrivateKey) -> Node:
+def activate_node(client: FleetHttpClient, key: ec.EllipticCurvePrivateKey) -> Node:
     """The node as the SuperLink knows it, once it has come."""
     request = ActivateNodeRequest(public_key=public_key_to_bytes(key.public_key()), heartbeat_interval=30)
     return Node(node_id=client.ActivateNode(request).node_id)
@@ -220,8 +220,8 @@ def test_a_member_announces_answers_in_its_own_name_and_nothing_else(
     as_the_hub = Metadata(message_id=name, src_node_id=1, dst_node_id=node.node_id, run_id=7)
     as_another = Metadata(message_id=name, src_node_id=5, reply_to_message_id=other)
     own = Metadata(message_id=name, src_node_id=node.node_id, reply_to_message_id=other, run_id=7)
-    piece = ObjectTree(object_id=other)
-    doubling = ObjectTree(object_id=name, children=[ObjectTree(object_id=other, children=[piece]), piece])
+    chunk = ObjectTree(object_id=other)
+    doubling = ObjectTree(object_id=name, children=[ObjectTree(object_id=other, children=[chunk]), chunk])
 
     def announce(metadata: Metadata, tree: ObjectTree) -> int:
         request = PushMessagesRequest(
@@ -229,61 +229,63 @@ def test_a_member_announces_answers_in_its_own_name_and_nothing_else(
         )
         with pytest.raises(httpx.HTTPStatusError) as refusal:
             client.PushMessages(request)
-        answers.append(refusal.value.response.text)
+        responses.append(refusal.value.response.text)
         return refusal.value.response.status_code
 
-    answers: list[str] = []
+    responses: list[str] = []
     plain = ObjectTree(object_id=name)
     assert announce(as_the_hub, plain) == 400
     assert announce(as_another, plain) == 400
     assert announce(own, doubling) == 400
     # This is an answer; Flower finds nothing in it.
     assert announce(own, plain) == 400
-    assert "could not process" in answers[-1]
+    assert "could not process" in responses[-1]
 
 
 def test_a_node_that_asks_too_often_is_told_so_and_others_at_its_address_are_not(
-    outside: httpx.Client, keys: Keys
+    outside_client: httpx.Client, keys: Keys
 ) -> None:
     # The proxy counts a request before it looks whether the call takes its method.
     def status_of(key: ec.EllipticCurvePrivateKey) -> int:
-        return outside.get("/v1/fleet/get-run", headers=named(key)).status_code
+        return outside_client.get("/v1/fleet/get-run", headers=identity_header(key)).status_code
 
-    answers = 0
+    responses = 0
     while status_of(keys[1]) == 403:
-        answers += 1
-        assert answers < 100 * REQUESTS_AT_ONCE, "nobody counts"
-    assert answers >= REQUESTS_AT_ONCE
+        responses += 1
+        assert responses < 100 * REQUEST_BURST, "nobody counts"
+    assert responses >= REQUEST_BURST
     assert status_of(keys[0]) == 403
 
 
 def test_who_knows_a_nodes_public_key_keeps_it_not_out_from_elsewhere(
-    rig: FlowerRig, outside: httpx.Client, keys: Keys
+    rig: FlowerRig, outside_client: httpx.Client, keys: Keys
 ) -> None:
     """An auditor's token is enough to read it, and the proxy cannot check a signature."""
     assert rig.tls is not None
     trust = ssl.create_default_context(cafile=rig.tls[0])
     elsewhere = httpx.HTTPTransport(verify=trust, local_address="127.0.0.2")
-    with httpx.Client(base_url=outside.base_url, transport=elsewhere, timeout=30) as thief:
-        while thief.get("/v1/fleet/get-run", headers=named(keys[0])).status_code != 503:
+    with httpx.Client(base_url=outside_client.base_url, transport=elsewhere, timeout=30) as thief:
+        while thief.get("/v1/fleet/get-run", headers=identity_header(keys[0])).status_code != 503:
             continue
         for _ in range(100):
-            thief.get("/v1/fleet/get-run", headers=named(keys[0]))
-            assert outside.get("/v1/fleet/get-run", headers=named(keys[0])).status_code == 403
+            thief.get("/v1/fleet/get-run", headers=identity_header(keys[0]))
+            assert (
+                outside_client.get("/v1/fleet/get-run", headers=identity_header(keys[0])).status_code == 403
+            )
 
 
 def test_pieces_that_trickle_keep_no_other_node_at_the_address_out(
-    rig: FlowerRig, outside: httpx.Client, keys: Keys
+    rig: FlowerRig, outside_client: httpx.Client, keys: Keys
 ) -> None:
     """A piece is read whole before the SuperLink can say whose it is."""
     assert rig.tls is not None
     trust, begun = ssl.create_default_context(cafile=rig.tls[0]), "POST /v1/fleet/push-object HTTP/1.1\r\n"
-    begun += f"Host: hub\r\nflwr-public-key: {named(keys[1])['flwr-public-key']}\r\n"
+    begun += f"Host: hub\r\nflwr-public-key: {identity_header(keys[1])['flwr-public-key']}\r\n"
     begun += f"Content-Length: {64 << 10}\r\n\r\nx"
 
     with ExitStack() as open_ones:
         slow = []
-        for _ in range(PIECES_OF_ONE + 1):
+        for _ in range(MAX_CHUNKS_PER_NODE + 1):
             plain = socket.create_connection(("127.0.0.1", rig.proxy_port), 10)
             slow.append(open_ones.enter_context(trust.wrap_socket(plain, server_hostname="localhost")))
             slow[-1].sendall(begun.encode())
@@ -297,38 +299,38 @@ def test_pieces_that_trickle_keep_no_other_node_at_the_address_out(
             return b""
 
         until(lambda: said().startswith(b"HTTP/1.1 503"), 30, "the proxy to refuse one piece more")
-        answer = outside.post("/v1/fleet/push-object", headers=named(keys[0]))
-        assert answer.status_code != 503
+        response = outside_client.post("/v1/fleet/push-object", headers=identity_header(keys[0]))
+        assert response.status_code != 503
 
 
 def test_strangers_keep_no_member_at_their_own_address_out(
-    rig: FlowerRig, outside: httpx.Client, keys: Keys, member: tuple[FleetHttpClient, Node]
+    rig: FlowerRig, outside_client: httpx.Client, keys: Keys, member: tuple[FleetHttpClient, Node]
 ) -> None:
     with ExitStack() as open_ones:
         for begun in [b"", b"\x16\x03\x01"] * 700:
-            stranger = socket.create_connection(("127.0.0.1", rig.proxy_port), 10)
-            open_ones.enter_context(stranger).sendall(begun)
+            unauthenticated = socket.create_connection(("127.0.0.1", rig.proxy_port), 10)
+            open_ones.enter_context(unauthenticated).sendall(begun)
         nobody = {"flwr-public-key": "x" * 288}
-        for _ in range(3 * REQUESTS_AT_ONCE):
-            assert outside.post("/v1/fleet/pull-messages", headers=nobody).status_code == 401
-        with calling(rig, keys[0]) as newly_connected:
+        for _ in range(3 * REQUEST_BURST):
+            assert outside_client.post("/v1/fleet/pull-messages", headers=nobody).status_code == 401
+        with supernode_stub(rig, keys[0]) as newly_connected:
             alive = SendNodeHeartbeatRequest(node=member[1], heartbeat_interval=30)
             assert newly_connected.SendNodeHeartbeat(alive).success
 
 
 def test_who_says_nothing_gives_way_when_there_are_too_many(rig: FlowerRig, tmp_path: Path) -> None:
-    port, most = free_port(), 64
+    port, limit = free_port(), 64
     settings = replace(rig.proxy_settings, proxy_folder=tmp_path, proxy_listen=f"127.0.0.1:{port}")
     settings.write()
     file = tmp_path / "nginx.conf"
     few = file.read_text().replace("worker_processes 2;", "worker_processes 1;")
-    file.write_text(re.sub("worker_connections [0-9]+;", f"worker_connections {most};", few))
+    file.write_text(re.sub("worker_connections [0-9]+;", f"worker_connections {limit};", few))
     with ExitStack() as open_ones:
         nginx = subprocess.Popen(settings.command())
         open_ones.callback(nginx.wait)
         open_ones.callback(nginx.terminate)
         until(lambda: accepts("127.0.0.1", port), 30, "the proxy")
-        for _ in range(3 * most):
+        for _ in range(3 * limit):
             open_ones.enter_context(socket.create_connection(("127.0.0.1", port), 10))
         assert rig.tls is not None
         trust = ssl.create_default_context(cafile=rig.tls[0])
@@ -345,8 +347,8 @@ def test_nobody_keeps_a_place_by_one_request_after_the_other(rig: FlowerRig) -> 
 def test_a_superlink_that_starts_again_knows_its_nodes(rig: FlowerRig, keys: Keys) -> None:
     rig.kill("superlink")
     rig.start_superlink()
-    with calling(rig, keys[1]) as client:
-        assert activated(client, keys[1]).node_id
+    with supernode_stub(rig, keys[1]) as client:
+        assert activate_node(client, keys[1]).node_id
 
 
 def accepts(address: str, port: int) -> bool:
@@ -358,9 +360,9 @@ def accepts(address: str, port: int) -> bool:
 
 
 @pytest.fixture(scope="module")
-def arrived(rig: FlowerRig) -> Iterator["queue.Queue[bytes]"]:
+def received_bodies(rig: FlowerRig) -> Iterator["queue.Queue[bytes]"]:
     """What an API behind the proxy has got of bodies; it answers with the headers, then with what comes."""
-    pieces: queue.Queue[bytes] = queue.Queue()
+    chunks: queue.Queue[bytes] = queue.Queue()
 
     async def api(scope: Any, receive: Any, send: Any) -> None:
         assert scope["type"] == "http"
@@ -368,7 +370,7 @@ def arrived(rig: FlowerRig) -> Iterator["queue.Queue[bytes]"]:
         headers = b"".join(b"%s: %s\n" % header for header in scope["headers"])
         await send({"type": "http.response.body", "body": headers, "more_body": True})
         while (message := await receive())["type"] == "http.request":
-            pieces.put(message["body"])
+            chunks.put(message["body"])
             if not message["more_body"]:
                 break
         await send({"type": "http.response.body", "body": b"the end"})
@@ -378,13 +380,13 @@ def arrived(rig: FlowerRig) -> Iterator["queue.Queue[bytes]"]:
     thread = threading.Thread(target=server.run)
     thread.start()
     until(lambda: server.started, 30, "the API")
-    yield pieces
+    yield chunks
     server.should_exit = True
     thread.join(30)
 
 
 def test_the_api_gets_what_comes_as_it_comes_and_answers_so(
-    outside: httpx.Client, arrived: "queue.Queue[bytes]"
+    outside_client: httpx.Client, received_bodies: "queue.Queue[bytes]"
 ) -> None:
     """Streams of events, and uploads that are continued where they broke off."""
     goes_on = threading.Event()
@@ -395,12 +397,12 @@ def test_the_api_gets_what_comes_as_it_comes_and_answers_so(
         yield b"second"
 
     with ThreadPoolExecutor(1) as pool:
-        answer = pool.submit(outside.put, "/v1/artifacts/0x12", content=body())
-        assert arrived.get(timeout=30) == b"first"
+        response = pool.submit(outside_client.put, "/v1/artifacts/0x12", content=body())
+        assert received_bodies.get(timeout=30) == b"first"
         goes_on.set()
-        assert answer.result().text.endswith("the end")
+        assert response.result().text.endswith("the end")
 
-    with outside.stream("GET", "/v1/events", headers={"X-Forwarded-For": "192.0.2.1"}) as events:
+    with outside_client.stream("GET", "/v1/events", headers={"X-Forwarded-For": "192.0.2.1"}) as events:
         headers = next(events.iter_text()).lower()
     assert "x-forwarded-for: 127.0.0.1\n" in headers
     assert "x-forwarded-proto: https\n" in headers
@@ -408,10 +410,10 @@ def test_the_api_gets_what_comes_as_it_comes_and_answers_so(
 
 
 def test_the_api_gets_no_large_headers_and_no_large_bodies(
-    outside: httpx.Client, arrived: "queue.Queue[bytes]"
+    outside_client: httpx.Client, received_bodies: "queue.Queue[bytes]"
 ) -> None:
-    assert outside.get("/v1/tasks", headers={"X-Long": "x" * 9_000}).status_code == 400
-    assert outside.post("/v1/tasks", content=bytes((1 << 20) + 1)).status_code == 413
+    assert outside_client.get("/v1/tasks", headers={"X-Long": "x" * 9_000}).status_code == 400
+    assert outside_client.post("/v1/tasks", content=bytes((1 << 20) + 1)).status_code == 413
 
 
 def test_without_nginx_one_is_told_what_to_install(rig: FlowerRig, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -420,7 +422,7 @@ def test_without_nginx_one_is_told_what_to_install(rig: FlowerRig, monkeypatch: 
         rig.proxy_settings.command()
 
 
-def raw_answer(rig: FlowerRig, request: str) -> bytes:
+def raw_response(rig: FlowerRig, request: str) -> bytes:
     """What the proxy answers to a request that no client would write."""
     assert rig.tls is not None
     trust = ssl.create_default_context(cafile=rig.tls[0])

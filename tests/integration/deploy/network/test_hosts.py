@@ -17,12 +17,12 @@ from tests.support.network_hosts import Host, NetworkHosts
 pytestmark = pytest.mark.usefixtures("namespaces")
 
 PORT = 7000
-PATIENCE_S = 20.0
+DEADLINE_S = 20.0
 SILENCE_S = 0.3
 """What arrives between two hosts of one machine arrives sooner."""
 
 # Makes hosts, starts a process on one of them, says both ids, and waits to be killed.
-MAKER = """
+HOST_CREATOR = """
 import subprocess, sys, time
 from tests.support.network_hosts import NetworkHosts
 with NetworkHosts.create("left", "right") as hosts:
@@ -37,23 +37,23 @@ with NetworkHosts.create("left", "right") as hosts:
 def listening(host: Host) -> Iterator[socket.socket]:
     with host.entered():
         listener = socket.create_server((host.address, PORT))
-    listener.settimeout(PATIENCE_S)
+    listener.settimeout(DEADLINE_S)
     with listener:
         yield listener
 
 
-def call(source: Host, target: Host, timeout_s: float = PATIENCE_S) -> socket.socket:
+def connect(source: Host, target: Host, timeout_s: float = DEADLINE_S) -> socket.socket:
     with source.entered():
         return socket.create_connection((target.address, PORT), timeout_s)
 
 
-def namespace_of(process: int | str) -> str:
+def read_namespace(process: int | str) -> str:
     return os.readlink(f"/proc/{process}/ns/net")
 
 
 def test_each_host_has_its_own_address() -> None:
     with NetworkHosts.create("left", "right") as hosts, listening(hosts["left"]) as listener:
-        with call(hosts["right"], hosts["left"]):
+        with connect(hosts["right"], hosts["left"]):
             connection, (address, _) = listener.accept()
             connection.close()
         assert address == hosts["right"].address != hosts["left"].address
@@ -72,13 +72,13 @@ def test_nothing_of_the_machine_is_within_reach() -> None:
             hosts["left"].entered(),
             pytest.raises(ConnectionRefusedError),
         ):
-            socket.create_connection(here.getsockname(), PATIENCE_S)
+            socket.create_connection(here.getsockname(), DEADLINE_S)
 
 
 def test_a_host_that_is_cut_off_is_silent_and_comes_back() -> None:
     """No connection is reset, and what was said meanwhile arrives afterwards; the others notice nothing."""
     with NetworkHosts.create("left", "right", "other") as hosts, listening(hosts["left"]) as listener:
-        with call(hosts["right"], hosts["left"]) as caller:
+        with connect(hosts["right"], hosts["left"]) as caller:
             answerer, _ = listener.accept()
             with answerer:
                 hosts.cut("right")
@@ -88,18 +88,18 @@ def test_a_host_that_is_cut_off_is_silent_and_comes_back() -> None:
                     end.settimeout(SILENCE_S)
                     with pytest.raises(TimeoutError):
                         end.recv(1)
-                    end.settimeout(PATIENCE_S)
+                    end.settimeout(DEADLINE_S)
                 for source, target in (("right", "left"), ("other", "right")):
                     with pytest.raises(TimeoutError):
-                        call(hosts[source], hosts[target], SILENCE_S)
-                call(hosts["other"], hosts["left"]).close()
+                        connect(hosts[source], hosts[target], SILENCE_S)
+                connect(hosts["other"], hosts["left"]).close()
                 assert not hosts.has_caught_up("right")
                 assert not hosts.has_caught_up("left")
                 assert hosts.has_caught_up("other")
                 hosts.heal("right")
                 assert (answerer.recv(10), caller.recv(10)) == (b"ask", b"answer")
-                until(lambda: hosts.has_caught_up("right"), PATIENCE_S, "all to be acknowledged")
-        call(hosts["right"], hosts["left"]).close()
+                until(lambda: hosts.has_caught_up("right"), DEADLINE_S, "all to be acknowledged")
+        connect(hosts["right"], hosts["left"]).close()
 
 
 def test_a_cut_and_a_healing_may_be_repeated() -> None:
@@ -108,33 +108,33 @@ def test_a_cut_and_a_healing_may_be_repeated() -> None:
         hosts.cut("left")
         hosts.heal("left")
         hosts.heal("left")
-        call(hosts["right"], hosts["left"]).close()
+        connect(hosts["right"], hosts["left"]).close()
 
 
 def test_what_is_started_on_a_host_is_there() -> None:
-    machine = namespace_of("thread-self")
+    machine = read_namespace("thread-self")
     with NetworkHosts.create("left", "right") as hosts:
         with hosts["left"].entered():
-            host = namespace_of("thread-self")
+            host = read_namespace("thread-self")
             child = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
         with child:
-            assert namespace_of(child.pid) == host != machine
+            assert read_namespace(child.pid) == host != machine
             child.communicate(b"\n")
-    assert namespace_of("thread-self") == machine
+    assert read_namespace("thread-self") == machine
 
 
 def test_killed_hosts_leave_only_what_runs_on_them() -> None:
-    with subprocess.Popen([sys.executable, "-c", MAKER], stdout=subprocess.PIPE) as maker:
+    with subprocess.Popen([sys.executable, "-c", HOST_CREATOR], stdout=subprocess.PIPE) as maker:
         assert maker.stdout is not None
         child = int(maker.stdout.readline())
-        namespace = namespace_of(child)
+        namespace = read_namespace(child)
         maker.kill()
     try:
-        assert namespace != namespace_of("self")
+        assert namespace != read_namespace("self")
         assert processes_in(namespace) == [child]
     finally:
         os.kill(child, signal.SIGKILL)
-    until(lambda: processes_in(namespace) == [], PATIENCE_S, "the host's last process to be gone")
+    until(lambda: processes_in(namespace) == [], DEADLINE_S, "the host's last process to be gone")
 
 
 def processes_in(namespace: str) -> list[int]:
@@ -142,7 +142,7 @@ def processes_in(namespace: str) -> list[int]:
     for folder in Path("/proc").iterdir():
         if folder.name.isdigit():
             try:
-                if namespace_of(folder.name) == namespace:
+                if read_namespace(folder.name) == namespace:
                     found.append(int(folder.name))
             except OSError:
                 continue

@@ -29,9 +29,9 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 def grant(rig: Rig, node: str, round_path: str = ROUND) -> dict[str, str]:
     """The headers of a node that has just been given one."""
-    answer = rig.coordinator.post(f"{round_path}/grants", json={"node": node})
-    assert (answer.status_code, answer.headers["Cache-Control"]) == (201, "no-store"), answer.text
-    return {"Authorization": f"Bearer {answer.json()['secret']}"}
+    response = rig.coordinator.post(f"{round_path}/grants", json={"node": node})
+    assert (response.status_code, response.headers["Cache-Control"]) == (201, "no-store"), response.text
+    return {"Authorization": f"Bearer {response.json()['secret']}"}
 
 
 def put(rig: Rig, headers: dict[str, str], data: bytes) -> httpx.Response:
@@ -42,8 +42,8 @@ def get(rig: Rig, headers: dict[str, str], data: bytes) -> httpx.Response:
     return rig.anonymous.get(f"/v1/artifacts/{sha256_digest(data)}", headers=headers)
 
 
-def refusal(answer: httpx.Response) -> tuple[int, str]:
-    return answer.status_code, answer.json()["code"]
+def status_and_code(response: httpx.Response) -> tuple[int, str]:
+    return response.status_code, response.json()["code"]
 
 
 def test_a_proposer_stores_its_adapter_and_no_rival_reads_it_before_the_opening(rig: Rig) -> None:
@@ -53,7 +53,7 @@ def test_a_proposer_stores_its_adapter_and_no_rival_reads_it_before_the_opening(
     assert get(rig, grants[one], INITIAL_ADAPTER).content == INITIAL_ADAPTER
     for node, headers in grants.items():
         assert put(rig, headers, BY_ADDRESS[node].adapter(1)).status_code == 201
-        assert refusal(get(rig, grants[other], adapter)) == (403, "not_public_yet")
+        assert status_and_code(get(rig, grants[other], adapter)) == (403, "not_public_yet")
         rig.post(f"{ROUND}/proposals", BY_ADDRESS[node].proposal(DOMAIN, state))
 
     rig.round_in("committing")
@@ -63,16 +63,19 @@ def test_a_proposer_stores_its_adapter_and_no_rival_reads_it_before_the_opening(
 def test_a_grant_is_for_files_alone(rig: Rig) -> None:
     headers = grant(rig, rig.get(ROUND)["proposers"][0])
     for method, path in (("GET", ROUND), ("POST", "/v1/tokens"), ("POST", f"{ROUND}/grants")):
-        assert refusal(rig.anonymous.request(method, path, headers=headers)) == (403, "not_allowed")
+        assert status_and_code(rig.anonymous.request(method, path, headers=headers)) == (403, "not_allowed")
 
 
 def test_who_does_not_propose_stores_nothing(rig: Rig) -> None:
     state = rig.get(ROUND)
     voter = next(node for node in state["voters"] if node not in state["proposers"])
-    assert refusal(put(rig, grant(rig, voter), b"data")) == (403, "no_grant")
+    assert status_and_code(put(rig, grant(rig, voter), b"data")) == (403, "no_grant")
     # Nor does a proposer's operator with another token.
     grant(rig, state["proposers"][0])
-    assert refusal(put(rig, dict(rig.operator(state["proposers"][0]).headers), b"data")) == (403, "no_grant")
+    assert status_and_code(put(rig, dict(rig.operator(state["proposers"][0]).headers), b"data")) == (
+        403,
+        "no_grant",
+    )
 
 
 def test_new_grants_give_no_more_room_in_a_round(rig: Rig) -> None:
@@ -91,24 +94,24 @@ def test_new_grants_give_no_more_room_in_a_round(rig: Rig) -> None:
 def test_a_file_says_its_size_and_is_no_larger_than_the_tasks_files(rig: Rig) -> None:
     headers = grant(rig, rig.get(ROUND)["proposers"][0])
     path = f"/v1/artifacts/{sha256_digest(b'x')}"
-    piece = headers | {"Content-Range": f"bytes 0-0/{MAX_REPORT_BYTES + 1}"}
-    for answer in (
-        rig.anonymous.put(path, content=b"x", headers=piece),
+    chunk = headers | {"Content-Range": f"bytes 0-0/{MAX_REPORT_BYTES + 1}"}
+    for response in (
+        rig.anonymous.put(path, content=b"x", headers=chunk),
         rig.anonymous.put(path, content=iter([b"x"]), headers=headers),
     ):
-        assert answer.status_code == 413
-        assert "a file of this round" in answer.json()["detail"]
+        assert response.status_code == 413
+        assert "a file of this round" in response.json()["detail"]
 
 
 def test_grants_are_for_drawn_nodes_of_open_rounds(rig: Rig) -> None:
-    def ask(node: str, path: str = ROUND) -> tuple[int, str]:
-        return refusal(rig.coordinator.post(f"{path}/grants", json={"node": node}))
+    def request_grant(node: str, path: str = ROUND) -> tuple[int, str]:
+        return status_and_code(rig.coordinator.post(f"{path}/grants", json={"node": node}))
 
     node = rig.get(ROUND)["proposers"][0]
-    assert ask("0x" + "42" * 20) == (403, "not_drawn")
-    assert ask(node, "/v1/tasks/1/rounds/9") == (404, "not_found")
+    assert request_grant("0x" + "42" * 20) == (403, "not_drawn")
+    assert request_grant(node, "/v1/tasks/1/rounds/9") == (404, "not_found")
     rig.play_round()
-    assert ask(node) == (409, "wrong_phase")
+    assert request_grant(node) == (409, "wrong_phase")
 
 
 def test_a_thief_among_its_operators_does_not_keep_a_node_from_storing(
@@ -120,9 +123,9 @@ def test_a_thief_among_its_operators_does_not_keep_a_node_from_storing(
     (number,) = (each["token"] for each in rig.get("/v1/tokens")["items"] if each["name"] == GRANT)
     assert number not in [each["token"] for each in thief.get("/v1/tokens").json()["items"]]
     assert thief.delete(f"/v1/tokens/{number}").status_code == 404
-    order = {"name": GRANT, "role": "operator", "node": node, "ttl_s": 60}
-    assert thief.post("/v1/tokens", json=order).status_code == 422
-    made = [thief.post("/v1/tokens", json=order | {"name": "more"}).status_code for _ in range(3)]
+    request = {"name": GRANT, "role": "operator", "node": node, "ttl_s": 60}
+    assert thief.post("/v1/tokens", json=request).status_code == 422
+    made = [thief.post("/v1/tokens", json=request | {"name": "more"}).status_code for _ in range(3)]
 
     assert made == [201, 201, 429]
     assert put(rig, headers, b"an adapter").status_code == 201

@@ -36,13 +36,13 @@ from tests.support.orchestrator_double_rig import ClockDouble
 DATA = bytes(range(256)) * 1024
 DIGEST = sha256_digest(DATA)
 UPLOADER = Principal("coordinator", "coordinator", 1 << 40)
-KEPT_S = 30 * 24 * 3600
+RETENTION_S = 30 * 24 * 3600
 STEPS = ("os.fsync", "os.replace", "os.utime", "tempfile.mkstemp")
 """Calls of the store that a process may not come back from, beside its writes and the commits."""
 
 
 @dataclass
-class Steps:
+class StepKiller:
     """Counts what a process did, and kills it, as the kernel would, at a step."""
 
     killed_at: int | None = None
@@ -68,11 +68,11 @@ class Steps:
 
 
 @dataclass(frozen=True)
-class MortalRecords:
+class KillableDatabase:
     """Records whose process may die before and after a commit."""
 
     database: Database
-    steps: Steps
+    steps: StepKiller
 
     def read(self) -> Any:
         return self.database.read()
@@ -95,7 +95,7 @@ class Hub:
         self.database = open_test_database(database_url)
         self.store = FolderArtifactStore(self.folder, 1 << 20)
 
-    def upload(self, database: Database, is_in_pieces: bool) -> None:
+    def upload(self, database: Database, is_chunked: bool) -> None:
         """What the API does with an upload."""
         grants = Grants(database, self.store, TokenService(database, self.clock))
         service = ArtifactService(
@@ -108,38 +108,38 @@ class Hub:
                 "coordinator",
             )
         ):
-            if not is_in_pieces:
+            if not is_chunked:
                 service.put(DIGEST, UPLOADER, iter((DATA[:100_000], DATA[100_000:])), len(DATA))
                 return
-            asked = UploadRange(None, 0, len(DATA))
-            at = service.append(DIGEST, UPLOADER, asked, ()).offset_bytes
+            upload_range = UploadRange(None, 0, len(DATA))
+            at = service.append(DIGEST, UPLOADER, upload_range, ()).offset_bytes
             while at < len(DATA):
                 until = min(at + 100_000, len(DATA))
-                piece = UploadRange(at, until, len(DATA))
-                at = service.append(DIGEST, UPLOADER, piece, iter((DATA[at:until],))).offset_bytes
+                chunk = UploadRange(at, until, len(DATA))
+                at = service.append(DIGEST, UPLOADER, chunk, iter((DATA[at:until],))).offset_bytes
 
-    def upload_in_a_process(self, is_in_pieces: bool, killed_at: int | None) -> int | None:
+    def upload_in_a_process(self, is_chunked: bool, killed_at: int | None) -> int | None:
         """Upload in a process of its own; how many steps it took, None when it was killed."""
         reading, writing = os.pipe()
         child = os.fork()
         if child == 0:
             try:
-                steps = Steps(killed_at)
+                steps = StepKiller(killed_at)
                 for name in STEPS:
                     module = getattr(folder_module, name.split(".")[0])
                     function = getattr(module, name.split(".")[1])
                     mock.patch(name, steps.around(function)).start()
                 write = steps.around(receiving._write_all)
                 mock.patch.object(receiving, "_write_all", write).start()
-                self.upload(MortalRecords(open_test_database(self.database_url), steps), is_in_pieces)
+                self.upload(KillableDatabase(open_test_database(self.database_url), steps), is_chunked)
                 os.write(writing, str(steps.count).encode())
             finally:
                 os._exit(0)
         os.close(writing)
         with open(reading, "rb") as pipe:
-            told = pipe.read()
+            output = pipe.read()
         os.waitpid(child, 0)
-        return int(told) if told else None
+        return int(output) if output else None
 
     def rows(self) -> int:
         """How many rows of the log tell of the artifact."""
@@ -161,7 +161,7 @@ class Hub:
         with self.database.write() as unit:
             block = Block(1, DIGEST, DIGEST, now_unix_s)
             unit[ProjectionRepository].set_last_block(block, 0)
-        RetentionService(self.database, self.store, ClockDouble(now_unix_s), KEPT_S).sweep()
+        RetentionService(self.database, self.store, ClockDouble(now_unix_s), RETENTION_S).sweep()
 
     def files(self) -> list[Path]:
         """Everything that is in the store's folder."""
@@ -183,26 +183,26 @@ def make_hub(tmp_path: Path, databases: Databases) -> Iterator[Callable[[], Hub]
         hub.database.close()
 
 
-@pytest.mark.parametrize("is_in_pieces", [False, True])
+@pytest.mark.parametrize("is_chunked", [False, True])
 def test_a_killed_upload_can_be_sent_again_and_leaves_nothing(
-    make_hub: Callable[[], Hub], is_in_pieces: bool
+    make_hub: Callable[[], Hub], is_chunked: bool
 ) -> None:
     hub = make_hub()
-    steps = hub.upload_in_a_process(is_in_pieces, None)
+    steps = hub.upload_in_a_process(is_chunked, None)
     assert steps is not None
     assert steps > 8
     assert (hub.stored(), hub.rows()) == (DATA, 1)
     seen = set()
     for step in range(1, steps + 1):
         hub = make_hub()
-        assert hub.upload_in_a_process(is_in_pieces, step) is None
+        assert hub.upload_in_a_process(is_chunked, step) is None
         seen.add((hub.stored(), hub.rows()))
         assert (hub.stored(), hub.rows()) in ((None, 0), (DATA, 0), (DATA, 1)), step
         assert hub.store.usage().artifacts == (hub.stored() is not None)
         # Whoever was told nothing asks again, and what is there is there once.
-        hub.upload(hub.database, is_in_pieces)
+        hub.upload(hub.database, is_chunked)
         assert (hub.stored(), hub.rows()) == (DATA, 1), step
-        hub.upload(hub.database, is_in_pieces)
+        hub.upload(hub.database, is_chunked)
         assert hub.rows() == 1, "the same again changes nothing"
         # What the dead process left stays while its upload could still go on, and goes then.
         left = len(hub.files())
@@ -210,21 +210,21 @@ def test_a_killed_upload_can_be_sent_again_and_leaves_nothing(
         assert len(hub.files()) == left
         hub.sweep(PARTIAL_UPLOAD_RETENTION_S + 60)
         assert [file.name for file in hub.files()] == [DIGEST[2:]], step
-        hub.sweep(KEPT_S + 60)
+        hub.sweep(RETENTION_S + 60)
         assert hub.files() == []
     assert seen == {(None, 0), (DATA, 0), (DATA, 1)}
 
 
-@pytest.mark.parametrize("is_in_pieces", [False, True])
+@pytest.mark.parametrize("is_chunked", [False, True])
 def test_a_killed_upload_that_nobody_sends_again_is_removed(
-    make_hub: Callable[[], Hub], is_in_pieces: bool
+    make_hub: Callable[[], Hub], is_chunked: bool
 ) -> None:
-    steps = make_hub().upload_in_a_process(is_in_pieces, None)
+    steps = make_hub().upload_in_a_process(is_chunked, None)
     assert steps is not None
     for step in range(1, steps + 1, 2):
         hub = make_hub()
-        hub.upload_in_a_process(is_in_pieces, step)
+        hub.upload_in_a_process(is_chunked, step)
         hub.sweep(PARTIAL_UPLOAD_RETENTION_S + 60)
         assert all(file.name == DIGEST[2:] for file in hub.files())
-        hub.sweep(KEPT_S + 60)
+        hub.sweep(RETENTION_S + 60)
         assert hub.files() == []

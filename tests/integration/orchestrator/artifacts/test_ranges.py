@@ -24,7 +24,7 @@ def rig(tmp_path: Path) -> Iterator[Rig]:
     rig.close()
 
 
-def code(response: Response) -> tuple[int, str]:
+def status_and_code(response: Response) -> tuple[int, str]:
     assert response.headers["content-type"] == "application/problem+json"
     return response.status_code, response.json()["code"]
 
@@ -33,7 +33,7 @@ def code(response: Response) -> tuple[int, str]:
 
 
 @pytest.mark.parametrize(
-    ("asked", "start", "stop"),
+    ("range_header", "start", "stop"),
     [
         ("bytes=0-0", 0, 1),
         ("bytes=0-", 0, SIZE),
@@ -44,29 +44,29 @@ def code(response: Response) -> tuple[int, str]:
         ("bytes=-99999", 0, SIZE),
     ],
 )
-def test_a_range(rig: Rig, asked: str, start: int, stop: int) -> None:
+def test_a_range(rig: Rig, range_header: str, start: int, stop: int) -> None:
     rig.put(DATA)
-    response = rig.coordinator.get(PATH, headers={"Range": asked})
+    response = rig.coordinator.get(PATH, headers={"Range": range_header})
     assert (response.status_code, response.content) == (206, DATA[start:stop])
     assert response.headers["content-range"] == f"bytes {start}-{stop - 1}/{SIZE}"
     assert response.headers["content-length"] == str(stop - start)
 
 
-@pytest.mark.parametrize("asked", [f"bytes={SIZE}-", "bytes=99999-999999", "bytes=-0"])
-def test_a_range_that_holds_nothing(rig: Rig, asked: str) -> None:
+@pytest.mark.parametrize("range_header", [f"bytes={SIZE}-", "bytes=99999-999999", "bytes=-0"])
+def test_a_range_that_holds_nothing(rig: Rig, range_header: str) -> None:
     rig.put(DATA)
-    response = rig.coordinator.get(PATH, headers={"Range": asked})
-    assert code(response) == (416, "range_not_satisfiable")
+    response = rig.coordinator.get(PATH, headers={"Range": range_header})
+    assert status_and_code(response) == (416, "range_not_satisfiable")
     assert response.headers["content-range"] == f"bytes */{SIZE}"
 
 
 @pytest.mark.parametrize(
-    "asked",
+    "range_header",
     ["bytes=", "bytes=-", "bytes=5-4", "bytes=a-b", "items=0-1", "bytes=0-1,3-4", "bytes=" + "9" * 40 + "-"],
 )
-def test_what_is_no_range_is_ignored(rig: Rig, asked: str) -> None:
+def test_what_is_no_range_is_ignored(rig: Rig, range_header: str) -> None:
     rig.put(DATA)
-    response = rig.coordinator.get(PATH, headers={"Range": asked})
+    response = rig.coordinator.get(PATH, headers={"Range": range_header})
     assert (response.status_code, response.content) == (200, DATA)
 
 
@@ -97,23 +97,23 @@ def send(rig: Rig, start: int, stop: int, data: bytes = DATA) -> Response:
     return rig.coordinator.put(PATH, content=data[start:stop], headers=headers)
 
 
-def how_far(rig: Rig) -> Response:
+def get_progress(rig: Rig) -> Response:
     return rig.coordinator.put(PATH, headers={"Content-Range": f"bytes */{SIZE}"})
 
 
 def test_an_upload_in_pieces(rig: Rig) -> None:
-    assert (how_far(rig).status_code, how_far(rig).headers["upload-offset"]) == (202, "0")
+    assert (get_progress(rig).status_code, get_progress(rig).headers["upload-offset"]) == (202, "0")
     first = send(rig, 0, 1_000)
     assert (first.status_code, first.headers["upload-offset"]) == (202, "1000")
     assert first.json() == {"digest": DIGEST, "complete": False}
-    assert code(send(rig, 0, 1_000)) == (409, "wrong_offset")
-    assert code(send(rig, 1_001, SIZE)) == (409, "wrong_offset")
-    assert how_far(rig).headers["upload-offset"] == "1000"
+    assert status_and_code(send(rig, 0, 1_000)) == (409, "wrong_offset")
+    assert status_and_code(send(rig, 1_001, SIZE)) == (409, "wrong_offset")
+    assert get_progress(rig).headers["upload-offset"] == "1000"
     assert rig.coordinator.get(PATH).status_code == 404
     last = send(rig, 1_000, SIZE)
     assert (last.status_code, last.json()["complete"]) == (201, True)
     assert rig.coordinator.get(PATH).content == DATA
-    assert how_far(rig).json()["complete"] is True
+    assert get_progress(rig).json()["complete"] is True
 
 
 def test_an_upload_goes_on_in_another_process(rig: Rig, tmp_path: Path) -> None:
@@ -126,8 +126,8 @@ def test_an_upload_goes_on_in_another_process(rig: Rig, tmp_path: Path) -> None:
 
 def test_pieces_of_other_bytes_are_refused_at_the_end_and_forgotten(rig: Rig) -> None:
     assert send(rig, 0, 1_000, b"\0" * SIZE).status_code == 202
-    assert code(send(rig, 1_000, SIZE)) == (422, "digest_mismatch")
-    assert how_far(rig).headers["upload-offset"] == "0"
+    assert status_and_code(send(rig, 1_000, SIZE)) == (422, "digest_mismatch")
+    assert get_progress(rig).headers["upload-offset"] == "0"
 
 
 @pytest.mark.parametrize(
@@ -145,22 +145,22 @@ def test_pieces_of_other_bytes_are_refused_at_the_end_and_forgotten(rig: Rig) ->
 )
 def test_content_ranges_that_are_none(rig: Rig, header: str) -> None:
     response = rig.coordinator.put(PATH, content=b"01234", headers={"Content-Range": header})
-    assert code(response) == (422, "invalid_content_range")
+    assert status_and_code(response) == (422, "invalid_content_range")
 
 
 def test_a_body_of_another_length_than_its_range(rig: Rig) -> None:
     for header in ("bytes 0-3/10", "bytes 0-5/10", "bytes */10"):
         response = rig.coordinator.put(PATH, content=b"01234", headers={"Content-Range": header})
-        assert code(response) == (422, "wrong_chunk_length")
+        assert status_and_code(response) == (422, "wrong_chunk_length")
         # Without a Content-Length the store counts.
         chunked = rig.coordinator.put(PATH, content=iter([b"01234"]), headers={"Content-Range": header})
         assert chunked.status_code in (202, 422), chunked.text
-    assert int(how_far(rig).headers["upload-offset"]) <= 5
+    assert int(get_progress(rig).headers["upload-offset"]) <= 5
 
 
 def test_what_is_too_large_is_refused_at_its_first_piece(rig: Rig) -> None:
     headers = {"Content-Range": f"bytes 0-4/{ARTIFACT_LIMIT_BYTES + 1}"}
-    assert code(rig.coordinator.put(PATH, content=b"01234", headers=headers)) == (413, "too_large")
+    assert status_and_code(rig.coordinator.put(PATH, content=b"01234", headers=headers)) == (413, "too_large")
 
 
 def test_a_full_store_says_so_and_keeps_nothing_of_it(rig: Rig, tmp_path: Path) -> None:
@@ -168,10 +168,10 @@ def test_a_full_store_says_so_and_keeps_nothing_of_it(rig: Rig, tmp_path: Path) 
     store = FolderArtifactStore(folder, ARTIFACT_LIMIT_BYTES, quota_bytes=SIZE - 1)
     rig.app.state.services = create_app(rig.database, store, DEPLOYMENT, rig.clock).state.services
     response = rig.coordinator.put(PATH, content=DATA)
-    assert code(response) == (507, "storage_full")
+    assert status_and_code(response) == (507, "storage_full")
     assert str(SIZE - 1) in response.json()["detail"]
-    assert code(rig.coordinator.put(PATH, content=iter([DATA]))) == (507, "storage_full")
-    assert code(send(rig, 0, 10)) == (507, "storage_full")
+    assert status_and_code(rig.coordinator.put(PATH, content=iter([DATA]))) == (507, "storage_full")
+    assert status_and_code(send(rig, 0, 10)) == (507, "storage_full")
     assert [file for file in folder.rglob("*") if file.is_file()] == []
     small = b"small enough"
     assert rig.coordinator.put(f"/v1/artifacts/{sha256_digest(small)}", content=small).status_code == 201

@@ -47,15 +47,15 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> ArtifactStore:
     return server.store(server.new_bucket(), Space(tmp_path / "artifacts", LIMIT_BYTES))
 
 
-def in_pieces(data: bytes, piece_bytes: int) -> Iterator[bytes]:
-    for start in range(0, len(data), piece_bytes):
-        yield data[start : start + piece_bytes]
+def in_chunks(data: bytes, chunk_bytes: int) -> Iterator[bytes]:
+    for start in range(0, len(data), chunk_bytes):
+        yield data[start : start + chunk_bytes]
 
 
-@pytest.mark.parametrize("piece_bytes", [7_777, LIMIT_BYTES])
-def test_what_is_put_can_be_read(store: ArtifactStore, piece_bytes: int) -> None:
+@pytest.mark.parametrize("chunk_bytes", [7_777, LIMIT_BYTES])
+def test_what_is_put_can_be_read(store: ArtifactStore, chunk_bytes: int) -> None:
     digest = sha256_digest(DATA)
-    assert store.put(digest, in_pieces(DATA, piece_bytes)) is True
+    assert store.put(digest, in_chunks(DATA, chunk_bytes)) is True
     assert store.size_bytes(digest) == len(DATA)
     assert b"".join(store.chunks(digest)) == DATA
     assert store.read(digest, len(DATA)) == DATA
@@ -145,7 +145,7 @@ def test_missing_is_said_before_the_first_chunk(store: ArtifactStore) -> None:
 def test_many_put_the_same_at_once(store: ArtifactStore) -> None:
     digest = sha256_digest(DATA)
     with ThreadPoolExecutor(8) as threads:
-        list(threads.map(lambda _: store.put(digest, in_pieces(DATA, 10_000)), range(16)))
+        list(threads.map(lambda _: store.put(digest, in_chunks(DATA, 10_000)), range(16)))
     assert store.read(digest, LIMIT_BYTES) == DATA
 
 
@@ -174,17 +174,17 @@ def test_a_part_can_be_read(store: ArtifactStore, start: int, stop: int | None) 
 def send(
     store: ArtifactStore, start: int, stop: int, uploader: str = "a", data: bytes = DATA
 ) -> UploadProgress:
-    piece = UploadRange(start, stop, len(data))
-    return store.append(sha256_digest(DATA), uploader, piece, in_pieces(data[start:stop], 10_000))
+    chunk = UploadRange(start, stop, len(data))
+    return store.append(sha256_digest(DATA), uploader, chunk, in_chunks(data[start:stop], 10_000))
 
 
-def how_far(store: ArtifactStore, uploader: str = "a") -> UploadProgress:
+def get_progress(store: ArtifactStore, uploader: str = "a") -> UploadProgress:
     return store.append(sha256_digest(DATA), uploader, UploadRange(None, len(DATA), len(DATA)), [])
 
 
 def test_pieces_become_an_artifact(store: ArtifactStore) -> None:
     digest = sha256_digest(DATA)
-    assert how_far(store) == UploadProgress(0, is_complete=False)
+    assert get_progress(store) == UploadProgress(0, is_complete=False)
     assert send(store, 0, 1) == UploadProgress(1, is_complete=False)
     assert send(store, 1, 300_000) == UploadProgress(300_000, is_complete=False)
     with pytest.raises(NotFoundError):
@@ -192,7 +192,7 @@ def test_pieces_become_an_artifact(store: ArtifactStore) -> None:
     done = UploadProgress(len(DATA), is_complete=True, is_new=True)
     assert send(store, 300_000, len(DATA)) == done
     assert store.read(digest, LIMIT_BYTES) == DATA
-    assert send(store, 0, 1) == how_far(store) == UploadProgress(len(DATA), is_complete=True)
+    assert send(store, 0, 1) == get_progress(store) == UploadProgress(len(DATA), is_complete=True)
 
 
 def test_an_empty_artifact_has_no_pieces(store: ArtifactStore) -> None:
@@ -210,7 +210,7 @@ def test_a_broken_piece_is_kept_and_gone_on_with(store: ArtifactStore) -> None:
 
     with pytest.raises(ConnectionError):
         store.append(sha256_digest(DATA), "a", UploadRange(0, len(DATA), len(DATA)), broken())
-    assert how_far(store) == UploadProgress(1_000, is_complete=False)
+    assert get_progress(store) == UploadProgress(1_000, is_complete=False)
     with pytest.raises(ConflictError, match="go on from there"):
         send(store, 0, len(DATA))
     with pytest.raises(ConflictError, match="go on from there"):
@@ -221,7 +221,7 @@ def test_a_broken_piece_is_kept_and_gone_on_with(store: ArtifactStore) -> None:
 def test_uploaders_do_not_disturb_one_another(store: ArtifactStore) -> None:
     send(store, 0, 1_000, "mallory", b"\0" * len(DATA))
     send(store, 0, 2_000, "alice")
-    assert how_far(store, "mallory").offset_bytes == 1_000
+    assert get_progress(store, "mallory").offset_bytes == 1_000
     assert send(store, 2_000, len(DATA), "alice").is_complete
 
 
@@ -229,10 +229,10 @@ def test_wrong_pieces_are_noticed_and_forgotten(store: ArtifactStore) -> None:
     send(store, 0, 1_000, data=b"\0" * len(DATA))
     with pytest.raises(DigestMismatchError):
         send(store, 1_000, len(DATA))
-    assert how_far(store).offset_bytes == 0
+    assert get_progress(store).offset_bytes == 0
     with pytest.raises(ChunkLengthError):
         store.append(sha256_digest(DATA), "a", UploadRange(0, 10, len(DATA)), [b"x" * 11])
-    assert how_far(store).offset_bytes == 0
+    assert get_progress(store).offset_bytes == 0
     with pytest.raises(TooLargeError):
         store.append(sha256_digest(DATA), "a", UploadRange(0, 1, LIMIT_BYTES + 1), [b"x"])
     with pytest.raises(DigestMismatchError):
@@ -275,15 +275,15 @@ def test_one_piece_of_an_upload_at_a_time(tmp_path: Path) -> None:
         assert go_on.wait(60)
 
     with ThreadPoolExecutor(1) as thread:
-        piece = UploadRange(0, 10, len(DATA))
-        first = thread.submit(store.append, sha256_digest(DATA), "a", piece, slow())
+        chunk = UploadRange(0, 10, len(DATA))
+        first = thread.submit(store.append, sha256_digest(DATA), "a", chunk, slow())
         assert begun.wait(60)
         with pytest.raises(ConflictError, match="on its way"):
-            how_far(store)
-        assert how_far(store, "another").offset_bytes == 0
+            get_progress(store)
+        assert get_progress(store, "another").offset_bytes == 0
         go_on.set()
         assert first.result(60).offset_bytes == 10
-    assert how_far(store).offset_bytes == 10
+    assert get_progress(store).offset_bytes == 10
 
 
 def test_a_quota_is_never_exceeded_and_nothing_is_left_half_stored(tmp_path: Path) -> None:
@@ -307,7 +307,7 @@ def test_many_uploads_at_once_stay_within_the_quota(tmp_path: Path) -> None:
     def put(number: int) -> None:
         data = bytes([number]) * 20_000
         with suppress(StorageFullError):
-            store.put(sha256_digest(data), in_pieces(data, 1_000))
+            store.put(sha256_digest(data), in_chunks(data, 1_000))
 
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(put, range(16)))
@@ -326,7 +326,7 @@ def test_the_disk_keeps_its_reserve(tmp_path: Path) -> None:
 
 
 @contextmanager
-def largest_file(size_bytes: int) -> Iterator[None]:
+def limit_file_size(size_bytes: int) -> Iterator[None]:
     """The kernel refuses to write more into one file, as a full disk does."""
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size_bytes, before[1]))
@@ -338,9 +338,9 @@ def largest_file(size_bytes: int) -> Iterator[None]:
 
 def test_a_disk_that_takes_no_more_is_full_and_nothing_is_left(tmp_path: Path) -> None:
     store = FolderArtifactStore(tmp_path, LIMIT_BYTES)
-    with largest_file(300_000):
+    with limit_file_size(300_000):
         with pytest.raises(StorageFullError):
-            store.put(sha256_digest(DATA), in_pieces(DATA, 70_000))
+            store.put(sha256_digest(DATA), in_chunks(DATA, 70_000))
         assert files_in(tmp_path) == []
         send(store, 0, 200_000)
         with pytest.raises(StorageFullError):

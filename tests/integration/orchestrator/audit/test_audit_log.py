@@ -49,7 +49,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
     rig.close()
 
 
-def log_of(rig: Rig) -> list[dict[str, Any]]:
+def read_log(rig: Rig) -> list[dict[str, Any]]:
     """The whole log, as the API gives it."""
     items: list[dict[str, Any]] = []
     query = "limit=200"
@@ -74,7 +74,7 @@ def assert_is_one_chain(items: list[dict[str, Any]]) -> None:
 def test_a_whole_round_leaves_a_row_for_every_change_and_none_for_reading(rig: Rig) -> None:
     rig.start_task()
     state = rig.play_round()
-    items = log_of(rig)
+    items = read_log(rig)
     assert_is_one_chain(items)
     count = {
         name: sum(item["operation"] == name for item in items) for name in {i["operation"] for i in items}
@@ -98,19 +98,19 @@ def test_a_whole_round_leaves_a_row_for_every_change_and_none_for_reading(rig: R
         if item["operation"] == "put_artifact":
             assert (item["principal"], item["role"]) == ("coordinator", "coordinator")
     assert logged_digest(sha256_digest(INITIAL_ADAPTER)) in {item["body_digest"] for item in items}
-    assert log_of(rig) == items
+    assert read_log(rig) == items
 
 
 def test_the_same_again_changes_nothing_and_leaves_no_row(rig: Rig) -> None:
     rig.execute_admission(0)
-    before = log_of(rig)
+    before = read_log(rig)
     rig.execute_admission(0)
     digest = rig.put(INITIAL_ADAPTER)
-    after = log_of(rig)
+    after = read_log(rig)
     assert [item["operation"] for item in after[len(before) :]] == ["put_artifact"]
     assert after[-1]["body_digest"] == sha256_digest(digest.encode())
     rig.put(INITIAL_ADAPTER)
-    assert log_of(rig) == after
+    assert read_log(rig) == after
 
 
 def test_a_row_says_who_what_and_under_which_id(rig: Rig) -> None:
@@ -120,7 +120,7 @@ def test_a_row_says_who_what_and_under_which_id(rig: Rig) -> None:
     ).encode()
     headers = {"X-Correlation-Id": "from-the-caller", "Content-Type": "application/json"}
     assert rig.admin.post("/v1/nodes", content=body, headers=headers).status_code == 202
-    (item,) = log_of(rig)
+    (item,) = read_log(rig)
     assert item["time_unix_s"] == rig.clock.unix_s
     assert (item["principal"], item["role"], item["operation"]) == ("admin", "admin", "admit_node")
     assert (item["node"], item["task"], item["outcome"]) == (network.address, None, "done")
@@ -131,7 +131,7 @@ def test_a_row_says_who_what_and_under_which_id(rig: Rig) -> None:
 def test_refusals_are_recorded_with_their_reason(rig: Rig) -> None:
     rig.start_task()
     state = rig.round_in("training")
-    start = len(log_of(rig))
+    start = len(read_log(rig))
     node = BY_ADDRESS[state["proposers"][0]]
     forged = {**node.proposal(DOMAIN, state), "signature": "0x" + "11" * 65}
     path = "/v1/tasks/1/rounds/1/proposals"
@@ -146,8 +146,8 @@ def test_refusals_are_recorded_with_their_reason(rig: Rig) -> None:
     rig.admin.delete("/v1/tasks/1/pause")
     rig.coordinator.put(f"/v1/artifacts/0x{'0' * 64}", content=b"other bytes")
     rig.admin.post("/v1/nodes", content=b"x" * (2 << 20), headers={"Content-Type": "application/json"})
-    items = log_of(rig)[start:]
-    assert_is_one_chain(log_of(rig))
+    items = read_log(rig)[start:]
+    assert_is_one_chain(read_log(rig))
     assert [(item["principal"], item["operation"], item["reason"]) for item in items] == [
         ("anonymous", "propose", "unauthenticated"),
         ("auditor", "propose", "not_allowed"),
@@ -171,7 +171,7 @@ def test_reading_and_unknown_paths_leave_no_rows(rig: Rig) -> None:
     rig.admin.post("/v1/nothing", json={})
     rig.admin.put("/v1/tasks", json={})
     rig.anonymous.get("/", headers={"Accept": "text/html"})
-    assert log_of(rig) == []
+    assert read_log(rig) == []
 
 
 def test_signing_in_and_out_and_failing_to(rig: Rig) -> None:
@@ -185,8 +185,8 @@ def test_signing_in_and_out_and_failing_to(rig: Rig) -> None:
     link = browser.post("/dashboard/tickets", headers={"Authorization": f"Bearer {token}"}).json()["url"]
     assert browser.get(link).status_code == 200
     assert confirm_link(browser, link).status_code == 303
-    said = [(item["principal"], item["operation"], item["reason"]) for item in log_of(rig)]
-    assert said == [
+    recorded = [(item["principal"], item["operation"], item["reason"]) for item in read_log(rig)]
+    assert recorded == [
         ("anonymous", "sign_in", "unauthenticated"),
         ("anonymous", "show_sign_in", "unauthenticated"),
         ("anonymous", "list_tasks", "unauthenticated"),
@@ -196,8 +196,8 @@ def test_signing_in_and_out_and_failing_to(rig: Rig) -> None:
         ("admin", "sign_in_by_link", None),
     ]
     # Neither the secrets nor digests that a guess could be tried against.
-    assert {item["body_digest"] for item in log_of(rig)} == {None}
-    text = json.dumps(log_of(rig))
+    assert {item["body_digest"] for item in read_log(rig)} == {None}
+    text = json.dumps(read_log(rig))
     assert token not in text
     assert link.partition("ticket=")[2] not in text
 
@@ -229,7 +229,7 @@ def test_only_auditors_and_admins_read_it_and_they_can_search(rig: Rig) -> None:
     assert tried.status_code == 403
     assert [
         (item["role"], item["operation"], item["node"], item["outcome"], item["reason"])
-        for item in log_of(rig)[3:]
+        for item in read_log(rig)[3:]
     ] == [
         ("operator", "list_audit_rows", None, "refused", "not_allowed"),
         ("coordinator", "list_audit_rows", None, "refused", "not_allowed"),
@@ -270,7 +270,7 @@ def test_a_change_that_fails_leaves_no_row_and_without_its_row_no_change(
         # A refusal stays one when it cannot be recorded.
         assert rig.auditor.post("/v1/nodes", json=body).status_code == 403
     assert len(rig.get("/v1/governance-actions")["items"]) == 1
-    assert len(log_of(rig)) == 1
+    assert len(read_log(rig)) == 1
 
 
 def attempt(principal: str = ANONYMOUS, task: int = 1, reason: str = "unauthenticated") -> AuditContext:
@@ -278,7 +278,7 @@ def attempt(principal: str = ANONYMOUS, task: int = 1, reason: str = "unauthenti
     return AuditContext(lambda: AuditAction("propose", "c", task), principal, role, reason, account=principal)
 
 
-def rows_of(rig: Rig) -> list[tuple[str, int | None, str | None]]:
+def read_rows(rig: Rig) -> list[tuple[str, int | None, str | None]]:
     with rig.database.read() as unit:
         return [(row.principal, row.task, row.reason) for row in unit[AuditRepository].rows(1, 10_000)]
 
@@ -291,14 +291,14 @@ def test_strangers_cannot_fill_the_disk(rig: Rig) -> None:
         audit.record_refusal(attempt(task=number))
         now_s[0] += 0.01
     audit.close()
-    assert rows_of(rig) == [(ANONYMOUS, 1, "unauthenticated")]
+    assert read_rows(rig) == [(ANONYMOUS, 1, "unauthenticated")]
     rig.clock.unix_s += WINDOW_S
     for _ in range(2):
         write_counts(rig.database, rig.clock.unix_s)
-    assert rows_of(rig)[1:] == [(ANONYMOUS, None, "unauthenticated, 1999 more times")]
+    assert read_rows(rig)[1:] == [(ANONYMOUS, None, "unauthenticated, 1999 more times")]
     now_s[0] += 1
     audit.record_refusal(attempt(task=7))
-    assert rows_of(rig)[2:] == [(ANONYMOUS, 7, "unauthenticated")], "a new hour"
+    assert read_rows(rig)[2:] == [(ANONYMOUS, 7, "unauthenticated")], "a new hour"
 
 
 def test_what_a_caller_was_refused_is_told_apart_up_to_a_bound(rig: Rig) -> None:
@@ -308,21 +308,21 @@ def test_what_a_caller_was_refused_is_told_apart_up_to_a_bound(rig: Rig) -> None
             audit.record_refusal(attempt("aurora", task, "not_found"))
     audit.record_refusal(attempt("borealis"))
     audit.close()
-    rows = rows_of(rig)
+    rows = read_rows(rig)
     assert [task for principal, task, _ in rows if principal == "aurora"] == [
         *range(1, MAX_DISTINCT_REFUSALS + 2)
     ]
     assert ("borealis", 1, "unauthenticated") in rows, "others have rows of their own"
     rig.clock.unix_s += WINDOW_S
     write_counts(rig.database, rig.clock.unix_s)
-    counts = [int((reason or "").split()[1]) for _, _, reason in rows_of(rig)[len(rows) :]]
+    counts = [int((reason or "").split()[1]) for _, _, reason in read_rows(rig)[len(rows) :]]
     assert len(rows) + sum(counts) == 3 * (MAX_DISTINCT_REFUSALS + 5) + 1, "nobody's refusal is lost"
 
 
 def test_a_token_named_like_strangers_is_no_strangers(rig: Rig) -> None:
     node = NETWORKS[0].address
-    order = {"name": ANONYMOUS, "role": "operator", "node": node, "ttl_s": 3600}
-    secret = rig.operator(node).post("/v1/tokens", json=order).json()["secret"]
+    request = {"name": ANONYMOUS, "role": "operator", "node": node, "ttl_s": 3600}
+    secret = rig.operator(node).post("/v1/tokens", json=request).json()["secret"]
     approval = {"message": {"task": 7, "node": node}, "signature": "0x"}
     token = {"Authorization": f"Bearer {secret}"}
     assert rig.anonymous.post("/v1/tasks/7/approvals", json=approval, headers=token).status_code == 422
@@ -342,20 +342,20 @@ def test_more_tokens_make_no_more_rows_of_refusals(rig: Rig) -> None:
         for task in range(1, MAX_DISTINCT_REFUSALS // 2 + 1):
             assert rig.anonymous.post(f"/v1/tasks/{task}/pause", headers=token).status_code == 403
     rig.app.state.services[AuditService].close()
-    rows = [row for row in rows_of(rig) if row[0] in names]
+    rows = [row for row in read_rows(rig) if row[0] in names]
     assert len(rows) == MAX_DISTINCT_REFUSALS + 1
 
 
 def test_refusals_of_many_kinds_keep_nobody_from_writing(rig: Rig) -> None:
     writes = 0
 
-    class Counted:
+    class CountingDatabase:
         def write(self) -> AbstractContextManager[UnitOfWork]:
             nonlocal writes
             writes += 1
             return rig.database.write()
 
-    refusals = RefusalLog(cast(Database, Counted()), rig.clock, lambda: 0.0)
+    refusals = RefusalLog(cast(Database, CountingDatabase()), rig.clock, lambda: 0.0)
     audit = AuditService(rig.database, rig.clock, refusals)
     for task in range(1, 5 * MAX_DISTINCT_REFUSALS):
         audit.record_refusal(attempt("aurora", task))
@@ -375,7 +375,7 @@ def test_who_was_refused_much_long_ago_is_told_of_at_once(rig: Rig) -> None:
             rig.clock.unix_s += WINDOW_S
             write_counts(rig.database, rig.clock.unix_s)
         audit.record_refusal(attempt("aurora", task))
-    assert [task for _, task, _ in rows_of(rig)] == [*tasks]
+    assert [task for _, task, _ in read_rows(rig)] == [*tasks]
 
 
 def test_a_process_that_ends_writes_what_it_counted(rig: Rig) -> None:
@@ -385,7 +385,7 @@ def test_a_process_that_ends_writes_what_it_counted(rig: Rig) -> None:
         pass
     rig.clock.unix_s += WINDOW_S
     rig.worker.anchoring.run_once()
-    assert rows_of(rig)[-1][2] == "unauthenticated, 4 more times"
+    assert read_rows(rig)[-1][2] == "unauthenticated, 4 more times"
 
 
 def test_the_log_can_only_grow(rig: Rig) -> None:

@@ -52,7 +52,7 @@ def _no_environment(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.delenv(name, raising=False)
 
 
-class Terminal:
+class CommandRunner:
     """Runs commands, and knows every secret that none of them may show."""
 
     def __init__(self, url: str, folder: Path) -> None:
@@ -73,7 +73,7 @@ class Terminal:
         self.secrets.append(secret)
         return secret
 
-    def say(self, *arguments: str) -> tuple[int, Any]:
+    def run(self, *arguments: str) -> tuple[int, Any]:
         """The exit code, and the data or the error's code of the one envelope on stdout."""
         done = CliRunner().invoke(app, [*arguments, "--json"])
         envelope = json.loads(done.stdout)
@@ -87,30 +87,30 @@ class Terminal:
         return done.exit_code, envelope["data"] if envelope["ok"] else envelope["error"]["code"]
 
     def as_holder(self, file: Path, *arguments: str) -> tuple[int, Any]:
-        return self.say(*arguments, "--url", self.url, "--token-file", str(file))
+        return self.run(*arguments, "--url", self.url, "--token-file", str(file))
 
     def _written(self) -> list[str]:
         return [file.read_text().strip() for file in self.folder.glob("*.token")]
 
 
 @pytest.fixture
-def terminal(url: str, tmp_path: Path) -> Terminal:
-    return Terminal(url, tmp_path)
+def runner(url: str, tmp_path: Path) -> CommandRunner:
+    return CommandRunner(url, tmp_path)
 
 
 def bearer(client: Any) -> str:
     return str(client.headers["Authorization"]).removeprefix("Bearer ")
 
 
-def status_of(url: str, secret: str) -> int:
+def get_status(url: str, secret: str) -> int:
     return httpx.get(f"{url}/v1/tasks", headers={"Authorization": f"Bearer {secret}"}).status_code
 
 
-def test_a_token_from_its_making_to_its_end(rig: Rig, terminal: Terminal, tmp_path: Path) -> None:
-    admin = terminal.token_file("admin", bearer(rig.admin))
+def test_a_token_from_its_making_to_its_end(rig: Rig, runner: CommandRunner, tmp_path: Path) -> None:
+    admin = runner.token_file("admin", bearer(rig.admin))
     out = tmp_path / "export.token"
     create = ("tokens", "create", "--name", "export", "--role", "auditor", "--days", "7", "--out", str(out))
-    code, made = terminal.as_holder(admin, *create, "--operation", "list_tasks", "--operation", "list_nodes")
+    code, made = runner.as_holder(admin, *create, "--operation", "list_tasks", "--operation", "list_nodes")
     assert (code, made["role"], made["operations"]) == (
         ExitCode.OK,
         "auditor",
@@ -118,61 +118,61 @@ def test_a_token_from_its_making_to_its_end(rig: Rig, terminal: Terminal, tmp_pa
     )
     assert (made["file"], "secret" in made) == (str(out), False)
     assert made["expires_unix_s"] - made["created_unix_s"] == 7 * 86_400
-    secret = terminal.written(out)
-    assert status_of(terminal.url, secret) == 200
+    secret = runner.written(out)
+    assert get_status(runner.url, secret) == 200
 
-    code, listed = terminal.as_holder(admin, "tokens", "list")
+    code, listed = runner.as_holder(admin, "tokens", "list")
     assert code == ExitCode.OK
     assert {item["name"] for item in listed["items"]} >= {"admin", "auditor", "coordinator", "export"}
     assert all("secret" not in item for item in listed["items"])
 
     rotated = tmp_path / "rotated.token"
     rotate = ("tokens", "rotate", "--out", str(rotated))
-    code, again = terminal.as_holder(admin, *rotate, "--token", str(made["token"]))
+    code, again = runner.as_holder(admin, *rotate, "--token", str(made["token"]))
     assert (code, again["token"]) == (ExitCode.OK, made["token"])
-    new_secret = terminal.written(rotated)
-    assert (status_of(terminal.url, secret), status_of(terminal.url, new_secret)) == (401, 200)
+    new_secret = runner.written(rotated)
+    assert (get_status(runner.url, secret), get_status(runner.url, new_secret)) == (401, 200)
 
-    assert terminal.as_holder(admin, "tokens", "revoke", "--token", str(made["token"])) == (
+    assert runner.as_holder(admin, "tokens", "revoke", "--token", str(made["token"])) == (
         ExitCode.OK,
         {"token": made["token"]},
     )
-    assert status_of(terminal.url, new_secret) == 401
-    assert terminal.as_holder(rotated, "tokens", "list") == (ExitCode.REFUSED, "unauthenticated")
+    assert get_status(runner.url, new_secret) == 401
+    assert runner.as_holder(rotated, "tokens", "list") == (ExitCode.REFUSED, "unauthenticated")
 
 
-def test_whoever_asks_replaces_its_own_token(rig: Rig, terminal: Terminal, tmp_path: Path) -> None:
-    auditor = terminal.token_file("auditor", bearer(rig.auditor))
-    code, _ = terminal.as_holder(auditor, "tokens", "rotate", "--out", str(auditor))
+def test_whoever_asks_replaces_its_own_token(rig: Rig, runner: CommandRunner, tmp_path: Path) -> None:
+    auditor = runner.token_file("auditor", bearer(rig.auditor))
+    code, _ = runner.as_holder(auditor, "tokens", "rotate", "--out", str(auditor))
     assert code == ExitCode.OK
-    assert status_of(terminal.url, bearer(rig.auditor)) == 401
-    assert status_of(terminal.url, terminal.written(auditor)) == 200
-    assert terminal.as_holder(auditor, "tokens", "list")[0] == ExitCode.OK
+    assert get_status(runner.url, bearer(rig.auditor)) == 401
+    assert get_status(runner.url, runner.written(auditor)) == 200
+    assert runner.as_holder(auditor, "tokens", "list")[0] == ExitCode.OK
 
 
-def test_what_is_refused_leaves_no_file(rig: Rig, terminal: Terminal, tmp_path: Path) -> None:
+def test_what_is_refused_leaves_no_file(rig: Rig, runner: CommandRunner, tmp_path: Path) -> None:
     auditor, admin = (
-        terminal.token_file("auditor", bearer(rig.auditor)),
-        terminal.token_file("admin", bearer(rig.admin)),
+        runner.token_file("auditor", bearer(rig.auditor)),
+        runner.token_file("admin", bearer(rig.admin)),
     )
     out = tmp_path / "new.token"
     create = ("tokens", "create", "--name", "x", "--out", str(out), "--role")
-    assert terminal.as_holder(auditor, *create, "admin") == (ExitCode.REFUSED, "not_allowed")
-    assert terminal.as_holder(admin, *create, "emperor") == (ExitCode.BAD_INPUT, "invalid_request")
-    assert terminal.as_holder(admin, *create, "operator") == (ExitCode.BAD_INPUT, "unprocessable")
-    assert terminal.as_holder(admin, "tokens", "revoke", "--token", "99")[0] == ExitCode.BAD_INPUT
+    assert runner.as_holder(auditor, *create, "admin") == (ExitCode.REFUSED, "not_allowed")
+    assert runner.as_holder(admin, *create, "emperor") == (ExitCode.BAD_INPUT, "invalid_request")
+    assert runner.as_holder(admin, *create, "operator") == (ExitCode.BAD_INPUT, "unprocessable")
+    assert runner.as_holder(admin, "tokens", "revoke", "--token", "99")[0] == ExitCode.BAD_INPUT
     assert not out.exists()
     (tmp_path / "file").write_text("no folder")
     nowhere = ("tokens", "rotate", "--token", "1", "--out", str(tmp_path / "file" / "token"))
-    assert terminal.as_holder(admin, *nowhere) == (ExitCode.BAD_INPUT, "bad_file")
-    assert status_of(terminal.url, bearer(rig.admin)) == 200, "nothing was replaced that could not be kept"
-    assert terminal.as_holder(tmp_path / "none", "tokens", "list") == (ExitCode.BAD_INPUT, "bad_token_file")
+    assert runner.as_holder(admin, *nowhere) == (ExitCode.BAD_INPUT, "bad_file")
+    assert get_status(runner.url, bearer(rig.admin)) == 200, "nothing was replaced that could not be kept"
+    assert runner.as_holder(tmp_path / "none", "tokens", "list") == (ExitCode.BAD_INPUT, "bad_token_file")
 
 
-def test_a_round_is_watched_to_its_end(rig: Rig, terminal: Terminal) -> None:
+def test_a_round_is_watched_to_its_end(rig: Rig, runner: CommandRunner) -> None:
     rig.start_task()
-    auditor = terminal.token_file("auditor", bearer(rig.auditor))
-    watch = ("rounds", "watch", "--task", "1", "--url", terminal.url, "--token-file", str(auditor))
+    auditor = runner.token_file("auditor", bearer(rig.auditor))
+    watch = ("rounds", "watch", "--task", "1", "--url", runner.url, "--token-file", str(auditor))
     with ThreadPoolExecutor(1) as thread:
         watching = thread.submit(CliRunner().invoke, app, [*watch, "--round", "1", "--json"])
         subscribers = rig.app.state.services[EventFeed]
@@ -188,29 +188,29 @@ def test_a_round_is_watched_to_its_end(rig: Rig, terminal: Terminal) -> None:
     rig.round_in("training", 2)
     rig.sign_action(rig.post("/v1/tasks/1/pause", {}))
     rig.round_in("aborted", 2)
-    assert terminal.as_holder(auditor, "rounds", "watch", "--task", "1", "--round", "2") == (
+    assert runner.as_holder(auditor, "rounds", "watch", "--task", "1", "--round", "2") == (
         ExitCode.FAILED,
         "not_final",
     )
-    assert terminal.as_holder(auditor, "rounds", "watch", "--task", "9")[0] == ExitCode.BAD_INPUT
+    assert runner.as_holder(auditor, "rounds", "watch", "--task", "9")[0] == ExitCode.BAD_INPUT
 
 
 def test_a_hub_that_is_not_there_and_one_that_takes_too_long(
-    rig: Rig, terminal: Terminal, monkeypatch: pytest.MonkeyPatch
+    rig: Rig, runner: CommandRunner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    admin = terminal.token_file("admin", bearer(rig.admin))
+    admin = runner.token_file("admin", bearer(rig.admin))
     rig.execute_create_task()
     rig.step_until(lambda: rig.admin.get("/v1/tasks/1").is_success)
     watch = ("rounds", "watch", "--task", "1", "--timeout-s", "0.5")
-    assert terminal.as_holder(admin, *watch) == (ExitCode.TIMED_OUT, "timed_out")
+    assert runner.as_holder(admin, *watch) == (ExitCode.TIMED_OUT, "timed_out")
     # No member signs.
-    assert terminal.as_holder(admin, "task", "pause", "--task", "1", "--wait", "--timeout-s", "0.5") == (
+    assert runner.as_holder(admin, "task", "pause", "--task", "1", "--wait", "--timeout-s", "0.5") == (
         ExitCode.TIMED_OUT,
         "timed_out",
     )
     monkeypatch.setattr("collegium.client.session.MAX_ATTEMPTS", 1)
-    terminal.url = "http://127.0.0.1:9"
-    assert terminal.as_holder(admin, "tokens", "list") == (ExitCode.FAILED, "unreachable")
+    runner.url = "http://127.0.0.1:9"
+    assert runner.as_holder(admin, "tokens", "list") == (ExitCode.FAILED, "unreachable")
 
 
 @pytest.fixture
@@ -243,8 +243,8 @@ def write_key(config: Path, key: bytes) -> str:
     return file.read_text()
 
 
-def test_a_node_signs_in(rig: Rig, terminal: Terminal, node_config: Path, tmp_path: Path) -> None:
-    terminal.secrets.append(write_key(node_config, NODE.key))
+def test_a_node_signs_in(rig: Rig, runner: CommandRunner, node_config: Path, tmp_path: Path) -> None:
+    runner.secrets.append(write_key(node_config, NODE.key))
     out = tmp_path / "operator.token"
     login = (
         "node",
@@ -254,38 +254,40 @@ def test_a_node_signs_in(rig: Rig, terminal: Terminal, node_config: Path, tmp_pa
         "--out",
         str(out),
     )
-    assert terminal.say(*login) == (ExitCode.OK, {"node": NODE.address, "file": str(out)})
-    terminal.written(out)
-    code, listed = terminal.as_holder(out, "tokens", "list")
+    assert runner.run(*login) == (ExitCode.OK, {"node": NODE.address, "file": str(out)})
+    runner.written(out)
+    code, listed = runner.as_holder(out, "tokens", "list")
     assert code == ExitCode.OK
     assert {item["node"] for item in listed["items"]} == {NODE.address}
 
     write_key(node_config, NETWORKS[1].key)
     out.unlink()
-    assert terminal.say(*login)[0] == ExitCode.REFUSED
+    assert runner.run(*login)[0] == ExitCode.REFUSED
     assert not out.exists()
     node_config.with_name("node.key").chmod(0o644)
-    assert terminal.say(*login)[0] == ExitCode.BAD_INPUT
+    assert runner.run(*login)[0] == ExitCode.BAD_INPUT
     node_config.write_text("{}")
-    assert terminal.say(*login)[0] == ExitCode.BAD_INPUT
+    assert runner.run(*login)[0] == ExitCode.BAD_INPUT
 
 
-def test_a_browser_is_signed_out_at_once(rig: Rig, terminal: Terminal) -> None:
+def test_a_browser_is_signed_out_at_once(rig: Rig, runner: CommandRunner) -> None:
     sessions = rig.app.state.services[SessionService]
-    ends_unix_s = rig.clock.unix_s + 3_600
-    secrets = [sessions.open(Principal(name, "auditor", ends_unix_s)) for name in ("ada (SSO)", "bob (SSO)")]
-    terminal.secrets += secrets
+    expires_unix_s = rig.clock.unix_s + 3_600
+    secrets = [
+        sessions.open(Principal(name, "auditor", expires_unix_s)) for name in ("ada (SSO)", "bob (SSO)")
+    ]
+    runner.secrets += secrets
     admin, auditor = (
-        terminal.token_file(name, bearer(client))
+        runner.token_file(name, bearer(client))
         for name, client in (("admin", rig.admin), ("auditor", rig.auditor))
     )
-    code, listed = terminal.as_holder(auditor, "sessions", "list")
+    code, listed = runner.as_holder(auditor, "sessions", "list")
     assert (code, [item["name"] for item in listed["items"]]) == (ExitCode.OK, ["ada (SSO)", "bob (SSO)"])
     number = str(listed["items"][0]["session"])
-    assert terminal.as_holder(auditor, "sessions", "end", "--session", number)[0] == ExitCode.REFUSED
-    assert terminal.as_holder(admin, "sessions", "end", "--session", number)[0] == ExitCode.OK
+    assert runner.as_holder(auditor, "sessions", "end", "--session", number)[0] == ExitCode.REFUSED
+    assert runner.as_holder(admin, "sessions", "end", "--session", number)[0] == ExitCode.OK
     assert [sessions.authenticate(secret) is None for secret in secrets] == [True, False]
-    assert terminal.as_holder(admin, "sessions", "end", "--session", number) == (
+    assert runner.as_holder(admin, "sessions", "end", "--session", number) == (
         ExitCode.BAD_INPUT,
         "not_found",
     )

@@ -43,7 +43,7 @@ def database(database_url: str) -> Iterator[SqlDatabase]:
 
 
 @pytest.fixture
-def mortal(postgresql: PostgresqlServer) -> Iterator[PostgresqlServer]:
+def killable_server(postgresql: PostgresqlServer) -> Iterator[PostgresqlServer]:
     """A server of its own, which a test may kill."""
     with running_postgresql() as server:
         yield server
@@ -54,7 +54,7 @@ def end_connections(server: PostgresqlServer, database_url: str) -> None:
     server.execute(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{name}'")
 
 
-def lines(database: SqlDatabase) -> int:
+def count_rows(database: SqlDatabase) -> int:
     with database.read() as unit:
         return len(unit[StreamRepository].after(0, 100))
 
@@ -62,11 +62,11 @@ def lines(database: SqlDatabase) -> int:
 def test_a_connection_that_ended_between_two_units_is_not_noticed(
     database: SqlDatabase, database_url: str, postgresql: PostgresqlServer
 ) -> None:
-    assert lines(database) == 0
+    assert count_rows(database) == 0
     end_connections(postgresql, database_url)
     with database.write() as unit:
         unit[StreamRepository].append(Announcement("something"), 0)
-    assert lines(database) == 1
+    assert count_rows(database) == 1
 
 
 @pytest.mark.parametrize("writes_after", [True, False])
@@ -82,10 +82,10 @@ def test_a_connection_that_ends_within_a_unit_undoes_it(
 
     with pytest.raises(DatabaseUnavailableError):
         interrupted()
-    assert lines(database) == 0
+    assert count_rows(database) == 0
     with database.write() as unit:
         unit[StreamRepository].append(Announcement("something"), 0)
-    assert lines(database) == 1
+    assert count_rows(database) == 1
 
 
 def test_nobody_waits_for_the_write_lock_without_an_end(
@@ -97,7 +97,7 @@ def test_nobody_waits_for_the_write_lock_without_an_end(
         assert held[StreamRepository].last_id() == 0
         with pytest.raises(DatabaseUnavailableError), hasty.write() as unit:
             unit[StreamRepository].last_id()
-        assert lines(hasty) == 0
+        assert count_rows(hasty) == 0
     with hasty.write() as unit:
         unit[StreamRepository].append(Announcement("something"), 0)
     holder.close()
@@ -118,11 +118,11 @@ def test_who_waits_to_write_takes_no_connection_from_who_reads(
         for writer in writers:
             writer.start()
         began_s = time.monotonic()
-        assert lines(database) == 0
+        assert count_rows(database) == 0
         assert time.monotonic() - began_s < LOCK_TIMEOUT_S / 2, "it did not wait until the writers gave up"
     for writer in writers:
         writer.join()
-    assert lines(database) == len(writers)
+    assert count_rows(database) == len(writers)
     holder.close()
 
 
@@ -132,8 +132,8 @@ def test_who_finds_no_connection_is_told_so(database: SqlDatabase, monkeypatch: 
         for _ in range(MAX_CONNECTIONS):
             readers.enter_context(database.read())[StreamRepository].last_id()
         with pytest.raises(DatabaseUnavailableError):
-            lines(database)
-    assert lines(database) == 0
+            count_rows(database)
+    assert count_rows(database) == 0
 
 
 def test_a_server_that_is_not_there_is_unavailable(tmp_path: Path) -> None:
@@ -150,28 +150,28 @@ def test_a_reading_unit_sees_one_state(tmp_path: Path, databases: Databases) -> 
         with database.write() as unit:
             unit[StreamRepository].append(Announcement("something"), 0)
         assert before[StreamRepository].last_id() == 0
-    assert lines(database) == 1
+    assert count_rows(database) == 1
     database.close()
 
 
 def test_worker_and_api_outlive_a_killed_server(
-    mortal: PostgresqlServer, tmp_path: Path, caplog: pytest.LogCaptureFixture
+    killable_server: PostgresqlServer, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING, "orchestrator.worker.loop")
-    database_url = mortal.url(mortal.create_database())
+    database_url = killable_server.url(killable_server.create_database())
     migrate(database_url)
     rig = Rig(tmp_path, database_url)
     with Running(rig.new_worker()):
         rig.chain.mine()
         eventually(lambda: indexed(rig) == 1)
-        mortal.kill()
+        killable_server.kill()
         rig.chain.mine()
         eventually(lambda: "will be retried" in caplog.text)
         assert "unexpected" not in caplog.text
-        answer = rig.admin.get("/v1/tasks")
-        assert (answer.status_code, answer.json()["code"]) == (503, "unavailable")
+        response = rig.admin.get("/v1/tasks")
+        assert (response.status_code, response.json()["code"]) == (503, "unavailable")
         assert rig.anonymous.get("/readyz").status_code == 503
-        mortal.start()
+        killable_server.start()
         eventually(lambda: indexed(rig) == 2)
     rig.execute_admission(0)
     rig.step_until(lambda: rig.get("/v1/nodes")["items"])
@@ -182,13 +182,13 @@ def test_readers_and_writers_do_not_wait_for_each_other(tmp_path: Path, database
     database = connect_database(databases.new(tmp_path))
     seen = threading.Event()
 
-    def look() -> None:
-        lines(database)
+    def read() -> None:
+        count_rows(database)
         seen.set()
 
     with database.write() as unit:
         unit[StreamRepository].append(Announcement("something"), 0)
-        reader = threading.Thread(target=look)
+        reader = threading.Thread(target=read)
         reader.start()
         assert seen.wait(10)
         reader.join()

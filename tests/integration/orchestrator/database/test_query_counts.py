@@ -36,12 +36,12 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
     rig.close()
 
 
-def counted(rig: Rig, model: str) -> dict[str, int]:
+def count_statements(rig: Rig, model: str) -> dict[str, int]:
     counts = {}
     for page in PAGES:
         with statements(rig.database) as sent:
-            answer = rig.auditor.get(page.format(model=model), follow_redirects=False)
-        assert answer.status_code == 200, answer.text
+            response = rig.auditor.get(page.format(model=model), follow_redirects=False)
+        assert response.status_code == 200, response.text
         counts[page] = len(sent)
     return counts
 
@@ -67,10 +67,10 @@ def repeat_first_round(rig: Rig) -> str:
 def test_many_rounds_take_as_many_statements_as_one(rig: Rig) -> None:
     rig.start_task(rounds=1)
     silent = rig.round_in("training")["voters"][0]
-    of_one = counted(rig, rig.play_round(1, silent)["aggregate_digest"])
+    of_one = count_statements(rig, rig.play_round(1, silent)["aggregate_digest"])
     assert all(0 < count <= MAX_STATEMENTS for count in of_one.values()), of_one
     model = repeat_first_round(rig)
-    assert counted(rig, model) == of_one
+    assert count_statements(rig, model) == of_one
     assert len(rig.get(f"/v1/models/{model}")["lineage"]) == ROUNDS + 1
     # Read together, each round still has what is its own.
     listed = rig.get("/v1/tasks/1/rounds?limit=3")["items"]

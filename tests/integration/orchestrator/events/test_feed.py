@@ -25,22 +25,22 @@ READER = Principal("reader", "coordinator", 1 << 40, token=1)
 
 
 @dataclass
-class Setting:
+class FeedRig:
     """A database and a feed over it."""
 
     database: SqlDatabase
     feed: EventFeed
 
-    def happen(self, count: int = 1) -> None:
+    def publish_events(self, count: int = 1) -> None:
         for _ in range(count):
             with self.database.write() as unit:
                 unit[StreamRepository].append(Announcement("round.final"), 0)
 
 
 @pytest.fixture
-def setting(tmp_path: Path, databases: Databases) -> Iterator[Setting]:
+def feed_rig(tmp_path: Path, databases: Databases) -> Iterator[FeedRig]:
     database = open_test_database(databases.new(tmp_path))
-    yield Setting(database, EventFeed(database, lambda principals: principals))
+    yield FeedRig(database, EventFeed(database, lambda principals: principals))
     database.close()
 
 
@@ -67,36 +67,36 @@ def run(work: Callable[[], Awaitable[Result]]) -> Result:
     return asyncio.run(within())
 
 
-def test_followers_from_everywhere_get_everything_in_order(setting: Setting) -> None:
-    setting.happen(300)
+def test_followers_from_everywhere_get_everything_in_order(feed_rig: FeedRig) -> None:
+    feed_rig.publish_events(300)
 
     async def work() -> list[list[int]]:
         subscribers = [
-            asyncio.create_task(read(setting.feed, after, 700 - after)) for after in (0, 150, 300, 0)
+            asyncio.create_task(read(feed_rig.feed, after, 700 - after)) for after in (0, 150, 300, 0)
         ]
         for _ in range(40):
-            await asyncio.to_thread(setting.happen, 10)
+            await asyncio.to_thread(feed_rig.publish_events, 10)
         # One that comes late is served from the database first.
-        subscribers.append(asyncio.create_task(read(setting.feed, 10, 690)))
+        subscribers.append(asyncio.create_task(read(feed_rig.feed, 10, 690)))
         return await asyncio.gather(*subscribers)
 
     starts = (0, 150, 300, 0, 10)
     assert run(work) == [list(range(start + 1, 701)) for start in starts]
-    assert setting.feed.subscribers == 0
+    assert feed_rig.feed.subscribers == 0
 
 
 def test_more_than_memory_holds_comes_from_the_database(
-    setting: Setting, monkeypatch: pytest.MonkeyPatch
+    feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    setting.feed._newest = type(setting.feed._newest)(maxlen=5)
+    feed_rig.feed._newest = type(feed_rig.feed._newest)(maxlen=5)
 
     async def work() -> list[int]:
-        fast = asyncio.create_task(read(setting.feed, 0, 50))
-        slow = setting.feed.follow(0, READER)
-        await asyncio.to_thread(setting.happen, 3)
+        fast = asyncio.create_task(read(feed_rig.feed, 0, 50))
+        slow = feed_rig.feed.follow(0, READER)
+        await asyncio.to_thread(feed_rig.publish_events, 3)
         await anext(slow)
         got = [event.id for event in await anext(slow)]
-        await asyncio.to_thread(setting.happen, 47)
+        await asyncio.to_thread(feed_rig.publish_events, 47)
         await fast
         while len(got) < 50:
             got += [event.id for event in await anext(slow)]
@@ -106,25 +106,25 @@ def test_more_than_memory_holds_comes_from_the_database(
     assert run(work) == list(range(1, 51))
 
 
-def test_from_now_on(setting: Setting) -> None:
-    setting.happen(5)
+def test_from_now_on(feed_rig: FeedRig) -> None:
+    feed_rig.publish_events(5)
 
     async def work() -> list[int]:
-        now = await asyncio.to_thread(setting.feed.last_event_id)
-        follower = asyncio.create_task(read(setting.feed, now, 2))
-        while setting.feed._polled_id is None:
+        now = await asyncio.to_thread(feed_rig.feed.last_event_id)
+        follower = asyncio.create_task(read(feed_rig.feed, now, 2))
+        while feed_rig.feed._polled_id is None:
             await asyncio.sleep(0)
-        await asyncio.to_thread(setting.happen, 2)
+        await asyncio.to_thread(feed_rig.publish_events, 2)
         return await follower
 
     assert run(work) == [6, 7]
 
 
-def test_a_number_from_the_future_harms_nobody(setting: Setting) -> None:
+def test_a_number_from_the_future_harms_nobody(feed_rig: FeedRig) -> None:
     async def work() -> list[int]:
-        ahead = asyncio.create_task(read(setting.feed, 1 << 40, 1))
-        other = asyncio.create_task(read(setting.feed, 0, 2))
-        await asyncio.to_thread(setting.happen, 2)
+        ahead = asyncio.create_task(read(feed_rig.feed, 1 << 40, 1))
+        other = asyncio.create_task(read(feed_rig.feed, 0, 2))
+        await asyncio.to_thread(feed_rig.publish_events, 2)
         got = await other
         ahead.cancel()
         return got
@@ -132,35 +132,37 @@ def test_a_number_from_the_future_harms_nobody(setting: Setting) -> None:
     assert run(work) == [1, 2]
 
 
-def test_a_database_that_is_away_for_a_while(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_database_that_is_away_for_a_while(feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch) -> None:
     async def work() -> list[int]:
-        follower = asyncio.create_task(read(setting.feed, 0, 1))
-        while setting.feed._polled_id is None:
+        follower = asyncio.create_task(read(feed_rig.feed, 0, 1))
+        while feed_rig.feed._polled_id is None:
             await asyncio.sleep(0)
         asked = asyncio.Event()
         loop = asyncio.get_running_loop()
 
-        def away(*_: object) -> None:
+        def unavailable(*_: object) -> None:
             loop.call_soon_threadsafe(asked.set)
             raise DatabaseUnavailableError("away")
 
         with monkeypatch.context() as patched:
-            patched.setattr(EventFeed, "events_after", away)
+            patched.setattr(EventFeed, "events_after", unavailable)
             await asked.wait()
-        await asyncio.to_thread(setting.happen)
+        await asyncio.to_thread(feed_rig.publish_events)
         return await follower
 
     assert run(work) == [1]
 
 
-def test_an_error_that_nobody_foresaw_ends_nothing(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_error_that_nobody_foresaw_ends_nothing(
+    feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(feed_module, "_HEARTBEAT_S", 0.05)
 
     async def work() -> list[int]:
-        follower = asyncio.create_task(read(setting.feed, 0, 1))
-        while setting.feed._polled_id is None:
+        follower = asyncio.create_task(read(feed_rig.feed, 0, 1))
+        while feed_rig.feed._polled_id is None:
             await asyncio.sleep(0)
-        assert setting.feed._poller is not None
+        assert feed_rig.feed._poller is not None
 
         with monkeypatch.context() as patched:
 
@@ -170,45 +172,45 @@ def test_an_error_that_nobody_foresaw_ends_nothing(setting: Setting, monkeypatch
                 raise ZeroDivisionError
 
             patched.setattr(EventFeed, "events_after", broken)
-            await asyncio.wait([setting.feed._poller])
-        await asyncio.to_thread(setting.happen)
+            await asyncio.wait([feed_rig.feed._poller])
+        await asyncio.to_thread(feed_rig.publish_events)
         return await follower
 
     assert run(work) == [1]
 
 
-def test_signs_of_life_and_room(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_signs_of_life_and_room(feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(feed_module, "_HEARTBEAT_S", 0.01)
-    setting.feed.max_subscribers = 1
+    feed_rig.feed.max_subscribers = 1
 
     async def work() -> None:
-        follower = setting.feed.follow(0, READER)
+        follower = feed_rig.feed.follow(0, READER)
         assert [await anext(follower), await anext(follower)] == [(), ()]
         with pytest.raises(UnavailableError):
-            await anext(setting.feed.follow(0, READER))
+            await anext(feed_rig.feed.follow(0, READER))
         await follower.aclose()  # type: ignore[attr-defined]
-        assert setting.feed.subscribers == 0
-        assert setting.feed._poller is None
+        assert feed_rig.feed.subscribers == 0
+        assert feed_rig.feed._poller is None
 
     run(work)
 
 
 def test_one_member_follows_a_bounded_number_of_times(
-    setting: Setting, monkeypatch: pytest.MonkeyPatch
+    feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(feed_module.MAX_PER_PRINCIPAL, "operator", 2)
-    setting.happen(1)
+    feed_rig.publish_events(1)
     node, other = "0x" + "11" * 20, "0x" + "22" * 20
 
     async def work() -> int:
         # Whatever its tokens are called.
         mine = [Principal(f"token {number}", "operator", 1 << 40, node, token=number) for number in range(5)]
-        streams = [setting.feed.follow(0, each) for each in mine]
+        streams = [feed_rig.feed.follow(0, each) for each in mine]
         got = await asyncio.gather(*(anext(stream) for stream in streams), return_exceptions=True)
         assert sum(isinstance(each, TooManyRequestsError) for each in got) == 3
         await streams[0].aclose()
         for principal in (mine[0], Principal("other", "operator", 1 << 40, other, token=9)):
-            streams.append(setting.feed.follow(0, principal))
+            streams.append(feed_rig.feed.follow(0, principal))
             await anext(streams[-1])
         for stream in streams:
             await stream.aclose()
@@ -217,9 +219,9 @@ def test_one_member_follows_a_bounded_number_of_times(
     assert run(work) == 2
 
 
-def test_the_past_is_read_by_one_thread_at_a_time(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_past_is_read_by_one_thread_at_a_time(feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch) -> None:
     """Eight threads of one member made everybody else's requests take fifty times as long."""
-    setting.happen(3)
+    feed_rig.publish_events(3)
     two_at_work, together = threading.Barrier(2), list[int]()
     events_after = EventFeed.events_after
 
@@ -233,21 +235,21 @@ def test_the_past_is_read_by_one_thread_at_a_time(setting: Setting, monkeypatch:
     monkeypatch.setattr(EventFeed, "events_after", met)
 
     async def work() -> list[list[int]]:
-        return await asyncio.gather(*(read(setting.feed, 0, 3) for _ in range(4)))
+        return await asyncio.gather(*(read(feed_rig.feed, 0, 3) for _ in range(4)))
 
     assert run(work) == [[1, 2, 3]] * 4
     assert not together
 
 
-def test_who_reads_the_past_again_and_again_waits(setting: Setting, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_who_reads_the_past_again_and_again_waits(feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch) -> None:
     """And nobody else."""
-    setting.feed._replay_limiter = RateLimiter(2, 1000.0)
+    feed_rig.feed._replay_limiter = RateLimiter(2, 1000.0)
     monkeypatch.setattr(feed_module, "_HEARTBEAT_S", 5.0)
-    setting.happen(1)
+    feed_rig.publish_events(1)
 
     async def work() -> list[bool]:
-        async def is_told(principal: Principal) -> bool:
-            stream = setting.feed.follow(0, principal)
+        async def receives_event(principal: Principal) -> bool:
+            stream = feed_rig.feed.follow(0, principal)
             try:
                 async with asyncio.timeout(1.0):
                     await anext(stream)
@@ -257,7 +259,7 @@ def test_who_reads_the_past_again_and_again_waits(setting: Setting, monkeypatch:
             finally:
                 await stream.aclose()  # type: ignore[attr-defined]
 
-        again = [await is_told(READER) for _ in range(3)]
-        return [*again, await is_told(replace(READER, name="another"))]
+        again = [await receives_event(READER) for _ in range(3)]
+        return [*again, await receives_event(replace(READER, name="another"))]
 
     assert run(work) == [True, True, False, True]

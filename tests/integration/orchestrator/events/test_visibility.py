@@ -141,7 +141,7 @@ def test_streams_over_the_limit_are_refused_and_closed(rig: Rig, monkeypatch: py
 def test_downloads_that_begin_together_respect_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(downloads.MAX_PER_PRINCIPAL, "admin", 1)
     limiter = downloads.Downloads()
-    first, second, third = (limiter.limit(ADMIN, (piece for piece in [b"data"])) for _ in range(3))
+    first, second, third = (limiter.limit(ADMIN, (chunk for chunk in [b"data"])) for _ in range(3))
     next(first)
     with pytest.raises(TooManyRequestsError):
         next(second)

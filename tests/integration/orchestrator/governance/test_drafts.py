@@ -39,11 +39,11 @@ def task_template(rig: Rig, spec: TaskSpec = TEMPLATE) -> Any:
     return rig.admin.put(f"/v1/task-templates/{rig.put(spec.canonical_bytes())}")
 
 
-def offered(rig: Rig) -> list[str]:
+def list_templates(rig: Rig) -> list[str]:
     return [each["task_template"] for each in rig.get("/v1/task-templates")["items"]]
 
 
-def fault_of(rig: Rig, draft: dict[str, Any]) -> tuple[str, str]:
+def extract_error(rig: Rig, draft: dict[str, Any]) -> tuple[str, str]:
     fault, refusal = rig.post("/v1/drafts/preview", draft)["fault"], rig.admin.post("/v1/drafts", json=draft)
     assert (refusal.status_code, refusal.json()["code"]) == (422, "invalid_draft")
     assert refusal.json()["detail"].startswith(f"{fault['field']}: ")
@@ -72,7 +72,7 @@ def test_a_preview_stores_nothing_and_says_what_is_created(rig: Rig) -> None:
 
     action = rig.post("/v1/drafts", draft)
     assert rig.post("/v1/drafts", draft) == action
-    assert fault_of(rig, draft | {"rounds": 3}) == ("name", "taken")
+    assert extract_error(rig, draft | {"rounds": 3}) == ("name", "taken")
     rig.sign_action(action)
     (task,) = rig.step_until(lambda: rig.get("/v1/tasks")["items"])
     assert task["terms"] == preview["terms"]
@@ -82,8 +82,8 @@ def test_a_preview_stores_nothing_and_says_what_is_created(rig: Rig) -> None:
         "Suggests a ward.",
         requested_nodes,
     )
-    assert fault_of(rig, draft) == ("name", "taken")
-    assert offered(rig) == [TEMPLATE.digest]
+    assert extract_error(rig, draft) == ("name", "taken")
+    assert list_templates(rig) == [TEMPLATE.digest]
     again = rig.get("/v1/tasks/1/draft")
     assert (again["name"], again["requested_nodes"]) == ("wards-2", requested_nodes)
     assert rig.post("/v1/drafts/preview", again)["fault"] is None
@@ -100,7 +100,10 @@ def test_an_offer_is_kept_until_it_is_withdrawn(rig: Rig) -> None:
     rig.step()
     rig.put(TEMPLATE.canonical_bytes())
     assert rig.admin.put(f"/v1/task-templates/{TEMPLATE.digest}").json()["code"] == "artifact_missing"
-    assert fault_of(rig, {"name": "wards", "task_template": TEMPLATE.digest}) == ("task_template", "unknown")
+    assert extract_error(rig, {"name": "wards", "task_template": TEMPLATE.digest}) == (
+        "task_template",
+        "unknown",
+    )
     task_template(rig)
     age(rig, 31)
     assert retention(rig).sweep() == []
@@ -135,9 +138,9 @@ def test_tasks_with_finished_specs_get_their_purpose_and_one_offer(
     with monkeypatch.context() as patch:
         patch.setattr(rig.artifacts, "read", away)
         rig.step()
-    assert offered(rig) == []
+    assert list_templates(rig) == []
     rig.step()
-    assert len(offered(rig)) == 1
+    assert len(list_templates(rig)) == 1
     with rig.database.read() as unit, statements(rig.database) as sent:
         headings = unit[SpecRepository].summaries([TEMPLATE.digest, *(spec.digest for spec in specs)])
     assert list(headings.values()) == [
@@ -156,7 +159,7 @@ def test_a_task_goes_on_from_a_model_without_its_momentum(rig: Rig) -> None:
         rig.post("/v1/drafts/preview", draft | {"start_from": model})["terms"]["initial_adapter_digest"]
         == model
     )
-    assert fault_of(rig, draft | {"start_from": rig.put(adapter(5.0))}) == ("start_from", "unknown")
+    assert extract_error(rig, draft | {"start_from": rig.put(adapter(5.0))}) == ("start_from", "unknown")
     other = changed(
         TEMPLATE,
         adapter={
@@ -168,7 +171,7 @@ def test_a_task_goes_on_from_a_model_without_its_momentum(rig: Rig) -> None:
         },
     )
     task_template(rig, other)
-    assert fault_of(rig, draft | {"start_from": model, "task_template": other.digest}) == (
+    assert extract_error(rig, draft | {"start_from": model, "task_template": other.digest}) == (
         "start_from",
         "other_layout",
     )

@@ -48,9 +48,9 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 def invite(rig: Rig, network: str = "aurora", **changes: Any) -> str:
     """A new invite's secret."""
-    answer = rig.post("/v1/enrolments/invites", {"network": network, "group": 1, **changes})
-    assert answer["expires_unix_s"] == rig.clock.unix_s + changes.get("ttl_s", 72 * 3600)
-    return str(answer["secret"])
+    response = rig.post("/v1/enrolments/invites", {"network": network, "group": 1, **changes})
+    assert response["expires_unix_s"] == rig.clock.unix_s + changes.get("ttl_s", 72 * 3600)
+    return str(response["secret"])
 
 
 def statement(
@@ -81,9 +81,9 @@ def enrol(rig: Rig, body: dict[str, Any]) -> Any:
 def test_from_the_invite_to_the_chain(rig: Rig) -> None:
     secret = invite(rig)
     body = statement(secret)
-    answer = enrol(rig, body)
-    assert answer.status_code == 201, answer.text
-    assert answer.json()["status"] == "pending"
+    response = enrol(rig, body)
+    assert response.status_code == 201, response.text
+    assert response.json()["status"] == "pending"
     assert rig.get("/v1/nodes")["items"] == []
     kept = rig.get("/v1/enrolments/1")
     assert (kept["statement"], kept["signature"]) == (body["message"], body["signature"])
@@ -102,11 +102,11 @@ def test_from_the_invite_to_the_chain(rig: Rig) -> None:
     node = rig.get(f"/v1/nodes/{ACCOUNT}")
     assert (node["name"], node["signer"], node["group"]) == ("aurora", SIGNER, 1)
     assert rig.post("/v1/enrolments/1/approval", {})["action"] is None
-    said = [
+    recorded = [
         (row["principal"], row["role"], row["operation"], row["node"])
         for row in rig.get("/v1/audit")["items"]
     ]
-    assert said == [
+    assert recorded == [
         ("admin", "admin", "invite_network", None),
         ("aurora", "invited network", "enrol", ACCOUNT),
         ("admin", "admin", "approve_enrolment", None),
@@ -146,8 +146,8 @@ def test_what_does_not_fit_is_refused_and_recorded(rig: Rig) -> None:
         ([], 422, "invalid_request"),
     )
     for body, status, code in cases:
-        answer = rig.anonymous.post("/v1/enrolments", json=body)
-        assert (answer.status_code, answer.json()["code"]) == (status, code), answer.text
+        response = rig.anonymous.post("/v1/enrolments", json=body)
+        assert (response.status_code, response.json()["code"]) == (status, code), response.text
     assert rig.get("/v1/enrolments")["items"] == []
     rows = rig.get("/v1/audit?operation=enrol")["items"]
     # Those that repeat are counted.
@@ -186,9 +186,9 @@ def test_an_invite_works_once_and_until_it_expires(rig: Rig) -> None:
 def test_no_key_is_taken_over_silently(rig: Rig, key: bytes, changes: dict[str, str], shared: str) -> None:
     assert enrol(rig, statement(invite(rig))).status_code == 201
     body = statement(invite(rig, "borealis"), key, network="borealis", **changes)
-    answer = enrol(rig, body)
-    assert (answer.status_code, answer.json()["code"]) == (409, "key_taken")
-    assert shared in answer.json()["detail"]
+    response = enrol(rig, body)
+    assert (response.status_code, response.json()["code"]) == (409, "key_taken")
+    assert shared in response.json()["detail"]
 
 
 def test_networks_without_flower_keys_and_certificates_do_not_share_them(rig: Rig) -> None:
@@ -203,8 +203,8 @@ def test_who_is_refused_may_come_again_with_another_invite(rig: Rig) -> None:
     refused = rig.post("/v1/enrolments/1/refusal", {"reason": "the account is not the one on paper"})
     assert (refused["status"], refused["reason"]) == ("refused", "the account is not the one on paper")
     for path, body in (("approval", {}), ("refusal", {"reason": "again"})):
-        answer = rig.admin.post(f"/v1/enrolments/1/{path}", json=body)
-        assert (answer.status_code, answer.json()["code"]) == (409, "enrolment_decided")
+        response = rig.admin.post(f"/v1/enrolments/1/{path}", json=body)
+        assert (response.status_code, response.json()["code"]) == (409, "enrolment_decided")
     assert enrol(rig, statement(invite(rig))).json()["id"] == 2
     rig.post("/v1/enrolments/2/approval", {})
     assert rig.get("/v1/enrolments/1")["status"] == "refused"
@@ -213,8 +213,8 @@ def test_who_is_refused_may_come_again_with_another_invite(rig: Rig) -> None:
 def test_a_node_that_was_admitted_otherwise_is_not_replaced(rig: Rig) -> None:
     enrol(rig, statement(invite(rig)))
     rig.post("/v1/nodes", {"node": ACCOUNT, "signer": OTHER, "group": 1, "name": "aurora"})
-    answer = rig.admin.post("/v1/enrolments/1/approval")
-    assert (answer.status_code, answer.json()["code"]) == (409, "conflict")
+    response = rig.admin.post("/v1/enrolments/1/approval")
+    assert (response.status_code, response.json()["code"]) == (409, "conflict")
     assert rig.get("/v1/enrolments/1")["status"] == "pending"
     again = rig.admin.post("/v1/enrolments/invites", json={"network": "aurora", "group": 1})
     assert again.status_code == 409
@@ -256,8 +256,8 @@ def test_a_copied_invite_is_no_race(rig: Rig) -> None:
         statement(secret, OTHER_KEY, signer=OTHER, flower_key="", certificate=ZERO_DIGEST),
     ]
     with ThreadPoolExecutor(2) as threads:
-        answers = list(threads.map(lambda body: enrol(rig, body).status_code, bodies))
-    assert sorted(answers) == [201, 409]
+        responses = list(threads.map(lambda body: enrol(rig, body).status_code, bodies))
+    assert sorted(responses) == [201, 409]
 
 
 # Over HTTP, with the commands of both sides
@@ -279,7 +279,7 @@ def hub_url(rig: Rig) -> Iterator[str]:
     thread.join(DEADLINE_S)
 
 
-def ask_hub(url: str, rig: Rig, folder: Path, *arguments: str) -> Result:
+def run_hub_command(url: str, rig: Rig, folder: Path, *arguments: str) -> Result:
     """A command of the council's."""
     token = folder / "admin-token"
     token.write_text(rig.admin.headers["Authorization"].removeprefix("Bearer "))
@@ -295,7 +295,7 @@ def test_both_sides_by_their_commands(
     # The chain is a double without an endpoint.
     monkeypatch.setattr("deploy.network.node_setup.describe_council", lambda *_: "the council")
     node, invite_file = tmp_path / "node", tmp_path / "invite"
-    invited = ask_hub(
+    invited = run_hub_command(
         hub_url, rig, tmp_path, "invite", "--name", "aurora", "--group", "1", "--out", str(invite_file)
     )
     assert invited.exit_code == 0, invited.output
@@ -328,15 +328,15 @@ def test_both_sides_by_their_commands(
     assert (kept["node"], kept["signer"], kept["flower_key"]) == (account, account, flower_key)
     assert kept["certificate"] == "0x" + fingerprint.strip().replace(":", "").lower()
 
-    listed = ask_hub(hub_url, rig, tmp_path, "list")
+    listed = run_hub_command(hub_url, rig, tmp_path, "list")
     assert json.loads(listed.stdout)["data"]["items"][0]["status"] == "pending"
-    approved = ask_hub(hub_url, rig, tmp_path, "approve", "1")
+    approved = run_hub_command(hub_url, rig, tmp_path, "approve", "1")
     rig.sign_action(json.loads(approved.stdout)["data"])
     rig.step_until(lambda: rig.get("/v1/nodes")["items"])
-    refused = ask_hub(hub_url, rig, tmp_path, "refuse", "1", "--reason", "too late")
+    refused = run_hub_command(hub_url, rig, tmp_path, "refuse", "1", "--reason", "too late")
     assert refused.exit_code == 3
 
-    again = ask_hub(
+    again = run_hub_command(
         hub_url, rig, tmp_path, "invite", "--name", "b", "--group", "1", "--out", str(invite_file)
     )
     assert again.exit_code == 2
@@ -344,13 +344,13 @@ def test_both_sides_by_their_commands(
 
     # The network has lost its keys, and begins anew: in a new group, since it cannot sign for the old one.
     inviting = ("invite", "--name", "aurora", "--group", "2", "--out", str(tmp_path / "second"))
-    assert ask_hub(hub_url, rig, tmp_path, *inviting).exit_code == 3
-    ended = ask_hub(hub_url, rig, tmp_path, "end", "1")
+    assert run_hub_command(hub_url, rig, tmp_path, *inviting).exit_code == 3
+    ended = run_hub_command(hub_url, rig, tmp_path, "end", "1")
     rig.sign_action(json.loads(ended.stdout)["data"])
     rig.step_until(lambda: not rig.get("/v1/nodes")["items"][0]["admitted"])
-    assert json.loads(ask_hub(hub_url, rig, tmp_path, "end", "1").stdout)["data"] == {"action": None}
-    assert ask_hub(hub_url, rig, tmp_path, *inviting).exit_code == 0
+    assert json.loads(run_hub_command(hub_url, rig, tmp_path, "end", "1").stdout)["data"] == {"action": None}
+    assert run_hub_command(hub_url, rig, tmp_path, *inviting).exit_code == 0
     anew = run.invoke(node_app, [*init, str(tmp_path / "second"), "--folder", str(tmp_path / "anew")])
     assert json.loads(anew.stdout)["data"]["enrolment"] == 2
-    assert ask_hub(hub_url, rig, tmp_path, "end", "2").exit_code == 3
-    assert ask_hub(hub_url, rig, tmp_path, "approve", "2").exit_code == 0
+    assert run_hub_command(hub_url, rig, tmp_path, "end", "2").exit_code == 3
+    assert run_hub_command(hub_url, rig, tmp_path, "approve", "2").exit_code == 0

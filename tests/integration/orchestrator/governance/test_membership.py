@@ -50,11 +50,11 @@ def path(kind: str, node: Network = NODE) -> str:
     return f"/v1/nodes/{node.address}/{kind}"
 
 
-def node_of(rig: Rig, network: Network = NODE) -> Any:
+def get_node(rig: Rig, network: Network = NODE) -> Any:
     return rig.get(f"/v1/nodes/{network.address}")
 
 
-def refusal(rig: Rig, where: str, body: dict[str, Any] | None = None) -> tuple[int, str]:
+def status_and_code(rig: Rig, where: str, body: dict[str, Any] | None = None) -> tuple[int, str]:
     response = rig.admin.post(where, json=body)
     assert response.headers["content-type"] == "application/problem+json", response.text
     return response.status_code, response.json()["code"]
@@ -70,10 +70,10 @@ def rotation(signer: str = NEW_KEY.address, **changes: Any) -> Rotation:
 def test_an_operator_hands_in_what_its_node_signs(rig: Rig) -> None:
     rig.admit_networks()
     operator, body = rig.operator(NODE.address), signed(rotation())
-    answer = operator.post(path("rotations"), json=body)
-    assert (answer.status_code, answer.json()["kind"]) == (202, "rotation")
-    assert operator.post(path("rotations"), json=body).json()["intent"] == answer.json()["intent"]
-    rig.step_until(lambda: node_of(rig)["signer"] == NEW_KEY.address)
+    response = operator.post(path("rotations"), json=body)
+    assert (response.status_code, response.json()["kind"]) == (202, "rotation")
+    assert operator.post(path("rotations"), json=body).json()["intent"] == response.json()["intent"]
+    rig.step_until(lambda: get_node(rig)["signer"] == NEW_KEY.address)
     assert operator.post(path("rotations"), json=body).json()["status"] == "mined", "again is harmless"
 
 
@@ -83,7 +83,7 @@ def test_a_message_that_does_not_fit_is_refused_early(rig: Rig) -> None:
     other = NETWORKS[1]
     elsewhere = DEPLOYMENT.model_copy(update={"chain_id": 1})
     message, now_unix_s = rotation(), rig.clock.unix_s
-    stranger = signed(rotation(node=NEW_KEY), by=NEW_KEY)
+    unknown_node = signed(rotation(node=NEW_KEY), by=NEW_KEY)
     cases: list[tuple[str, dict[str, Any], int, str]] = [
         (path("rotations"), signed(message, by=other), 422, "bad_signature"),
         (path("rotations"), signed(message, deployment=elsewhere), 422, "bad_signature"),
@@ -91,7 +91,7 @@ def test_a_message_that_does_not_fit_is_refused_early(rig: Rig) -> None:
         (path("rotations"), signed(rotation(nonce=1)), 409, "wrong_nonce"),
         (path("rotations"), signed(rotation(expiry_unix_s=now_unix_s - 1)), 422, "expired"),
         (path("rotations"), signed(message) | {"more": 1}, 422, "invalid_request"),
-        (path("rotations", NEW_KEY), stranger, 404, "unknown_node"),
+        (path("rotations", NEW_KEY), unknown_node, 404, "unknown_node"),
         (path("rotations"), signed(Rotation(**header(), signer="0x" + "00" * 20)), 422, "unprocessable"),
         ("/v1/tasks/1/revocations", signed(Revocation(**header(), task=1)), 409, "wrong_nonce"),
         ("/v1/tasks/7/revocations", signed(Revocation(**header(1), task=1)), 409, "wrong_round"),
@@ -99,7 +99,7 @@ def test_a_message_that_does_not_fit_is_refused_early(rig: Rig) -> None:
         ("/v1/nodes/0x12/rotations", signed(message), 422, "invalid_request"),
     ]
     for where, body, status, code in cases:
-        assert refusal(rig, where, body) == (status, code), (where, code)
+        assert status_and_code(rig, where, body) == (status, code), (where, code)
     with rig.database.read() as unit:
         assert not unit[OutboxRepository].has_queued()
         assert not unit[OutboxRepository].open_slots()
@@ -108,7 +108,7 @@ def test_a_message_that_does_not_fit_is_refused_early(rig: Rig) -> None:
 def test_one_nonce_is_one_message(rig: Rig) -> None:
     rig.admit_networks()
     rig.post(path("rotations"), signed(rotation()))
-    assert refusal(rig, path("rotations"), signed(rotation(NETWORKS[1].address))) == (409, "conflict")
+    assert status_and_code(rig, path("rotations"), signed(rotation(NETWORKS[1].address))) == (409, "conflict")
 
 
 def test_an_approval_is_taken_back_and_given_again(rig: Rig) -> None:
@@ -117,14 +117,14 @@ def test_an_approval_is_taken_back_and_given_again(rig: Rig) -> None:
     rig.post("/v1/tasks/1/revocations", signed(Revocation(**header(nonce=1), task=1)))
     rig.step_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == 3)
     again = Revocation(**header(nonce=2), task=1)
-    assert refusal(rig, "/v1/tasks/1/revocations", signed(again)) == (409, "not_approved")
+    assert status_and_code(rig, "/v1/tasks/1/revocations", signed(again)) == (409, "not_approved")
     body = NODE.approval(DEPLOYMENT, 1, task_terms().digest, FOREVER_UNIX_S, nonce=2)
     rig.post("/v1/tasks/1/approvals", body)
     rig.step_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == 4)
 
     rig.execute_action(Dismiss(node=NODE.address))
     body = NODE.approval(DEPLOYMENT, 1, task_terms().digest, FOREVER_UNIX_S, nonce=3)
-    assert refusal(rig, "/v1/tasks/1/approvals", body) == (409, "node_dismissed")
+    assert status_and_code(rig, "/v1/tasks/1/approvals", body) == (409, "node_dismissed")
 
 
 def test_a_rotated_key_signs_from_then_on_and_the_old_one_no_more(rig: Rig) -> None:
@@ -132,10 +132,10 @@ def test_a_rotated_key_signs_from_then_on_and_the_old_one_no_more(rig: Rig) -> N
     state = rig.round_in("training")
     proposer = BY_ADDRESS[state["proposers"][0]]
     rig.post(path("rotations", proposer), signed(rotation(node=proposer), by=proposer))
-    rig.step_until(lambda: node_of(rig, proposer)["signer"] == NEW_KEY.address)
+    rig.step_until(lambda: get_node(rig, proposer)["signer"] == NEW_KEY.address)
     digest = rig.put(proposer.adapter(1))
     body = proposer.proposal(DOMAIN, state)
-    assert refusal(rig, "/v1/tasks/1/rounds/1/proposals", body) == (422, "bad_signature")
+    assert status_and_code(rig, "/v1/tasks/1/rounds/1/proposals", body) == (422, "bad_signature")
     by_new_key = NEW_KEY.proposal(DOMAIN, state, node=proposer.address, adapter_digest=digest)
     rig.post("/v1/tasks/1/rounds/1/proposals", by_new_key)
     # The account itself still signs for its key.
@@ -196,7 +196,7 @@ def test_a_pause_aborts_the_round_without_faults_and_a_cancelled_task_ends_with_
     task = rig.get("/v1/tasks/1")
     assert (task["status"], task["rounds_requested"], task["rounds_played"]) == ("cancelled", 2, 1)
     assert rig.get("/v1/intents?status=refused")["items"] == []
-    assert refusal(rig, "/v1/tasks/1/revocations", signed(Revocation(**header(1), task=1))) == (
+    assert status_and_code(rig, "/v1/tasks/1/revocations", signed(Revocation(**header(1), task=1))) == (
         409,
         "task_over",
     )
@@ -236,8 +236,8 @@ def test_a_voided_round_keeps_its_faults_and_loses_its_points(
     (fault,) = collegium("rounds", "faults")[1]["items"]
     assert (fault["node"], fault["fault"], fault["fine"]) == (silent, "silent", None)
     with rig.database.read() as unit:
-        told = unit[StreamRepository].newest(ADMIN, 80)
-    assert [each.node for each in told if each.kind == "fault.recorded"] == [silent]
+        events = unit[StreamRepository].newest(ADMIN, 80)
+    assert [each.node for each in events if each.kind == "fault.recorded"] == [silent]
 
 
 def test_the_approvals_that_stand_say_what_was_approved_and_where(rig: Rig) -> None:

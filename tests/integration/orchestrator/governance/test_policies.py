@@ -49,17 +49,17 @@ def test_a_network_declares_its_sites_and_replaces_them(rig: Rig) -> None:
 
 def test_an_operator_sees_its_own_network_and_nobody_else_declares_for_it(rig: Rig) -> None:
     put(rig, SITES, TWO_SITES)
-    stranger = rig.operator(OTHER)
+    other_operator = rig.operator(OTHER)
     for path, body in ((SITES, TWO_SITES), (POLICY, {"document": DOCUMENT})):
-        assert stranger.get(path).status_code == 403
+        assert other_operator.get(path).status_code == 403
         for client, code in (
-            (stranger, "not_the_operator"),
+            (other_operator, "not_the_operator"),
             (rig.admin, "not_allowed"),
             (rig.auditor, "not_allowed"),
             (rig.coordinator, "not_allowed"),
         ):
-            answer = client.put(path, json=body)
-            assert (answer.status_code, answer.json()["code"]) == (403, code)
+            response = client.put(path, json=body)
+            assert (response.status_code, response.json()["code"]) == (403, code)
         assert rig.anonymous.put(path, json=body).status_code == 401
     assert rig.auditor.get(SITES).json() == rig.operator(NODE).get(SITES).json()
     assert rig.get(SITES)["sites"][0]["state"] == "paused"
@@ -101,8 +101,8 @@ def test_every_version_of_a_policy_stays_readable_by_its_digest(rig: Rig) -> Non
     ],
 )
 def test_policies_that_have_no_canonical_form_are_refused(rig: Rig, content: bytes) -> None:
-    answer = rig.operator(NODE).put(POLICY, content=content, headers={"Content-Type": "application/json"})
-    assert answer.status_code == 422, answer.text
+    response = rig.operator(NODE).put(POLICY, content=content, headers={"Content-Type": "application/json"})
+    assert response.status_code == 422, response.text
     assert rig.admin.get(POLICY).status_code == 404
 
 
@@ -113,8 +113,8 @@ def test_a_policy_may_be_deep_but_not_too_deep(rig: Rig) -> None:
     assert put(rig, POLICY, {"document": deep}).status_code == 200
     assert rig.get(POLICY)["document"] == deep
     too_deep = b'{"document": ' + b'{"a":' * 2000 + b"1" + b"}" * 2001
-    answer = rig.operator(NODE).put(POLICY, content=too_deep, headers={"Content-Type": "application/json"})
-    assert answer.status_code == 422
+    response = rig.operator(NODE).put(POLICY, content=too_deep, headers={"Content-Type": "application/json"})
+    assert response.status_code == 422
 
 
 def test_a_node_that_was_never_admitted_has_neither(rig: Rig) -> None:

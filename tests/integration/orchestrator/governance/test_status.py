@@ -61,12 +61,12 @@ def summary(epsilon: float | None, spec_digest: str = task_spec().digest) -> dic
     return {"tasks": [{"spec_digest": spec_digest, "totals": [left], "privacy": privacy}], "budget": None}
 
 
-def declare(rig: Rig, node: str, **summaries: dict[str, Any] | None) -> None:
-    sites = [{"name": name, "shares_summary": said is not None} for name, said in summaries.items()]
+def report(rig: Rig, node: str, **summaries: dict[str, Any] | None) -> None:
+    sites = [{"name": name, "shares_summary": reported is not None} for name, reported in summaries.items()]
     assert rig.operator(node).put(f"/v1/nodes/{node}/sites", json={"sites": sites}).is_success
-    for name, said in summaries.items():
-        if said is not None:
-            assert rig.operator(node).put(f"/v1/nodes/{node}/sites/{name}/egress", json=said).is_success
+    for name, reported in summaries.items():
+        if reported is not None:
+            assert rig.operator(node).put(f"/v1/nodes/{node}/sites/{name}/egress", json=reported).is_success
 
 
 def changes(rig: Rig) -> tuple[int, int]:
@@ -80,10 +80,10 @@ def changes(rig: Rig) -> tuple[int, int]:
 def test_the_same_again_is_a_contact_and_no_change(rig: Rig) -> None:
     assert rig.get(SITES) == {"last_contact_unix_s": None, "certificate_expires_unix_s": None, "sites": []}
     first_unix_s = rig.clock.unix_s
-    declare(rig, NODE, b=summary(1.0), a=None)
+    report(rig, NODE, b=summary(1.0), a=None)
     assert changes(rig) == (2, 1)
     rig.clock.unix_s += 300
-    declare(rig, NODE, a=None, b=summary(1.0))
+    report(rig, NODE, a=None, b=summary(1.0))
     assert changes(rig) == (2, 1)
     assert rig.get(SITES)["last_contact_unix_s"] == first_unix_s + 300
 
@@ -100,14 +100,14 @@ def test_the_same_again_is_a_contact_and_no_change(rig: Rig) -> None:
 
 
 def test_summaries_are_their_networks_own(rig: Rig) -> None:
-    declare(rig, NODE, a=summary(1.0))
+    report(rig, NODE, a=summary(1.0))
     assert rig.operator(NODE).get(EGRESS).json()["items"][0]["tasks"] == summary(1.0)["tasks"]
     assert rig.operator(OTHER).get(EGRESS).status_code == 403
     assert rig.operator(OTHER).put(f"{SITES}/a/egress", json=summary(2.0)).status_code == 403
 
 
 def test_sites_and_summaries_are_bounded(rig: Rig) -> None:
-    declare(rig, NODE, a=None)
+    report(rig, NODE, a=None)
     operator, (task,) = rig.operator(NODE), summary(1.0)["tasks"]
     for sites in (
         [{"name": f"s{number}"} for number in range(MAX_SITES + 1)],
@@ -124,9 +124,9 @@ def test_sites_and_summaries_are_bounded(rig: Rig) -> None:
 
 def test_privacy_spent_is_that_of_the_hospital_that_spent_most(rig: Rig) -> None:
     one, two, three, four = (network.address for network in NETWORKS)
-    declare(rig, one, a=summary(1.5), b=summary(2.5), c=None)
-    declare(rig, two, a=summary(1.5), b=summary(None))
-    declare(rig, three, a=summary(None), b=summary(9.0, sha256_digest(b"another task")))
+    report(rig, one, a=summary(1.5), b=summary(2.5), c=None)
+    report(rig, two, a=summary(1.5), b=summary(None))
+    report(rig, three, a=summary(None), b=summary(9.0, sha256_digest(b"another task")))
     with rig.database.read() as unit:
         spent = load_privacy_spent(unit, 1)
     assert {each.node: (each.noise, each.epsilon, each.sites_reporting, each.sites) for each in spent} == {
@@ -138,7 +138,7 @@ def test_privacy_spent_is_that_of_the_hospital_that_spent_most(rig: Rig) -> None
 
 
 @dataclass
-class Running:
+class RunningReporter:
     """A node's declarer at the rig's hub, with an inner tier that a test sets."""
 
     rig: Rig
@@ -178,15 +178,15 @@ class Running:
 
 
 def test_a_running_node_declares_what_it_sees_and_hears(rig: Rig, tmp_path: Path) -> None:
-    node = Running(rig, tmp_path, is_hub_away=True)
+    node = RunningReporter(rig, tmp_path, is_hub_away=True)
     node.sleep(POLL_INTERVAL_S)
     node.is_hub_away = False
     node.sleep(POLL_INTERVAL_S)
     assert node.ailments() == [None, None]
 
-    said = EgressSummary.model_validate(summary(1.0))
+    reported = EgressSummary.model_validate(summary(1.0))
     node.hears(
-        SiteHeartbeat(name="a", problem="stopped", summary=said, keeps_summary=False),
+        SiteHeartbeat(name="a", problem="stopped", summary=reported, keeps_summary=False),
         SiteHeartbeat(name="b", certificate_expires_unix_s=rig.clock.unix_s + 86_400),
     )
     assert node.ailments() == ["stopped", "certificate_expiring"]

@@ -20,7 +20,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
     rig.close()
 
 
-def money(rig: Rig) -> Any:
+def get_treasury(rig: Rig) -> Any:
     return rig.get("/v1/tasks/1")["treasury"]
 
 
@@ -28,7 +28,7 @@ def test_fines_are_booked_and_everybody_is_paid_when_it_is_due(rig: Rig) -> None
     rig.start_task_with_money(rounds=1)
     silent = rig.round_in("training")["voters"][0]
     rig.play_round(1, silent)
-    rig.step_until(lambda: set(money(rig)["collateral"].values()) == {"0"})
+    rig.step_until(lambda: set(get_treasury(rig)["collateral"].values()) == {"0"})
     (fault,) = rig.get(f"/v1/faults?task=1&node={silent}")["items"]
     assert (fault["fault"], fault["fine"]["amount"]) == ("silent", str(COLLATERAL // 100))
 
@@ -37,11 +37,11 @@ def test_fines_are_booked_and_everybody_is_paid_when_it_is_due(rig: Rig) -> None
     rig.step()
     withdrawn = [each.amount for each in rig.chain.all_events if isinstance(each, events.Withdrawn)]
     assert sum(withdrawn) == len(NETWORKS) * COLLATERAL
-    assert (money(rig)["claimed"], money(rig)["refunded"]) == ({}, "0")
+    assert (get_treasury(rig)["claimed"], get_treasury(rig)["refunded"]) == ({}, "0")
 
     rig.chain.mine(seconds=task_terms().appeal_s)
     rig.step()
-    paid, points = money(rig), rig.get("/v1/tasks/1")["points"]
+    paid, points = get_treasury(rig), rig.get("/v1/tasks/1")["points"]
     assert len(paid["claimed"]) == 3
     assert paid["claimed"] == {group: str(POOL * units // 10**6) for group, units in points.items() if units}
     assert sum(map(int, paid["claimed"].values())) + int(paid["refunded"]) == POOL
@@ -57,13 +57,13 @@ def test_held_pay_is_claimed_once_it_is_released(rig: Rig) -> None:
     rig.execute_action(Dismiss(node=owner))
 
     rig.chain.mine(seconds=task_terms().appeal_s)
-    rig.step_until(lambda: bool(money(rig)["claimed"]))
+    rig.step_until(lambda: bool(get_treasury(rig)["claimed"]))
     rig.step()
-    assert str(group) not in money(rig)["claimed"]
+    assert str(group) not in get_treasury(rig)["claimed"]
     assert rig.get("/v1/intents?status=refused")["items"] == []
 
     rig.execute_action(Admit(node=owner, signer=owner, group=group))
-    rig.step_until(lambda: str(group) in money(rig)["claimed"])
+    rig.step_until(lambda: str(group) in get_treasury(rig)["claimed"])
 
 
 def test_no_round_is_requested_until_the_collaterals_make_enough_seats(rig: Rig) -> None:

@@ -26,7 +26,7 @@ from tests.support.orchestrator_rig import NETWORKS, task_terms
 from tier_global.cli.withdrawal import format_withdrawal, resolve_round
 from tier_global.errors import SetupError
 
-NODE, OTHER, STRANGER = (network.address for network in NETWORKS[:3])
+NODE, OTHER, UNKNOWN_NODE = (network.address for network in NETWORKS[:3])
 
 
 def model(task: int, number: int) -> str:
@@ -76,26 +76,30 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
     rig.close()
 
 
-def declare(rig: Rig, first_round: int, node: str = NODE) -> Any:
+def report_withdrawal(rig: Rig, first_round: int, node: str = NODE) -> Any:
     body = {"task": 1, "first_round": first_round, "records": 2}
     return rig.operator(node).post(f"/v1/nodes/{node}/withdrawals", json=body)
 
 
-def places(answer: Any) -> list[tuple[int, int]]:
-    return [(each["task"], each["round"]) for each in answer["models"]]
+def task_rounds(response: Any) -> list[tuple[int, int]]:
+    return [(each["task"], each["round"]) for each in response["models"]]
 
 
 def test_models_follow_from_the_first_update_that_was_accepted(rig: Rig) -> None:
-    found = declare(rig, 2).json()
-    assert places(found) == [(1, 3), (1, 4), (2, 0), (2, 1), (3, 0)]
+    found = report_withdrawal(rig, 2).json()
+    assert task_rounds(found) == [(1, 3), (1, 4), (2, 0), (2, 1), (3, 0)]
     assert found["last_model_before"] == {"task": 1, "round": 2, "digest": model(1, 2)}
-    assert declare(rig, 1).json()["last_model_before"] == {"task": 1, "round": 0, "digest": model(1, 0)}
-    harmless = declare(rig, 4).json()
+    assert report_withdrawal(rig, 1).json()["last_model_before"] == {
+        "task": 1,
+        "round": 0,
+        "digest": model(1, 0),
+    }
+    harmless = report_withdrawal(rig, 4).json()
     assert (harmless["models"], harmless["last_model_before"]) == ([], None)
 
     with rig.database.write() as unit:
         unit[ProjectionRepository].save(final(1, 5, model(1, 4), NODE))
-    assert places(rig.get("/v1/withdrawals/3")) == [(1, 5)], "the task went on"
+    assert task_rounds(rig.get("/v1/withdrawals/3")) == [(1, 5)], "the task went on"
     with rig.database.read() as unit:
         assert [each.id for each in list_related_withdrawals(unit, digest=model(2, 1))] == [1, 2]
         assert [each.id for each in list_related_withdrawals(unit, task=4)] == [2]
@@ -106,21 +110,21 @@ def test_proposals_that_were_not_accepted_are_reported_as_published(rig: Rig) ->
     with rig.database.write() as unit:
         aborted = replace(final(1, 5, model(1, 4), OTHER), phase=Phase.ABORTED, aggregate_digest=None)
         unit[ProjectionRepository].save(aborted, replace(aborted, round=6, proposals=aborted.proposals[1:]))
-    found = declare(rig, 4).json()
+    found = report_withdrawal(rig, 4).json()
     assert (found["models"], found["published_rounds"]) == ([], [4, 5])
-    assert declare(rig, 6).json()["published_rounds"] == []
+    assert report_withdrawal(rig, 6).json()["published_rounds"] == []
     assert "4, 5" in format_withdrawal(
         rig.client_of(NODE).report_withdrawal(NODE, task=1, first_round=4, records=2)
     )
 
 
 def test_a_network_declares_and_sees_its_own_only(rig: Rig) -> None:
-    declare(rig, 2)
-    declare(rig, 2, OTHER)
+    report_withdrawal(rig, 2)
+    report_withdrawal(rig, 2, OTHER)
     body = {"task": 1, "first_round": 1, "records": 1}
     assert rig.operator(OTHER).post(f"/v1/nodes/{NODE}/withdrawals", json=body).status_code == 403
-    assert declare(rig, 1, STRANGER).json()["code"] == "not_approved"
-    assert declare(rig, 9).status_code == 404
+    assert report_withdrawal(rig, 1, UNKNOWN_NODE).json()["code"] == "not_approved"
+    assert report_withdrawal(rig, 9).status_code == 404
     assert [each["id"] for each in rig.operator(OTHER).get("/v1/withdrawals").json()["items"]] == [2]
     assert rig.operator(OTHER).get("/v1/withdrawals/1").status_code == 404
     first = rig.auditor.get("/v1/withdrawals?limit=1").json()
@@ -128,7 +132,7 @@ def test_a_network_declares_and_sees_its_own_only(rig: Rig) -> None:
 
 
 def test_a_remedy_must_not_begin_with_a_model_that_follows(rig: Rig) -> None:
-    declare(rig, 2)
+    report_withdrawal(rig, 2)
 
     def record(**body: Any) -> Any:
         return rig.admin.put("/v1/withdrawals/1/remedy", json=body)
@@ -147,9 +151,9 @@ def test_a_remedy_must_not_begin_with_a_model_that_follows(rig: Rig) -> None:
 
 def test_open_withdrawals_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(withdrawals, "MAX_OPEN", 1)
-    assert [declare(rig, 1, node).status_code for node in (NODE, NODE, OTHER)] == [201, 409, 201]
+    assert [report_withdrawal(rig, 1, node).status_code for node in (NODE, NODE, OTHER)] == [201, 409, 201]
     rig.admin.put("/v1/withdrawals/1/remedy", json={"remedy": "kept", "reason": "why not"})
-    assert declare(rig, 1).status_code == 201
+    assert report_withdrawal(rig, 1).status_code == 201
 
 
 def test_a_node_finds_the_round_that_a_hospital_names_by_digests(rig: Rig) -> None:
@@ -158,5 +162,5 @@ def test_a_node_finds_the_round_that_a_hospital_names_by_digests(rig: Rig) -> No
     for task, first_round in (("1", "9"), (model(2, 99), model(1, 2)), ("one", "1")):
         with pytest.raises(SetupError):
             resolve_round(hub, task, first_round)
-    words = format_withdrawal(hub.report_withdrawal(NODE, task=1, first_round=3, records=2))
-    assert f"that of round 2: {model(1, 2)}" in words
+    text = format_withdrawal(hub.report_withdrawal(NODE, task=1, first_round=3, records=2))
+    assert f"that of round 2: {model(1, 2)}" in text

@@ -38,49 +38,49 @@ def rig(tmp_path: Path, databases: Databases, monkeypatch: pytest.MonkeyPatch) -
     rig.close()
 
 
-def through(client: TestClient) -> httpx.MockTransport:
+def in_process_client(client: TestClient) -> httpx.MockTransport:
     """The node's HTTP client talks to the hub in this process."""
 
     def handle(request: httpx.Request) -> httpx.Response:
-        answer = client.request(
+        response = client.request(
             request.method,
             request.url.path,
             content=request.read(),
             headers={"Content-Type": "application/json"},
         )
-        return httpx.Response(answer.status_code, content=answer.content)
+        return httpx.Response(response.status_code, content=response.content)
 
     return httpx.MockTransport(handle)
 
 
 def sign_in(rig: Rig, url: str = URL, key: bytes = NODE.key, node: str = NODE.address) -> str:
     return node_side.sign_in(
-        url, node, DEPLOYMENT, SigningKey("0x" + key.hex()), transport=through(rig.anonymous)
+        url, node, DEPLOYMENT, SigningKey("0x" + key.hex()), transport=in_process_client(rig.anonymous)
     )
 
 
 def challenge(rig: Rig, node: str = NODE.address) -> SignIn:
-    answer = rig.anonymous.post("/v1/sign-in/challenges", json={"node": node})
-    assert answer.status_code == 201, answer.text
-    fields = answer.json()
+    response = rig.anonymous.post("/v1/sign-in/challenges", json={"node": node})
+    assert response.status_code == 201, response.text
+    fields = response.json()
     text = fields.pop("text")
-    asked = SignIn(**fields)
-    assert asked.text == text
-    return asked
+    sign_in_request = SignIn(**fields)
+    assert sign_in_request.text == text
+    return sign_in_request
 
 
 def redeem(rig: Rig, nonce: str, signature: str) -> tuple[int, Any]:
-    answer = rig.anonymous.post("/v1/sign-in/tokens", json={"nonce": nonce, "signature": signature})
-    return answer.status_code, answer.json()
+    response = rig.anonymous.post("/v1/sign-in/tokens", json={"nonce": nonce, "signature": signature})
+    return response.status_code, response.json()
 
 
-def who(rig: Rig, token: str) -> httpx.Response:
+def whoami(rig: Rig, token: str) -> httpx.Response:
     return rig.anonymous.get("/v1/tokens/current", headers={"Authorization": f"Bearer {token}"})
 
 
 def test_a_node_signs_in_for_an_hour(rig: Rig) -> None:
     token = sign_in(rig)
-    found = who(rig, token).json()
+    found = whoami(rig, token).json()
     assert (found["role"], found["node"]) == ("operator", NODE.address)
     assert found["expires_unix_s"] == rig.clock.unix_s + TOKEN_S
     renewal = rig.anonymous.post(
@@ -88,7 +88,7 @@ def test_a_node_signs_in_for_an_hour(rig: Rig) -> None:
     )
     assert renewal.status_code == 403, "an hour is not prolonged without the key"
     rig.clock.unix_s += TOKEN_S
-    assert who(rig, token).status_code == 401
+    assert whoami(rig, token).status_code == 401
 
 
 def test_the_text_names_all_that_it_is_good_for(rig: Rig) -> None:
@@ -102,39 +102,39 @@ def test_the_text_names_all_that_it_is_good_for(rig: Rig) -> None:
 
 
 def test_a_challenge_works_once(rig: Rig) -> None:
-    asked = challenge(rig)
-    signature = asked.sign(KEY)
-    assert redeem(rig, asked.nonce, signature)[0] == 201
-    status, problem = redeem(rig, asked.nonce, signature)
+    sign_in_request = challenge(rig)
+    signature = sign_in_request.sign(KEY)
+    assert redeem(rig, sign_in_request.nonce, signature)[0] == 201
+    status, problem = redeem(rig, sign_in_request.nonce, signature)
     assert (status, problem["code"]) == (401, "unauthenticated")
 
 
 def test_a_wrong_answer_spoils_nobodys_challenge(rig: Rig) -> None:
-    asked = challenge(rig)
-    assert redeem(rig, asked.nonce, asked.sign("0x" + NEW_KEY.key.hex()))[0] == 401
-    assert redeem(rig, asked.nonce, asked.sign(KEY))[0] == 201
+    sign_in_request = challenge(rig)
+    assert redeem(rig, sign_in_request.nonce, sign_in_request.sign("0x" + NEW_KEY.key.hex()))[0] == 401
+    assert redeem(rig, sign_in_request.nonce, sign_in_request.sign(KEY))[0] == 201
 
 
 @pytest.mark.parametrize("change", ["node", "time", "mark", "case", "length"])
 def test_a_challenge_that_the_hub_did_not_make_is_worth_nothing(rig: Rig, change: str) -> None:
     """Or a node could be made to sign today what is used next year."""
-    asked = challenge(rig)
-    made = new_nonce("another key", Challenge(NODE.address, asked.expires_unix_s))
+    sign_in_request = challenge(rig)
+    made = new_nonce("another key", Challenge(NODE.address, sign_in_request.expires_unix_s))
     place = {"node": 3, "time": 35, "mark": 60}.get(change)
     if place is not None:
-        digit = "1" if asked.nonce[place] == "0" else "0"
-        made = asked.nonce[:place] + digit + asked.nonce[place + 1 :]
+        digit = "1" if sign_in_request.nonce[place] == "0" else "0"
+        made = sign_in_request.nonce[:place] + digit + sign_in_request.nonce[place + 1 :]
     elif change == "case":
-        made = asked.nonce.upper()
+        made = sign_in_request.nonce.upper()
     elif change == "length":
-        made = asked.nonce[:-1]
-    assert redeem(rig, made, replace(asked, nonce=made).sign(KEY))[0] == 401
+        made = sign_in_request.nonce[:-1]
+    assert redeem(rig, made, replace(sign_in_request, nonce=made).sign(KEY))[0] == 401
 
 
 def test_a_challenge_ends(rig: Rig) -> None:
-    asked = challenge(rig)
+    sign_in_request = challenge(rig)
     rig.clock.unix_s += CHALLENGE_S
-    assert redeem(rig, asked.nonce, asked.sign(KEY))[0] == 401
+    assert redeem(rig, sign_in_request.nonce, sign_in_request.sign(KEY))[0] == 401
 
 
 @pytest.mark.parametrize(
@@ -150,11 +150,11 @@ def test_a_challenge_ends(rig: Rig) -> None:
     ],
 )
 def test_a_signature_for_elsewhere_is_refused(rig: Rig, change: dict[str, Any]) -> None:
-    asked = challenge(rig)
+    sign_in_request = challenge(rig)
     if "expires_unix_s" in change:
-        change = {"expires_unix_s": asked.expires_unix_s - 1}
-    signature = replace(asked, **change).sign(KEY)
-    assert redeem(rig, asked.nonce, signature)[0] == 401
+        change = {"expires_unix_s": sign_in_request.expires_unix_s - 1}
+    signature = replace(sign_in_request, **change).sign(KEY)
+    assert redeem(rig, sign_in_request.nonce, signature)[0] == 401
 
 
 @pytest.mark.parametrize(
@@ -176,21 +176,21 @@ def test_a_signature_that_no_account_could_have_made(rig: Rig) -> None:
 
 
 def test_a_replaced_key_is_refused_at_once(rig: Rig) -> None:
-    before, asked = sign_in(rig), challenge(rig)
-    assert who(rig, before).status_code == 200
+    before, sign_in_request = sign_in(rig), challenge(rig)
+    assert whoami(rig, before).status_code == 200
     session = rig.anonymous.post("/dashboard/tickets", headers={"Authorization": f"Bearer {before}"}).json()
     confirm_link(rig.anonymous, session["url"])
     assert rig.anonymous.get("/", headers={"accept": "text/html"}).status_code == 200
     rotation = Rotation(**header(), signer=NEW_KEY.address)
     rig.post(f"/v1/nodes/{NODE.address}/rotations", signed(rotation))
     rig.step_until(lambda: rig.get(f"/v1/nodes/{NODE.address}")["signer"] == NEW_KEY.address)
-    assert who(rig, before).status_code == 401
-    assert redeem(rig, asked.nonce, asked.sign(KEY))[0] == 401
+    assert whoami(rig, before).status_code == 401
+    assert redeem(rig, sign_in_request.nonce, sign_in_request.sign(KEY))[0] == 401
     with pytest.raises(HubRejectedError, match="signing key"):
         sign_in(rig)
     shown = TestClient(rig.app, cookies=rig.anonymous.cookies, follow_redirects=False)
     assert shown.get("/", headers={"accept": "text/html"}).headers["location"] == "/login"
-    assert who(rig, sign_in(rig, key=NEW_KEY.key)).status_code == 200
+    assert whoami(rig, sign_in(rig, key=NEW_KEY.key)).status_code == 200
 
 
 def test_strangers_get_no_challenge(rig: Rig) -> None:
@@ -212,12 +212,12 @@ def test_a_node_does_not_sign_into_the_future(rig: Rig, monkeypatch: pytest.Monk
 
 def test_strangers_keep_no_node_from_signing_in(rig: Rig) -> None:
     """A challenge is kept by nobody, so there is nothing to fill up, and no others to push out."""
-    asked, before = challenge(rig), all_rows(rig.database_url)
+    sign_in_request, before = challenge(rig), all_rows(rig.database_url)
     nonces = {challenge(rig).nonce for _ in range(50)}
     for nonce in nonces:
-        assert redeem(rig, nonce, asked.sign(KEY))[0] == 401
+        assert redeem(rig, nonce, sign_in_request.sign(KEY))[0] == 401
     after = all_rows(rig.database_url)
     for table in ("sessions", "api_tokens"):
         assert after[table] == before[table]
     assert len(nonces) == 50
-    assert redeem(rig, asked.nonce, asked.sign(KEY))[0] == 201
+    assert redeem(rig, sign_in_request.nonce, sign_in_request.sign(KEY))[0] == 201

@@ -44,8 +44,8 @@ class Hub:
     services: Services
 
     def create_token(self, caller: Principal, ttl_s: int = 86_400) -> Principal:
-        order = TokenCreateRequest(name="made", role=caller.role, node=caller.node, ttl_s=ttl_s)
-        return self.authenticate(self.services[TokenService].create(caller, order).secret)
+        request = TokenCreateRequest(name="made", role=caller.role, node=caller.node, ttl_s=ttl_s)
+        return self.authenticate(self.services[TokenService].create(caller, request).secret)
 
     def authenticate(self, secret: str) -> Principal:
         holder = self.services.tokens.authenticate(secret)
@@ -236,8 +236,8 @@ def test_a_new_role_from_the_identity_provider_revokes_what_the_old_one_created(
 
 
 def sign_in_by_key(rig: Rig) -> str:
-    asked = challenge(rig)
-    return str(redeem(rig, asked.nonce, asked.sign(KEY))[1]["secret"])
+    issued_challenge = challenge(rig)
+    return str(redeem(rig, issued_challenge.nonce, issued_challenge.sign(KEY))[1]["secret"])
 
 
 def test_a_dismissed_network_loses_all_access_until_it_is_admitted_again(hub: Hub) -> None:
@@ -247,13 +247,13 @@ def test_a_dismissed_network_loses_all_access_until_it_is_admitted_again(hub: Hu
     rig.admit_networks()
     by_key = hub.authenticate(sign_in_by_key(rig))
     held = [by_key, hub.create_token(by_key, ttl_s=3000), hub.onboard(ADMIN, "Olga", NODE)]
-    asked = challenge(rig)
+    issued_challenge = challenge(rig)
     assert early.get("/v1/nodes").status_code == 200  # Now in the response cache.
 
     rig.execute_action(Dismiss(node=NODE))
     assert (early.get("/v1/nodes").status_code, hub.count_valid(*held), hub.count_rows()[0]) == (401, 0, 0)
     refusals = [
-        redeem(rig, asked.nonce, asked.sign(KEY))[1],
+        redeem(rig, issued_challenge.nonce, issued_challenge.sign(KEY))[1],
         rig.anonymous.post("/v1/sign-in/challenges", json={"node": NODE}).json(),
         rig.admin.post("/v1/tokens", json={"name": "again", "role": "operator", "node": NODE}).json(),
         rig.admin.post(f"/v1/users/{held[-1].user}/links").json(),

@@ -52,11 +52,11 @@ class Hub:
 
     def begin(self) -> str:
         """Where the browser is sent."""
-        answer = self.browser.post("/login/sso", headers={"origin": ORIGIN})
-        assert answer.status_code == 200, answer.text
+        response = self.browser.post("/login/sso", headers={"origin": ORIGIN})
+        assert response.status_code == 200, response.text
         assert self.browser.cookies[ATTEMPT_COOKIE]
-        assert "summary-to-provider" in answer.text
-        found = re.search(r'id="go" href="([^"]+)"', answer.text)
+        assert "summary-to-provider" in response.text
+        found = re.search(r'id="go" href="([^"]+)"', response.text)
         assert found is not None
         return found[1].replace("&amp;", "&")
 
@@ -83,32 +83,32 @@ def hub_at(issuer: str, folder: Path, database_url: str) -> Iterator[Hub]:
 def sign_in_at_provider(url: str, name: str) -> str:
     """A user at the provider's own pages; the address that the provider sends the browser back to."""
     with httpx.Client(timeout=30) as browser:
-        answer = browser.get(url)
+        response = browser.get(url)
         for _ in range(12):
-            if answer.is_redirect:
-                url = urljoin(str(answer.url), answer.headers["location"])
+            if response.is_redirect:
+                url = urljoin(str(response.url), response.headers["location"])
                 if url.startswith(ORIGIN):
                     return url
-                answer = browser.get(url)
+                response = browser.get(url)
                 continue
-            assert answer.status_code == 200, answer.text
-            form = SUBMIT.search(answer.text)
-            assert form is not None, answer.text
-            prompt = "login" if 'value="login"' in answer.text else "consent"
+            assert response.status_code == 200, response.text
+            form = SUBMIT.search(response.text)
+            assert form is not None, response.text
+            prompt = "login" if 'value="login"' in response.text else "consent"
             body = {"prompt": prompt, "login": name, "password": "any"}
-            answer = browser.post(urljoin(str(answer.url), form[1]), data=body)
+            response = browser.post(urljoin(str(response.url), form[1]), data=body)
     raise AssertionError("the provider never sent the browser back")
 
 
-def come_back(hub: Hub, url: str) -> httpx.Response:
+def follow_callback(hub: Hub, url: str) -> httpx.Response:
     return hub.browser.get(url.removeprefix(ORIGIN))
 
 
 def test_an_admin_signs_in_and_out(hub: Hub) -> None:
-    answer = come_back(hub, sign_in_at_provider(hub.begin(), "ada"))
-    assert answer.status_code == 200, answer.text
-    assert "summary-signed-in" in answer.text
-    cookies = {each.split("=")[0]: each.lower() for each in answer.headers.get_list("set-cookie")}
+    response = follow_callback(hub, sign_in_at_provider(hub.begin(), "ada"))
+    assert response.status_code == 200, response.text
+    assert "summary-signed-in" in response.text
+    cookies = {each.split("=")[0]: each.lower() for each in response.headers.get_list("set-cookie")}
     assert "samesite=strict" in cookies[SESSION_COOKIE]
     assert "httponly" in cookies[SESSION_COOKIE]
     assert ATTEMPT_COOKIE not in hub.browser.cookies
@@ -119,15 +119,15 @@ def test_an_admin_signs_in_and_out(hub: Hub) -> None:
 
 
 def test_an_operator_is_bound_to_its_node(hub: Hub) -> None:
-    assert come_back(hub, sign_in_at_provider(hub.begin(), "olga")).status_code == 200
+    assert follow_callback(hub, sign_in_at_provider(hub.begin(), "olga")).status_code == 200
     session = hub.browser.app.state.services[SessionService].authenticate(hub.browser.cookies[SESSION_COOKIE])  # type: ignore[attr-defined]
     assert (session.role, session.node) == ("operator", NODE)
 
 
 def test_somebody_without_a_group_gets_no_role(hub: Hub) -> None:
-    answer = come_back(hub, sign_in_at_provider(hub.begin(), "carl"))
-    assert answer.status_code == 401
-    assert "no role" in answer.text
+    response = follow_callback(hub, sign_in_at_provider(hub.begin(), "carl"))
+    assert response.status_code == 401
+    assert "no role" in response.text
     assert SESSION_COOKIE not in hub.browser.cookies
 
 
@@ -137,7 +137,7 @@ def test_a_person_who_has_lost_their_role_loses_their_sessions(hub: Hub) -> None
         OidcIdentity("carl", "carl", frozenset()), RoleGrant("admin")
     )
     cookie = services[SessionService].open(earlier)
-    assert come_back(hub, sign_in_at_provider(hub.begin(), "carl")).status_code == 401
+    assert follow_callback(hub, sign_in_at_provider(hub.begin(), "carl")).status_code == 401
     assert services[SessionService].authenticate(cookie) is None
 
 
@@ -160,13 +160,13 @@ def test_the_way_back_needs_the_browser_that_began(hub: Hub) -> None:
         hub.browser.cookies.clear()
         if cookie:
             hub.browser.cookies.set(ATTEMPT_COOKIE, cookie)
-        assert come_back(hub, url).status_code == 401
+        assert follow_callback(hub, url).status_code == 401
     hub.browser.cookies.clear()
     hub.browser.cookies.set(ATTEMPT_COOKIE, mine)
-    assert come_back(hub, url).status_code == 200
+    assert follow_callback(hub, url).status_code == 200
     hub.browser.cookies.clear()
     hub.browser.cookies.set(ATTEMPT_COOKIE, mine)
-    assert come_back(hub, url).status_code == 401, "a code works once"
+    assert follow_callback(hub, url).status_code == 401, "a code works once"
 
 
 @pytest.mark.parametrize(
@@ -181,11 +181,11 @@ def test_a_way_back_with_nonsense_is_refused(hub: Hub, query: str) -> None:
 
 def test_nobody_is_sent_elsewhere(hub: Hub) -> None:
     url = sign_in_at_provider(hub.begin(), "ada") + "&next=https://evil.test&redirect_uri=https://evil.test"
-    answer = come_back(hub, url)
-    assert answer.status_code == 200
-    assert "evil.test" not in answer.text
-    answer = hub.browser.post("/login/sso?next=//evil.test", headers={"origin": ORIGIN})
-    assert "evil.test" not in answer.text
+    response = follow_callback(hub, url)
+    assert response.status_code == 200
+    assert "evil.test" not in response.text
+    response = hub.browser.post("/login/sso?next=//evil.test", headers={"origin": ORIGIN})
+    assert "evil.test" not in response.text
 
 
 def test_another_sites_page_cannot_begin(hub: Hub) -> None:
@@ -195,16 +195,16 @@ def test_another_sites_page_cannot_begin(hub: Hub) -> None:
 
 def test_a_provider_that_is_down_is_said_so(tmp_path: Path) -> None:
     with hub_at("http://127.0.0.1:9", tmp_path, new_database(tmp_path)) as hub:
-        answer = hub.browser.post("/login/sso", headers={"origin": ORIGIN})
-        assert answer.status_code == 401
-        assert "does not answer" in answer.text
+        response = hub.browser.post("/login/sso", headers={"origin": ORIGIN})
+        assert response.status_code == 401
+        assert "does not answer" in response.text
 
 
 # --- a provider that lies
 
 
 @dataclass
-class Liar:
+class FakeProvider:
     """Says what a test wants it to say; signs with a key of its own."""
 
     claims: dict[str, Any]
@@ -217,22 +217,22 @@ class Liar:
 
 
 @contextmanager
-def lying(change: Callable[[Liar], None]) -> Iterator[str]:
+def fake_issuer(change: Callable[[FakeProvider], None]) -> Iterator[str]:
     key = RSAKey.generate_key(2048, {"kid": "a", "use": "sig"})
-    liar = Liar({}, {}, key, key)
+    liar = FakeProvider({}, {}, key, key)
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            self._answer()
+            self._respond()
 
         def do_POST(self) -> None:
             self.rfile.read(int(self.headers.get("Content-Length", 0)))
-            self._answer()
+            self._respond()
 
         def log_message(self, *_: object) -> None:
             """Keep quiet."""
 
-        def _answer(self) -> None:
+        def _respond(self) -> None:
             if liar.redirects and self.path == "/keys":
                 self.send_response(302)
                 self.send_header("Location", "/elsewhere")
@@ -240,12 +240,12 @@ def lying(change: Callable[[Liar], None]) -> Iterator[str]:
                 return
             if self.path == "/elsewhere":
                 liar.asked += 1
-            answers = {
+            responses = {
                 "/.well-known/openid-configuration": liar.discovery,
                 "/keys": {"keys": [liar.key.as_dict(private=False)]},
                 "/elsewhere": {"keys": [liar.key.as_dict(private=False)]},
             }
-            body = json.dumps(answers.get(self.path) or self._token()).encode()
+            body = json.dumps(responses.get(self.path) or self._token()).encode()
             self.send_response(200)
             self.send_header("Content-Type", "application/json")
             self.send_header("Content-Length", str(len(body)))
@@ -294,20 +294,20 @@ def finish(url: str) -> Any:
     return provider_at(url).finish(OidcAttempt.from_secret("mine"), DONE, "code", None)
 
 
-def other_key(liar: Liar) -> None:
+def other_key(liar: FakeProvider) -> None:
     liar.signs_with = RSAKey.generate_key(2048, {"kid": "a"})
 
 
-def set_claim(name: str, value: object) -> Callable[[Liar], None]:
+def set_claim(name: str, value: object) -> Callable[[FakeProvider], None]:
     return lambda liar: liar.claims.update({name: value})
 
 
-def without(name: str) -> Callable[[Liar], None]:
+def without(name: str) -> Callable[[FakeProvider], None]:
     return lambda liar: liar.claims.pop(name) and None
 
 
 def test_the_double_is_believed_when_it_does_not_lie() -> None:
-    with lying(lambda liar: None) as url:
+    with fake_issuer(lambda liar: None) as url:
         user = finish(url)
         assert (user.subject, user.values) == ("ada", {"consortium-admins"})
 
@@ -329,18 +329,18 @@ def test_the_double_is_believed_when_it_does_not_lie() -> None:
         (lambda liar: liar.discovery.pop("jwks_uri") and None, UnavailableError),
     ],
 )
-def test_a_lie_is_not_believed(lie: Callable[[Liar], None], error: type[OrchestratorError]) -> None:
-    with lying(lie) as url, pytest.raises(error):
+def test_a_lie_is_not_believed(lie: Callable[[FakeProvider], None], error: type[OrchestratorError]) -> None:
+    with fake_issuer(lie) as url, pytest.raises(error):
         finish(url)
 
 
 def test_another_issuer_in_the_answer_is_refused() -> None:
-    with lying(lambda liar: None) as url, pytest.raises(UnauthenticatedError):
+    with fake_issuer(lambda liar: None) as url, pytest.raises(UnauthenticatedError):
         provider_at(url).finish(OidcAttempt.from_secret("mine"), DONE, "code", "http://evil.test")
 
 
 def test_plain_http_is_refused_in_production() -> None:
-    with lying(lambda liar: None) as url:
+    with fake_issuer(lambda liar: None) as url:
         strict = OidcProvider(url, "collegium", CLIENT_SECRET, "groups")
         with pytest.raises(UnavailableError, match="https"):
             strict.begin(OidcAttempt.from_secret("mine"), DONE)

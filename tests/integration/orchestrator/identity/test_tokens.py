@@ -23,14 +23,14 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
     rig.close()
 
 
-def made(client: TestClient, **order: Any) -> Any:
-    response = client.post("/v1/tokens", json={"name": "a token", "role": "auditor"} | order)
+def create_token(client: TestClient, **request: Any) -> Any:
+    response = client.post("/v1/tokens", json={"name": "a token", "role": "auditor"} | request)
     assert response.status_code == 201, response.text
     return response.json()
 
 
-def refusal(client: TestClient, **order: Any) -> tuple[int, str]:
-    response = client.post("/v1/tokens", json={"name": "a token", "role": "auditor"} | order)
+def status_and_code(client: TestClient, **request: Any) -> tuple[int, str]:
+    response = client.post("/v1/tokens", json={"name": "a token", "role": "auditor"} | request)
     return response.status_code, response.json()["code"]
 
 
@@ -45,7 +45,7 @@ def client_with(rig: Rig, secret: str) -> TestClient:
 
 
 def test_a_token_is_made_listed_used_and_revoked_at_once(rig: Rig) -> None:
-    token = made(rig.admin)
+    token = create_token(rig.admin)
     assert token["expires_unix_s"] == rig.clock.unix_s + DEFAULT_LIFETIME_S
     assert (token["issued_by"], token["node"], token["operations"]) == ("admin", None, None)
     listed = rig.get("/v1/tokens")["items"]
@@ -60,7 +60,7 @@ def test_a_token_is_made_listed_used_and_revoked_at_once(rig: Rig) -> None:
 
 @pytest.mark.parametrize("role", ["admin", "auditor", "coordinator"])
 def test_whoever_holds_a_token_may_end_it_without_its_number(rig: Rig, role: str) -> None:
-    secret = made(rig.admin, role=role)["secret"]
+    secret = create_token(rig.admin, role=role)["secret"]
     assert status_with(rig, secret, "/v1/tokens/current", "DELETE") == 204
     assert status_with(rig, secret, "/v1/tokens/current", "DELETE") == 401
     assert rig.clients[role].get("/v1/tokens/current").status_code == 200
@@ -70,7 +70,7 @@ def test_whoever_holds_a_token_may_end_it_without_its_number(rig: Rig, role: str
 def test_a_token_that_just_ended_makes_no_other(rig: Rig, is_replaced: bool) -> None:
     """Also for a request that had shown it a moment before."""
     tokens = TokenService(rig.database, rig.clock)
-    secret = made(rig.admin, role="admin", ttl_s=600)["secret"]
+    secret = create_token(rig.admin, role="admin", ttl_s=600)["secret"]
     caller = tokens.authenticate(secret)
     assert caller is not None
     assert caller.token is not None
@@ -91,14 +91,14 @@ def test_a_token_that_just_ended_makes_no_other(rig: Rig, is_replaced: bool) -> 
 
 
 def test_an_admin_makes_operators_although_it_does_not_do_their_work(rig: Rig) -> None:
-    assert made(rig.admin, role="operator", node=NODE)["node"] == NODE
-    narrow = made(rig.admin, role="operator", node=NODE, operations=["report_sites"])
+    assert create_token(rig.admin, role="operator", node=NODE)["node"] == NODE
+    narrow = create_token(rig.admin, role="operator", node=NODE, operations=["report_sites"])
     assert narrow["operations"] == ["report_sites"]
-    assert refusal(rig.admin, role="admin", operations=["report_sites"])[0] == 422
+    assert status_and_code(rig.admin, role="admin", operations=["report_sites"])[0] == 422
 
 
 def test_a_token_ends(rig: Rig) -> None:
-    secret = made(rig.admin, ttl_s=60)["secret"]
+    secret = create_token(rig.admin, ttl_s=60)["secret"]
     rig.clock.unix_s += 59
     assert status_with(rig, secret) == 200
     rig.clock.unix_s += 1
@@ -106,7 +106,7 @@ def test_a_token_ends(rig: Rig) -> None:
 
 
 def test_a_replaced_token_is_worthless_at_once(rig: Rig) -> None:
-    token = made(rig.admin, ttl_s=1000)
+    token = create_token(rig.admin, ttl_s=1000)
     rig.clock.unix_s += 500
     again = client_with(rig, token["secret"]).post(f"/v1/tokens/{token['token']}/rotation").json()
     assert again["token"] == token["token"]
@@ -116,56 +116,56 @@ def test_a_replaced_token_is_worthless_at_once(rig: Rig) -> None:
 
 
 def test_a_narrowed_token_does_nothing_else(rig: Rig) -> None:
-    secret = made(rig.admin, role="admin", operations=["list_tasks", "create_token"])["secret"]
+    secret = create_token(rig.admin, role="admin", operations=["list_tasks", "create_token"])["secret"]
     assert status_with(rig, secret) == 200
     for method, path in (("GET", "/v1/nodes"), ("POST", "/v1/tasks"), ("GET", "/v1/tokens")):
         assert status_with(rig, secret, path, method) == 403
     narrowed = client_with(rig, secret)
-    for order in ({"role": "admin"}, {"role": "auditor"}, {"operations": ["list_tasks", "list_nodes"]}):
-        assert refusal(narrowed, **order) == (403, "not_allowed")
-    assert made(narrowed, operations=["list_tasks"])["operations"] == ["list_tasks"]
+    for request in ({"role": "admin"}, {"role": "auditor"}, {"operations": ["list_tasks", "list_nodes"]}):
+        assert status_and_code(narrowed, **request) == (403, "not_allowed")
+    assert create_token(narrowed, operations=["list_tasks"])["operations"] == ["list_tasks"]
 
 
 def test_nobody_makes_a_token_with_more_rights_than_their_own(rig: Rig) -> None:
     operator = rig.operator(NODE)
     for role in ("admin", "auditor", "coordinator"):
-        assert refusal(operator, role=role) == (403, "not_allowed")
-    assert refusal(operator, role="operator", node=OTHER_NODE) == (403, "not_allowed")
-    assert refusal(operator, role="operator", node=NODE, ttl_s=DEFAULT_LIFETIME_S + 60) == (
+        assert status_and_code(operator, role=role) == (403, "not_allowed")
+    assert status_and_code(operator, role="operator", node=OTHER_NODE) == (403, "not_allowed")
+    assert status_and_code(operator, role="operator", node=NODE, ttl_s=DEFAULT_LIFETIME_S + 60) == (
         403,
         "not_allowed",
     )
     for client in (rig.auditor, rig.coordinator):
-        assert refusal(client, role="auditor") == (403, "not_allowed")
-    own = made(operator, role="operator", node=NODE, ttl_s=600, operations=["list_tasks"])
+        assert status_and_code(client, role="auditor") == (403, "not_allowed")
+    own = create_token(operator, role="operator", node=NODE, ttl_s=600, operations=["list_tasks"])
     assert own["node"] == NODE
     assert status_with(rig, own["secret"]) == 200
 
 
 def test_an_operator_sees_and_touches_its_own_nodes_tokens_only(rig: Rig) -> None:
     operator = rig.operator(NODE)
-    of_another = made(rig.admin, role="operator", node=OTHER_NODE)["token"]
+    of_another = create_token(rig.admin, role="operator", node=OTHER_NODE)["token"]
     of_admin = rig.get("/v1/tokens/current")["token"]
     assert {item["node"] for item in operator.get("/v1/tokens").json()["items"]} == {NODE}
     for token in (of_another, of_admin, 10_000):
-        for answer in (
+        for response in (
             operator.delete(f"/v1/tokens/{token}"),
             operator.post(f"/v1/tokens/{token}/rotation"),
         ):
-            assert (answer.status_code, answer.json()["code"]) == (404, "not_found")
-    colleague = made(rig.admin, role="operator", node=NODE)
+            assert (response.status_code, response.json()["code"]) == (404, "not_found")
+    colleague = create_token(rig.admin, role="operator", node=NODE)
     assert operator.delete(f"/v1/tokens/{colleague['token']}").status_code == 204
     assert status_with(rig, colleague["secret"]) == 401
 
 
 def test_a_short_token_is_not_turned_into_a_long_one(rig: Rig) -> None:
     """Whoever steals an hour must not get the 90 days of a colleague's token."""
-    short = client_with(rig, made(rig.admin, role="operator", node=NODE, ttl_s=3600)["secret"])
-    colleague = made(rig.admin, role="operator", node=NODE)
-    answer = short.post(f"/v1/tokens/{colleague['token']}/rotation")
-    assert (answer.status_code, answer.json()["code"]) == (403, "not_allowed")
+    short = client_with(rig, create_token(rig.admin, role="operator", node=NODE, ttl_s=3600)["secret"])
+    colleague = create_token(rig.admin, role="operator", node=NODE)
+    response = short.post(f"/v1/tokens/{colleague['token']}/rotation")
+    assert (response.status_code, response.json()["code"]) == (403, "not_allowed")
     assert status_with(rig, colleague["secret"]) == 200, "nothing has changed"
-    shorter = made(rig.admin, role="operator", node=NODE, ttl_s=600)
+    shorter = create_token(rig.admin, role="operator", node=NODE, ttl_s=600)
     assert short.post(f"/v1/tokens/{shorter['token']}/rotation").status_code == 201
     assert status_with(rig, shorter["secret"]) == 401
 
@@ -183,7 +183,7 @@ def test_whoever_holds_a_token_may_replace_and_revoke_it_and_no_other(rig: Rig, 
 
 
 @pytest.mark.parametrize(
-    "order",
+    "request",
     [
         {"role": "operator"},
         {"role": "auditor", "node": NODE},
@@ -198,8 +198,8 @@ def test_whoever_holds_a_token_may_replace_and_revoke_it_and_no_other(rig: Rig, 
         {"more": 1},
     ],
 )
-def test_an_order_that_makes_no_sense_is_refused(rig: Rig, order: dict[str, Any]) -> None:
-    assert refusal(rig.admin, **order)[0] == 422
+def test_an_order_that_makes_no_sense_is_refused(rig: Rig, request: dict[str, Any]) -> None:
+    assert status_and_code(rig.admin, **request)[0] == 422
 
 
 def test_secrets_are_not_shown_by_accident(tmp_path: Path) -> None:

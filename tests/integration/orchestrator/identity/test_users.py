@@ -64,17 +64,17 @@ def test_people_are_checked_and_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatc
     bodies = [("a", "admin", None), ("a", "auditor", None), ("b", "operator", None), ("b", "operator", ONE)]
     bodies += [("b", "coordinator", None), ("\u0430", "auditor", None)]
     bodies += [("Jürg D'Aragón", "auditor", None), ("c", "auditor", None)]
-    answers = [
+    responses = [
         rig.admin.post("/v1/users", json=dict(zip(("name", "role", "node"), each, strict=True)))
         for each in bodies
     ]
-    assert [each.status_code for each in answers] == [201, 409, 422, 404, 422, 422, 201, 409]
+    assert [each.status_code for each in responses] == [201, 409, 422, 404, 422, 422, 201, 409]
 
 
 def test_a_narrowed_token_lets_nobody_in(rig: Rig) -> None:
     rig.post("/v1/users", {"name": "Ada", "role": "admin"})
-    order = {"name": "narrow", "role": "admin", "operations": ["create_user", "create_user_link"]}
-    headers = {"Authorization": f"Bearer {rig.post('/v1/tokens', order)['secret']}"}
+    request = {"name": "narrow", "role": "admin", "operations": ["create_user", "create_user_link"]}
+    headers = {"Authorization": f"Bearer {rig.post('/v1/tokens', request)['secret']}"}
     assert (
         rig.admin.post("/v1/users", json={"name": "Eve", "role": "admin"}, headers=headers).status_code == 403
     )
@@ -98,14 +98,14 @@ def test_the_check_number_covers_every_key(rig: Rig) -> None:
     rig.index_council()
     body = statement(invite(rig))
     assert enrol(rig, body).is_success
-    said = Enrolment.parse(body["message"])
+    enrolment = Enrolment.parse(body["message"])
     impostors = [
-        said.model_copy(update=each) for each in ({"signer": ONE}, {"flower_key": ""}, {"node": ONE})
+        enrolment.model_copy(update=each) for each in ({"signer": ONE}, {"flower_key": ""}, {"node": ONE})
     ]
-    for each, status in (*((impostor, 422) for impostor in impostors), (said, 202)):
-        heard = {"check_number": each.check_number(DEPLOYMENT.registry_domain)}
+    for each, status in (*((impostor, 422) for impostor in impostors), (enrolment, 202)):
+        confirmation = {"check_number": each.check_number(DEPLOYMENT.registry_domain)}
         assert rig.get("/v1/enrolments/1")["status"] == "pending"
-        assert rig.admin.post("/v1/enrolments/1/approval", json=heard).status_code == status
+        assert rig.admin.post("/v1/enrolments/1/approval", json=confirmation).status_code == status
 
 
 def test_any_order_is_drafted_once(rig: Rig) -> None:

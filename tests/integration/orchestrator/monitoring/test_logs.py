@@ -38,7 +38,7 @@ def rig(tmp_path: Path) -> Iterator[Rig]:
     rig.close()
 
 
-class Heard(logging.Handler):
+class ContextRecorder(logging.Handler):
     """What the log's lines belong to."""
 
     def __init__(self) -> None:
@@ -69,8 +69,8 @@ def test_strangers_cannot_fill_the_log(
 
 def test_an_intent_and_the_lines_about_it_carry_the_id_of_their_request(rig: Rig) -> None:
     set_correlation_id("of the worker itself")
-    heard, logger = Heard(), logging.getLogger("orchestrator.chain.outbox.service")
-    logger.addHandler(heard)
+    recorder, logger = ContextRecorder(), logging.getLogger("orchestrator.chain.outbox.service")
+    logger.addHandler(recorder)
     logger.setLevel(logging.INFO)
     try:
         actions = [
@@ -79,15 +79,15 @@ def test_an_intent_and_the_lines_about_it_carry_the_id_of_their_request(rig: Rig
         for _ in range(3):
             rig.step()
     finally:
-        logger.removeHandler(heard)
+        logger.removeHandler(recorder)
         logger.setLevel(logging.NOTSET)
     for i, action in enumerate(actions):
         settled = rig.get(f"/v1/intents/{action['intent']}")
         assert settled["correlation_id"] == f"ticket-{i}"
-        about_it = [line for line in heard.lines if line[1] == f"ticket-{i}"]
-        assert any(settled["transaction_hash"] in said for said, _ in about_it)
-        assert any(": in block" in said for said, _ in about_it)
-    assert {identifier for _, identifier in heard.lines} >= {"ticket-0", "ticket-1"}
+        about_it = [line for line in recorder.lines if line[1] == f"ticket-{i}"]
+        assert any(settled["transaction_hash"] in message for message, _ in about_it)
+        assert any(": in block" in message for message, _ in about_it)
+    assert {identifier for _, identifier in recorder.lines} >= {"ticket-0", "ticket-1"}
 
 
 def test_what_the_hub_decides_by_itself_has_an_id_too(rig: Rig) -> None:
@@ -125,9 +125,9 @@ class Process:
                 [COLLEGIUM, command], env=os.environ | environment, stdout=output, stderr=output
             )
 
-    def eventually(self, look: Callable[[], object]) -> None:
+    def eventually(self, condition: Callable[[], object]) -> None:
         give_up_s = time.monotonic() + DEADLINE_S
-        while not look():
+        while not condition():
             assert self.process.poll() is None, self.log.read_text()
             assert time.monotonic() < give_up_s, self.log.read_text()
             time.sleep(0.05)
@@ -160,7 +160,7 @@ def test_processes_write_json_without_the_secrets_that_they_were_given(tmp_path:
     worker = Process(tmp_path, "worker", environment)
     try:
         url = f"http://127.0.0.1:{port}"
-        server.eventually(lambda: _answers(url))
+        server.eventually(lambda: _is_up(url))
         with httpx.Client(base_url=url, headers={"Authorization": f"Bearer {token}"}) as session:
             assert session.get(f"/v1/nodes?token={token}").is_success
             # What is wrong in a request may be a secret that went to the wrong place.
@@ -178,7 +178,7 @@ def test_processes_write_json_without_the_secrets_that_they_were_given(tmp_path:
     assert any(json.loads(line)["logger"].startswith("uvicorn") for line in written[0].splitlines())
 
 
-def _answers(url: str) -> bool:
+def _is_up(url: str) -> bool:
     try:
         return httpx.get(f"{url}/healthz").is_success
     except httpx.TransportError:

@@ -57,10 +57,10 @@ def value(found: list[Sample], name: str, **labels: str) -> float:
 
 
 def scrape(rig: Rig) -> list[Sample]:
-    answer = rig.auditor.get("/metrics")
-    assert answer.is_success, answer.text
-    assert answer.headers["content-type"].startswith("text/plain; version=")
-    return samples(answer.text)
+    response = rig.auditor.get("/metrics")
+    assert response.is_success, response.text
+    assert response.headers["content-type"].startswith("text/plain; version=")
+    return samples(response.text)
 
 
 @pytest.fixture
@@ -71,12 +71,12 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 def test_who_scrapes_at_the_same_time_shares_one_look(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    looks, goes_on, hub = [0], threading.Event(), HubCollector.collect_database
+    collections, goes_on, hub = [0], threading.Event(), HubCollector.collect_database
 
-    def slow_hub(figures: HubCollector) -> object:
-        looks[0] += 1
+    def slow_hub(collector: HubCollector) -> object:
+        collections[0] += 1
         goes_on.wait(DEADLINE_S)
-        return hub(figures)
+        return hub(collector)
 
     monkeypatch.setattr(HubCollector, "collect_database", slow_hub)
     metrics = rig.app.state.metrics
@@ -85,7 +85,7 @@ def test_who_scrapes_at_the_same_time_shares_one_look(rig: Rig, monkeypatch: pyt
         until(lambda: len(metrics._scrapes._waiting) == 7)
         goes_on.set()
     assert all(b"collegium_database_up 1.0" in text.result() for text in texts)
-    assert looks == [2]
+    assert collections == [2]
 
 
 def test_metrics_need_a_token(rig: Rig) -> None:
@@ -151,12 +151,12 @@ def test_what_is_coming_in_is_not_stored_yet(tmp_path: Path) -> None:
     store = FolderArtifactStore(tmp_path / "store", 100)
     assert store.usage().artifacts == 0
 
-    def pieces() -> Iterator[bytes]:
+    def chunks() -> Iterator[bytes]:
         yield b"12"
         assert store.usage().artifacts == 0
         yield b"3"
 
-    store.put(sha256_digest(b"123"), pieces())
+    store.put(sha256_digest(b"123"), chunks())
     assert (store.usage().artifacts, store.usage().size_bytes) == (1, 3)
 
 
@@ -231,9 +231,9 @@ def test_a_worker_tells_of_its_turns_and_of_the_chain(rig: Rig) -> None:
         server.server_close()
 
 
-def _eventually(look: Any) -> None:
+def _eventually(condition: Any) -> None:
     give_up_s = time.monotonic() + DEADLINE_S
-    while not look():
+    while not condition():
         assert time.monotonic() < give_up_s
         time.sleep(0.01)
 
@@ -257,13 +257,13 @@ def test_rules_and_dashboard_ask_only_for_what_there_is(rig: Rig) -> None:
         unit.merge(EndpointHealth("first RPC endpoint", 100, 1, None))
     server = worker.metrics.serve("127.0.0.1", 0)
     try:
-        told = samples(httpx.get(f"http://127.0.0.1:{server.server_port}/metrics").text)
+        exported = samples(httpx.get(f"http://127.0.0.1:{server.server_port}/metrics").text)
     finally:
         server.shutdown()
         server.server_close()
     # What Prometheus adds by itself.
     own = [Sample("up", {"job": job, "instance": "127.0.0.1"}, 1) for job in JOBS]
-    jobs = dict(zip(JOBS, (scrape(rig), told), strict=True))
+    jobs = dict(zip(JOBS, (scrape(rig), exported), strict=True))
     present = [
         Sample(each.name, each.labels | {"job": job, "instance": "127.0.0.1"}, each.value)
         for job, found in jobs.items()
@@ -295,17 +295,17 @@ def test_every_metric_of_ours_is_looked_at_and_explained(rig: Rig) -> None:
     with rig.database.write() as unit:
         unit.merge(EndpointHealth("first RPC endpoint", 100, 1, None))
     worker = samples(generate_latest(rig.new_worker().metrics.registry).decode())
-    told = {
+    exported = {
         re.sub(r"_(sum|count|created)$", "_bucket", each.name)
         for each in (*scrape(rig), *worker)
         if each.name.startswith("collegium_") and not each.name.endswith("_total_created")
     }
-    told = {name for name in told if f"{name.removesuffix('_bucket')}_total" not in told}
+    exported = {name for name in exported if f"{name.removesuffix('_bucket')}_total" not in exported}
     shown = {selector.metric for _, query in queries() for selector in parse_selectors(query)}
     # Two heights, of which the dashboard shows the difference.
-    assert told - shown == {"collegium_indexed_block", "collegium_chain_head_block"}
+    assert exported - shown == {"collegium_indexed_block", "collegium_chain_head_block"}
     page = (REPOSITORY / "docs/how-to/operations.md").read_text()
-    assert [name for name in sorted(told) if f"`{name.removesuffix('_bucket')}`" not in page] == []
+    assert [name for name in sorted(exported) if f"`{name.removesuffix('_bucket')}`" not in page] == []
 
 
 def test_legends_name_labels_that_the_query_keeps() -> None:

@@ -50,9 +50,9 @@ def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -
 
 def test_a_bundle_holds_what_is_public_and_the_whole_log(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(export, "_CHUNK_ROWS", 3)
-    answer = rig.auditor.get("/v1/tasks/1/evidence")
-    assert answer.headers["content-disposition"] == 'attachment; filename="evidence-task-1.zip"'
-    bundle, played = zipfile.ZipFile(io.BytesIO(answer.content)), rig.get("/v1/tasks/1/rounds/1")
+    response = rig.auditor.get("/v1/tasks/1/evidence")
+    assert response.headers["content-disposition"] == 'attachment; filename="evidence-task-1.zip"'
+    bundle, played = zipfile.ZipFile(io.BytesIO(response.content)), rig.get("/v1/tasks/1/rounds/1")
     named = {played["parent_digest"], played["aggregate_digest"], task_spec().digest}
     named |= {each[kind] for each in played["proposals"] for kind in ("adapter_digest", "report_digest")}
     stored = {name: bundle.read(name) for name in bundle.namelist() if evidence.ARTIFACT.fullmatch(name)}
@@ -67,10 +67,10 @@ def test_a_bundle_holds_what_is_public_and_the_whole_log(rig: Rig, monkeypatch: 
 
 def test_a_bundle_is_never_in_memory(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rig.artifacts, "chunks", lambda _: (bytes(1 << 18) for _ in range(32)))
-    pieces = rig.app.state.services[EvidenceService].bundle(1)
+    chunks = rig.app.state.services[EvidenceService].bundle(1)
     tracemalloc.start()
     try:
-        size_bytes, (_, max_bytes) = sum(map(len, pieces)), tracemalloc.get_traced_memory()
+        size_bytes, (_, max_bytes) = sum(map(len, chunks)), tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
     assert max_bytes < 4 << 20 < 32 << 20 < size_bytes
@@ -78,12 +78,12 @@ def test_a_bundle_is_never_in_memory(rig: Rig, monkeypatch: pytest.MonkeyPatch) 
 
 @pytest.mark.parametrize("media_type", [evidence.MEDIA_TYPE, export.MEDIA_TYPE, "text/plain"])
 def test_an_export_may_outlast_the_deadline_of_a_request(media_type: str) -> None:
-    async def pieces() -> Any:
+    async def chunks() -> Any:
         await asyncio.sleep(0)
         yield b"whole"
 
     async def stream(scope: Any, receive: Any, send: Any) -> None:
-        await StreamingResponse(pieces(), media_type=media_type).stream_response(send)
+        await StreamingResponse(chunks(), media_type=media_type).stream_response(send)
 
     hurried = TestClient(TimeoutMiddleware(stream, "/none", request_timeout_s=0))
     assert (hurried.get("/").content == b"whole") == (media_type != "text/plain")
@@ -93,9 +93,9 @@ def test_the_commands_fetch_bundle_and_log(rig: Rig, tmp_path: Path, monkeypatch
     def signed_in(self: Client, *_: object) -> None:
         self._http, self._max_attempts = rig.auditor, 1
 
-    def run(*words: object) -> int:
+    def run(*arguments: object) -> int:
         hub = ("--url", "http://hub.test", "--token-file", tmp_path / "token")
-        return CliRunner().invoke(app, [str(each) for each in (*words, *hub)]).exit_code
+        return CliRunner().invoke(app, [str(each) for each in (*arguments, *hub)]).exit_code
 
     monkeypatch.setattr(Client, "__init__", signed_in)
     (tmp_path / "token").write_text("token")
@@ -142,7 +142,7 @@ def test_many_rounds_cost_few_statements_and_one_report_of_each_network(
         return read(digest, limit_bytes)
 
     monkeypatch.setattr(rig.artifacts, "read", counted)
-    for most, page in (
+    for limit, page in (
         (4, lambda unit: list_newest_models(unit, None, (1, 20), 50)),
         (9, lambda unit: build_model_card(unit, rig.artifacts, model)),
         (6, lambda unit: build_processing_record(unit, rig.artifacts, AppOptions(), 1)),
@@ -150,7 +150,7 @@ def test_many_rounds_cost_few_statements_and_one_report_of_each_network(
         files.clear()
         with statements(rig.database) as sent, rig.database.read() as unit:
             page(unit)
-        assert len([each for each in sent if "SELECT" in each.text]) <= most
+        assert len([each for each in sent if "SELECT" in each.text]) <= limit
         assert len(files) <= 1 + len(proposers)
     # Newest is by the block that closed the round, not by the task's number.
     with rig.database.write() as unit:

@@ -30,13 +30,13 @@ def test_who_is_kept_from_a_phase_is_told_with_the_reason(rig: Rig) -> None:
     first, second = rig.get("/v1/tasks/1/rounds/1")["proposers"][:2]
     notes = {"items": [note(first, "policy_refused"), note(second, "no_reply")]}
 
-    answer = rig.coordinator.put(f"{ABSENCES}/training", json=notes)
+    response = rig.coordinator.put(f"{ABSENCES}/training", json=notes)
 
-    assert answer.status_code == 200, answer.text
+    assert response.status_code == 200, response.text
     # The other one may still be at work.
-    (told,) = rig.auditor.get(ABSENCES).json()["items"]
-    assert told == answer.json()["items"][0]
-    assert told == {
+    (absence,) = rig.auditor.get(ABSENCES).json()["items"]
+    assert absence == response.json()["items"][0]
+    assert absence == {
         "node": first,
         "phase": "training",
         "reason": "policy_refused",
@@ -60,8 +60,8 @@ def test_only_drawn_nodes_are_noted_once_each(rig: Rig) -> None:
         ([note(drawn, "whatever the node says")], 422, "invalid_request"),
         ([note(drawn, "refused") | {"explanation": "<b>"}], 422, "invalid_request"),
     ):
-        answer = rig.coordinator.put(f"{ABSENCES}/training", json={"items": body})
-        assert (answer.status_code, answer.json()["code"]) == (status, code)
+        response = rig.coordinator.put(f"{ABSENCES}/training", json={"items": body})
+        assert (response.status_code, response.json()["code"]) == (status, code)
     assert rig.get(ABSENCES) == {"items": []}
     assert (
         rig.coordinator.put("/v1/tasks/1/rounds/9/absences/training", json={"items": []}).status_code == 404

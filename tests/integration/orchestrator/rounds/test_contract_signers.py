@@ -32,7 +32,7 @@ from tests.support.orchestrator_double_rig import DEPLOYMENT, NO_LIMITS, Contrac
 from tests.support.orchestrator_rig import NETWORKS, Network, task_terms
 
 OWNER = Account.create()
-STRANGER = Account.create()
+OTHER_KEY = Account.create()
 WALLET = YES_WALLET
 NODE = NETWORKS[0]
 APPROVALS = "/v1/tasks/1/approvals"
@@ -85,13 +85,13 @@ def claim(account: str, key: Any = OWNER) -> SignatureClaim:
 
 def test_a_wallet_has_signed_what_its_owner_signed(chain: Chain) -> None:
     assert chain.signers.have_signed(claim(chain.wallet))
-    assert not chain.signers.have_signed(claim(chain.wallet, STRANGER))
+    assert not chain.signers.have_signed(claim(chain.wallet, OTHER_KEY))
     assert not chain.signers.have_signed(replace(claim(chain.wallet), digest="0x" + "11" * 32))
 
 
 def test_an_account_without_code_has_signed_what_its_key_signed(chain: Chain) -> None:
     assert chain.signers.have_signed(claim(OWNER.address))
-    assert not chain.signers.have_signed(claim(STRANGER.address))
+    assert not chain.signers.have_signed(claim(OTHER_KEY.address))
 
 
 @pytest.mark.parametrize("signature", ["0x" + "11" * 65, "0x" + "ff" * 65, "0x" + "00" * 1024])
@@ -105,11 +105,11 @@ def test_a_chain_that_does_not_answer(chain: Chain) -> None:
         chain.down.have_signed(claim(chain.wallet))
 
 
-@pytest.mark.parametrize("answer", HOSTILE)
+@pytest.mark.parametrize("response", HOSTILE)
 def test_a_wallet_that_misbehaves_has_signed_nothing(
-    real: Chain, anvil: Anvil, answer: WalletBehaviour
+    real: Chain, anvil: Anvil, response: WalletBehaviour
 ) -> None:
-    assert not real.signers.have_signed(claim(deploy_wallet(anvil, OWNER.address, answer)))
+    assert not real.signers.have_signed(claim(deploy_wallet(anvil, OWNER.address, response)))
 
 
 def test_a_wallet_that_answers_at_length_is_believed(real: Chain, anvil: Anvil) -> None:
@@ -119,11 +119,11 @@ def test_a_wallet_that_answers_at_length_is_believed(real: Chain, anvil: Anvil) 
 # --- what it costs the hub
 
 
-def doubted(_: SignatureClaim | None) -> None:
+def raise_unproven(_: SignatureClaim | None) -> None:
     raise UnprovenSignatureError("doubtful", claim(WALLET))
 
 
-class Nested:
+class ReentrantSigners:
     """``ContractSigners`` that are asked again while they are asked."""
 
     def __init__(self) -> None:
@@ -133,17 +133,17 @@ class Nested:
     def have_signed(self, _: SignatureClaim) -> bool:
         """Ask once more."""
         self.depth += 1
-        self.service.run_verified(doubted)
+        self.service.run_verified(raise_unproven)
         return True
 
 
 def test_few_questions_wait_at_a_time() -> None:
-    nested = Nested()
+    nested = ReentrantSigners()
     with pytest.raises(UnavailableError, match="too many"):
-        nested.service.run_verified(doubted)
+        nested.service.run_verified(raise_unproven)
     assert nested.depth == MAX_CONCURRENT_CHECKS
     with pytest.raises(UnavailableError):
-        nested.service.run_verified(doubted)
+        nested.service.run_verified(raise_unproven)
     assert nested.depth == 2 * MAX_CONCURRENT_CHECKS, "the places are free again"
 
 
@@ -152,8 +152,8 @@ def test_questions_of_one_asker_are_bounded(tmp_path: Path) -> None:
     try:
         admit(rig, WALLET)
         body = approval(by=NETWORKS[1])
-        answers = [rig.admin.post(APPROVALS, json=body) for _ in range(3)]
-        assert [answer.status_code for answer in answers] == [422, 422, 429]
+        responses = [rig.admin.post(APPROVALS, json=body) for _ in range(3)]
+        assert [response.status_code for response in responses] == [422, 422, 429]
         assert rig.signers.calls == 2
         assert rig.coordinator.post(APPROVALS, json=body).status_code == 422, "others are not in the way"
     finally:
@@ -219,25 +219,25 @@ def test_what_no_wallet_accepts_is_refused(rig: Rig) -> None:
     admit(rig, WALLET)
     other = NETWORKS[1]
     for where, body in ((APPROVALS, approval(other)), (path("rotations"), signed(rotation(), other))):
-        answer = rig.admin.post(where, json=body)
-        assert (answer.status_code, answer.json()["code"]) == (422, "bad_signature")
-        assert "no contract at that account accepts it" in answer.json()["detail"]
+        response = rig.admin.post(where, json=body)
+        assert (response.status_code, response.json()["code"]) == (422, "bad_signature")
+        assert "no contract at that account accepts it" in response.json()["detail"]
 
 
 def test_the_chain_is_asked_last(rig: Rig) -> None:
     admit(rig, WALLET)
     for body in (approval(nonce=7), approval(expiry_unix_s=1)):
         assert rig.admin.post(APPROVALS, json=body).status_code in {409, 422}
-    answer = rig.admin.post(APPROVALS, json=approval(node=NETWORKS[3]))
-    assert answer.status_code == 404
+    response = rig.admin.post(APPROVALS, json=approval(node=NETWORKS[3]))
+    assert response.status_code == 404
     assert rig.signers.calls == 0
 
 
 def test_without_the_chain_there_is_no_verdict(rig: Rig) -> None:
     admit(rig, WALLET)
     rig.signers.is_down = True
-    answer = rig.admin.post(APPROVALS, json=approval())
-    assert (answer.status_code, answer.json()["code"]) == (503, "unavailable")
+    response = rig.admin.post(APPROVALS, json=approval())
+    assert (response.status_code, response.json()["code"]) == (503, "unavailable")
     rig.signers.is_down = False
     rig.post(APPROVALS, approval())
 
@@ -249,8 +249,8 @@ def test_a_hub_that_cannot_ask_takes_keys_only(rig: Rig) -> None:
     rig.app.state.services = create_app(
         rig.database, rig.artifacts, DEPLOYMENT, rig.clock, options=options
     ).state.services
-    answer = rig.admin.post(APPROVALS, json=approval())
-    assert (answer.status_code, answer.json()["code"]) == (422, "bad_signature")
+    response = rig.admin.post(APPROVALS, json=approval())
+    assert (response.status_code, response.json()["code"]) == (422, "bad_signature")
     rig.app.state.services = services
 
 
@@ -258,8 +258,8 @@ def test_the_coordinator_asks_for_a_signature(rig: Rig) -> None:
     admit(rig, WALLET)
 
     def answer(key: Any, node: str = NODE.address) -> tuple[int, Any]:
-        asked = claim(WALLET, Account.from_key(key))
-        body = {"digest": asked.digest, "signature": asked.signature}
+        sign_in_request = claim(WALLET, Account.from_key(key))
+        body = {"digest": sign_in_request.digest, "signature": sign_in_request.signature}
         response = rig.coordinator.post(path("signature-checks", node), json=body)
         return response.status_code, response.json().get("is_accepted")
 
@@ -273,15 +273,15 @@ def test_the_coordinator_asks_for_a_signature(rig: Rig) -> None:
 def signed_in(rig: Rig, sign: Callable[[SignIn], str]) -> int:
     fields = rig.anonymous.post("/v1/sign-in/challenges", json={"node": NODE.address}).json()
     del fields["text"]
-    asked = SignIn(**fields)
-    body = {"nonce": asked.nonce, "signature": sign(asked)}
+    sign_in_request = SignIn(**fields)
+    body = {"nonce": sign_in_request.nonce, "signature": sign(sign_in_request)}
     return rig.anonymous.post("/v1/sign-in/tokens", json=body).status_code
 
 
 def test_a_wallet_signs_in(rig: Rig) -> None:
     admit(rig, WALLET)
-    assert signed_in(rig, lambda asked: asked.sign("0x" + NODE.key.hex())) == 201
-    assert signed_in(rig, lambda asked: asked.sign("0x" + NETWORKS[1].key.hex())) == 401
+    assert signed_in(rig, lambda sign_in_request: sign_in_request.sign("0x" + NODE.key.hex())) == 201
+    assert signed_in(rig, lambda sign_in_request: sign_in_request.sign("0x" + NETWORKS[1].key.hex())) == 401
     assert signed_in(rig, lambda _: "0x" + "ff" * 1024) == 401
 
 
@@ -302,8 +302,8 @@ def test_a_wallet_enrols(rig: Rig) -> None:
     domain = DEPLOYMENT.registry_domain
     forged = body | {"signature": message.sign(domain, NETWORKS[1].key)}
     assert rig.anonymous.post("/v1/enrolments", json=forged).status_code == 422
-    answer = rig.anonymous.post("/v1/enrolments", json=body | {"signature": message.sign(domain, NODE.key)})
-    assert answer.status_code == 201, answer.text
+    response = rig.anonymous.post("/v1/enrolments", json=body | {"signature": message.sign(domain, NODE.key)})
+    assert response.status_code == 201, response.text
 
 
 def test_limits_that_cannot_be_read_are_named() -> None:

@@ -31,7 +31,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
     rig.close()
 
 
-class Crowd:
+class ConcurrentSender:
     """Sends messages while the database is locked, so that all but the first come in together."""
 
     def __init__(self, rig: Rig) -> None:
@@ -40,9 +40,9 @@ class Crowd:
         self.sizes: list[int] = []
         work = self.service._sent._work
 
-        def counted(asked: Sequence[Any]) -> Any:
-            self.sizes.append(len(asked))
-            return work(asked)
+        def counted(batch: Sequence[Any]) -> Any:
+            self.sizes.append(len(batch))
+            return work(batch)
 
         self.service._sent._work = counted
 
@@ -67,11 +67,11 @@ class Crowd:
 
 
 @pytest.fixture
-def crowd(rig: Rig) -> Crowd:
+def concurrent_sender(rig: Rig) -> ConcurrentSender:
     rig.start_task()
     rig.propose_all()
     rig.round_in("committing")
-    return Crowd(rig)
+    return ConcurrentSender(rig)
 
 
 def commits(rig: Rig) -> list[RelayCommit]:
@@ -88,10 +88,10 @@ def rows(rig: Rig) -> list[tuple[str, str]]:
     return [(row.principal, row.correlation_id) for row in found if row.operation == "commit"]
 
 
-def test_each_has_its_own_intent_and_row(rig: Rig, crowd: Crowd) -> None:
+def test_each_has_its_own_intent_and_row(rig: Rig, concurrent_sender: ConcurrentSender) -> None:
     calls = commits(rig)
-    intents = [future.result() for future in crowd.send(calls)]
-    assert crowd.sizes == [1, len(calls) - 1]
+    intents = [future.result() for future in concurrent_sender.send(calls)]
+    assert concurrent_sender.sizes == [1, len(calls) - 1]
     assert [intent.call for intent in intents] == calls
     assert len({intent.id for intent in intents}) == len(calls)
     assert {intent.status for intent in intents} == {IntentStatus.QUEUED}
@@ -102,13 +102,15 @@ def test_each_has_its_own_intent_and_row(rig: Rig, crowd: Crowd) -> None:
     assert rig.round_in("revealing")["votes"][0]["committed"]
 
 
-def test_what_is_wrong_with_one_is_told_to_its_sender_only(rig: Rig, crowd: Crowd) -> None:
+def test_what_is_wrong_with_one_is_told_to_its_sender_only(
+    rig: Rig, concurrent_sender: ConcurrentSender
+) -> None:
     first, second, third, fourth = commits(rig)
     forged = RelayCommit(second.message, third.signature)
     outsider = next(network for network in NETWORKS if network.address == third.message.node)
-    stranger = third.message.model_copy(update={"node": "0x" + "0" * 39 + "1"})
-    undrawn = RelayCommit(stranger, outsider.signed(stranger, DOMAIN)["signature"])
-    futures = crowd.send([first, forged, undrawn, fourth])
+    unknown_node = third.message.model_copy(update={"node": "0x" + "0" * 39 + "1"})
+    undrawn = RelayCommit(unknown_node, outsider.signed(unknown_node, DOMAIN)["signature"])
+    futures = concurrent_sender.send([first, forged, undrawn, fourth])
     with pytest.raises(BadSignatureError):
         futures[1].result()
     with pytest.raises(NotAllowedError, match="not drawn"):
@@ -118,13 +120,13 @@ def test_what_is_wrong_with_one_is_told_to_its_sender_only(rig: Rig, crowd: Crow
 
 
 def test_the_same_message_twice_is_one_intent_and_another_in_its_place_a_conflict(
-    rig: Rig, crowd: Crowd
+    rig: Rig, concurrent_sender: ConcurrentSender
 ) -> None:
     first, second, *_ = commits(rig)
     other = BY_ADDRESS[second.message.node]
     changed = second.message.model_copy(update={"commitment": "0x" + "ab" * 32})
     in_its_place = RelayCommit(changed, other.signed(changed, DOMAIN)["signature"])
-    futures = crowd.send([first, second, second, in_its_place, first])
+    futures = concurrent_sender.send([first, second, second, in_its_place, first])
     intents = [futures[place].result() for place in (0, 1, 2, 4)]
     assert intents[1] == intents[2]
     assert intents[0] == intents[3]

@@ -25,10 +25,10 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 ROUND = "/v1/tasks/1/rounds/1"
 
 
-def all_that_is_told(rig: Rig, node: str) -> str:
+def collect_auditor_view(rig: Rig, node: str) -> str:
     """Every answer that an auditor can get of the round and the node, and every line of the stream."""
     with rig.database.read() as unit:
-        told = [
+        visible = [
             repr(unit[StreamRepository].newest(ADMIN, 1_000)),
             repr(unit[OutboxRepository].settled_from_block(0)),
         ]
@@ -42,8 +42,8 @@ def all_that_is_told(rig: Rig, node: str) -> str:
         for name, value in names.items():
             path = path.replace(f"{{{name}}}", str(value))
         if "get" in methods and "{" not in path and path != "/v1/events":
-            told.append(rig.auditor.get(f"{path}?limit=200").text)
-    return "".join(told)
+            visible.append(rig.auditor.get(f"{path}?limit=200").text)
+    return "".join(visible)
 
 
 def test_no_route_tells_a_sealed_digest_and_a_new_worker_opens_it(rig: Rig) -> None:
@@ -56,11 +56,11 @@ def test_no_route_tells_a_sealed_digest_and_a_new_worker_opens_it(rig: Rig) -> N
     early = rig.coordinator.post(f"{ROUND}/openings", json={"message": first.opening(state).model_dump()})
     assert early.json()["code"] == "wrong_phase"
     rig.step()
-    told = all_that_is_told(rig, first.address)
-    assert "put_artifact" in told
+    visible = collect_auditor_view(rig, first.address)
+    assert "put_artifact" in visible
     rival = rig.operator(state["proposers"][1])
     for digest in secrets:
-        assert digest[2:] not in told
+        assert digest[2:] not in visible
         assert rival.get(f"/v1/artifacts/{digest}").status_code == 403
         assert rival.head(f"/v1/artifacts/{digest}").status_code == 403
 

@@ -23,8 +23,8 @@ from tests.support.orchestrator_rig import NETWORKS
 from tests.support.orchestrator_server import serving
 
 DEADLINE_S = 60.0
-MOST = 12
-MAX_OF_ONE = 4
+MAX_CONNECTIONS = 12
+MAX_PER_CLIENT = 4
 HEAD = b"GET /v1/tasks HTTP/1.1\r\nHost: hub\r\n"
 
 
@@ -38,29 +38,29 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
 @pytest.fixture(scope="module")
 def port(rig: Rig) -> Iterator[int]:
     """A hub whose times are short, and which has few connections."""
-    with pytest.MonkeyPatch.context() as patch, serving(rig, Connections(MOST)) as url:
+    with pytest.MonkeyPatch.context() as patch, serving(rig, Connections(MAX_CONNECTIONS)) as url:
         patch.setattr(connections, "HEADER_TIMEOUT_S", 0.5)
         patch.setattr(connections, "IDLE_S", 0.5)
         patch.setattr(connections, "_SWEEP_INTERVAL_S", 0.05)
-        patch.setattr(connections, "MAX_PER_ADDRESS", MAX_OF_ONE)
+        patch.setattr(connections, "MAX_PER_ADDRESS", MAX_PER_CLIENT)
         patch.setattr(
-            connections, "MAX_PER_PRINCIPAL", dict.fromkeys(connections.MAX_PER_PRINCIPAL, MAX_OF_ONE)
+            connections, "MAX_PER_PRINCIPAL", dict.fromkeys(connections.MAX_PER_PRINCIPAL, MAX_PER_CLIENT)
         )
         yield int(url.rpartition(":")[2])
 
 
-def dial(port: int, source: str = "127.0.0.1") -> socket.socket:
+def connect(port: int, source: str = "127.0.0.1") -> socket.socket:
     """A connection from an address of this machine."""
     return socket.create_connection(("127.0.0.1", port), DEADLINE_S, (source, 0))
 
 
-def rest(connection: socket.socket) -> bytes:
+def read_until_closed(connection: socket.socket) -> bytes:
     """All that comes until the hub ends the connection."""
-    said = b""
+    received = b""
     with suppress(ConnectionResetError):
-        while piece := connection.recv(1 << 16):
-            said += piece
-    return said
+        while chunk := connection.recv(1 << 16):
+            received += chunk
+    return received
 
 
 def is_open(connection: socket.socket) -> bool:
@@ -75,50 +75,50 @@ def is_open(connection: socket.socket) -> bool:
         connection.settimeout(DEADLINE_S)
 
 
-def eventually(look: Callable[[], bool]) -> None:
+def eventually(condition: Callable[[], bool]) -> None:
     deadline_s = time.monotonic() + DEADLINE_S
-    while not look():
+    while not condition():
         assert time.monotonic() < deadline_s, "it did not happen in time"
         time.sleep(0.02)
 
 
-def status_of_answer(connection: socket.socket) -> int:
+def read_status(connection: socket.socket) -> int:
     """Reads all of it: the body may come apart from the head, and with unread bytes a socket looks open."""
-    with HTTPResponse(connection) as answer:
-        answer.begin()
-        answer.read()
-        return answer.status
+    with HTTPResponse(connection) as response:
+        response.begin()
+        response.read()
+        return response.status
 
 
-def ask(connection: socket.socket, rig: Rig) -> None:
+def send_valid_request(connection: socket.socket, rig: Rig) -> None:
     """Somebody with a good token is answered."""
     token = rig.auditor.headers["Authorization"]
     connection.sendall(HEAD + f"Authorization: {token}\r\n\r\n".encode())
-    assert status_of_answer(connection) == 200
+    assert read_status(connection) == 200
 
 
 def test_a_connection_that_says_nothing_is_ended(port: int) -> None:
-    with dial(port) as connection:
-        assert rest(connection) == b""
+    with connect(port) as connection:
+        assert read_until_closed(connection) == b""
 
 
 def test_a_head_that_trickles_is_ended(port: int) -> None:
-    with dial(port) as connection:
+    with connect(port) as connection:
         connection.sendall(HEAD)
         with suppress(OSError):
             while is_open(connection):
                 connection.sendall(b"X-A: b\r\n")
                 time.sleep(0.05)
-        answer = rest(connection)
-    assert answer == b"" or b"too_slow" in answer
+        response = read_until_closed(connection)
+    assert response == b"" or b"too_slow" in response
 
 
 def test_a_head_that_does_not_end_is_told_so(port: int) -> None:
-    with dial(port) as connection:
+    with connect(port) as connection:
         connection.sendall(HEAD + b"X-A: b")
-        answer = rest(connection)
-    assert answer.startswith(b"HTTP/1.1 408 ")
-    assert b"application/problem+json" in answer
+        response = read_until_closed(connection)
+    assert response.startswith(b"HTTP/1.1 408 ")
+    assert b"application/problem+json" in response
 
 
 @pytest.mark.parametrize(
@@ -130,10 +130,10 @@ def test_a_head_that_does_not_end_is_told_so(port: int) -> None:
     ],
 )
 def test_a_head_without_end_is_not_kept(port: int, sent: bytes) -> None:
-    with dial(port) as connection:
+    with connect(port) as connection:
         connection.sendall(sent)
-        answer = rest(connection)
-    assert answer == b"" or answer.startswith(b"HTTP/1.1 431 ")
+        response = read_until_closed(connection)
+    assert response == b"" or response.startswith(b"HTTP/1.1 431 ")
 
 
 @pytest.mark.parametrize(
@@ -146,7 +146,7 @@ def test_a_chunk_or_a_trailer_without_end_is_not_kept(
     head = f"POST /v1/nodes HTTP/1.1\r\nHost: hub\r\nAuthorization: {token}\r\n".encode()
     head += b"Content-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n"
     sent_bytes = 0
-    with dial(port) as connection, suppress(OSError):
+    with connect(port) as connection, suppress(OSError):
         connection.sendall(head + begun)
         while is_open(connection):
             connection.sendall(endless * 1000)
@@ -156,7 +156,7 @@ def test_a_chunk_or_a_trailer_without_end_is_not_kept(
 
 
 def test_the_rest_of_a_body_that_nobody_wants_is_not_waited_for(port: int) -> None:
-    with dial(port) as connection:
+    with connect(port) as connection:
         connection.sendall(b"POST /v1/nodes HTTP/1.1\r\nHost: hub\r\nContent-Length: 1000000\r\n\r\n{")
         with suppress(OSError):
             while is_open(connection) or connection.recv(1 << 16):
@@ -165,48 +165,49 @@ def test_the_rest_of_a_body_that_nobody_wants_is_not_waited_for(port: int) -> No
 
 
 def test_requests_that_are_sent_ahead_are_few(port: int) -> None:
-    with dial(port) as connection:
+    with connect(port) as connection:
         connection.sendall((HEAD + b"\r\n") * 1000)
-        assert rest(connection).count(b"HTTP/1.1 ") <= connections.MAX_PIPELINED + 1
+        assert read_until_closed(connection).count(b"HTTP/1.1 ") <= connections.MAX_PIPELINED + 1
 
 
 def test_nonsense_is_told_so(port: int) -> None:
-    with dial(port) as connection:
+    with connect(port) as connection:
         connection.sendall(b"\x16\x03\x01\x00\xff nonsense\r\n\r\n")
-        answer = rest(connection)
-    assert answer.startswith(b"HTTP/1.1 400 ")
-    assert b"application/problem+json" in answer
+        response = read_until_closed(connection)
+    assert response.startswith(b"HTTP/1.1 400 ")
+    assert b"application/problem+json" in response
 
 
 def test_an_address_with_too_many_connections_keeps_none_of_its_others_out(port: int, rig: Rig) -> None:
     """The oldest that has shown nothing gives way: a good token is served, whoever else has its address."""
     with ExitStack() as stack:
-        member = stack.enter_context(dial(port))
-        ask(member, rig)
-        greedy = [stack.enter_context(dial(port)) for _ in range(3 * MAX_OF_ONE)]
-        eventually(lambda: sum(map(is_open, greedy)) <= MAX_OF_ONE)
-        ask(member, rig)
-        ask(stack.enter_context(dial(port)), rig)
+        member = stack.enter_context(connect(port))
+        send_valid_request(member, rig)
+        greedy = [stack.enter_context(connect(port)) for _ in range(3 * MAX_PER_CLIENT)]
+        eventually(lambda: sum(map(is_open, greedy)) <= MAX_PER_CLIENT)
+        send_valid_request(member, rig)
+        send_valid_request(stack.enter_context(connect(port)), rig)
 
 
 def test_strangers_with_many_addresses_give_way_to_members(port: int, rig: Rig) -> None:
     with ExitStack() as stack:
-        member = stack.enter_context(dial(port))
-        ask(member, rig)
-        strangers = [
-            stack.enter_context(dial(port, f"127.0.1.{number % 100 + 1}")) for number in range(3 * MOST)
+        member = stack.enter_context(connect(port))
+        send_valid_request(member, rig)
+        unauthenticated = [
+            stack.enter_context(connect(port, f"127.0.1.{number % 100 + 1}"))
+            for number in range(3 * MAX_CONNECTIONS)
         ]
-        eventually(lambda: sum(map(is_open, strangers)) < MOST)
-        ask(member, rig)
-        ask(stack.enter_context(dial(port)), rig)
+        eventually(lambda: sum(map(is_open, unauthenticated)) < MAX_CONNECTIONS)
+        send_valid_request(member, rig)
+        send_valid_request(stack.enter_context(connect(port)), rig)
 
 
 def test_a_member_with_too_many_connections_loses_its_own(port: int, rig: Rig) -> None:
     with ExitStack() as stack:
-        mine = [stack.enter_context(dial(port)) for _ in range(MAX_OF_ONE)]
+        mine = [stack.enter_context(connect(port)) for _ in range(MAX_PER_CLIENT)]
         for connection in mine:
-            ask(connection, rig)
-        ask(stack.enter_context(dial(port)), rig)
+            send_valid_request(connection, rig)
+        send_valid_request(stack.enter_context(connect(port)), rig)
         eventually(lambda: not is_open(mine[0]))
 
 
@@ -214,23 +215,23 @@ def test_behind_a_proxy_strangers_give_way_too(rig: Rig) -> None:
     """There each request can be somebody else's, and all have one address."""
     proxies = [ip_network("127.0.0.0/8")]
     slow = b"POST /v1/sign-in/challenges HTTP/1.1\r\nHost: hub\r\nContent-Length: 100\r\n\r\n{"
-    with serving(rig, Connections(MOST, proxies)) as url, ExitStack() as stack:
+    with serving(rig, Connections(MAX_CONNECTIONS, proxies)) as url, ExitStack() as stack:
         port = int(url.rpartition(":")[2])
-        kept = stack.enter_context(dial(port))
-        ask(kept, rig)
-        strangers = list[socket.socket]()
-        for _ in range(3 * MOST):
-            strangers.append(stack.enter_context(dial(port)))
-            strangers[-1].sendall(slow)
+        kept = stack.enter_context(connect(port))
+        send_valid_request(kept, rig)
+        unauthenticated = list[socket.socket]()
+        for _ in range(3 * MAX_CONNECTIONS):
+            unauthenticated.append(stack.enter_context(connect(port)))
+            unauthenticated[-1].sendall(slow)
         # Half of the places, because each takes two of the proxy's.
-        eventually(lambda: sum(map(is_open, strangers)) <= MOST // 2)
-        ask(stack.enter_context(dial(port)), rig)
+        eventually(lambda: sum(map(is_open, unauthenticated)) <= MAX_CONNECTIONS // 2)
+        send_valid_request(stack.enter_context(connect(port)), rig)
         # A member's: until somebody else asks over it.
         assert is_open(kept)
         kept.sendall(b"GET /healthz HTTP/1.1\r\nHost: hub\r\n\r\n")
-        assert status_of_answer(kept) == 200
-        for _ in range(MOST):
-            stack.enter_context(dial(port)).sendall(slow)
+        assert read_status(kept) == 200
+        for _ in range(MAX_CONNECTIONS):
+            stack.enter_context(connect(port)).sendall(slow)
         eventually(lambda: not is_open(kept))
 
 

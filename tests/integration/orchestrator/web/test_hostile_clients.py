@@ -43,14 +43,14 @@ class Server:
     coordinator: httpx.Client
 
 
-def eventually(look: Callable[[], bool]) -> None:
+def eventually(condition: Callable[[], bool]) -> None:
     deadline_s = time.monotonic() + DEADLINE_S
-    while not look():
+    while not condition():
         assert time.monotonic() < deadline_s, "it did not happen in time"
         time.sleep(0.02)
 
 
-def answers(server: Server) -> bool:
+def is_responsive(server: Server) -> bool:
     try:
         return server.anonymous.get("/healthz").status_code == 200
     except httpx.TransportError:
@@ -85,7 +85,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     ):
         running = Server(process, anonymous, coordinator)
         try:
-            eventually(lambda: answers(running))
+            eventually(lambda: is_responsive(running))
             yield running
         finally:
             process.kill()
@@ -95,7 +95,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 def test_deeply_nested_json_does_not_end_the_process(server: Server, body: bytes) -> None:
     assert server.anonymous.post(COMMITS, content=body, headers=JSON).status_code == 401
     assert server.coordinator.post(COMMITS, content=body, headers=JSON).status_code in (400, 422)
-    assert answers(server)
+    assert is_responsive(server)
     assert server.process.poll() is None
 
 
@@ -110,12 +110,13 @@ def test_slow_uploads_do_not_keep_others_waiting(server: Server) -> None:
             connection.sendall(f"{head}\r\n\r\nx".encode())
         # All that have no place are told so; then the others hold what they can hold.
         eventually(lambda: len(readable(slow)) >= SLOW_UPLOADS - MAX_PER_PRINCIPAL)
-        answered = [connection.recv(100) for connection in readable(slow)]
+        responses = [connection.recv(100) for connection in readable(slow)]
         assert (
-            sum(answer.startswith(b"HTTP/1.1 429") for answer in answered) == SLOW_UPLOADS - MAX_PER_PRINCIPAL
+            sum(response.startswith(b"HTTP/1.1 429") for response in responses)
+            == SLOW_UPLOADS - MAX_PER_PRINCIPAL
         )
         started_s = time.monotonic()
-        assert answers(server)
+        assert is_responsive(server)
         assert server.coordinator.get("/v1/tasks").status_code == 200
         assert time.monotonic() - started_s < QUICK_S
     eventually(
@@ -129,5 +130,5 @@ def readable(connections: list[socket.socket]) -> list[socket.socket]:
 
 @pytest.mark.parametrize("body", [b"{", b"", b"\xff", b"[]"])
 def test_a_strangers_body_is_not_parsed(server: Server, body: bytes) -> None:
-    answer = server.anonymous.post(COMMITS, content=body, headers=JSON)
-    assert (answer.status_code, answer.json()["code"]) == (401, "unauthenticated")
+    response = server.anonymous.post(COMMITS, content=body, headers=JSON)
+    assert (response.status_code, response.json()["code"]) == (401, "unauthenticated")

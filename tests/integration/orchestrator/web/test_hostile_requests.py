@@ -39,7 +39,7 @@ def state(rig: Rig) -> dict[str, list[Any]]:
     return {name: rows for name, rows in all_rows(rig.database_url).items() if not name.startswith("audit")}
 
 
-def body_of(request: dict[str, Any]) -> bytes | None:
+def build_body(request: dict[str, Any]) -> bytes | None:
     if "json" in request:
         return json.dumps(request["json"]).encode()
     if "body" in request:
@@ -59,7 +59,7 @@ def test_a_hostile_request_gets_its_answer(rig: Rig, request_: dict[str, Any]) -
     if "json" in request_:
         headers["Content-Type"] = "application/json"
     response = client.request(
-        request_["method"], request_["path"], headers=headers, content=body_of(request_)
+        request_["method"], request_["path"], headers=headers, content=build_body(request_)
     )
     assert response.status_code == request_["status"], response.text
     problem = Problem.model_validate_json(response.content)

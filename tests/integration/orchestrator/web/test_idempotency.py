@@ -38,7 +38,7 @@ def admit(client: TestClient, key: str, body: dict[str, Any] | None = None) -> R
     return client.post("/v1/nodes", json=body or node(), headers={"Idempotency-Key": key})
 
 
-def code(response: Response) -> tuple[int, str]:
+def status_and_code(response: Response) -> tuple[int, str]:
     assert response.headers["content-type"] == "application/problem+json"
     return response.status_code, response.json()["code"]
 
@@ -58,7 +58,7 @@ def test_the_same_request_is_answered_again(rig: Rig) -> None:
 
 def test_another_request_with_the_key_is_refused_and_not_done(rig: Rig) -> None:
     admit(rig.admin, "k")
-    assert code(admit(rig.admin, "k", node(1))) == (422, "idempotency_key_reused")
+    assert status_and_code(admit(rig.admin, "k", node(1))) == (422, "idempotency_key_reused")
     assert len(rig.get("/v1/governance-actions")["items"]) == 1
     assert admit(rig.admin, "other", node(1)).status_code == 202
 
@@ -66,9 +66,9 @@ def test_another_request_with_the_key_is_refused_and_not_done(rig: Rig) -> None:
 def test_another_path_of_the_operation_is_another_request(rig: Rig) -> None:
     headers = {"Idempotency-Key": "k"}
     first = rig.admin.post("/v1/tasks/1/pause", headers=headers)
-    assert code(first) == (404, "not_found")
+    assert status_and_code(first) == (404, "not_found")
     second = rig.admin.post("/v1/tasks/2/pause", headers=headers)
-    assert code(second) == (422, "idempotency_key_reused")
+    assert status_and_code(second) == (422, "idempotency_key_reused")
 
 
 def test_a_refusal_is_an_answer_too(rig: Rig) -> None:
@@ -76,7 +76,7 @@ def test_a_refusal_is_an_answer_too(rig: Rig) -> None:
     first = rig.admin.post(path, headers=headers)
     rig.start_task()
     assert rig.admin.post(path, headers=headers).content == first.content
-    assert code(first) == (404, "not_found")
+    assert status_and_code(first) == (404, "not_found")
     assert rig.admin.post(path).status_code == 202
 
 
@@ -94,16 +94,16 @@ def test_keys_belong_to_the_caller_and_the_operation(rig: Rig) -> None:
 
 def test_a_stranger_learns_nothing_from_a_key(rig: Rig) -> None:
     admit(rig.admin, "k")
-    assert code(admit(rig.anonymous, "k")) == (401, "unauthenticated")
-    assert code(admit(rig.auditor, "k")) == (403, "not_allowed")
+    assert status_and_code(admit(rig.anonymous, "k")) == (401, "unauthenticated")
+    assert status_and_code(admit(rig.auditor, "k")) == (403, "not_allowed")
     # A refusal for want of a role is not kept: the role may be given.
-    assert code(admit(rig.auditor, "k")) == (403, "not_allowed")
+    assert status_and_code(admit(rig.auditor, "k")) == (403, "not_allowed")
 
 
 @pytest.mark.parametrize("key", ["", "a b", "x" * 201, "ä".encode("latin-1")])
 def test_keys_that_are_none(rig: Rig, key: str | bytes) -> None:
     response = rig.admin.post("/v1/nodes", json=node(), headers=[(b"Idempotency-Key", key)])  # type: ignore[arg-type, list-item]
-    assert code(response) == (422, "invalid_idempotency_key")
+    assert status_and_code(response) == (422, "invalid_idempotency_key")
 
 
 def test_while_it_runs_the_same_is_a_conflict(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -119,8 +119,8 @@ def test_while_it_runs_the_same_is_a_conflict(rig: Rig, monkeypatch: pytest.Monk
     with ThreadPoolExecutor(1) as thread:
         first = thread.submit(admit, rig.admin, "k")
         assert inside.wait(DEADLINE_S)
-        assert code(admit(rig.admin, "k")) == (409, "request_still_running")
-        assert code(admit(rig.admin, "k", node(1))) == (422, "idempotency_key_reused")
+        assert status_and_code(admit(rig.admin, "k")) == (409, "request_still_running")
+        assert status_and_code(admit(rig.admin, "k", node(1))) == (422, "idempotency_key_reused")
         go_on.set()
         assert first.result(DEADLINE_S).status_code == 202
     assert admit(rig.admin, "k").headers["idempotency-replayed"] == "true"
@@ -128,11 +128,11 @@ def test_while_it_runs_the_same_is_a_conflict(rig: Rig, monkeypatch: pytest.Monk
 
 def test_many_at_once_are_done_once(rig: Rig) -> None:
     with ThreadPoolExecutor(8) as threads:
-        answers = list(threads.map(lambda _: admit(rig.admin, "k"), range(16)))
-    assert {answer.status_code for answer in answers} <= {202, 409}
-    done = [answer for answer in answers if answer.status_code == 202]
-    assert len({answer.content for answer in done}) == 1
-    assert sum("idempotency-replayed" not in answer.headers for answer in done) == 1
+        responses = list(threads.map(lambda _: admit(rig.admin, "k"), range(16)))
+    assert {response.status_code for response in responses} <= {202, 409}
+    done = [response for response in responses if response.status_code == 202]
+    assert len({response.content for response in done}) == 1
+    assert sum("idempotency-replayed" not in response.headers for response in done) == 1
 
 
 def test_what_a_dead_process_left_behind_is_released_after_its_deadline(
@@ -143,7 +143,7 @@ def test_what_a_dead_process_left_behind_is_released_after_its_deadline(
         patch.setattr(IdempotencyService, "finish", lambda *_: None)
         assert admit(rig.admin, "k").status_code == 202
     rig.clock.unix_s += CLAIM_TIMEOUT_S - 1
-    assert code(admit(rig.admin, "k")) == (409, "request_still_running")
+    assert status_and_code(admit(rig.admin, "k")) == (409, "request_still_running")
     rig.clock.unix_s += 1
     again = admit(rig.admin, "k")
     assert again.status_code == 202
@@ -158,7 +158,7 @@ def test_the_hubs_own_failure_frees_the_key(rig: Rig, monkeypatch: pytest.Monkey
 
     with monkeypatch.context() as patch:
         patch.setattr(GovernanceActionService, "admit", broken)
-        assert code(admit(rig.admin, "k")) == (500, "internal")
+        assert status_and_code(admit(rig.admin, "k")) == (500, "internal")
     assert admit(rig.admin, "k").status_code == 202
 
 
@@ -167,6 +167,6 @@ def test_a_key_is_forgotten_after_a_day(rig: Rig) -> None:
     rig.clock.unix_s += RETENTION_S - 1
     assert admit(rig.admin, "k").headers["idempotency-replayed"] == "true"
     rig.clock.unix_s += 1
-    answer = admit(rig.admin, "k", node(1))
-    assert answer.status_code == 202
-    assert "idempotency-replayed" not in answer.headers
+    response = admit(rig.admin, "k", node(1))
+    assert response.status_code == 202
+    assert "idempotency-replayed" not in response.headers

@@ -215,7 +215,7 @@ def encoded(value: Any) -> str:
     return base64.urlsafe_b64encode(text).rstrip(b"=").decode()
 
 
-OF_NODES = encoded(["nodes", "0x" + "00" * 20])
+NODES_CURSOR = encoded(["nodes", "0x" + "00" * 20])
 HOSTILE = (
     "",
     "x",
@@ -241,7 +241,7 @@ HOSTILE = (
     encoded(["tasks", None]),
     encoded(["tasks", 1 << 63]),
     encoded(["tasks", [1]]),
-    OF_NODES,
+    NODES_CURSOR,
     encoded(["nodes", 1]),
     encoded(["nodes", "a\u0000b"]),
     encoded(["nodes", "\ud800"]),
@@ -260,7 +260,7 @@ HOSTILE = (
 def test_cursors_that_no_page_has_given_are_refused(rig: Rig, cursor: str) -> None:
     for path in LISTS:
         response = rig.admin.get(path, params={"cursor": cursor})
-        if (path, cursor) == ("/v1/nodes", OF_NODES):
+        if (path, cursor) == ("/v1/nodes", NODES_CURSOR):
             # A well-formed cursor of this very list: it only says where to begin.
             assert response.status_code == 200
             continue

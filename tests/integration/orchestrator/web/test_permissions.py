@@ -18,7 +18,7 @@ from tests.support.orchestrator_rig import NETWORKS
 NOT_ROUTES = {"get_unpublished_artifact", "open_dashboard", "add_passkey"}
 """Rights that have a row and no route in the API. A passkey is made by a browser."""
 IN_PATHS = {"digest": "0x" + "00" * 32, "node": NETWORKS[0].address}
-OF_ARTIFACTS = ("get_artifact", "get_artifact_size")
+ARTIFACT_OPERATIONS = ("get_artifact", "get_artifact_size")
 """For all roles, once the chain has made the artifact public."""
 HARMLESS_QUERIES = {"follow_events": {"after": "-1"}}
 """Refused after the role was looked at: a stream would never end."""
@@ -38,11 +38,11 @@ def operations(rig: Rig) -> list[tuple[str, str, str]]:
     return [(operation.name, operation.method, operation.path) for operation in described]
 
 
-def client_of(rig: Rig, role: Role) -> TestClient:
+def make_client(rig: Rig, role: Role) -> TestClient:
     return rig.operator(NETWORKS[0].address) if role == "operator" else rig.clients[role]
 
 
-def ask(client: TestClient, operation: str, method: str, path: str) -> Any:
+def call_operation(client: TestClient, operation: str, method: str, path: str) -> Any:
     return client.request(method, path, params=HARMLESS_QUERIES.get(operation))
 
 
@@ -62,7 +62,7 @@ def test_every_route_outside_the_dashboard_is_described(rig: Rig) -> None:
 
 @pytest.mark.parametrize("role", ROLES)
 def test_every_operation_as_every_role(rig: Rig, role: Role) -> None:
-    client = client_of(rig, role)
+    client = make_client(rig, role)
     # What would end the token that asks is done by the tests of tokens; the admin may touch every token.
     for operation, method, path in operations(rig):
         if operation in (*permissions.OPEN_OPERATIONS, "revoke_current_token") or (operation, role) in (
@@ -70,26 +70,26 @@ def test_every_operation_as_every_role(rig: Rig, role: Role) -> None:
             ("rotate_token", "admin"),
         ):
             continue
-        answer = ask(client, operation, method, path)
-        code = answer.json().get("code") if answer.status_code >= 400 and answer.content else None
+        response = call_operation(client, operation, method, path)
+        code = response.json().get("code") if response.status_code >= 400 and response.content else None
         if role in permissions.ALLOWED[operation]:
-            assert answer.status_code != 401, (operation, role)
-            is_early = operation in OF_ARTIFACTS and code in (None, "not_public_yet")
+            assert response.status_code != 401, (operation, role)
+            is_early = operation in ARTIFACT_OPERATIONS and code in (None, "not_public_yet")
             lacks_grant = (role, operation, code) == ("operator", "put_artifact", "no_grant")
-            assert answer.status_code != 403 or is_early or lacks_grant, (operation, role, code)
+            assert response.status_code != 403 or is_early or lacks_grant, (operation, role, code)
         else:
-            assert (answer.status_code, code) == (403, "not_allowed"), (operation, role)
+            assert (response.status_code, code) == (403, "not_allowed"), (operation, role)
 
 
 def test_every_operation_without_a_token(rig: Rig) -> None:
     for operation, method, path in operations(rig):
-        answer = ask(rig.anonymous, operation, method, path)
+        response = call_operation(rig.anonymous, operation, method, path)
         if operation in permissions.OPEN_OPERATIONS:
-            assert answer.status_code not in (401, 403), operation
+            assert response.status_code not in (401, 403), operation
         else:
-            assert answer.status_code == 401, operation
-            assert method == "HEAD" or answer.json()["code"] == "unauthenticated", operation
-            assert answer.headers["www-authenticate"] == "Bearer"
+            assert response.status_code == 401, operation
+            assert method == "HEAD" or response.json()["code"] == "unauthenticated", operation
+            assert response.headers["www-authenticate"] == "Bearer"
 
 
 def test_rows_that_must_never_change() -> None:

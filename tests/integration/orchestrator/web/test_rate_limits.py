@@ -52,7 +52,7 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
     rig.close()
 
 
-def client_of(rig: Rig, limits: Limits, like: TestClient | None = None) -> TestClient:
+def make_client(rig: Rig, limits: Limits, like: TestClient | None = None) -> TestClient:
     app = create_app(rig.database, rig.artifacts, DEPLOYMENT, rig.clock, options=AppOptions(limits=limits))
     client = TestClient(app, follow_redirects=False)
     if like is not None:
@@ -64,11 +64,11 @@ def client_of(rig: Rig, limits: Limits, like: TestClient | None = None) -> TestC
 
 
 def test_a_principal_that_asks_too_often_is_told_when_to_come_back(rig: Rig) -> None:
-    client = client_of(rig, replace(NO_LIMITS, requests="3/minute"), rig.auditor)
+    client = make_client(rig, replace(NO_LIMITS, requests="3/minute"), rig.auditor)
     assert [client.get("/v1/tokens/current").status_code for _ in range(4)] == [200, 200, 200, 429]
-    answer = client.get("/v1/tokens/current")
-    assert answer.json()["code"] == "too_many_requests"
-    assert 1 <= int(answer.headers["retry-after"]) <= 60
+    response = client.get("/v1/tokens/current")
+    assert response.json()["code"] == "too_many_requests"
+    assert 1 <= int(response.headers["retry-after"]) <= 60
     client.headers["Authorization"] = rig.coordinator.headers["Authorization"]
     assert client.get("/v1/tokens/current").status_code == 200, "others are not counted with it"
 
@@ -77,32 +77,32 @@ def test_all_tokens_of_a_network_are_one_principal(rig: Rig) -> None:
     """An operator makes as many tokens as it likes: they must not multiply what it may do."""
     node = NETWORKS[0].address
     tokens = TokenService(rig.database, rig.clock)
-    client = client_of(rig, replace(NO_LIMITS, requests="3/minute"))
-    answers = []
+    client = make_client(rig, replace(NO_LIMITS, requests="3/minute"))
+    responses = []
     for number in range(4):
         token = tokens.issue("operator", f"operator {number}", node=node)
         headers = {"Authorization": f"Bearer {token}"}
-        answers.append(client.get("/v1/tokens/current", headers=headers).status_code)
-    assert answers == [200, 200, 200, 429]
+        responses.append(client.get("/v1/tokens/current", headers=headers).status_code)
+    assert responses == [200, 200, 200, 429]
 
 
 def test_a_thief_that_asks_without_end_cannot_keep_its_token_from_being_ended(rig: Rig) -> None:
     node = NETWORKS[0].address
     tokens = TokenService(rig.database, rig.clock)
-    client = client_of(rig, replace(NO_LIMITS, requests="2/minute"))
+    client = make_client(rig, replace(NO_LIMITS, requests="2/minute"))
     thiefs, owners = (
         {"Authorization": f"Bearer {tokens.issue('operator', name, node=node)}"}
         for name in ("thief", "owner")
     )
-    answers = [client.get("/v1/tokens/current", headers=thiefs) for _ in range(3)]
-    assert answers[-1].status_code == client.get("/v1/nodes", headers=owners).status_code == 429
-    stolen = answers[0].json()["token"]
+    responses = [client.get("/v1/tokens/current", headers=thiefs) for _ in range(3)]
+    assert responses[-1].status_code == client.get("/v1/nodes", headers=owners).status_code == 429
+    stolen = responses[0].json()["token"]
     assert client.delete(f"/v1/tokens/{stolen}", headers=owners).status_code == 204
     assert client.get("/v1/tokens/current", headers=thiefs).status_code == 401
 
 
 def test_a_large_body_counts_as_many_requests(rig: Rig) -> None:
-    client = client_of(rig, replace(NO_LIMITS, requests="8/minute"), rig.admin)
+    client = make_client(rig, replace(NO_LIMITS, requests="8/minute"), rig.admin)
     body = b'"' + b"x" * (30 * throttles.BODY_BYTES_PER_REQUEST) + b'"'
     assert client.post("/v1/nodes", content=body, headers=JSON).status_code == 422
     assert client.post("/v1/nodes", content=body, headers=JSON).status_code == 422
@@ -136,7 +136,7 @@ def test_a_good_token_is_never_refused_for_others_wrong_ones(
 ) -> None:
     """Hundreds of hospitals may share an address with somebody who shows nonsense."""
     monkeypatch.setattr(throttles, "MAX_AUTH_FAILURE_DELAY_S", 0.01)
-    client = client_of(rig, replace(Limits(), auth_failure_interval_s=0.001))
+    client = make_client(rig, replace(Limits(), auth_failure_interval_s=0.001))
     good = {"Authorization": rig.auditor.headers["Authorization"]}
     for number in range(3 * throttles.AUTH_FAILURE_BURST):
         headers = {} if number % 2 else {"Authorization": f"Bearer collegium_{number}"}
@@ -169,7 +169,7 @@ def test_wrong_tokens_take_no_thread_from_who_is_at_work(rig: Rig, monkeypatch: 
         ]
         assert rig.auditor.get("/v1/tasks").status_code == 200
         go_on.set()
-        assert {answer.result().status_code for answer in wrong} == {401}
+        assert {response.result().status_code for response in wrong} == {401}
 
 
 # --- addresses
@@ -193,11 +193,11 @@ def test_an_address_of_ipv6_counts_by_its_64_bits(address: str, network: str) ->
 
 def test_the_throttles_memory_is_bounded() -> None:
     now_s = 0.0
-    pace = RateLimiter(1, 60.0, max_keys=100, now_s=lambda: now_s)
+    limiter = RateLimiter(1, 60.0, max_keys=100, now_s=lambda: now_s)
     for number in range(1000):
-        assert pace.take(f"invented {number}") == 0
-    assert len(pace) == 100
-    assert pace.take("invented 999") == 60, "the newest are known"
+        assert limiter.take(f"invented {number}") == 0
+    assert len(limiter) == 100
+    assert limiter.take("invented 999") == 60, "the newest are known"
 
 
 # --- at a time
@@ -215,13 +215,15 @@ def test_one_member_at_work_keeps_no_other_waiting(rig: Rig, monkeypatch: pytest
     monkeypatch.setattr("orchestrator.tasks.routes.require_task", slow)
     greedy = rig.operator(NETWORKS[0].address)
     with ThreadPoolExecutor(3 * MAX_PER_PRINCIPAL["operator"]) as threads:
-        asked = [threads.submit(greedy.get, "/v1/tasks/1") for _ in range(3 * MAX_PER_PRINCIPAL["operator"])]
+        pending = [
+            threads.submit(greedy.get, "/v1/tasks/1") for _ in range(3 * MAX_PER_PRINCIPAL["operator"])
+        ]
         for _ in range(MAX_PER_PRINCIPAL["operator"]):
             assert at_work.acquire(timeout=DEADLINE_S)
         assert rig.operator(NETWORKS[1].address).get("/v1/nodes").status_code == 200
         assert not at_work.acquire(blocking=False), "the others wait for their turn"
         go_on.set()
-        assert {answer.result().status_code for answer in asked} == {404}
+        assert {response.result().status_code for response in pending} == {404}
 
 
 def test_strangers_at_work_keep_no_member_waiting(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -236,7 +238,7 @@ def test_strangers_at_work_keep_no_member_waiting(rig: Rig, monkeypatch: pytest.
     monkeypatch.setattr(NodeSignInService, "challenge", slow)
     body = {"node": NETWORKS[0].address}
     with ThreadPoolExecutor(21) as threads:
-        asked = [threads.submit(rig.anonymous.post, "/v1/sign-in/challenges", json=body) for _ in range(20)]
+        pending = [threads.submit(rig.anonymous.post, "/v1/sign-in/challenges", json=body) for _ in range(20)]
         for _ in range(MAX_PER_ADDRESS["request"]):
             assert at_work.acquire(timeout=DEADLINE_S)
         assert rig.auditor.get("/v1/nodes").status_code == 200
@@ -245,7 +247,7 @@ def test_strangers_at_work_keep_no_member_waiting(rig: Rig, monkeypatch: pytest.
         assert at_work.acquire(timeout=DEADLINE_S), "another address has places of its own"
         assert not at_work.acquire(blocking=False)
         go_on.set()
-        assert {answer.result().status_code for answer in (*asked, from_elsewhere)} == {201}
+        assert {response.result().status_code for response in (*pending, from_elsewhere)} == {201}
 
 
 def test_a_place_that_becomes_free_goes_to_each_in_turn() -> None:
@@ -267,7 +269,7 @@ def test_a_place_that_becomes_free_goes_to_each_in_turn() -> None:
 
 
 def test_who_gives_up_waiting_leaves_no_place_taken() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         turns = ConcurrencyLimiter(1)
         async with turns.slot("a", 1):
             waiting = [asyncio.create_task(turns.slot(name, 1).__aenter__()) for name in ("b", "c", "c")]
@@ -280,7 +282,7 @@ def test_who_gives_up_waiting_leaves_no_place_taken() -> None:
         async with asyncio.timeout(DEADLINE_S), turns.slot("d", 1):
             pass
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 # --- bodies
@@ -289,19 +291,19 @@ def test_who_gives_up_waiting_leaves_no_place_taken() -> None:
 def test_strangers_send_little(rig: Rig) -> None:
     body = b" " * ANONYMOUS_BODY_LIMIT_BYTES + b"{}"
     for path in ("/v1/sign-in/challenges", "/v1/sign-in/tokens", "/v1/enrolments"):
-        answer = rig.anonymous.post(path, content=body, headers=JSON)
-        assert (answer.status_code, answer.json()["code"]) == (413, "too_large")
+        response = rig.anonymous.post(path, content=body, headers=JSON)
+        assert (response.status_code, response.json()["code"]) == (413, "too_large")
 
 
 def test_a_members_body_has_a_bound(rig: Rig) -> None:
-    def pieces() -> Iterator[bytes]:
+    def chunks() -> Iterator[bytes]:
         for _ in range(3):
             yield b" " * (BODY_LIMIT_BYTES // 2)
 
     many = b"[" + b"0," * body_limits.MAX_VALUES + b"0]"
-    for content in (b" " * BODY_LIMIT_BYTES + b"{}", pieces(), many):
-        answer = rig.admin.post("/v1/nodes", content=content, headers=JSON)
-        assert (answer.status_code, answer.json()["code"]) == (413, "too_large")
+    for content in (b" " * BODY_LIMIT_BYTES + b"{}", chunks(), many):
+        response = rig.admin.post("/v1/nodes", content=content, headers=JSON)
+        assert (response.status_code, response.json()["code"]) == (413, "too_large")
 
 
 @pytest.mark.parametrize("path", ["/v1/nodes", "/v1/enrolments", "/login"])
@@ -314,7 +316,7 @@ def test_a_body_that_does_not_come_is_given_up(rig: Rig, monkeypatch: pytest.Mon
             await asyncio.Event().wait()
         return first.pop()
 
-    status, headers = asyncio.run(ask(rig, path, trickle, str(rig.admin.headers["Authorization"])))
+    status, headers = asyncio.run(asgi_post(rig, path, trickle, str(rig.admin.headers["Authorization"])))
     assert status == 408
     assert (b"connection", b"close") in headers
 
@@ -325,10 +327,10 @@ def test_a_body_without_a_good_token_is_not_read(rig: Rig) -> None:
     async def receive() -> Any:
         raise AssertionError("the body was read")
 
-    assert asyncio.run(ask(rig, "/v1/nodes", receive))[0] == 401
+    assert asyncio.run(asgi_post(rig, "/v1/nodes", receive))[0] == 401
 
 
-async def ask(
+async def asgi_post(
     rig: Rig, path: str, receive: Callable[[], Awaitable[Any]], authorization: str = ""
 ) -> tuple[int, list[tuple[bytes, bytes]]]:
     """Status and headers of the answer to a POST whose body comes, or not, from ``receive``."""
@@ -337,11 +339,11 @@ async def ask(
     async def send(message: Any) -> None:
         started.append(message)
 
-    await rig.app(scope_of("POST", path, authorization), receive, send)
+    await rig.app(make_scope("POST", path, authorization), receive, send)
     return started[0]["status"], started[0]["headers"]
 
 
-def scope_of(method: str, path: str, authorization: str) -> dict[str, Any]:
+def make_scope(method: str, path: str, authorization: str) -> dict[str, Any]:
     headers = {
         "host": "hub.test",
         "origin": "http://hub.test",
@@ -386,12 +388,12 @@ def test_a_member_that_takes_many_artifacts_slowly_has_a_few(
                 is_taken.set()
                 await goes_on.wait()
 
-        slow = asyncio.create_task(rig.app(scope_of("GET", path, authorization), receive, send))
+        slow = asyncio.create_task(rig.app(make_scope("GET", path, authorization), receive, send))
         await is_taken.wait()
-        await rig.app(scope_of("GET", path, authorization), receive, send)
+        await rig.app(make_scope("GET", path, authorization), receive, send)
         goes_on.set()
         await slow
-        await rig.app(scope_of("GET", path, authorization), receive, send)
+        await rig.app(make_scope("GET", path, authorization), receive, send)
         return statuses
 
     assert asyncio.run(asyncio.wait_for(work(), DEADLINE_S)) == [200, 429, 200]
@@ -401,7 +403,7 @@ def test_a_large_answer_waits_for_its_reader_in_pieces() -> None:
     sent: list[Any] = []
     whole = bytes(range(256)) * 1000
 
-    async def answer(_scope: Any, _receive: Any, send: Any) -> None:
+    async def response(_scope: Any, _receive: Any, send: Any) -> None:
         await send({"type": "http.response.start", "status": 200, "headers": []})
         await send({"type": "http.response.body", "body": whole})
 
@@ -412,7 +414,7 @@ def test_a_large_answer_waits_for_its_reader_in_pieces() -> None:
         raise AssertionError
 
     scope = {"type": "http", "path": "/static/echarts.js"}
-    asyncio.run(TimeoutMiddleware(answer, streamed_prefix="/v1/artifacts")(scope, receive, send))
+    asyncio.run(TimeoutMiddleware(response, streamed_prefix="/v1/artifacts")(scope, receive, send))
     bodies = sent[1:]
     assert b"".join(each["body"] for each in bodies) == whole
     assert max(len(each["body"]) for each in bodies) <= CHUNK_BYTES
@@ -433,8 +435,8 @@ def test_a_cookie_of_backslashes_costs_nothing(rig: Rig, monkeypatch: pytest.Mon
     monkeypatch.setattr(http.cookies, "_unquote", unquote)
     for cookie in ("\\" * 15_000, '"' + "\\a" * 7_000 + '"'):
         for path in ("/", "/healthz", "/v1/tasks", "/static/theme.js"):
-            answer = rig.anonymous.get(path, headers={"Cookie": f"a={cookie}"})
-            assert answer.status_code in (200, 401)
+            response = rig.anonymous.get(path, headers={"Cookie": f"a={cookie}"})
+            assert response.status_code in (200, 401)
 
 
 @pytest.mark.parametrize(
@@ -447,6 +449,6 @@ def test_a_cookie_of_backslashes_costs_nothing(rig: Rig, monkeypatch: pytest.Mon
     ],
 )
 def test_a_head_has_bounds(rig: Rig, path: str, headers: dict[str, str], status: int) -> None:
-    answer = rig.auditor.get(path, headers=headers)
-    assert (answer.status_code, answer.json()["code"]) == (status, "head_too_large")
-    assert answer.headers["content-type"] == "application/problem+json"
+    response = rig.auditor.get(path, headers=headers)
+    assert (response.status_code, response.json()["code"]) == (status, "head_too_large")
+    assert response.headers["content-type"] == "application/problem+json"

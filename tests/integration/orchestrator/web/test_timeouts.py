@@ -61,9 +61,9 @@ def url(rig: Rig) -> Iterator[str]:
         yield url
 
 
-def eventually(look: Callable[[], bool]) -> None:
+def eventually(condition: Callable[[], bool]) -> None:
     deadline_s = time.monotonic() + DEADLINE_S
-    while not look():
+    while not condition():
         assert time.monotonic() < deadline_s, "it did not happen in time"
         time.sleep(0.02)
 
@@ -113,14 +113,14 @@ def test_what_hangs_is_told_after_its_deadline_and_others_are_served(
     monkeypatch.setattr("orchestrator.tasks.routes.require_task", hanging)
     with httpx.Client(base_url=url, headers=rig.coordinator.headers, timeout=DEADLINE_S) as client:
         try:
-            answer = client.get("/v1/tasks/1")
+            response = client.get("/v1/tasks/1")
             assert client.get("/v1/tasks").status_code == 200
         finally:
             go_on.set()
-    assert (answer.status_code, answer.json()["code"]) == (503, "deadline_exceeded")
-    assert answer.headers["content-type"] == "application/problem+json"
-    assert answer.headers["x-correlation-id"] == answer.json()["correlation_id"]
-    assert answer.headers["x-content-type-options"] == "nosniff"
+    assert (response.status_code, response.json()["code"]) == (503, "deadline_exceeded")
+    assert response.headers["content-type"] == "application/problem+json"
+    assert response.headers["x-correlation-id"] == response.json()["correlation_id"]
+    assert response.headers["x-content-type-options"] == "nosniff"
 
 
 def test_who_asks_again_after_the_deadline_has_no_more_at_work(
@@ -135,18 +135,18 @@ def test_who_asks_again_after_the_deadline_has_no_more_at_work(
 
     monkeypatch.setattr("orchestrator.governance.members.routes.require_node", hanging)
     node = NETWORKS[0].address
-    headers, most = rig.operator(node).headers, MAX_PER_PRINCIPAL["operator"]
+    headers, limit = rig.operator(node).headers, MAX_PER_PRINCIPAL["operator"]
 
-    def ask(_: int) -> int:
+    def send_request(_: int) -> int:
         return httpx.get(f"{url}/v1/nodes/{node}", headers=headers, timeout=DEADLINE_S).status_code
 
-    with ThreadPoolExecutor(most) as threads:
+    with ThreadPoolExecutor(limit) as threads:
         try:
-            assert set(threads.map(ask, range(2 * most))) == {503}
-            assert len(at_work) == most
+            assert set(threads.map(send_request, range(2 * limit))) == {503}
+            assert len(at_work) == limit
         finally:
             go_on.set()
-    eventually(lambda: ask(0) == 404)
+    eventually(lambda: send_request(0) == 404)
 
 
 def test_an_error_after_the_deadline_is_in_the_log_and_a_refusal_is_not(
@@ -161,8 +161,10 @@ def test_an_error_after_the_deadline_is_in_the_log_and_a_refusal_is_not(
     monkeypatch.setattr("orchestrator.tasks.routes.require_task", failing)
     try:
         for task in errors:
-            answer = httpx.get(f"{url}/v1/tasks/{task}", headers=rig.coordinator.headers, timeout=DEADLINE_S)
-            assert answer.status_code == 503
+            response = httpx.get(
+                f"{url}/v1/tasks/{task}", headers=rig.coordinator.headers, timeout=DEADLINE_S
+            )
+            assert response.status_code == 503
     finally:
         go_on.set()
     eventually(lambda: "an error" in caplog.text)
@@ -214,8 +216,8 @@ def test_a_secret_that_was_made_late_is_not_made_twice(
         go_on.set()
         eventually(lambda: client.post("/v1/tokens", json=body).json()["code"] == "response_not_stored")
     rig.clock.unix_s += CLAIM_TIMEOUT_S
-    answer = rig.admin.post("/v1/tokens", json=body, headers=headers)
-    assert (answer.status_code, answer.json()["code"]) == (409, "response_not_stored")
+    response = rig.admin.post("/v1/tokens", json=body, headers=headers)
+    assert (response.status_code, response.json()["code"]) == (409, "response_not_stored")
     assert len(rig.get("/v1/tokens")["items"]) == before + 1
 
 
@@ -231,10 +233,10 @@ def test_a_download_that_is_read_lasts_as_long_as_it_takes(rig: Rig, url: str) -
     started_s, read_bytes = time.monotonic(), 0
     with (
         httpx.Client(base_url=url, headers=rig.coordinator.headers, timeout=DEADLINE_S) as client,
-        client.stream("GET", f"/v1/artifacts/{digest}") as answer,
+        client.stream("GET", f"/v1/artifacts/{digest}") as response,
     ):
-        for piece in answer.iter_raw(1 << 20):
-            read_bytes += len(piece)
+        for chunk in response.iter_raw(1 << 20):
+            read_bytes += len(chunk)
             # Evenly spread over more than a request may take.
             due_s = started_s + 2 * REQUEST_TIMEOUT_S * read_bytes / ARTIFACT_BYTES
             eventually(lambda due_s=due_s: time.monotonic() >= due_s)  # type: ignore[misc]
@@ -258,9 +260,9 @@ def test_a_stream_of_events_that_is_read_lasts(rig: Rig, url: str, monkeypatch: 
     started_s = time.monotonic()
     with (
         httpx.Client(base_url=url, headers=rig.coordinator.headers, timeout=DEADLINE_S) as client,
-        client.stream("GET", "/v1/events") as answer,
+        client.stream("GET", "/v1/events") as response,
     ):
-        lines = answer.iter_lines()
+        lines = response.iter_lines()
         while time.monotonic() - started_s < 2 * REQUEST_TIMEOUT_S:
             assert next(lines) in ("id: 0", "", ": still here")
         with rig.database.write() as unit:

@@ -102,12 +102,12 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
     rig.close()
 
 
-def deliveries_of(rig: Rig) -> WebhookDeliveries:
+def make_deliveries(rig: Rig) -> WebhookDeliveries:
     assert rig.worker.webhooks is not None
     return rig.worker.webhooks
 
 
-def happen(rig: Rig, kind: str, **facts: Any) -> int:
+def publish_event(rig: Rig, kind: str, **facts: Any) -> int:
     with rig.database.write() as unit:
         unit[StreamRepository].append(Announcement(kind, 1, 2, None, facts), rig.clock.unix_s)
         return unit[StreamRepository].last_id()
@@ -117,25 +117,27 @@ def subscribe(rig: Rig, url: str, *kinds: str) -> Any:
     return rig.post("/v1/webhooks", {"url": url, "kinds": list(kinds)})
 
 
-def log_of(rig: Rig, webhook: int) -> Any:
+def list_deliveries(rig: Rig, webhook: int) -> Any:
     return rig.get(f"/v1/webhooks/{webhook}/deliveries")["items"]
 
 
-def work_until(rig: Rig, look: Callable[[], object]) -> None:
+def work_until(rig: Rig, condition: Callable[[], object]) -> None:
     give_up_s = time.monotonic() + DEADLINE_S
-    while not look():
+    while not condition():
         assert time.monotonic() < give_up_s
-        deliveries_of(rig).run_once()
+        make_deliveries(rig).run_once()
         time.sleep(0.005)
 
 
 def test_a_receiver_gets_what_it_asked_for_signed(rig: Rig, receiver: Receiver) -> None:
-    happen(rig, "round.final")
+    publish_event(rig, "round.final")
     made = subscribe(rig, receiver.url, "round.*", "task.created")
-    happen(rig, "node.admitted")
-    event = happen(rig, "round.final", aggregate="0xab")
-    happen(rig, "task.created")
-    work_until(rig, lambda: [each["status"] for each in log_of(rig, made["id"])] == ["delivered"] * 2)
+    publish_event(rig, "node.admitted")
+    event = publish_event(rig, "round.final", aggregate="0xab")
+    publish_event(rig, "task.created")
+    work_until(
+        rig, lambda: [each["status"] for each in list_deliveries(rig, made["id"])] == ["delivered"] * 2
+    )
     bodies = [
         Webhook(made["secret"]).verify(body, headers)
         for headers, body in sorted(receiver.got, key=lambda g: g[1])
@@ -169,23 +171,23 @@ def test_the_secret_is_shown_once_and_is_not_in_the_database(rig: Rig, receiver:
 def test_what_fails_is_tried_again_under_the_same_id(rig: Rig, receiver: Receiver) -> None:
     receiver.statuses = [500, 404]
     made = subscribe(rig, receiver.url)
-    happen(rig, "round.final")
+    publish_event(rig, "round.final")
     for attempt in (1, 2):
         work_until(rig, lambda n=attempt: _tried(rig, made, n))  # type: ignore[misc]
-        (delivery,) = log_of(rig, made["id"])
+        (delivery,) = list_deliveries(rig, made["id"])
         assert (delivery["status"], delivery["attempts"]) == ("pending", attempt)
         assert delivery["response_status"] == (500, 404)[attempt - 1]
         assert delivery["next_unix_s"] == rig.clock.unix_s + backoff_s(attempt)
-        deliveries_of(rig).run_once()
+        make_deliveries(rig).run_once()
         rig.clock.unix_s += backoff_s(attempt)
-    work_until(rig, lambda: log_of(rig, made["id"])[0]["status"] == "delivered")
+    work_until(rig, lambda: list_deliveries(rig, made["id"])[0]["status"] == "delivered")
     assert len(receiver.got) == 3
     assert len({headers["webhook-id"] for headers, _ in receiver.got}) == 1
     assert len({body for _, body in receiver.got}) == 1
 
 
 def _tried(rig: Rig, made: Any, attempts: int) -> bool:
-    (delivery,) = log_of(rig, made["id"]) or [{"attempts": 0, "next_unix_s": 0, "status": "pending"}]
+    (delivery,) = list_deliveries(rig, made["id"]) or [{"attempts": 0, "next_unix_s": 0, "status": "pending"}]
     is_under_way = delivery["next_unix_s"] == rig.clock.unix_s + CLAIM_S and delivery["status"] == "pending"
     return bool(delivery["attempts"] == attempts and not is_under_way)
 
@@ -193,27 +195,32 @@ def _tried(rig: Rig, made: Any, attempts: int) -> bool:
 def test_what_keeps_failing_dies_and_can_be_replayed(rig: Rig, receiver: Receiver) -> None:
     receiver.statuses = [503] * MAX_ATTEMPTS
     made = subscribe(rig, receiver.url)
-    happen(rig, "round.final")
+    publish_event(rig, "round.final")
     for attempt in range(1, MAX_ATTEMPTS + 1):
         work_until(rig, lambda n=attempt: _tried(rig, made, n))  # type: ignore[misc]
         rig.clock.unix_s += backoff_s(attempt)
-    (delivery,) = log_of(rig, made["id"])
+    (delivery,) = list_deliveries(rig, made["id"])
     assert (delivery["status"], delivery["error"]) == ("dead", "the receiver response_status with 503")
-    deliveries_of(rig).run_once()
+    make_deliveries(rig).run_once()
     assert len(receiver.got) == MAX_ATTEMPTS
     metrics = rig.auditor.get("/metrics").text
     assert 'collegium_webhook_deliveries{status="dead"} 1.0' in metrics
     rig.post(f"/v1/webhooks/{made['id']}/deliveries/{delivery['id']}/replay", {})
-    work_until(rig, lambda: log_of(rig, made["id"])[0]["status"] == "delivered")
+    work_until(rig, lambda: list_deliveries(rig, made["id"])[0]["status"] == "delivered")
     assert len({headers["webhook-id"] for headers, _ in receiver.got}) == 1
 
 
 def test_a_redirect_is_not_followed(rig: Rig, receiver: Receiver) -> None:
     receiver.statuses = [302]
     made = subscribe(rig, receiver.url)
-    happen(rig, "round.final")
-    work_until(rig, lambda: log_of(rig, made["id"]) and log_of(rig, made["id"])[0]["response_status"] == 302)
-    assert log_of(rig, made["id"])[0]["status"] == "pending"
+    publish_event(rig, "round.final")
+    work_until(
+        rig,
+        lambda: (
+            list_deliveries(rig, made["id"]) and list_deliveries(rig, made["id"])[0]["response_status"] == 302
+        ),
+    )
+    assert list_deliveries(rig, made["id"])[0]["status"] == "pending"
     assert len(receiver.got) == 1
 
 
@@ -221,10 +228,10 @@ def test_a_receiver_that_is_gone_holds_up_nobody(rig: Rig, receiver: Receiver) -
     gone = Receiver()
     gone.close()
     made, other = subscribe(rig, gone.url), subscribe(rig, receiver.url)
-    happen(rig, "round.final")
+    publish_event(rig, "round.final")
     work_until(rig, lambda: len(receiver.got) == 1)
-    work_until(rig, lambda: log_of(rig, made["id"])[0]["error"] is not None)
-    work_until(rig, lambda: log_of(rig, other["id"])[0]["status"] == "delivered")
+    work_until(rig, lambda: list_deliveries(rig, made["id"])[0]["error"] is not None)
+    work_until(rig, lambda: list_deliveries(rig, other["id"])[0]["status"] == "delivered")
 
 
 def test_a_receiver_that_hangs_holds_up_nobody(rig: Rig, receiver: Receiver) -> None:
@@ -233,7 +240,7 @@ def test_a_receiver_that_hangs_holds_up_nobody(rig: Rig, receiver: Receiver) -> 
     subscribe(rig, slow.url)
     subscribe(rig, receiver.url)
     for _ in range(20):
-        happen(rig, "round.final")
+        publish_event(rig, "round.final")
     began_s = time.monotonic()
     try:
         work_until(rig, lambda: len(receiver.got) == 20)
@@ -244,7 +251,7 @@ def test_a_receiver_that_hangs_holds_up_nobody(rig: Rig, receiver: Receiver) -> 
 
 def test_deliveries_leave_the_records_to_the_chains_work(rig: Rig, receiver: Receiver) -> None:
     """Two hundred threads at them would keep the worker's own waiting for seconds."""
-    deliveries, here = deliveries_of(rig), threading.current_thread()
+    deliveries, here = make_deliveries(rig), threading.current_thread()
     two, met = threading.Barrier(2), []
 
     class Watched:
@@ -260,23 +267,23 @@ def test_deliveries_leave_the_records_to_the_chains_work(rig: Rig, receiver: Rec
     deliveries.database = cast(Database, Watched())
     for _ in range(2):
         subscribe(rig, receiver.url)
-    happen(rig, "round.final")
+    publish_event(rig, "round.final")
     work_until(rig, lambda: len(receiver.got) == 2)
     assert met == []
 
 
 def test_a_worker_that_died_leaves_its_delivery_to_the_next(rig: Rig, receiver: Receiver) -> None:
     made = subscribe(rig, receiver.url)
-    happen(rig, "round.final")
-    deliveries_of(rig)._queue_new()
-    (taken,) = deliveries_of(rig)._claim(rig.clock.unix_s)
-    assert deliveries_of(rig)._claim(rig.clock.unix_s) == []
+    publish_event(rig, "round.final")
+    make_deliveries(rig)._queue_new()
+    (taken,) = make_deliveries(rig)._claim(rig.clock.unix_s)
+    assert make_deliveries(rig)._claim(rig.clock.unix_s) == []
     assert taken.attempts == 1
-    deliveries_of(rig).run_once()
+    make_deliveries(rig).run_once()
     assert receiver.got == []
     rig.clock.unix_s += CLAIM_S
-    work_until(rig, lambda: log_of(rig, made["id"])[0]["status"] == "delivered")
-    assert log_of(rig, made["id"])[0]["attempts"] == 2
+    work_until(rig, lambda: list_deliveries(rig, made["id"])[0]["status"] == "delivered")
+    assert list_deliveries(rig, made["id"])[0]["attempts"] == 2
 
 
 def test_two_workers_make_one_delivery_of_one_event(rig: Rig, receiver: Receiver) -> None:
@@ -284,10 +291,12 @@ def test_two_workers_make_one_delivery_of_one_event(rig: Rig, receiver: Receiver
     other = rig.new_worker().webhooks
     assert other is not None
     for _ in range(5):
-        happen(rig, "round.final")
-        deliveries_of(rig)._queue_new()
+        publish_event(rig, "round.final")
+        make_deliveries(rig)._queue_new()
         other._queue_new()
-    work_until(rig, lambda: [each["status"] for each in log_of(rig, made["id"])] == ["delivered"] * 5)
+    work_until(
+        rig, lambda: [each["status"] for each in list_deliveries(rig, made["id"])] == ["delivered"] * 5
+    )
     other.run_once()
     other.close()
     assert len(receiver.got) == 5
@@ -302,10 +311,10 @@ def leased(rig: Rig) -> Iterator[tuple[Worker, Worker]]:
     for worker in pair:
         assert worker.coordinators is not None
         worker.coordinators.close()
-        webhooks_of(worker).close()
+        worker_deliveries(worker).close()
 
 
-def webhooks_of(worker: Worker) -> WebhookDeliveries:
+def worker_deliveries(worker: Worker) -> WebhookDeliveries:
     assert worker.webhooks is not None
     return worker.webhooks
 
@@ -315,17 +324,17 @@ def test_a_worker_without_the_lease_queues_claims_and_forgets_nothing(
 ) -> None:
     first, second = leased
     made = subscribe(rig, receiver.url)
-    happen(rig, "round.final")
+    publish_event(rig, "round.final")
     with pytest.raises(LeaseLostError):
-        webhooks_of(second).run_once()
-    assert log_of(rig, made["id"]) == []
-    webhooks_of(first)._queue_new()
+        worker_deliveries(second).run_once()
+    assert list_deliveries(rig, made["id"]) == []
+    worker_deliveries(first)._queue_new()
     with pytest.raises(LeaseLostError):
-        webhooks_of(second).run_once()
-    assert log_of(rig, made["id"])[0]["attempts"] == 0
-    webhooks_of(first).run_once()
-    webhooks_of(first).close()
-    assert (log_of(rig, made["id"])[0]["status"], len(receiver.got)) == ("delivered", 1)
+        worker_deliveries(second).run_once()
+    assert list_deliveries(rig, made["id"])[0]["attempts"] == 0
+    worker_deliveries(first).run_once()
+    worker_deliveries(first).close()
+    assert (list_deliveries(rig, made["id"])[0]["status"], len(receiver.got)) == ("delivered", 1)
 
 
 def test_a_worker_that_lost_the_lease_tells_nobody_what_it_had_claimed(
@@ -333,18 +342,18 @@ def test_a_worker_that_lost_the_lease_tells_nobody_what_it_had_claimed(
 ) -> None:
     first, second = leased
     made = subscribe(rig, receiver.url)
-    happen(rig, "round.final")
-    webhooks_of(first)._queue_new()
-    (claimed,) = webhooks_of(first)._claim(rig.clock.unix_s)
+    publish_event(rig, "round.final")
+    worker_deliveries(first)._queue_new()
+    (claimed,) = worker_deliveries(first)._claim(rig.clock.unix_s)
     rig.clock.unix_s += LEASE_S
     second.run_once()
-    webhooks_of(first)._deliver(claimed)
+    worker_deliveries(first)._deliver(claimed)
     assert receiver.got == []
-    assert log_of(rig, made["id"])[0]["status"] == "pending"
+    assert list_deliveries(rig, made["id"])[0]["status"] == "pending"
     rig.clock.unix_s += CLAIM_S
     second.run_once()
-    webhooks_of(second).close()
-    (delivery,) = log_of(rig, made["id"])
+    worker_deliveries(second).close()
+    (delivery,) = list_deliveries(rig, made["id"])
     assert (delivery["status"], delivery["attempts"], len(receiver.got)) == ("delivered", 2, 1)
 
 
@@ -354,32 +363,34 @@ def test_a_worker_whose_lease_ends_while_a_receiver_hangs_overwrites_nothing(
     first, second = leased
     receiver.hang, receiver.statuses = threading.Event(), [500, 204]
     made = subscribe(rig, receiver.url)
-    happen(rig, "round.final")
-    webhooks_of(first).run_once()
+    publish_event(rig, "round.final")
+    worker_deliveries(first).run_once()
     give_up_s = time.monotonic() + DEADLINE_S
     while not receiver.got:
         assert time.monotonic() < give_up_s
         time.sleep(0.005)
     rig.clock.unix_s += LEASE_S
     second.run_once()
-    before = log_of(rig, made["id"])
+    before = list_deliveries(rig, made["id"])
     receiver.hang.set()
-    webhooks_of(first).close()
-    assert log_of(rig, made["id"]) == before, "what the receiver response_status to the first is not written"
+    worker_deliveries(first).close()
+    assert list_deliveries(rig, made["id"]) == before, (
+        "what the receiver response_status to the first is not written"
+    )
     rig.clock.unix_s += CLAIM_S
     second.run_once()
-    webhooks_of(second).close()
-    (delivery,) = log_of(rig, made["id"])
+    worker_deliveries(second).close()
+    (delivery,) = list_deliveries(rig, made["id"])
     assert (delivery["status"], delivery["attempts"]) == ("delivered", 2)
     assert len({headers["webhook-id"] for headers, _ in receiver.got}) == 1
 
 
 def test_what_was_removed_is_told_nothing(rig: Rig, receiver: Receiver) -> None:
     made = subscribe(rig, receiver.url)
-    happen(rig, "round.final")
-    deliveries_of(rig)._queue_new()
+    publish_event(rig, "round.final")
+    make_deliveries(rig)._queue_new()
     assert rig.admin.delete(f"/v1/webhooks/{made['id']}").status_code == 204
-    deliveries_of(rig).run_once()
+    make_deliveries(rig).run_once()
     assert receiver.got == []
     assert rig.get("/v1/webhooks")["items"] == []
     assert rig.admin.delete(f"/v1/webhooks/{made['id']}").status_code == 404
@@ -389,18 +400,23 @@ def test_what_was_removed_is_told_nothing(rig: Rig, receiver: Receiver) -> None:
 
 def test_old_deliveries_are_forgotten(rig: Rig, receiver: Receiver) -> None:
     made = subscribe(rig, receiver.url)
-    happen(rig, "round.final")
-    work_until(rig, lambda: log_of(rig, made["id"]) and log_of(rig, made["id"])[0]["status"] == "delivered")
+    publish_event(rig, "round.final")
+    work_until(
+        rig,
+        lambda: (
+            list_deliveries(rig, made["id"]) and list_deliveries(rig, made["id"])[0]["status"] == "delivered"
+        ),
+    )
     rig.clock.unix_s += 31 * 24 * 3600
-    deliveries_of(rig).run_once()
-    assert log_of(rig, made["id"]) == []
+    make_deliveries(rig).run_once()
+    assert list_deliveries(rig, made["id"]) == []
 
 
 def test_deliveries_are_listed_in_pages(rig: Rig, receiver: Receiver) -> None:
     made = subscribe(rig, receiver.url)
     for _ in range(3):
-        happen(rig, "round.final")
-    deliveries_of(rig)._queue_new()
+        publish_event(rig, "round.final")
+    make_deliveries(rig)._queue_new()
     path = f"/v1/webhooks/{made['id']}/deliveries"
     first = rig.get(f"{path}?limit=2")
     rest = rig.get(f"{path}?limit=2&cursor={first['next_cursor']}")
@@ -423,8 +439,8 @@ def test_only_an_admin_may(rig: Rig, receiver: Receiver, role: str) -> None:
 def test_without_a_key_there_are_none(tmp_path: Path) -> None:
     rig = Rig(tmp_path)
     try:
-        answer = rig.admin.post("/v1/webhooks", json={"url": "https://example.org/"})
-        assert (answer.status_code, answer.json()["code"]) == (503, "unavailable")
+        response = rig.admin.post("/v1/webhooks", json={"url": "https://example.org/"})
+        assert (response.status_code, response.json()["code"]) == (503, "unavailable")
         assert rig.worker.webhooks is None
     finally:
         rig.close()
@@ -559,20 +575,20 @@ def test_what_is_public(text: str, public: bool) -> None:
     assert is_public(ipaddress.ip_address(text)) is public
 
 
-def resolving(*answers: list[Address]) -> Callable[[str, int], list[Address]]:
+def fake_resolver(*responses: list[Address]) -> Callable[[str, int], list[Address]]:
     """A name server that gives these answers, one after the other, and the last for ever."""
-    left = list(answers)
+    left = list(responses)
     return lambda host, port: left.pop(0) if len(left) > 1 else left[0]
 
 
 def test_one_private_address_among_public_ones_is_enough() -> None:
     for addresses in ([PUBLIC, LOOPBACK], [LOOPBACK, PUBLIC], []):
         with pytest.raises(WebhookRefusedError):
-            HttpReceivers(False, resolve=resolving(addresses)).check("https://receiver.test/")
+            HttpReceivers(False, resolve=fake_resolver(addresses)).check("https://receiver.test/")
 
 
 def test_a_name_that_changes_its_mind_gains_nothing() -> None:
-    receivers = HttpReceivers(False, resolve=resolving([PUBLIC], [LOOPBACK]))
+    receivers = HttpReceivers(False, resolve=fake_resolver([PUBLIC], [LOOPBACK]))
     receivers.check("https://receiver.test/")
     with pytest.raises(WebhookRefusedError):
         receivers.post("https://receiver.test/", b"{}", {})
@@ -591,17 +607,17 @@ def test_the_connection_goes_to_the_checked_address(
 ) -> None:
     # A proxy of the environment would resolve the name again.
     monkeypatch.setenv("HTTP_PROXY", "http://127.0.0.1:1")
-    asked: list[str] = []
+    lookups: list[str] = []
 
     def resolve(host: str, port: int) -> list[Address]:
-        asked.append(host)
+        lookups.append(host)
         return [LOOPBACK]
 
     receivers = HttpReceivers(True, resolve=resolve)
     assert receivers.post(f"http://receiver.test:{receiver.port}/hook?a=1", b"{}", {"x": "y"}) == 204
     ((headers, body),) = receiver.got
     assert (headers["host"], headers["x"], body) == (f"receiver.test:{receiver.port}", "y", b"{}")
-    assert asked == ["receiver.test"]
+    assert lookups == ["receiver.test"]
 
 
 def test_a_receiver_that_hangs_is_left(receiver: Receiver) -> None:
@@ -619,7 +635,7 @@ def test_the_certificate_is_checked_against_the_name(tmp_path: Path) -> None:
     receiver = Receiver()
     try:
         receiver.server.socket = context.wrap_socket(receiver.server.socket, server_side=True)
-        receivers = HttpReceivers(True, resolve=resolving([LOOPBACK]))
+        receivers = HttpReceivers(True, resolve=fake_resolver([LOOPBACK]))
         with pytest.raises(WebhookDeliveryError, match="CERTIFICATE_VERIFY_FAILED"):
             receivers.post(f"https://receiver.test:{receiver.port}/hook", b"{}", {})
     finally:
@@ -674,9 +690,9 @@ def test_the_commands(rig: Rig, receiver: Receiver, tmp_path: Path) -> None:
         assert secret_file.stat().st_mode & 0o777 == 0o600
         assert command(url, *create, exit_code=2)["error"]["code"] == "file_exists"
         webhook = ("--webhook", str(made["id"]))
-        happen(rig, "round.final")
+        publish_event(rig, "round.final")
         work_until(rig, lambda: command(url, "deliveries", *webhook)["data"]["items"])
-        work_until(rig, lambda: log_of(rig, made["id"])[0]["status"] == "delivered")
+        work_until(rig, lambda: list_deliveries(rig, made["id"])[0]["status"] == "delivered")
         ((headers, body),) = receiver.got
         assert Webhook(secret_file.read_text().strip()).verify(body, headers)["type"] == "round.final"
         (delivery,) = command(url, "deliveries", *webhook)["data"]["items"]
@@ -691,10 +707,10 @@ def test_the_commands(rig: Rig, receiver: Receiver, tmp_path: Path) -> None:
 def test_a_replay_meanwhile_is_not_lost(rig: Rig, receiver: Receiver) -> None:
     receiver.hang = threading.Event()
     made = subscribe(rig, receiver.url)
-    happen(rig, "round.final")
+    publish_event(rig, "round.final")
     work_until(rig, lambda: len(receiver.got) == 1)
-    (delivery,) = log_of(rig, made["id"])
+    (delivery,) = list_deliveries(rig, made["id"])
     rig.post(f"/v1/webhooks/{made['id']}/deliveries/{delivery['id']}/replay", {})
     receiver.hang.set()
     work_until(rig, lambda: len(receiver.got) == 2)
-    work_until(rig, lambda: log_of(rig, made["id"])[0]["status"] == "delivered")
+    work_until(rig, lambda: list_deliveries(rig, made["id"])[0]["status"] == "delivered")

@@ -41,9 +41,9 @@ class Running:
         assert not self.thread.is_alive()
 
 
-def eventually(look: Callable[[], object]) -> None:
+def eventually(condition: Callable[[], object]) -> None:
     deadline_s = time.monotonic() + DEADLINE_S
-    while not look():
+    while not condition():
         assert time.monotonic() < deadline_s
         time.sleep(0.01)
 
@@ -93,10 +93,10 @@ def test_it_outlives_what_nobody_foresaw(
 def test_it_waits_for_a_database_that_is_locked(rig: Rig) -> None:
     rig.chain.mine()
     worker = rig.new_worker()
-    asked, head = threading.Event(), rig.chain.head
+    called, head = threading.Event(), rig.chain.head
 
     def noticed() -> Block:
-        asked.set()
+        called.set()
         return head()
 
     rig.chain.head = noticed  # type: ignore[method-assign]
@@ -104,19 +104,19 @@ def test_it_waits_for_a_database_that_is_locked(rig: Rig) -> None:
     # The database is locked from the first statement on.
     held.enter_context(rig.database.write())[ProjectionRepository].last_block()
     with Running(worker):
-        assert asked.wait(DEADLINE_S)
+        assert called.wait(DEADLINE_S)
         assert indexed(rig) is None
         held.close()
         eventually(lambda: indexed(rig) == 1)
 
 
-class Waits(threading.Event):
+class WaitRecorder(threading.Event):
     """Ends a worker after some waits, and remembers how long each was meant to be."""
 
-    def __init__(self, most: int) -> None:
+    def __init__(self, max_waits: int) -> None:
         super().__init__()
         self.lengths_s: list[float | None] = []
-        self._most = most
+        self._most = max_waits
 
     def wait(self, timeout: float | None = None) -> bool:
         """Wait not at all."""
@@ -146,7 +146,7 @@ def test_it_pauses_unless_it_hurries(rig: Rig, hurries: bool, pause_s: float) ->
             """What the test says."""
             return hurries
 
-    worker, stop = rig.new_worker(), Waits(3)
+    worker, stop = rig.new_worker(), WaitRecorder(3)
     worker.poll_s = 7.0
     worker.__class__ = Moved
     worker.run(stop)

@@ -169,11 +169,11 @@ def test_a_row_that_says_otherwise_than_the_chain_is_named_and_mended(rig: Rig, 
     rig.play_round(1)
     rig.worker.indexer.run_once()
     before = dump(rig)
-    for statement, words in TAMPERING:
+    for statement, fragment in TAMPERING:
         execute(rig, statement)
         difference, _ = repairs.new().first_difference()
         assert difference is not None
-        assert words in difference
+        assert fragment in difference
         repairs.rebuild()
         assert dump(rig) == before, statement
     assert repairs.new().first_difference()[0] is None
@@ -183,7 +183,7 @@ class Interrupted(BaseException):
     """The process is gone."""
 
 
-class _Mortal:
+class _CrashingChain:
     """The chain, for a reader that dies when it has read so many stretches of it."""
 
     def __init__(self, chain: ChainReader, stretches: int | None = None) -> None:
@@ -208,9 +208,9 @@ def test_a_rebuild_that_is_killed_while_it_reads_goes_on_from_there(rig: Rig, re
     rig.worker.run_once()
     before = dump(rig)
     with pytest.raises(Interrupted):
-        repairs.rebuild(repairs.new(reader=_Mortal(rig.chain, 2)))  # type: ignore[arg-type]
+        repairs.rebuild(repairs.new(reader=_CrashingChain(rig.chain, 2)))  # type: ignore[arg-type]
     assert dump(rig) == before
-    again = _Mortal(rig.chain)
+    again = _CrashingChain(rig.chain)
     repairs.rebuild(repairs.new(reader=again))  # type: ignore[arg-type]
     assert again.asked == [1_001]
     assert dump(rig) == before
@@ -306,7 +306,7 @@ def test_who_loses_the_lease_meanwhile_replaces_nothing(
         other.require(unit)
 
 
-class _Slow(_Mortal):
+class _SlowChain(_CrashingChain):
     """The chain, for a reader that needs most of the lease for a stretch of it, beside another worker."""
 
     def __init__(self, rig: Rig, other: WorkerLease) -> None:
@@ -331,7 +331,7 @@ def test_from_nothing_a_chain_that_takes_longer_than_the_lease_is_read_under_it(
     with rig.database.write() as unit:
         unit[ProjectionRepository].clear()
     other = WorkerLease(rig.database, rig.clock, "worker", LEASE_S)
-    slow = _Slow(rig, other)
+    slow = _SlowChain(rig, other)
     repairs.rebuild(repairs.new(reader=slow))  # type: ignore[arg-type]
     assert slow.shut_out == [True] * 3
     assert dump(rig) == before
@@ -358,7 +358,7 @@ def test_a_chain_that_moves_is_asked_again_later(rig: Rig, repairs: Repairs) -> 
     rig.step()
     chain = rig.chain
 
-    class Moving(_Mortal):
+    class Moving(_CrashingChain):
         def block(self, number: int) -> Block:
             self.asked.append(number)
             block = chain.block(number)

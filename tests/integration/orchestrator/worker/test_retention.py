@@ -20,7 +20,7 @@ from tests.support.orchestrator_rig import BY_ADDRESS, INITIAL_ADAPTER, REPORT, 
 pytestmark = pytest.mark.both_databases
 
 DAY_S = 24 * 3600
-KEPT_S = 30 * DAY_S
+RETENTION_S = 30 * DAY_S
 
 
 @pytest.fixture
@@ -31,7 +31,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 def retention(rig: Rig) -> RetentionService:
-    return RetentionService(rig.database, rig.artifacts, rig.clock, KEPT_S)
+    return RetentionService(rig.database, rig.artifacts, rig.clock, RETENTION_S)
 
 
 def age(rig: Rig, days: float) -> None:
@@ -62,7 +62,7 @@ def test_what_is_put_again_counts_as_new(rig: Rig) -> None:
     age(rig, 31)
     file = rig.artifacts._path(digest)
     os.utime(file, (0, rig.clock.unix_s))
-    assert not rig.artifacts.remove_if_unused(digest, rig.clock.unix_s - KEPT_S)
+    assert not rig.artifacts.remove_if_unused(digest, rig.clock.unix_s - RETENTION_S)
     assert is_stored(rig, digest)
     rig.put(b"nobody names this")
     assert file.stat().st_atime > 0

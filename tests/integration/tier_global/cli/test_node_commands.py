@@ -161,8 +161,8 @@ def test_an_approval_gets_to_the_chain(
     task = world.create_task(gate=ZERO_ADDRESS)
     config = tmp_path / "node" / "node.toml"
     with HubDouble(world).serving() as url:
-        code, said = approve(config, task, url, token_file)
-        assert (code, "0x0000" in said) == (3, True), said
+        code, output = approve(config, task, url, token_file)
+        assert (code, "0x0000" in output) == (3, True), output
 
         world.admit(node, next(UNUSED_GROUPS))
         assert approve(config, task, url, token_file)[0] == 0
@@ -179,10 +179,10 @@ def test_a_spec_that_is_not_the_one_on_chain_is_not_approved(
     world.artifact_path(spec_digest).write_bytes(b'{"schema": "another"}')
 
     with HubDouble(world).serving() as url:
-        code, said = approve(tmp_path / "node" / "node.toml", task, url, token_file)
+        code, output = approve(tmp_path / "node" / "node.toml", task, url, token_file)
 
     assert code == 3
-    assert "does not match" in said
+    assert "does not match" in output
     assert node not in world.lens.functions.taskOf(task).call().approved
 
 
@@ -192,8 +192,8 @@ def test_a_task_that_was_never_created_is_not_approved(
     node = init(tmp_path / "node", world, deployment_file)["address"]
     world.admit(node, next(UNUSED_GROUPS))
     with HubDouble(world).serving() as url:
-        code, said = approve(tmp_path / "node" / "node.toml", 99, url, token_file)
-    assert (code, "there is no task 99 on chain" in said) == (3, True), said
+        code, output = approve(tmp_path / "node" / "node.toml", 99, url, token_file)
+    assert (code, "there is no task 99 on chain" in output) == (3, True), output
 
 
 # node approve in person, revoke, rotate
@@ -211,7 +211,7 @@ class Operator:
         self.node = init(folder, world, deployment_file)["address"]
         world.admit(self.node, 1)
 
-    def say(self, command: str, *more: str, typed: str = "y\n") -> "tuple[int, str]":
+    def run(self, command: str, *more: str, typed: str = "y\n") -> "tuple[int, str]":
         """The exit code, and what was said."""
         set_settings(self.config, hub_url=self.url)
         result = run.invoke(
@@ -238,9 +238,9 @@ def operator(world: World, deployment_file: Path, tmp_path: Path, token_file: Pa
 
 def test_an_approval_is_taken_back(operator: Operator) -> None:
     world, task = operator.world, operator.world.create_task(gate=ZERO_ADDRESS)
-    assert operator.say("revoke", "--task", str(task))[0] == 3, "nothing to take back yet"
-    assert operator.say("approve", "--task", str(task))[0] == 0
-    assert operator.say("revoke", "--task", str(task))[0] == 0
+    assert operator.run("revoke", "--task", str(task))[0] == 3, "nothing to take back yet"
+    assert operator.run("approve", "--task", str(task))[0] == 0
+    assert operator.run("revoke", "--task", str(task))[0] == 0
     assert operator.node not in world.lens.functions.taskOf(task).call().approved
 
 
@@ -249,15 +249,15 @@ def test_a_node_leaves_all_tasks_but_not_in_a_round(operator: Operator) -> None:
     chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
     tasks = [world.create_task(gate=ZERO_ADDRESS) for _ in range(2)]
     for task in tasks:
-        assert operator.say("approve", "--task", str(task))[0] == 0
-    assert operator.say("leave")[0] == 0
+        assert operator.run("approve", "--task", str(task))[0] == 0
+    assert operator.run("leave")[0] == 0
     assert not any(operator.node in chain.task(task).approved for task in tasks)
 
     seated = chain.round(tasks[0], world.open_round(tasks[0])).proposers[0]
     set_settings(operator.config, address=seated)
     write_private(operator.folder / "node.key", world.nodes[seated].key)
-    code, said = operator.say("leave")
-    assert (code, "has a seat in the open round" in said) == (3, True), said
+    code, output = operator.run("leave")
+    assert (code, "has a seat in the open round" in output) == (3, True), output
     assert all(seated in chain.task(task).approved for task in tasks)
 
 
@@ -283,7 +283,7 @@ def test_the_adapter_that_the_chain_names_comes_home(
 
 def test_what_the_hub_drops_is_not_called_done(operator: Operator, monkeypatch: pytest.MonkeyPatch) -> None:
     task = str(operator.world.create_task(gate=ZERO_ADDRESS))
-    assert operator.say("approve", "--task", task)[0] == 0
+    assert operator.run("approve", "--task", task)[0] == 0
     monkeypatch.setattr(HttpHub, "submit", lambda *_: sys.stderr.write("DROPPED"))
     monkeypatch.setattr("tier_global.cli.membership.CONFIRMATION_TIMEOUT_S", 0.0, raising=False)
 
@@ -291,9 +291,9 @@ def test_what_the_hub_drops_is_not_called_done(operator: Operator, monkeypatch: 
         ("rotate", "--new-key-file", str(operator.folder / "new.key")),
         ("revoke", "--task", task),
     ):
-        code, said = operator.say(*command)
-        assert (code, "--payer-key-file" in said) == (1, True), said
-    assert said.index("Warning") < said.index("DROPPED")
+        code, output = operator.run(*command)
+        assert (code, "--payer-key-file" in output) == (1, True), output
+    assert output.index("Warning") < output.index("DROPPED")
 
 
 def test_a_node_approves_revokes_and_rotates_without_the_hub(
@@ -306,8 +306,8 @@ def test_a_node_approves_revokes_and_rotates_without_the_hub(
     write_private(tmp_path / "payer", RICH_KEYS[0])
     paid = ("--payer-key-file", tmp_path / "payer")
 
-    def say(code: int, *words: object) -> str:
-        result = run.invoke(app, [*map(str, words), "--config", str(operator.config)], input="y\n")
+    def say(code: int, *fragment: object) -> str:
+        result = run.invoke(app, [*map(str, fragment), "--config", str(operator.config)], input="y\n")
         assert result.exit_code == code, result.output
         return result.output
 
@@ -329,10 +329,10 @@ def test_a_dismissed_owner_hands_its_group_over_without_the_hub(
     successor, payee = (create_key(tmp_path / name).address for name in ("successor", "payee"))
     write_private(tmp_path / "payer", RICH_KEYS[0])
 
-    def group(code: int, *words: str) -> Any:
-        paid = () if words == ("show",) else ("--payer-key-file", str(tmp_path / "payer"))
+    def group(code: int, *fragment: str) -> Any:
+        paid = () if fragment == ("show",) else ("--payer-key-file", str(tmp_path / "payer"))
         config = ("--config", str(tmp_path / "node" / "node.toml"))
-        result = run.invoke(app, ["group", *words, *paid, *config, "--json"])
+        result = run.invoke(app, ["group", *fragment, *paid, *config, "--json"])
         assert result.exit_code == code, result.output
         return json.loads(result.stdout).get("data")
 
@@ -354,11 +354,11 @@ def test_a_dismissed_owner_hands_its_group_over_without_the_hub(
 def test_the_terms_are_shown_and_nothing_is_signed_without_a_yes(operator: Operator) -> None:
     world, task = operator.world, operator.world.create_task(pool=12_345, rounds=7)
 
-    code, said = operator.say("approve", "--task", str(task), typed="")
+    code, output = operator.run("approve", "--task", str(task), typed="")
 
-    assert (code, "nothing was signed" in said) == (3, True), said
+    assert (code, "nothing was signed" in output) == (3, True), output
     sister = next(iter(world.nodes))
-    for words in (
+    for fragment in (
         "for 7 rounds",
         "\n10. ",
         "collateral of 700",
@@ -366,7 +366,7 @@ def test_the_terms_are_shown_and_nothing_is_signed_without_a_yes(operator: Opera
         f"paid to {sister}",
         f"group belongs to {sister}",
     ):
-        assert words in said
+        assert fragment in output
     assert operator.node not in world.lens.functions.taskOf(task).call().approved
 
 
@@ -376,32 +376,32 @@ def test_a_gate_that_is_not_the_treasury_is_refused(
 ) -> None:
     task = operator.world.create_task()
     deployment_file.write_bytes(operator.world.deployment.model_copy(update={"treasury": treasury}).to_json())
-    code, said = operator.say("approve", "--task", str(task), "--yes")
-    assert (code, "not the treasury" in said) == (3, True), said
+    code, output = operator.run("approve", "--task", str(task), "--yes")
+    assert (code, "not the treasury" in output) == (3, True), output
 
 
 def test_a_key_is_rotated_and_the_owner_keeps_its_own(operator: Operator) -> None:
     new_key_file = operator.folder / "new.key"
-    code, said = operator.say("rotate", "--new-key-file", str(new_key_file))
-    assert code == 0, said
+    code, output = operator.run("rotate", "--new-key-file", str(new_key_file))
+    assert code == 0, output
     assert stat.S_IMODE(new_key_file.stat().st_mode) == 0o600
     new_signer = Account.from_key(new_key_file.read_text().strip()).address
     assert operator.facts().signer == new_signer
-    assert new_key_file.read_text().strip() not in said
+    assert new_key_file.read_text().strip() not in output
 
     # The old key is no signing key any more; the new one is, and the account's own still rotates.
     task = str(operator.world.create_task(gate=ZERO_ADDRESS))
-    code, said = operator.say("approve", "--task", task)
-    assert (code, "as this node's signing key" in said) == (3, True), said
+    code, output = operator.run("approve", "--task", task)
+    assert (code, "as this node's signing key" in output) == (3, True), output
     old_key_file = operator.folder / "node.key"
     set_settings(operator.config, key_file=str(new_key_file))
-    assert operator.say("approve", "--task", task)[0] == 0
-    code, said = operator.say("rotate", "--new-key-file", str(old_key_file))
-    assert (code, "--owner-key-file" in said) == (3, True), said
-    code, said = operator.say(
+    assert operator.run("approve", "--task", task)[0] == 0
+    code, output = operator.run("rotate", "--new-key-file", str(old_key_file))
+    assert (code, "--owner-key-file" in output) == (3, True), output
+    code, output = operator.run(
         "rotate", "--new-key-file", str(new_key_file), "--owner-key-file", str(old_key_file)
     )
-    assert (code, "already" in said) == (3, True), said
+    assert (code, "already" in output) == (3, True), output
 
 
 def test_a_wrong_token_is_refused(
@@ -413,10 +413,10 @@ def test_a_wrong_token_is_refused(
     token_file.write_text("another")
 
     with HubDouble(world).serving() as url:
-        code, said = approve(tmp_path / "node" / "node.toml", task, url, token_file)
+        code, output = approve(tmp_path / "node" / "node.toml", task, url, token_file)
 
     assert code == 3
-    assert "another" not in said
+    assert "another" not in output
 
 
 # node submit
@@ -444,27 +444,27 @@ def test_a_node_hands_in_every_answer_without_the_hub(
     def header() -> dict[str, Any]:
         return {"node": node, "task": task, "round": 1, "context": chain.round(task, 1).context}
 
-    def keep(answer: Any) -> None:
+    def keep(result: Any) -> None:
         with open_node_database(NodeConfig.load(config)) as record:
-            record.store(answer, task, 1, header()["context"])
+            record.store(result, task, 1, header()["context"])
 
-    def hand_in(payer: Path = rich) -> str:
+    def submit(payer: Path = rich) -> str:
         options = ("--config", str(config), "--task", str(task), "--payer-key-file", str(payer))
         return run.invoke(app, ["submit", *options], catch_exceptions=False).output
 
     def play(*steps: Any) -> None:
         for step in steps:
-            assert "transaction 0x" in hand_in()
-            assert "is on chain already" in hand_in()
+            assert "transaction 0x" in submit()
+            assert "is on chain already" in submit()
             step(task, 1, others)
             assert world.reader.is_due(task), "every answer is in"
             world.close_phase(task)
 
-    assert "phase training" in hand_in()
+    assert "phase training" in submit()
     digest = world.store(default_adapter(node, 1))
     opening = Opening(**header(), adapter_digest=digest, report_digest=digest)
     keep(StoredProposal(opening=opening, report="", seconds={}))
-    assert "wei for gas" in hand_in(payer=key_file)
+    assert "wei for gas" in submit(payer=key_file)
     play(world.propose_all, world.open_all)
     (reveal,) = (each for each in world.reveals(task, 1, Script()) if each.node == node)
     keep(StoredVote(commit=reveal.commit(), reveal=reveal, losses_nats={}, seconds={}))
@@ -475,7 +475,7 @@ def test_a_node_hands_in_every_answer_without_the_hub(
     play(world.attest_all)
 
     assert chain.round(task, 1).phase is Phase.FINAL
-    assert "no round of task" in hand_in()
+    assert "no round of task" in submit()
 
 
 # node status and start
@@ -498,9 +498,10 @@ def test_status_shows_what_the_chain_knows(world: World, deployment_file: Path, 
     assert after["replies"] == []
     (failure,) = after["failures"]
     assert (failure["round"], failure["stage"], failure["code"]) == (2, "train", "policy_refused")
-    said = run.invoke(app, ["status", "--config", config]).stdout
+    output = run.invoke(app, ["status", "--config", config]).stdout
     assert (
-        "task 1, round 2: train failed (policy_refused): hospital-1 does not allow more than 4 steps" in said
+        "task 1, round 2: train failed (policy_refused): hospital-1 does not allow more than 4 steps"
+        in output
     )
 
 
@@ -573,7 +574,7 @@ def running_signer(config: Path, path: Path) -> Iterator[subprocess.Popen[bytes]
     command = [sys.executable, "-c", "from tier_global.cli.main import app; app()", "signer"]
     process = subprocess.Popen([*command, "--config", str(config)], stdin=subprocess.DEVNULL)
     try:
-        until(lambda: process.poll() is not None or answers(path), 30.0, "the signer")
+        until(lambda: process.poll() is not None or is_responsive(path), 30.0, "the signer")
         assert process.poll() is None
         yield process
     finally:
@@ -581,6 +582,6 @@ def running_signer(config: Path, path: Path) -> Iterator[subprocess.Popen[bytes]
         process.wait()
 
 
-def answers(path: Path) -> bool:
+def is_responsive(path: Path) -> bool:
     with socket.socket(socket.AF_UNIX) as probe:
         return probe.connect_ex(str(path)) == 0

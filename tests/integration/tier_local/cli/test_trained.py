@@ -29,7 +29,7 @@ from tier_local.training.encoding import Encoder, load_tokenizer
 from tier_local.training.learner import Learner
 from tier_local.training.records import read_records
 
-SAID = "Rest."
+COMPLETION = "Rest."
 TEMPLATE = (
     "{% for message in messages %}{{ message.content }}"
     "{{ '<|end|>' if message.role == 'assistant' else ' >' }}{% endfor %}"
@@ -41,7 +41,7 @@ REVISION = "5" * 40
 
 
 @dataclass(frozen=True)
-class Taught:
+class TrainedTask:
     folder: Path
     spec: TaskSpec
 
@@ -67,7 +67,7 @@ class Taught:
 
 
 @pytest.fixture(scope="module")
-def taught(tmp_path_factory: pytest.TempPathFactory) -> Taught:
+def trained_task(tmp_path_factory: pytest.TempPathFactory) -> TrainedTask:
     folder = tmp_path_factory.mktemp("taught")
     random_llama.write(folder / "made")
     config = json.loads((folder / "made" / "config.json").read_bytes())
@@ -80,7 +80,7 @@ def taught(tmp_path_factory: pytest.TempPathFactory) -> Taught:
     model_cache.add(FolderSource(kind="folder", name="random-llama"), folder / "models", folder / "made")
     (folder / "draft.json").write_text(json.dumps(draft(adapter=ADAPTER, data=CHAT, training=TRAINING)))
     spec = commands.init_adapter(folder / "draft.json", folder / "models", folder / "task")
-    found = Taught(folder, spec)
+    found = TrainedTask(folder, spec)
     words = ["pain", "fever", "a cough", "a rash", "no sleep", "a cold", "itching", "worry"]
     found.records.write_text("\n".join(map(record, words)))
     encoder = Encoder(load_tokenizer(found.model), spec.data)
@@ -93,7 +93,7 @@ def taught(tmp_path_factory: pytest.TempPathFactory) -> Taught:
 
 
 def record(word: str) -> str:
-    messages = [{"role": "user", "content": f"I have {word}"}, {"role": "assistant", "content": SAID}]
+    messages = [{"role": "user", "content": f"I have {word}"}, {"role": "assistant", "content": COMPLETION}]
     return json.dumps({"messages": messages})
 
 
@@ -104,13 +104,20 @@ def local(*arguments: object, typed: str | None = None) -> str:
     return done.stdout
 
 
-def measured(*arguments: object) -> Any:
+def run_evaluate(*arguments: object) -> Any:
     return json.loads(local("evaluate", *arguments, "--json"))["data"]
 
 
-def test_written_answers_are_compared_with_the_files(taught: Taught, tmp_path: Path) -> None:
-    files = ("--task", taught.task, "--records", taught.records, "--model-cache", taught.cache)
-    report = measured(*files, "--adapter", f"taught={taught.adapter}", "--num-samples", 2)
+def test_written_answers_are_compared_with_the_files(trained_task: TrainedTask, tmp_path: Path) -> None:
+    files = (
+        "--task",
+        trained_task.task,
+        "--records",
+        trained_task.records,
+        "--model-cache",
+        trained_task.cache,
+    )
+    report = run_evaluate(*files, "--adapter", f"taught={trained_task.adapter}", "--num-samples", 2)
     assert (report["records"], report["generated"], report["too_long"]) == (8, 8, 0)
     base, better = report["models"]["base"], report["models"]["taught"]
     assert (base["exact_match"]["value"], better["exact_match"]["value"]) == (0.0, 1.0)
@@ -118,28 +125,32 @@ def test_written_answers_are_compared_with_the_files(taught: Taught, tmp_path: P
     difference = better["loss_nats"]["delta_vs_base"]
     assert difference["value"] == pytest.approx(better["loss_nats"]["value"] - base["loss_nats"]["value"])
     assert difference["value"] < 0 < better["exact_match"]["delta_vs_base"]["low"] < 1
-    assert [shown["completions"]["taught"] for shown in report["samples"]] == [SAID, SAID]
+    assert [shown["completions"]["taught"] for shown in report["samples"]] == [COMPLETION, COMPLETION]
     # The same from a table.
-    lines = [json.loads(line)["messages"][0]["content"] for line in taught.records.read_text().splitlines()]
-    (tmp_path / "test.csv").write_text("\n".join(["Frage;Antwort", *(f"{line};{SAID}" for line in lines)]))
+    lines = [
+        json.loads(line)["messages"][0]["content"] for line in trained_task.records.read_text().splitlines()
+    ]
+    (tmp_path / "test.csv").write_text(
+        "\n".join(["Frage;Antwort", *(f"{line};{COMPLETION}" for line in lines)])
+    )
     table = ("--records", tmp_path / "test.csv", "--column", "prompt=Frage", "--column", "answer=Antwort")
-    words = local("evaluate", *files, *table, "--adapter", f"taught={taught.adapter}")
+    words = local("evaluate", *files, *table, "--adapter", f"taught={trained_task.adapter}")
     assert re.search(r"taught +1\.000 \[0\.676, 1\.000\]   vs\. base: \+1\.000", words)
     assert "100.000 [too few distinct values]" in words
 
 
-def test_labels_are_told_apart_beside_the_commonest_one(taught: Taught, tmp_path: Path) -> None:
+def test_labels_are_told_apart_beside_the_commonest_one(trained_task: TrainedTask, tmp_path: Path) -> None:
     (tmp_path / "draft.json").write_text(json.dumps(draft()))
-    commands.init_adapter(tmp_path / "draft.json", taught.cache, tmp_path)
+    commands.init_adapter(tmp_path / "draft.json", trained_task.cache, tmp_path)
     write_records(tmp_path / "test.jsonl", 21, random.Random(5))
-    report = measured(
+    report = run_evaluate(
         *(
             "--task",
             tmp_path / "task.json",
             "--records",
             tmp_path / "test.jsonl",
             "--model-cache",
-            taught.cache,
+            trained_task.cache,
         ),
         *("--adapter", f"zero={tmp_path / 'adapter.safetensors'}", "--limit", 20),
     )
@@ -154,7 +165,7 @@ def test_labels_are_told_apart_beside_the_commonest_one(taught: Taught, tmp_path
     )
 
 
-def test_a_medical_set_is_scored_both_ways(taught: Taught, tmp_path: Path) -> None:
+def test_a_medical_set_is_scored_both_ways(trained_task: TrainedTask, tmp_path: Path) -> None:
     rows = [
         {
             "question": f"Which is number {n}?",
@@ -164,21 +175,28 @@ def test_a_medical_set_is_scored_both_ways(taught: Taught, tmp_path: Path) -> No
         for n in range(8)
     ]
     (tmp_path / "set.jsonl").write_text("\n".join(map(json.dumps, rows)))
-    report = measured(
-        *("--task", taught.task, "--records", tmp_path / "set.jsonl", "--model-cache", taught.cache),
-        *("--medical-set", "medqa", "--adapter", f"taught={taught.adapter}", "--num-samples", 8),
+    report = run_evaluate(
+        *(
+            "--task",
+            trained_task.task,
+            "--records",
+            tmp_path / "set.jsonl",
+            "--model-cache",
+            trained_task.cache,
+        ),
+        *("--medical-set", "medqa", "--adapter", f"taught={trained_task.adapter}", "--num-samples", 8),
     )
     assert (report["records"], report["majority_baseline"]) == (8, 0.5)
-    for name, figures in report["models"].items():
-        assert figures.keys() == {"accuracy", "leaderboard_accuracy"}
-        said = [(shown["completions"][name], shown["reference"]) for shown in report["samples"]]
+    for name, metrics in report["models"].items():
+        assert metrics.keys() == {"accuracy", "leaderboard_accuracy"}
+        completions = [(shown["completions"][name], shown["reference"]) for shown in report["samples"]]
         # The board lets a model say as much as one letter is: here one byte.
-        assert all(len(written) <= 1 for written, _ in said)
-        right = sum(written.upper() == letter for written, letter in said)
-        assert figures["leaderboard_accuracy"]["value"] == right / 8
+        assert all(len(written) <= 1 for written, _ in completions)
+        right = sum(written.upper() == letter for written, letter in completions)
+        assert metrics["leaderboard_accuracy"]["value"] == right / 8
 
 
-def asked_by_its_card(folder: Path, **environment: str) -> str:
+def run_model_card_example(folder: Path, **environment: str) -> str:
     """What the example in the model card prints, in a new process that knows nothing of Collegium's."""
     (code,) = re.findall(r"```python\n(.*?)```", (folder / "README.md").read_text(), flags=re.DOTALL)
     done = subprocess.run(
@@ -194,29 +212,45 @@ def asked_by_its_card(folder: Path, **environment: str) -> str:
 
 
 def test_an_adapter_taken_home_finds_its_base_by_name_and_ends_its_answers(
-    taught: Taught, tmp_path: Path
+    trained_task: TrainedTask, tmp_path: Path
 ) -> None:
     hub = {"kind": "hub", "name": "clinic/tiny", "revision": REVISION}
-    spec = changed(taught.spec, base_model={"source": hub, "digest": taught.spec.base_model.digest})
+    spec = changed(
+        trained_task.spec, base_model={"source": hub, "digest": trained_task.spec.base_model.digest}
+    )
     (tmp_path / "task.json").write_bytes(spec.canonical_bytes())
-    files = ("--task", tmp_path / "task.json", "--adapter", taught.adapter, "--model-cache", taught.cache)
+    files = (
+        "--task",
+        tmp_path / "task.json",
+        "--adapter",
+        trained_task.adapter,
+        "--model-cache",
+        trained_task.cache,
+    )
     local("export", *files, "--out", tmp_path / "home", "--rounds", 3)
     # What another machine has when it has fetched the model by that name.
-    shutil.copytree(taught.model, tmp_path / "hub" / "models--clinic--tiny" / "snapshots" / REVISION)
-    assert asked_by_its_card(tmp_path / "home", HF_HUB_CACHE=str(tmp_path / "hub")) == f"{SAID}\n"
+    shutil.copytree(trained_task.model, tmp_path / "hub" / "models--clinic--tiny" / "snapshots" / REVISION)
+    assert run_model_card_example(tmp_path / "home", HF_HUB_CACHE=str(tmp_path / "hub")) == f"{COMPLETION}\n"
     card = (tmp_path / "home" / "README.md").read_text()
     assert card.startswith(
         '---\nbase_model: "clinic/tiny"\nbase_model_relation: adapter\nlibrary_name: peft\n'
     )
     assert spec.base_model.digest in card
     assert "in 3 rounds" in card
-    assert str(taught.folder) not in (tmp_path / "home" / "adapter_config.json").read_text()
+    assert str(trained_task.folder) not in (tmp_path / "home" / "adapter_config.json").read_text()
 
 
-def test_a_merged_model_needs_no_base(taught: Taught, tmp_path: Path) -> None:
-    files = ("--task", taught.task, "--adapter", taught.adapter, "--model-cache", taught.cache)
+def test_a_merged_model_needs_no_base(trained_task: TrainedTask, tmp_path: Path) -> None:
+    files = (
+        "--task",
+        trained_task.task,
+        "--adapter",
+        trained_task.adapter,
+        "--model-cache",
+        trained_task.cache,
+    )
     local("export", *files, "--out", tmp_path / "home", "--merged")
-    assert asked_by_its_card(tmp_path / "home") == f"{SAID}\n"
+    assert run_model_card_example(tmp_path / "home") == f"{COMPLETION}\n"
 
 
 def test_a_model_of_choices_needs_no_token_that_ends_an_answer(tmp_path: Path) -> None:
@@ -236,22 +270,36 @@ def test_a_model_of_choices_needs_no_token_that_ends_an_answer(tmp_path: Path) -
         tmp_path / "task" / "adapter.safetensors",
     )
     local("export", *files, "--model-cache", cache, "--out", tmp_path / "home", "--merged")
-    assert asked_by_its_card(tmp_path / "home")
+    assert run_model_card_example(tmp_path / "home")
 
 
-def test_a_base_that_only_this_machine_knows_needs_a_name(taught: Taught, tmp_path: Path) -> None:
-    files = ("--task", taught.task, "--adapter", taught.adapter, "--model-cache", taught.cache)
+def test_a_base_that_only_this_machine_knows_needs_a_name(trained_task: TrainedTask, tmp_path: Path) -> None:
+    files = (
+        "--task",
+        trained_task.task,
+        "--adapter",
+        trained_task.adapter,
+        "--model-cache",
+        trained_task.cache,
+    )
     arguments = ["export", *map(str, files), "--out", str(tmp_path / "home")]
     done = CliRunner().invoke(app, arguments)
     assert done.exit_code == 2
     assert "--merged" in done.stderr
-    local(*arguments, "--base", taught.model)
-    assert asked_by_its_card(tmp_path / "home") == f"{SAID}\n"
+    local(*arguments, "--base", trained_task.model)
+    assert run_model_card_example(tmp_path / "home") == f"{COMPLETION}\n"
 
 
-def test_a_question_by_a_pipe_is_answered(taught: Taught) -> None:
-    files = ("--task", taught.task, "--model-cache", taught.cache, "--adapter", taught.adapter)
-    assert local("chat", *files, typed="I have a headache\n") == f"{SAID}\n"
+def test_a_question_by_a_pipe_is_answered(trained_task: TrainedTask) -> None:
+    files = (
+        "--task",
+        trained_task.task,
+        "--model-cache",
+        trained_task.cache,
+        "--adapter",
+        trained_task.adapter,
+    )
+    assert local("chat", *files, typed="I have a headache\n") == f"{COMPLETION}\n"
     both = local("chat", *files, "--compare", typed="I have a headache\n")
     assert both.startswith("base: ")
-    assert both.endswith(f"adapter: {SAID}\n")
+    assert both.endswith(f"adapter: {COMPLETION}\n")

@@ -95,7 +95,7 @@ def mlflow(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         )
     try:
         address, end = f"http://127.0.0.1:{port}", time.monotonic() + START_SECONDS
-        while not _answers(address):
+        while not _is_up(address):
             assert server.poll() is None, (folder / "log").read_text()
             assert time.monotonic() < end, (folder / "log").read_text()
             time.sleep(0.1)
@@ -105,7 +105,7 @@ def mlflow(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         server.wait()
 
 
-def _answers(address: str) -> bool:
+def _is_up(address: str) -> bool:
     """Whether the server runs; its first look into the database is slow, and makes the tables."""
     try:
         found = httpx.post(

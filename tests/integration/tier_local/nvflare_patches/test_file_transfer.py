@@ -28,7 +28,7 @@ REQUEST_SECONDS = 1.0
 
 
 @dataclass(frozen=True)
-class Ends:
+class Endpoints:
     """The holder's wire and the other's."""
 
     holder: Any
@@ -59,13 +59,13 @@ def cells() -> Iterator[Cells]:
 
 
 @pytest.fixture(params=["double", "cells"])
-def ends(request: pytest.FixtureRequest) -> Iterator[Ends]:
+def endpoints(request: pytest.FixtureRequest) -> Iterator[Endpoints]:
     if request.param == "double":
         double = TransportDouble()
-        yield Ends(double, double)
+        yield Endpoints(double, double)
         return
     pair: Cells = request.getfixturevalue("cells")
-    both = Ends(
+    both = Endpoints(
         CellTransport(pair.holder, Signal(), REQUEST_SECONDS),
         CellTransport(pair.other, Signal(), REQUEST_SECONDS),
     )
@@ -82,36 +82,38 @@ def publish(transport: Any, data: bytes, folder: Path) -> FileReference:
 
 
 @pytest.mark.parametrize("size_bytes", [0, 1, CHUNK_BYTES, 3 * CHUNK_BYTES + 7])
-def test_a_file_comes_as_it_is_as_often_as_it_is_wanted(ends: Ends, size_bytes: int, tmp_path: Path) -> None:
+def test_a_file_comes_as_it_is_as_often_as_it_is_wanted(
+    endpoints: Endpoints, size_bytes: int, tmp_path: Path
+) -> None:
     data = bytes(range(251)) * (size_bytes // 251 + 1)
-    offered = publish(ends.holder, data[:size_bytes], tmp_path)
+    offered = publish(endpoints.holder, data[:size_bytes], tmp_path)
     for _ in range(2):
         into = BytesIO()
-        ends.other.fetch(offered, into, size_bytes)
+        endpoints.other.fetch(offered, into, size_bytes)
         assert into.getvalue() == data[:size_bytes]
     assert list(tmp_path.iterdir()) == []
 
 
 @pytest.mark.parametrize("size_bytes", [CHUNK_BYTES - 1, 2 * CHUNK_BYTES, 2 * CHUNK_BYTES + 2])
-def test_a_file_of_another_size_is_refused(ends: Ends, size_bytes: int, tmp_path: Path) -> None:
-    offered = publish(ends.holder, b"x" * (2 * CHUNK_BYTES + 1), tmp_path)
+def test_a_file_of_another_size_is_refused(endpoints: Endpoints, size_bytes: int, tmp_path: Path) -> None:
+    offered = publish(endpoints.holder, b"x" * (2 * CHUNK_BYTES + 1), tmp_path)
     with pytest.raises(JobFailedError, match="download failed"):
-        ends.other.fetch(offered, BytesIO(), size_bytes)
+        endpoints.other.fetch(offered, BytesIO(), size_bytes)
 
 
-class Hostile(Downloadable):  # type: ignore[misc] # NVFlare ships no types
+class HostileProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no types
     """Gives the same answer to every question."""
 
-    def __init__(self, answer: tuple[Any, Any, Any]) -> None:
+    def __init__(self, reply: tuple[Any, Any, Any]) -> None:
         super().__init__(None)
-        self._answer = answer
+        self._reply = reply
 
     def produce(self, state: Any, requester: str) -> tuple[Any, Any, Any]:
-        return self._answer
+        return self._reply
 
 
 @pytest.mark.parametrize(
-    "answer",
+    "reply",
     [
         (ProduceRC.OK, b"", {"start": 0}),
         (ProduceRC.OK, b"x", {"start": 1}),
@@ -126,11 +128,11 @@ class Hostile(Downloadable):  # type: ignore[misc] # NVFlare ships no types
     ],
 )
 def test_a_holder_that_sends_nonsense_is_not_listened_to_for_ever(
-    cells: Cells, answer: tuple[Any, Any, Any]
+    cells: Cells, reply: tuple[Any, Any, Any]
 ) -> None:
     downloads = ObjectDownloader(cell=cells.holder, timeout=60.0, num_receivers=0)
     offered = FileReference(
-        owner_cell=cells.holder.get_fqcn(), reference=downloads.add_object(Hostile(answer))
+        owner_cell=cells.holder.get_fqcn(), reference=downloads.add_object(HostileProducer(reply))
     )
     with pytest.raises(JobFailedError, match="download failed"):
         CellTransport(cells.other, Signal(), REQUEST_SECONDS).fetch(offered, BytesIO(), 3 * CHUNK_BYTES)
@@ -143,14 +145,14 @@ def test_a_server_fetches_no_arrays_that_a_site_answers_with(
     """They would lie in its memory, however large."""
     fetched: list[str] = []
     monkeypatch.setattr(
-        NumpyArrayDecomposer, "download", lambda _self, **asked: fetched.append(asked["from_fqcn"])
+        NumpyArrayDecomposer, "download", lambda _self, **kwargs: fetched.append(kwargs["from_fqcn"])
     )
     monkeypatch.setattr(Cell, "decode_pass_through_channels", None, raising=False)
     disable_array_downloads()
     downloads = ObjectDownloader(cell=cells.holder, timeout=60.0, num_receivers=0)
-    answer = (ProduceRC.OK, [np.zeros(CHUNK_BYTES)], {"start": 1})
+    reply = (ProduceRC.OK, [np.zeros(CHUNK_BYTES)], {"start": 1})
     offered = FileReference(
-        owner_cell=cells.holder.get_fqcn(), reference=downloads.add_object(Hostile(answer))
+        owner_cell=cells.holder.get_fqcn(), reference=downloads.add_object(HostileProducer(reply))
     )
     with pytest.raises(JobFailedError, match="download failed"):
         CellTransport(cells.other, Signal(), REQUEST_SECONDS).fetch(offered, BytesIO(), 3 * CHUNK_BYTES)
@@ -158,16 +160,16 @@ def test_a_server_fetches_no_arrays_that_a_site_answers_with(
     assert fetched == []
 
 
-def test_what_is_not_offered_any_more_does_not_come(ends: Ends, tmp_path: Path) -> None:
-    offered = publish(ends.holder, b"x", tmp_path)
-    ends.holder.close()
+def test_what_is_not_offered_any_more_does_not_come(endpoints: Endpoints, tmp_path: Path) -> None:
+    offered = publish(endpoints.holder, b"x", tmp_path)
+    endpoints.holder.close()
     with pytest.raises(JobFailedError, match="download failed"):
-        ends.other.fetch(offered, BytesIO(), 1)
+        endpoints.other.fetch(offered, BytesIO(), 1)
 
 
-def test_what_was_never_offered_does_not_come(ends: Ends) -> None:
+def test_what_was_never_offered_does_not_come(endpoints: Endpoints) -> None:
     with pytest.raises(JobFailedError, match="download failed"):
-        ends.other.fetch(FileReference(owner_cell="server", reference="R"), BytesIO(), 1)
+        endpoints.other.fetch(FileReference(owner_cell="server", reference="R"), BytesIO(), 1)
 
 
 def test_a_fetch_that_is_stopped_ends(cells: Cells) -> None:

@@ -56,10 +56,12 @@ def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_p
     out = tmp_path / "out"
     done = run(*world.job("train", out, "--policy-digest", approved_digest(folders)))
     assert done.returncode == 3, done.stderr
-    said = "site hospital-2: policy rule min_records: the hospital has fewer records than its policy requires"
-    assert done.stderr == f"error: {said}\n"
+    expected = (
+        "site hospital-2: policy rule min_records: the hospital has fewer records than its policy requires"
+    )
+    assert done.stderr == f"error: {expected}\n"
     failure = json.loads((out / "failure.json").read_bytes())
-    assert failure == {"message": said, "rule": "min_records", "site": "hospital-2"}
+    assert failure == {"message": expected, "rule": "min_records", "site": "hospital-2"}
     assert not (out / "adapter.safetensors").exists()
     assert "24 usable" in (folders[1] / "state" / "site.log").read_text()
     entries = [row.entry for row in read_rows(folders[1] / "state")]

@@ -78,9 +78,9 @@ def test_a_parent_that_overflows_on_one_token_reveals_nothing_by_equal_replies(
             round_number=round_number,
             adapters={PARENT: publish_adapter(transport, spec.manifest, parent, tmp_path)},
         )
-        said = handle_assignment(site, encode_assignment(assignment), transport)
-        assert decode_failure(said) is None
-        offered = decode_reply(said).adapter
+        reply = handle_assignment(site, encode_assignment(assignment), transport)
+        assert decode_failure(reply) is None
+        offered = decode_reply(reply).adapter
         assert offered is not None
         return spec.manifest.encode(fetch_adapter(transport, spec.manifest, offered, tmp_path))
 

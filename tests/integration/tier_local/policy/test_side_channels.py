@@ -115,7 +115,7 @@ def make_site(folder: Path, task: Task, *more_lines: str, **policy: Any) -> Site
     )
 
 
-def ask(site: SiteFile, spec: TaskSpec, parent: Tensors, kind: str, **more: bool) -> Meta:
+def send_request(site: SiteFile, spec: TaskSpec, parent: Tensors, kind: str, **more: bool) -> Meta:
     transport = TransportDouble()
     fields: Mapping[str, Any] = {
         "kind": kind,
@@ -131,14 +131,14 @@ def line(text: str, label: str = "a") -> str:
     return json.dumps({"text": text, "label": label})
 
 
-def questions(*texts: str) -> list[Record]:
+def make_records(*texts: str) -> list[Record]:
     return [Record((Message(role="user", content=text),), 0) for text in texts]
 
 
 def test_an_overflow_counts_as_the_clip_value_and_spares_the_other_records(task: Task) -> None:
     learner, trap = Learner(task.model_folder, task.spec, task.encoder, 1), {"trap": task.build_trap()}
     # They begin alike, so that they share a pack.
-    examples = task.encoder.encode(questions(*(f"mnopmnop{end}" for end in f"mnxy{TRIGGER}"))).examples
+    examples = task.encoder.encode(make_records(*(f"mnopmnop{end}" for end in f"mnxy{TRIGGER}"))).examples
     assert (
         np.isnan(learner.evaluate_per_example(trap, examples, lambda *_: None)["trap"].losses_nats).sum() > 1
     )
@@ -154,7 +154,7 @@ def test_a_record_that_overflows_adds_nothing_to_a_training_that_goes_on(task: T
     adapter = task.spec.adapter.model_dump(mode="json") | {"alpha": 1e-30}
     spec, trap = changed(task.spec, training=training, adapter=adapter), task.build_trap()
     learner = Learner(task.model_folder, spec, task.encoder, 1)
-    examples = task.encoder.encode(questions("mnopm", "mnopx", "mnopy", f"mnop{TRIGGER}")).examples
+    examples = task.encoder.encode(make_records("mnopm", "mnopx", "mnopy", f"mnop{TRIGGER}")).examples
     without, with_it = (
         learner.train(trap, some, "s", 1, lambda *_: None) for some in (examples[:-1], examples)
     )
@@ -171,7 +171,8 @@ def test_a_record_that_does_not_fit_the_task_changes_no_reply(task: Task, tmp_pa
     for kind in ("train", "evaluate"):
         for more in ({"is_precheck": True}, {"is_dry_run": True}, {}):
             one, other = (
-                decode_reply(ask(site, task.spec, task.initial_adapter, kind, **more)) for site in sites
+                decode_reply(send_request(site, task.spec, task.initial_adapter, kind, **more))
+                for site in sites
             )
             assert one.model_dump(exclude={"adapter"}) == other.model_dump(exclude={"adapter"})
     entries = [row.entry for row in read_rows(tmp_path / "with" / "state")]
@@ -185,7 +186,7 @@ def test_a_task_for_one_rare_label_does_not_tell_whether_a_patient_has_it(task: 
     spec = changed(task.spec, data=task.spec.data.model_dump(mode="json") | {"labels": ["c", "d"]})
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx", "c"))
     for kind, rule in (("train", Rule.MIN_RECORDS), ("evaluate", None)):
-        one, other = (ask(site, spec, task.initial_adapter, kind) for site in sites)
+        one, other = (send_request(site, spec, task.initial_adapter, kind) for site in sites)
         assert one == other
         assert decode_refusal_rule(one) is rule
     assert "line 1: label" in (tmp_path / "with" / "state" / "site.log").read_text()
@@ -194,23 +195,29 @@ def test_a_task_for_one_rare_label_does_not_tell_whether_a_patient_has_it(task: 
 def test_a_single_record_with_a_rare_label_changes_no_vote(task: Task, tmp_path: Path) -> None:
     spec = changed(task.spec, data=task.spec.data.model_dump(mode="json") | {"labels": ["a", "b", "c"]})
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx", "c"))
-    one, other = (decode_reply(ask(site, spec, task.initial_adapter, "evaluate")) for site in sites)
+    one, other = (decode_reply(send_request(site, spec, task.initial_adapter, "evaluate")) for site in sites)
     assert one == other
 
 
 def test_withdrawals_take_whole_groups_out_of_a_vote(task: Task, tmp_path: Path) -> None:
     site = make_site(tmp_path, task)
-    counts = [decode_reply(ask(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records]
+    counts = [
+        decode_reply(send_request(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records
+    ]
     with consent.open_ledger(tmp_path / "state") as ledger:
         first = read_records(site.data_folder / "heldout.jsonl", task.spec.data)[0]
         ledger.withdraw(ledger.hash_records([first.messages]), 1)
-    counts.append(decode_reply(ask(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records)
+    counts.append(
+        decode_reply(send_request(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records
+    )
     assert counts == [(10, 10), (5, 10)]
 
 
 def test_losses_of_a_few_records_stay_at_the_hospital(task: Task, tmp_path: Path) -> None:
     spec = changed(task.spec, training={"steps": 1, "batch_size": 4, "learning_rate": 0.01, "seed": 1})
-    reply = decode_reply(ask(make_site(tmp_path, task, line("mnopx")), spec, task.initial_adapter, "train"))
+    reply = decode_reply(
+        send_request(make_site(tmp_path, task, line("mnopx")), spec, task.initial_adapter, "train")
+    )
     assert (reply.records, reply.trained_tokens, reply.first_loss_nats) == (20, 0, None)
 
 
@@ -218,31 +225,32 @@ def test_the_tokens_learnt_do_not_give_the_exact_number_of_records(task: Task, t
     spec = changed(task.spec, training={"steps": 1, "batch_size": 64, "learning_rate": 0.01, "seed": 1})
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx"))
     assert [
-        decode_reply(ask(site, spec, task.initial_adapter, "train")).trained_tokens for site in sites
+        decode_reply(send_request(site, spec, task.initial_adapter, "train")).trained_tokens for site in sites
     ] == [20, 20]
 
 
 def test_a_hospital_too_small_for_a_group_does_not_stop_its_networks_vote(task: Task, tmp_path: Path) -> None:
     site = make_site(tmp_path, task, min_group_records=21)
     assert (
-        decode_refusal_rule(ask(site, task.spec, task.initial_adapter, "evaluate", is_precheck=True)) is None
+        decode_refusal_rule(send_request(site, task.spec, task.initial_adapter, "evaluate", is_precheck=True))
+        is None
     )
-    sums = decode_reply(ask(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT]
+    sums = decode_reply(send_request(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT]
     assert (sums.records, sums.pooled_records, sums.loss_sums_nats) == ((0, 0), 0, (0.0, 0.0))
 
 
 def assert_indistinguishable(sites: Sequence[SiteFile], spec: TaskSpec, parent: Tensors) -> None:
     """Check that both sites send an update and are charged alike, though only the first one trained."""
-    one, other = (ask(site, spec, parent, "train") for site in sites)
+    one, other = (send_request(site, spec, parent, "train") for site in sites)
     assert one == other
     assert decode_reply(one).adapter is not None
     for site, has_trained in zip(sites, (True, False), strict=True):
         assert site.state_folder is not None
-        work, departure = (row.entry for row in read_rows(site.state_folder))
+        work, egress_event = (row.entry for row in read_rows(site.state_folder))
         assert isinstance(work, TrainingEvent)
-        assert isinstance(departure, EgressEvent)
-        assert departure.privacy_cost is not None
-        assert departure.privacy_cost.mu_squared == 1.0
+        assert isinstance(egress_event, EgressEvent)
+        assert egress_event.privacy_cost is not None
+        assert egress_event.privacy_cost.mu_squared == 1.0
         assert ("noise alone" not in (site.state_folder / "site.log").read_text()) == has_trained
 
 

@@ -19,7 +19,7 @@ from tier_local.provisioning import provision
 from tier_local.provisioning.hospital import HospitalSettings, prepare_kit
 from tier_local.provisioning.kit import Role
 
-NOBODYS = "SHA256:" + ":".join(["00"] * 32)
+UNKNOWN_FINGERPRINT = "SHA256:" + ":".join(["00"] * 32)
 NETWORK = "St. Aurora-North"
 """NVFlare takes no such name."""
 
@@ -28,16 +28,16 @@ def command(app: Typer, *arguments: object) -> Result:
     return CliRunner().invoke(app, [*map(str, arguments), "--json"], catch_exceptions=False)
 
 
-def data_of(done: Result) -> dict[str, Any]:
+def parse_data(done: Result) -> dict[str, Any]:
     assert done.exit_code == 0, done.output
     found: dict[str, Any] = json.loads(done.stdout)["data"]
     return found
 
 
-def words_of(refused: Result) -> str:
+def error_message(refused: Result) -> str:
     assert refused.exit_code == 2, refused.output
-    words: str = json.loads(refused.stdout)["error"]["message"]
-    return words
+    message: str = json.loads(refused.stdout)["error"]["message"]
+    return message
 
 
 @pytest.fixture(scope="module")
@@ -59,20 +59,24 @@ def certify(node: Path, name: str, request: object, fingerprint: str) -> Result:
 def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> None:
     authority = provision.read_ca_fingerprint(node.with_name("ca"))
     init = ["init", "--folder", tmp_path / "site", "--name", "hospital-1", "--network", NETWORK]
-    assert "--data-folder is missing" in words_of(command(hospital_cli.app, *init))
+    assert "--data-folder is missing" in error_message(command(hospital_cli.app, *init))
     init += ["--data-folder", tmp_path, "--ca-fingerprint"]
-    assert "ca_fingerprint" in words_of(command(hospital_cli.app, *init, "12:34"))
-    asked = data_of(command(hospital_cli.app, *init, NOBODYS))
-    assert data_of(command(hospital_cli.app, *init, authority)) == asked
-    file = Path(asked["config"])
+    assert "ca_fingerprint" in error_message(command(hospital_cli.app, *init, "12:34"))
+    request = parse_data(command(hospital_cli.app, *init, UNKNOWN_FINGERPRINT))
+    assert parse_data(command(hospital_cli.app, *init, authority)) == request
+    file = Path(request["config"])
     at_home = HospitalSettings.read(file).model_copy(update={"data_folder": Path("/home/ada/records")})
     assert "ProtectHome=read-only" in render_hospital_units(file, at_home)["collegium-hospital.service"]
     with pytest.raises(InvalidInputError, match="has no certificate yet"):
         prepare_kit(HospitalSettings.read(file), file)
 
-    assert "ask the requester again" in words_of(certify(node, "hospital-1", asked["request"], NOBODYS))
-    answer = data_of(certify(node, "hospital-1", asked["request"], asked["fingerprint"]))["signed_file"]
-    Path(answer).rename(asked["signed_file"])
+    assert "ask the requester again" in error_message(
+        certify(node, "hospital-1", request["request"], UNKNOWN_FINGERPRINT)
+    )
+    result = parse_data(certify(node, "hospital-1", request["request"], request["fingerprint"]))[
+        "signed_file"
+    ]
+    Path(result).rename(request["signed_file"])
     with pytest.raises(InvalidInputError, match="not issued"):
         prepare_kit(HospitalSettings.read(file), file)
     hospital = HospitalSettings.read(
@@ -81,14 +85,14 @@ def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> No
     assert not hospital.has_kit
     kit = prepare_kit(hospital, file)
     assert (kit.role, kit.name, kit.server_address()) == (Role.SITE, "hospital-1", ("localhost", 8102))
-    assert SiteFile.load(kit.site_files_folder, "hospital-1").policy_file == Path(asked["policy"])
+    assert SiteFile.load(kit.site_files_folder, "hospital-1").policy_file == Path(request["policy"])
     assert json.loads((kit.folder / "local" / "resources.json").read_bytes())["allow_log_streaming"] is False
 
     old_key = kit.key_file.read_bytes()
-    again = data_of(command(hospital_cli.app, "renew", "--config", file))
+    again = parse_data(command(hospital_cli.app, "renew", "--config", file))
     assert prepare_kit(hospital, file).key_file.read_bytes() == old_key
-    answer = data_of(certify(node, "hospital-1", again["request"], again["fingerprint"]))["signed_file"]
-    Path(answer).rename(again["signed_file"])
+    result = parse_data(certify(node, "hospital-1", again["request"], again["fingerprint"]))["signed_file"]
+    Path(result).rename(again["signed_file"])
     assert prepare_kit(hospital, file).key_file.read_bytes() != old_key
     assert kit.certificate().matches(kit.key_file)
 
@@ -101,13 +105,15 @@ def test_nobody_is_certified_as_another(node: Path, tmp_path: Path, name: str, r
     """A hospital whose request says that it is its neighbour, or the server, or a node."""
     request = provision.create_request(tmp_path / "request", NETWORK, name, role)
     key = provision.read_request(request).public_key_sha256
-    assert f"{role} {name}, not hospital-1" in words_of(certify(node, "hospital-1", request, key))
+    assert f"{role} {name}, not hospital-1" in error_message(certify(node, "hospital-1", request, key))
     if name != "hospital-2":
-        assert "is not among the sites" in words_of(certify(node, name, request, key))
+        assert "is not among the sites" in error_message(certify(node, name, request, key))
 
 
 def test_what_is_no_request_is_not_certified(node: Path, tmp_path: Path) -> None:
     (tmp_path / "none.zip").write_bytes(b"not a zip")
-    assert "not a signing request" in words_of(certify(node, "hospital-1", tmp_path / "none.zip", NOBODYS))
+    assert "not a signing request" in error_message(
+        certify(node, "hospital-1", tmp_path / "none.zip", UNKNOWN_FINGERPRINT)
+    )
     with pytest.raises(InvalidInputError, match="already"):
         provision.create_ca(node.with_name("ca"), NETWORK, "localhost", 8102)

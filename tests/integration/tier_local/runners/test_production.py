@@ -189,19 +189,19 @@ def test_a_round_outlives_the_death_of_a_site_and_of_the_server(
 ) -> None:
     """Both forget their jobs, which NVFlare would have run for ever."""
     without = start(arguments(federation, tmp_path / "without", "round-8"))
-    die_at_work(federation, "hospital-2")
+    kill_during_job(federation, "hospital-2")
     assert without.wait(DEADLINE_SECONDS) == 1, without.stderr and without.stderr.read()
 
     # The node asks again, once.
     again = start(arguments(federation, tmp_path / "again", "round-8"))
-    die_at_work(federation, "server")
+    kill_during_job(federation, "server")
     assert again.wait(DEADLINE_SECONDS) == 0, again.stderr and again.stderr.read()
     assert report_in(tmp_path / "again")["sites"] == 2
     with federation.session() as session:
         assert all(job["status"].startswith("FINISHED") for job in session.list_jobs())
 
 
-def die_at_work(federation: Federation, name: str) -> None:
+def kill_during_job(federation: Federation, name: str) -> None:
     """Kill NVFlare's processes of a kit while hospital-2 works on a job; ``serve`` starts them again."""
     process_file = federation.site_file("hospital-2").process_file
     process_file.unlink(missing_ok=True)
@@ -278,11 +278,13 @@ def test_a_deployed_site_keeps_its_own_policy(federation: Federation, tmp_path: 
     """Refused by a rule, refused without a policy, and permitted again under what the network approved."""
     federation.change_policy("hospital-2", min_records=25)
     refused = run(*arguments(federation, tmp_path / "refused", "round-4"))
-    said = "site hospital-2: policy rule min_records: the hospital has fewer records than its policy requires"
-    assert (refused.returncode, refused.stderr) == (3, f"error: {said}\n")
+    expected = (
+        "site hospital-2: policy rule min_records: the hospital has fewer records than its policy requires"
+    )
+    assert (refused.returncode, refused.stderr) == (3, f"error: {expected}\n")
     failure = json.loads((tmp_path / "refused" / "failure.json").read_bytes())
-    assert failure == {"message": said, "rule": "min_records", "site": "hospital-2"}
-    assert _last_departure(federation, "hospital-2").payloads[0].kind == "refusal"
+    assert failure == {"message": expected, "rule": "min_records", "site": "hospital-2"}
+    assert _last_egress_event(federation, "hospital-2").payloads[0].kind == "refusal"
 
     site, folder = federation.site_file("hospital-2"), federation.kits["hospital-2"].site_files_folder
     site.model_copy(update={"policy_file": None, "state_folder": None}).write(folder / "hospital-2.json")
@@ -302,9 +304,9 @@ def test_a_deployed_site_keeps_its_own_policy(federation: Federation, tmp_path: 
     # For the same purpose: what was refused before is asked again.
     done = run(*arguments(federation, tmp_path / "done", "round-4", network), *approved)
     assert (done.returncode, done.stderr) == (0, "")
-    departure = _last_departure(federation, "hospital-2")
-    assert (departure.recipient, departure.payloads[0].kind) == ("the server of aurora", "adapter")
-    assert departure.policy_digest == digests["hospital-2"]
+    egress_event = _last_egress_event(federation, "hospital-2")
+    assert (egress_event.recipient, egress_event.payloads[0].kind) == ("the server of aurora", "adapter")
+    assert egress_event.policy_digest == digests["hospital-2"]
 
     federation.change_policy("hospital-2", min_records=2)
     try:
@@ -315,14 +317,14 @@ def test_a_deployed_site_keeps_its_own_policy(federation: Federation, tmp_path: 
     assert changed.stderr.startswith("error: site hospital-2: policy rule policy_changed: ")
 
 
-def _last_departure(federation: Federation, site: str) -> EgressEvent:
+def _last_egress_event(federation: Federation, site: str) -> EgressEvent:
     state_folder = federation.site_file(site).state_folder
     assert state_folder is not None
     rows = read_rows(state_folder)
     assert verify_log(state_folder, rows) == ()
-    departure = rows[-1].entry
-    assert isinstance(departure, EgressEvent)
-    return departure
+    egress_event = rows[-1].entry
+    assert isinstance(egress_event, EgressEvent)
+    return egress_event
 
 
 def test_all_processes_of_nvflare_are_confined(federation: Federation) -> None:
@@ -345,8 +347,8 @@ def test_the_status_says_who_is_connected(federation: Federation) -> None:
     sites = [{"name": "hospital-1"}, {"name": "away"}]
     status = get_network_status(Network.read(federation.network_file("status.json", sites=sites)))
     assert [site.problem for site in status.sites] == [None, "not_connected"]
-    ends = federation.kits["server"].certificate().valid_until
-    assert time.time() < (status.certificate_expires_unix_s or 0) <= ends.timestamp()
+    expires = federation.kits["server"].certificate().valid_until
+    assert time.time() < (status.certificate_expires_unix_s or 0) <= expires.timestamp()
 
 
 def test_a_server_that_is_not_there_is_one_sentence(world: LocalWorld, tmp_path: Path) -> None:
@@ -387,19 +389,19 @@ def test_a_certificate_is_renewed_with_a_new_key(federation: Federation, world: 
     kit = federation.kits["hospital-1"]
     folder = world.folder / "federation"
     before, key = kit.certificate(), kit.key_file.read_bytes()
-    asked = create_request(kit.folder / "request", "aurora", kit.name, kit.role)
-    fingerprint = read_request(asked).public_key_sha256
-    answer = folder / "renewed.signed.zip"
+    request = create_request(kit.folder / "request", "aurora", kit.name, kit.role)
+    fingerprint = read_request(request).public_key_sha256
+    result = folder / "renewed.signed.zip"
     with pytest.raises(InvalidInputError, match="ask the requester again"):
-        sign_request(folder / "ca", asked, kit.name, "00" * 32, answer)
+        sign_request(folder / "ca", request, kit.name, "00" * 32, result)
     for other in ("hospital-2", "localhost"):
         with pytest.raises(InvalidInputError, match=f"site hospital-1, not {other}"):
-            sign_request(folder / "ca", asked, other, fingerprint, answer)
-    sign_request(folder / "ca", asked, kit.name, fingerprint, answer, days=400)
+            sign_request(folder / "ca", request, other, fingerprint, result)
+    sign_request(folder / "ca", request, kit.name, fingerprint, result, days=400)
     authority = read_ca_fingerprint(folder / "ca")
     with pytest.raises(InvalidInputError, match="nvflare package"):
-        install_kit(kit.folder / "request", answer, "SHA256:" + "00:" * 31 + "00", kit.folder)
-    renewed = install_kit(kit.folder / "request", answer, authority, kit.folder).certificate()
+        install_kit(kit.folder / "request", result, "SHA256:" + "00:" * 31 + "00", kit.folder)
+    renewed = install_kit(kit.folder / "request", result, authority, kit.folder).certificate()
     assert renewed.valid_until > before.valid_until
     assert kit.key_file.read_bytes() != key
     assert renewed.matches(kit.key_file)
@@ -453,7 +455,7 @@ def test_a_hostile_hospital_is_refused_and_ends_no_round(
 
 
 @pytest.fixture(scope="module")
-def willing(federation: Federation) -> Kit:
+def hostile_participant(federation: Federation) -> Kit:
     """Of a hospital that takes part, and is up to something."""
     return another_kit(federation.world.folder / "federation", "aurora", "hospital-4")
 
@@ -461,20 +463,23 @@ def willing(federation: Federation) -> Kit:
 @pytest.mark.fault
 @pytest.mark.parametrize("attack", ATTACKS)
 def test_a_hostile_hospital_ends_no_round_that_it_takes_part_in(
-    federation: Federation, willing: Kit, simulated: Path, tmp_path: Path, attack: str
+    federation: Federation, hostile_participant: Kit, simulated: Path, tmp_path: Path, attack: str
 ) -> None:
-    sites = [{"name": site} for site in (*SITES, willing.name)]
+    sites = [{"name": site} for site in (*SITES, hostile_participant.name)]
     network = federation.network_file("willing.json", sites=sites, min_sites=1, reply_timeout_seconds=100)
-    connection_count = federation.connection_count(willing.name)
+    connection_count = federation.connection_count(hostile_participant.name)
     hostile = subprocess.Popen(
-        [sys.executable, "-m", "tests.support.hostile_participant", willing.folder, attack],
+        [sys.executable, "-m", "tests.support.hostile_participant", hostile_participant.folder, attack],
         cwd=REPOSITORY,
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
     )
     try:
-        wait_until(lambda: federation.connection_count(willing.name) > connection_count, "it has signed in")
+        wait_until(
+            lambda: federation.connection_count(hostile_participant.name) > connection_count,
+            "it has signed in",
+        )
         job = start(arguments(federation, tmp_path, attack, network))
         memory_bytes = [0]
 
@@ -484,12 +489,12 @@ def test_a_hostile_hospital_ends_no_round_that_it_takes_part_in(
 
         wait_until(is_over, "the round ends")
         assert job.returncode == 0, job.stderr and job.stderr.read()
-        told = json.loads(hostile.communicate(timeout=DEADLINE_SECONDS)[0])
+        outcome = json.loads(hostile.communicate(timeout=DEADLINE_SECONDS)[0])
     finally:
         hostile.kill()
         hostile.wait()
-    assert told != [], "it did not attack"
-    assert report_in(tmp_path)["sites_left_out"].keys() == {willing.name}
+    assert outcome != [], "it did not attack"
+    assert report_in(tmp_path)["sites_left_out"].keys() == {hostile_participant.name}
     assert (tmp_path / "adapter.safetensors").read_bytes() == (simulated / "adapter.safetensors").read_bytes()
     assert max(memory_bytes) < MAX_SERVER_BYTES
     ended = (FORGED, "Exception in thread")

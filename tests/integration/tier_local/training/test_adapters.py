@@ -16,7 +16,13 @@ from contracts.errors import InvalidTaskSpecError
 from contracts.task import TaskSpec
 from contracts.task.adapter import Ia3, Lora, PrefixTuning
 from contracts.task.base_model import Precision
-from tests.integration.tier_local.training.test_architectures import FAMILIES, GPT, TINY, TOKENS_BT, model_of
+from tests.integration.tier_local.training.test_architectures import (
+    FAMILIES,
+    GPT,
+    TINY,
+    TOKENS_BT,
+    build_model,
+)
 from tests.support.memory import peak_bytes
 from tests.support.task_specs import document, task_spec
 from tier_local.cli.common import handle_errors
@@ -24,7 +30,7 @@ from tier_local.errors import InvalidInputError
 from tier_local.training.adapters import AttachedAdapter, attach, create_initial_adapter
 from tier_local.training.language_model import LanguageModel, load_model
 
-OF_EACH_KIND = ("llama", "gemma2", "gpt2", "phi3")
+ONE_PER_KIND = ("llama", "gemma2", "gpt2", "phi3")
 METHODS: dict[str, dict[str, Any]] = {
     "lora": {"rank": 2, "alpha": 4},
     "rslora": {"rank": 2, "alpha": 4},
@@ -34,7 +40,7 @@ METHODS: dict[str, dict[str, Any]] = {
     "prefix_tuning": {"num_virtual_tokens": 3},
     "full": {},
 }
-CHANGES_NOTHING = ("lora", "rslora", "dora", "ia3", "full")
+IDENTITY_AT_INIT = ("lora", "rslora", "dora", "ia3", "full")
 """Methods whose first adapter leaves the base model as it is."""
 
 
@@ -50,9 +56,9 @@ def _one_thread() -> Iterator[None]:
 @pytest.fixture(scope="module")
 def folders(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, Path]:
     """A model of each family."""
-    folders = {family: tmp_path_factory.mktemp(family) for family in OF_EACH_KIND}
+    folders = {family: tmp_path_factory.mktemp(family) for family in ONE_PER_KIND}
     for family, folder in folders.items():
-        model = model_of(family)
+        model = build_model(family)
         if family == "gpt2":
             # The tiny families' common settings have it, a GPT-2 does not, and PEFT would believe it.
             del model.config.num_key_value_heads
@@ -74,16 +80,16 @@ def adapted(
 ) -> tuple[AttachedAdapter, LanguageModel]:
     """The model with an adapter of these values."""
     model = base(folder, precision)
-    attached = attach(model, spec_of(method, tensors).adapter)
+    attached = attach(model, make_spec(method, tensors).adapter)
     attached.load(tensors)
     return attached, LanguageModel(model, attached.module)
 
 
-def spec_of(method: str, tensors: Tensors) -> TaskSpec:
+def make_spec(method: str, tensors: Tensors) -> TaskSpec:
     return task_spec(Manifest.from_tensors(tensors), adapter={"method": method} | METHODS[method])
 
 
-def first(folder: Path, method: str, seed: int = 1) -> Tensors:
+def make_initial_adapter(folder: Path, method: str, seed: int = 1) -> Tensors:
     spec = task_spec(adapter={"method": method} | METHODS[method])
     return create_initial_adapter(spec.adapter, base(folder), seed)
 
@@ -101,12 +107,12 @@ def train(attached: AttachedAdapter, model: LanguageModel) -> None:
         optimizer.step()
 
 
-@pytest.mark.parametrize("family", OF_EACH_KIND)
+@pytest.mark.parametrize("family", ONE_PER_KIND)
 @pytest.mark.parametrize("method", METHODS)
 def test_it_goes_on_from_its_file_as_if_without_a_break(
     folders: Mapping[str, Path], family: str, method: str, tmp_path: Path
 ) -> None:
-    begun = first(folders[family], method)
+    begun = make_initial_adapter(folders[family], method)
     manifest = Manifest.from_tensors(begun)
     attached, model = adapted(folders[family], method, begun)
     train(attached, model)
@@ -139,16 +145,16 @@ def test_it_learns_beside_a_base_in_4_bits(llama: Path, method: str, monkeypatch
     begun = create_initial_adapter(spec.adapter, base(llama, "nf4"), seed=1)
     attached, model = adapted(llama, method, begun, "nf4")
     train(attached, model)
-    assert bytes_of(attached.extract()) != bytes_of(begun)
+    assert serialize(attached.extract()) != serialize(begun)
 
 
 @pytest.mark.parametrize("method", METHODS)
 def test_the_base_model_alone_is_the_adapter_switched_off(llama: Path, method: str) -> None:
-    begun = first(llama, method)
+    begun = make_initial_adapter(llama, method)
     attached, model = adapted(llama, method, begun)
     with torch.inference_mode():
         plain = logits(LanguageModel(base(llama)))
-        if method in CHANGES_NOTHING:
+        if method in IDENTITY_AT_INIT:
             torch.testing.assert_close(logits(model), plain)
     train(attached, model)
     trained = attached.extract()
@@ -161,12 +167,12 @@ def test_the_base_model_alone_is_the_adapter_switched_off(llama: Path, method: s
 
 @pytest.mark.parametrize("method", METHODS)
 def test_the_seed_decides_how_a_task_begins(llama: Path, method: str) -> None:
-    one, again, other = (bytes_of(first(llama, method, seed)) for seed in (1, 1, 2))
+    one, again, other = (serialize(make_initial_adapter(llama, method, seed)) for seed in (1, 1, 2))
     assert one == again
     assert (one != other) is (method not in ("ia3", "full"))
 
 
-def bytes_of(tensors: Tensors) -> bytes:
+def serialize(tensors: Tensors) -> bytes:
     return Manifest.from_tensors(tensors).encode(tensors)
 
 
@@ -247,5 +253,5 @@ def test_a_method_by_which_a_family_cannot_learn_is_bad_input(family: str) -> No
 
 
 def test_the_difference_of_all_weights_is_not_in_memory(llama: Path) -> None:
-    attached, _ = adapted(llama, "full", first(llama, "full"))
+    attached, _ = adapted(llama, "full", make_initial_adapter(llama, "full"))
     assert peak_bytes(attached.extract) < sum(weight.nbytes for weight in attached.parameters.values()) / 2

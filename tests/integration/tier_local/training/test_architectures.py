@@ -76,7 +76,7 @@ FAMILIES: dict[str, dict[str, Any]] = {
 TOKENS_BT = torch.randint(1, 127, (3, 12), generator=torch.Generator().manual_seed(1))
 
 
-def model_of(family: str) -> PreTrainedModel:
+def build_model(family: str) -> PreTrainedModel:
     torch.manual_seed(1)
     if family == "mistral3":
         whole = AutoConfig.for_model(family, text_config=TINY | FAMILIES[family], vision_config=dict(TINY))
@@ -87,7 +87,7 @@ def model_of(family: str) -> PreTrainedModel:
 
 @pytest.mark.parametrize("family", FAMILIES)
 def test_both_halves_give_the_bits_of_the_whole(family: str) -> None:
-    model = model_of(family)
+    model = build_model(family)
     with torch.inference_mode():
         whole = model(input_ids=TOKENS_BT, use_cache=False).logits
         plain = LanguageModel(model)
@@ -114,7 +114,7 @@ def test_rows_that_begin_alike_are_read_as_one(family: str) -> None:
     beginnings_BT = TOKENS_BT[:1, :5].expand(7, -1)
     own_BT = torch.randint(1, 127, (7, 4), generator=torch.Generator().manual_seed(2))
     tokens_BT = torch.cat([beginnings_BT, own_BT], dim=1)
-    model = model_of(family)
+    model = build_model(family)
     adapted = attach(model, Lora(method="lora", rank=2, alpha=4, layers_to_transform=(2, 3)))
     language_model = LanguageModel(model, adapted.module)
 

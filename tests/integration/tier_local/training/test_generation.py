@@ -8,9 +8,7 @@ from deploy.demo import random_llama
 from tier_local.training.generation import generate_completions, greedy_config
 from tier_local.training.language_model import load_model_as_stored
 
-QUESTIONS = [
-    np.arange(start, start + length, dtype=np.int32) for start, length in ((5, 3), (40, 30), (90, 11))
-]
+PROMPTS = [np.arange(start, start + length, dtype=np.int32) for start, length in ((5, 3), (40, 30), (90, 11))]
 
 
 @pytest.fixture(scope="module")
@@ -22,16 +20,16 @@ def model(tmp_path_factory: pytest.TempPathFactory) -> PreTrainedModel:
 
 def test_an_answer_does_not_depend_on_what_shares_the_batch(model: PreTrainedModel) -> None:
     how = greedy_config(12, stop_token_ids=[256])
-    together = generate_completions(model, QUESTIONS, how)
-    assert together == [generate_completions(model, [question], how)[0] for question in QUESTIONS]
-    assert len({tuple(answer) for answer in together}) == len(QUESTIONS)
+    together = generate_completions(model, PROMPTS, how)
+    assert together == [generate_completions(model, [prompt], how)[0] for prompt in PROMPTS]
+    assert len({tuple(completion) for completion in together}) == len(PROMPTS)
 
 
 def test_an_answer_is_over_where_a_token_ends_it(model: PreTrainedModel) -> None:
-    whole = generate_completions(model, QUESTIONS, greedy_config(12, stop_token_ids=[]))
-    assert [len(answer) for answer in whole] == [12] * len(QUESTIONS)
+    whole = generate_completions(model, PROMPTS, greedy_config(12, stop_token_ids=[]))
+    assert [len(completion) for completion in whole] == [12] * len(PROMPTS)
     end = whole[1][5]
-    cut = generate_completions(model, QUESTIONS, greedy_config(12, stop_token_ids=[end]))
+    cut = generate_completions(model, PROMPTS, greedy_config(12, stop_token_ids=[end]))
     assert cut[1] == whole[1][: whole[1].index(end)]
 
 
@@ -40,6 +38,6 @@ def test_all_questions_are_answered_and_counted(
 ) -> None:
     monkeypatch.setattr("tier_local.training.generation._BATCH_ROWS", 2)
     counted: list[int] = []
-    answers = generate_completions(model, QUESTIONS, greedy_config(2, stop_token_ids=[]), counted.append)
+    completions = generate_completions(model, PROMPTS, greedy_config(2, stop_token_ids=[]), counted.append)
     assert counted == [2, 1]
-    assert all(answers)
+    assert all(completions)

@@ -62,7 +62,7 @@ def base(folder: Path) -> PreTrainedModel:
     return load_model(folder, "float32", torch.device("cpu"))
 
 
-def trained_like(tensors: Mapping[str, FloatArray], seed: int) -> dict[str, FloatArray]:
+def make_nonzero_adapter(tensors: Mapping[str, FloatArray], seed: int) -> dict[str, FloatArray]:
     """An adapter with something in all of its tensors."""
     random = np.random.RandomState(seed)
     return {
@@ -70,21 +70,21 @@ def trained_like(tensors: Mapping[str, FloatArray], seed: int) -> dict[str, Floa
     }
 
 
-def questions(count: int) -> list[Record]:
+def make_records(count: int) -> list[Record]:
     """What the text's last letter says is the answer."""
     texts = [("mno"[: 1 + i % 3] + "xy"[i % 2], i % 2) for i in range(count)]
     return [Record((Message(role="user", content=text),), label) for text, label in texts]
 
 
-def answered(records: list[Record], answers: tuple[str, str]) -> list[Record]:
+def make_conversations(records: list[Record], completions: tuple[str, str]) -> list[Record]:
     """The same questions as conversations."""
     return [
-        Record((*record.messages, Message(role="assistant", content=answers[record.stratum])), 0)
+        Record((*record.messages, Message(role="assistant", content=completions[record.stratum])), 0)
         for record in records
     ]
 
 
-def learner_of(folder: Path, spec: TaskSpec) -> tuple[Learner, Encoder]:
+def make_learner(folder: Path, spec: TaskSpec) -> tuple[Learner, Encoder]:
     encoder = Encoder(load_tokenizer(folder), spec.data)
     return Learner(folder, spec, encoder, threads=1), encoder
 
@@ -165,7 +165,7 @@ def test_initial_adapter_is_reproducible_and_changes_nothing(folder: Path) -> No
 
 
 def test_names_and_values_go_out_as_they_came_in(folder: Path) -> None:
-    tensors = trained_like(adapters.create_initial_adapter(LORA, base(folder), seed=1), seed=3)
+    tensors = make_nonzero_adapter(adapters.create_initial_adapter(LORA, base(folder), seed=1), seed=3)
     adapted = attach(base(folder), LORA)
     adapted.load(tensors)
     out = adapted.extract()
@@ -189,9 +189,11 @@ def test_an_adapter_that_does_not_fit_the_model_is_refused(
 
 
 def test_losses_do_not_depend_on_what_shares_the_batch(folder: Path, spec: TaskSpec) -> None:
-    learner, encoder = learner_of(folder, spec)
-    adapter = {"x": trained_like(adapters.create_initial_adapter(spec.adapter, base(folder), seed=1), seed=5)}
-    several = encoder.encode(questions(9)).examples
+    learner, encoder = make_learner(folder, spec)
+    adapter = {
+        "x": make_nonzero_adapter(adapters.create_initial_adapter(spec.adapter, base(folder), seed=1), seed=5)
+    }
+    several = encoder.encode(make_records(9)).examples
     together = learner.evaluate(adapter, several, lambda *_: None)["x"]
     alone = [learner.evaluate(adapter, [example], lambda *_: None)["x"] for example in several]
     assert together.loss_sums == pytest.approx(sum(one.loss_sums for one in alone), abs=1e-5)
@@ -210,12 +212,12 @@ def test_training_learns_and_the_same_seed_gives_the_same_bytes(
     training = spec.training.model_dump(mode="json") | {"steps": 40}
     spec = changed(spec, data=data, training=training)
     parent = adapters.create_initial_adapter(spec.adapter, base(folder), seed=1)
-    records = questions(24)
+    records = make_records(24)
     if kind == "chat":
-        records = answered(records, ("left", "right"))
+        records = make_conversations(records, ("left", "right"))
 
     def train(seed: str) -> tuple[bytes, float, float]:
-        learner, encoder = learner_of(folder, spec)
+        learner, encoder = make_learner(folder, spec)
         examples = encoder.encode(records).examples
         trained = learner.train(parent, examples, seed, 1, lambda *_: None)
         before, after = (
@@ -240,11 +242,11 @@ def test_what_saves_memory_changes_no_result_but_by_rounding(
 ) -> None:
     """Answers of different lengths: a mean of the parts' means would be another loss."""
     parent = adapters.create_initial_adapter(spec.adapter, base(folder), seed=1)
-    records = answered(questions(12), ("no", "yes, surely"))
+    records = make_conversations(make_records(12), ("no", "yes, surely"))
 
     def trained(**more: object) -> dict[str, FloatArray]:
         training = spec.training.model_dump(mode="json", exclude_unset=True) | {"steps": 3} | more
-        learner, encoder = learner_of(folder, changed(spec, data=CHAT, training=training))
+        learner, encoder = make_learner(folder, changed(spec, data=CHAT, training=training))
         return learner.train(parent, encoder.encode(records).examples, "s", 1, lambda *_: None).tensors
 
     plain, saving = trained(), trained(**option)
@@ -264,8 +266,8 @@ def test_a_smaller_precision_learns_too(
         spec, base_model=base_model, training=training | {"gradient_checkpointing": gradient_checkpointing}
     )
     parent = adapters.create_initial_adapter(spec.adapter, base(folder), seed=1)
-    learner, encoder = learner_of(folder, spec)
-    examples = encoder.encode(questions(24)).examples
+    learner, encoder = make_learner(folder, spec)
+    examples = encoder.encode(make_records(24)).examples
     trained = learner.train(parent, examples, "s", 1, lambda *_: None)
     assert trained.last_loss_nats < trained.first_loss_nats / 2
     assert all(tensor.dtype == np.float32 for tensor in trained.tensors.values())
@@ -274,11 +276,17 @@ def test_a_smaller_precision_learns_too(
 def test_a_hospital_can_end_the_work_within_a_batch(folder: Path, spec: TaskSpec) -> None:
     """A task may ask for batches of 4096 records that each take a second."""
     training = {"steps": 1, "batch_size": 4, "micro_batch_size": 1, "learning_rate": 0.1, "seed": 1}
-    learner, encoder = learner_of(folder, changed(spec, training=training))
+    learner, encoder = make_learner(folder, changed(spec, training=training))
     parent = adapters.create_initial_adapter(spec.adapter, base(folder), seed=1)
-    looks: list[tuple[int, int]] = []
-    learner.train(parent, encoder.encode(questions(4)).examples, "s", 1, lambda *look: looks.append(look))
-    assert looks == [(0, 1)] * 4 + [(1, 1)]
+    progress_calls: list[tuple[int, int]] = []
+    learner.train(
+        parent,
+        encoder.encode(make_records(4)).examples,
+        "s",
+        1,
+        lambda *on_progress: progress_calls.append(on_progress),
+    )
+    assert progress_calls == [(0, 1)] * 4 + [(1, 1)]
 
 
 def test_hospitals_and_rounds_have_seeds_of_their_own() -> None:
@@ -316,8 +324,8 @@ def test_the_learning_rate_goes_over_the_whole_task() -> None:
 def test_all_weights_keep_no_gradients_and_a_result_outlasts_the_next(folder: Path, spec: TaskSpec) -> None:
     spec = changed(spec, adapter={"method": "full"}, aggregation={"rule": "mean"})
     parent = adapters.create_initial_adapter(spec.adapter, base(folder), seed=1)
-    learner, encoder = learner_of(folder, spec)
-    examples, manifest = encoder.encode(questions(8)).examples, Manifest.from_tensors(parent)
+    learner, encoder = make_learner(folder, spec)
+    examples, manifest = encoder.encode(make_records(8)).examples, Manifest.from_tensors(parent)
     first = learner.train(parent, examples, "1", 1, lambda *_: None).tensors
     saved = manifest.encode(first)
     second = learner.train(first, examples, "2", 2, lambda *_: None).tensors

@@ -32,16 +32,16 @@ def write(folder: Path, family: str, **options: object) -> None:
     make_tokenizer().save_pretrained(folder)
 
 
-def cut_off(folder: Path) -> None:
+def truncate_weights(folder: Path) -> None:
     with (folder / "model.safetensors").open("r+b") as file:
         file.truncate(100_000)
 
 
-def pointed_to(folder: Path) -> None:
+def with_lfs_pointer(folder: Path) -> None:
     (folder / "model.safetensors").write_text("version https://git-lfs.github.com/spec/v1\nsize 1\n")
 
 
-def of_another_size(folder: Path) -> None:
+def with_wrong_size(folder: Path) -> None:
     config = json.loads((folder / "config.json").read_text())
     (folder / "config.json").write_text(json.dumps(config | {"intermediate_size": 96}))
 
@@ -51,7 +51,7 @@ def quantised(folder: Path) -> None:
     (folder / "config.json").write_text(json.dumps(config | {"quantization_config": {"quant_method": "fp8"}}))
 
 
-def an_adapter(folder: Path) -> None:
+def as_adapter(folder: Path) -> None:
     (folder / "config.json").rename(folder / "adapter_config.json")
 
 
@@ -61,7 +61,7 @@ def with_another_tokenizer(folder: Path) -> None:
     tokenizer.save_pretrained(folder)
 
 
-def with_no_numbers(folder: Path) -> None:
+def with_nan_weights(folder: Path) -> None:
     tensors = load_file(folder / "model.safetensors")
     save_file(
         {name: tensor * torch.nan for name, tensor in tensors.items()},
@@ -78,13 +78,13 @@ def with_half_a_template(folder: Path) -> None:
 @pytest.mark.parametrize(
     ("spoil", "reason"),
     [
-        (cut_off, "transformers cannot use the model"),
-        (pointed_to, "git lfs pull"),
-        (of_another_size, "the shape of"),
-        (an_adapter, "merge_and_unload"),
+        (truncate_weights, "transformers cannot use the model"),
+        (with_lfs_pointer, "git lfs pull"),
+        (with_wrong_size, "the shape of"),
+        (as_adapter, "merge_and_unload"),
         (quantised, "fp8.*bfloat16"),
         (with_another_tokenizer, "tokenizer does not match"),
-        (with_no_numbers, "NaN"),
+        (with_nan_weights, "NaN"),
         (with_half_a_template, "template is invalid"),
     ],
 )

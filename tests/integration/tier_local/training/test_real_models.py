@@ -36,7 +36,7 @@ OTHER_FAMILIES = (
     ),
 )
 MODELS = (MODEL, *OTHER_FAMILIES) if os.environ.get("COLLEGIUM_DEEP") == "1" else (MODEL,)
-ANSWERS = {
+COMPLETIONS = {
     "What is the capital of France?": "The capital of France is Paris.",
     "How many legs does a spider have?": "A spider has eight legs.",
 }
@@ -56,8 +56,8 @@ def test_it_writes_english_and_learns(tmp_path: Path, source: HubSource) -> None
     encoder = Encoder(tokenizer, spec.data)
     learner = Learner(folder, spec, encoder, threads=2)
     records = [
-        Record((Message(role="user", content=asked), Message(role="assistant", content=said)), 0)
-        for asked, said in ANSWERS.items()
+        Record((Message(role="user", content=asked), Message(role="assistant", content=completion)), 0)
+        for asked, completion in COMPLETIONS.items()
     ]
     examples = encoder.encode(records).examples
     trained = learner.train(parent, examples, "1", 1, lambda *_: None)

@@ -51,6 +51,6 @@ def test_an_errors_words_are_not_said() -> None:
     try:
         raise ValueError("Mrs Example, born 1950")
     except ValueError as error:
-        said = str(redact_error("the trainer trl", error))
-    assert said.startswith("the trainer trl failed: ValueError in test_trainers.py line ")
-    assert "Mrs" not in said
+        message = str(redact_error("the trainer trl", error))
+    assert message.startswith("the trainer trl failed: ValueError in test_trainers.py line ")
+    assert "Mrs" not in message

@@ -50,7 +50,7 @@ def main(grid, context):
 
 
 @dataclass
-class Setting:
+class RunsRig:
     """Runs, and a way to let them end."""
 
     runs: FlowerRuns
@@ -81,30 +81,30 @@ def command_runs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FlowerCom
 
 
 @pytest.fixture(params=["double", "flwr"])
-def setting(request: pytest.FixtureRequest) -> Setting:
+def runs_rig(request: pytest.FixtureRequest) -> RunsRig:
     if request.param == "flwr":
         runs: FlowerCommandRuns = request.getfixturevalue("command_runs")
-        return Setting(runs, lambda *_: None)
+        return RunsRig(runs, lambda *_: None)
     double = FlowerDouble()
 
     def end(run_id: str, status: RunStatus) -> None:
         double.statuses[run_id] = status
 
-    return Setting(double, end)
+    return RunsRig(double, end)
 
 
-def test_a_run_from_its_start_to_its_end(setting: Setting) -> None:
-    good, bad = setting.runs.submit(1, 2), setting.runs.submit(1, 13)
+def test_a_run_from_its_start_to_its_end(runs_rig: RunsRig) -> None:
+    good, bad = runs_rig.runs.submit(1, 2), runs_rig.runs.submit(1, 13)
     assert good != bad
-    setting.end(good, "completed")
-    setting.end(bad, "failed")
-    assert setting.status_at_the_end(good) == "completed"
-    assert setting.status_at_the_end(bad) == "failed"
+    runs_rig.end(good, "completed")
+    runs_rig.end(bad, "failed")
+    assert runs_rig.status_at_the_end(good) == "completed"
+    assert runs_rig.status_at_the_end(bad) == "failed"
 
 
-def test_a_run_that_does_not_exist(setting: Setting) -> None:
+def test_a_run_that_does_not_exist(runs_rig: RunsRig) -> None:
     with pytest.raises(FlowerRunNotFoundError):
-        setting.runs.status("12345")
+        runs_rig.runs.status("12345")
 
 
 def test_a_superlink_that_is_not_there(tmp_path: Path, command_runs: FlowerCommandRuns) -> None:
@@ -115,7 +115,7 @@ def test_a_superlink_that_is_not_there(tmp_path: Path, command_runs: FlowerComma
 
 
 @pytest.mark.parametrize(
-    ("script", "words"),
+    ("script", "fragment"),
     [
         ("echo not json", "ended with code 0: not json"),
         ('echo \'{"success": false, "error-message": "no app"}\'; exit 1', "no app"),
@@ -124,13 +124,13 @@ def test_a_superlink_that_is_not_there(tmp_path: Path, command_runs: FlowerComma
     ],
 )
 def test_answers_that_cannot_be_used(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str, words: str
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str, fragment: str
 ) -> None:
     command = tmp_path / "flwr"
     command.write_text(f"#!/bin/sh\n{script}\n")
     command.chmod(command.stat().st_mode | stat.S_IXUSR)
     monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
-    with pytest.raises(FlowerError, match=words):
+    with pytest.raises(FlowerError, match=fragment):
         FlowerCommandRuns(tmp_path, tmp_path, "hub", timeout_s=1.0).submit(1, 1)
 
 
