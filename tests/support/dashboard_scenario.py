@@ -400,11 +400,6 @@ def message(message_id: str, /, **values: object) -> str:
     return visible_text(get_translator("en")(message_id, **values))
 
 
-def message(message_id: str, /, **values: object) -> str:
-    """Return the visible text of an English dashboard message, so that tests do not depend on its wording."""
-    return visible_text(get_translator("en")(message_id, **values))
-
-
 def open_session(scenario: Scenario, role: Role, node: str | None = None) -> str:
     """Open a session for a role and return its cookie value."""
     holder = Principal(f"an-{role}", role, scenario.time_unix_s + SESSION_S, node)
