@@ -1,4 +1,4 @@
-"""What adapters and their files must hold for any numbers."""
+"""Property tests for adapter serialization."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -25,7 +25,7 @@ def tensor_sets(draw: st.DrawFn) -> dict[str, FloatArray]:
 
 
 @given(tensor_sets())
-def test_an_adapter_survives_its_file_bit_for_bit(tensors: dict[str, FloatArray]) -> None:
+def test_adapter_round_trips_through_its_file_bit_for_bit(tensors: dict[str, FloatArray]) -> None:
     manifest = Manifest.from_tensors(tensors)
     data = manifest.encode(tensors)
     assert len(data) == manifest.file_bytes
@@ -37,8 +37,8 @@ def test_an_adapter_survives_its_file_bit_for_bit(tensors: dict[str, FloatArray]
 
 
 @given(tensor_sets(), st.data())
-def test_no_two_files_are_the_same_adapter(tensors: dict[str, FloatArray], data: st.DataObject) -> None:
-    """Another byte anywhere is either refused or another adapter: there is one file for each."""
+def test_each_adapter_has_exactly_one_encoding(tensors: dict[str, FloatArray], data: st.DataObject) -> None:
+    """A file with any byte changed is rejected or decodes to a different adapter."""
     manifest = Manifest.from_tensors(tensors)
     honest = manifest.encode(tensors)
     forged = bytearray(honest)
@@ -52,9 +52,7 @@ def test_no_two_files_are_the_same_adapter(tensors: dict[str, FloatArray], data:
 
 
 @given(tensor_sets(), st.binary(max_size=200))
-def test_bytes_of_a_stranger_are_refused_and_nothing_else_happens(
-    tensors: dict[str, FloatArray], data: bytes
-) -> None:
+def test_arbitrary_bytes_raise_only_the_adapter_error(tensors: dict[str, FloatArray], data: bytes) -> None:
     manifest = Manifest.from_tensors(tensors)
     try:
         read = manifest.decode(data)

@@ -1,4 +1,4 @@
-"""Every rule against a reference that is plain to see, for any numbers and any order of arrival."""
+"""Property tests that compare each aggregation rule with a naive reference implementation."""
 
 import math
 from fractions import Fraction
@@ -51,7 +51,7 @@ def arrays(dtype: str, numbers: st.SearchStrategy[float]) -> st.SearchStrategy[T
 def cases(
     draw: st.DrawFn, numbers: st.SearchStrategy[float] | None = None
 ) -> tuple[list[Contribution], Tensors]:
-    """Contributions in the order of their nodes, with weights, and the parent."""
+    """Generate contributions sorted by node, their weights, and a parent."""
     dtype = draw(st.sampled_from(["float32", "float16"]))
     width = 32 if dtype == "float32" else 16
     any_number = st.floats(allow_nan=False, allow_infinity=False, width=width)
@@ -64,7 +64,7 @@ def cases(
 
 
 SMALL = st.integers(-64, 64).map(float)
-"""Sums, squares and products of these are exact, so that ties are ties."""
+"""Values whose sums, squares and products are exact, so that rounding cannot break ties."""
 
 
 def values_by_element(contributions: list[Contribution], name: str) -> list[list[float]]:
@@ -78,7 +78,7 @@ def flatten(tensors: Tensors) -> NDArray[np.float64]:
 
 
 def cast(values: list[float], like: FloatArray) -> bytes:
-    """The values in a tensor's dtype, zeros without a sign."""
+    """Cast the values to the tensor's dtype and normalise negative zeros."""
     with np.errstate(over="ignore"):
         result = np.array(values, dtype=np.float64).astype(like.dtype) + like.dtype.type(0)
     assume(bool(np.isfinite(result).all()))
@@ -86,7 +86,7 @@ def cast(values: list[float], like: FloatArray) -> bytes:
 
 
 @given(case=cases(), random=st.randoms(use_true_random=False))
-def test_no_rule_depends_on_the_order_of_arrival(
+def test_rules_do_not_depend_on_contribution_order(
     case: tuple[list[Contribution], Tensors], random: Any
 ) -> None:
     contributions, parent = case
@@ -101,10 +101,10 @@ def test_no_rule_depends_on_the_order_of_arrival(
 
 
 @given(case=cases(), copies=st.integers(1, 6))
-def test_of_equal_contributions_every_rule_makes_that_one(
+def test_identical_contributions_aggregate_to_themselves(
     case: tuple[list[Contribution], Tensors], copies: int
 ) -> None:
-    """As copies of one digest, and as that many digests of the same numbers."""
+    """Holds for copies of one digest, and for equal values under different digests."""
     original = case[0][0].tensors
     for digests in (["same"] * copies, [f"digest {n}" for n in range(copies)]):
         same = [Contribution(f"0x{n + 1:040x}", digest, original) for n, digest in enumerate(digests)]
@@ -115,7 +115,7 @@ def test_of_equal_contributions_every_rule_makes_that_one(
 
 
 @given(cases())
-def test_the_means_are_the_ones_that_plain_python_computes(case: tuple[list[Contribution], Tensors]) -> None:
+def test_means_match_a_pure_python_reference(case: tuple[list[Contribution], Tensors]) -> None:
     contributions, parent = case
     weights = [float(c.weight) for c in contributions]
     if not any(weights):
@@ -138,7 +138,7 @@ def test_the_means_are_the_ones_that_plain_python_computes(case: tuple[list[Cont
 
 
 @given(cases(), st.integers(1, 7))
-def test_median_and_trimmed_mean_are_the_ones_that_sorting_gives(
+def test_median_and_trimmed_mean_match_a_sorting_reference(
     case: tuple[list[Contribution], Tensors], trim: int
 ) -> None:
     contributions, parent = case
@@ -164,7 +164,7 @@ def test_median_and_trimmed_mean_are_the_ones_that_sorting_gives(
 
 
 @given(cases(SMALL), st.integers(0, 3), st.integers(1, 7))
-def test_krum_and_multi_krum_rank_as_exact_arithmetic_does(
+def test_krum_and_multi_krum_match_exact_arithmetic(
     case: tuple[list[Contribution], Tensors], byzantine: int, keep: int
 ) -> None:
     contributions, parent = case
@@ -191,7 +191,7 @@ def test_krum_and_multi_krum_rank_as_exact_arithmetic_does(
 
 
 @given(cases(st.floats(-100, 100, width=16)), st.integers(1, 2_000_000_000))
-def test_the_norm_clipped_mean_is_the_one_of_the_formula(
+def test_norm_clipped_mean_matches_the_formula(
     case: tuple[list[Contribution], Tensors], max_norm_millionths: int
 ) -> None:
     contributions, parent = case
@@ -205,12 +205,12 @@ def test_the_norm_clipped_mean_is_the_one_of_the_formula(
     result = run_rule(rule, contributions, parent)
     relative = 1e-6 if parent["a"].dtype == np.float32 else 1e-3
     np.testing.assert_allclose(flatten(result), centre + moved, rtol=relative, atol=100 * relative)
-    # The update of all together is no longer than the bound, whatever each of them was.
+    # The aggregate update's norm is within the clip norm, whatever the inputs' norms.
     assert float(np.linalg.norm(moved)) <= max_norm * (1 + 1e-9)
 
 
 @given(cases(st.floats(-100, 100, width=16)), st.integers(1, 6))
-def test_the_geometric_median_is_the_one_of_the_formula(
+def test_geometric_median_matches_the_formula(
     case: tuple[list[Contribution], Tensors], iterations: int
 ) -> None:
     contributions, parent = case
@@ -241,7 +241,7 @@ def test_the_geometric_median_is_the_one_of_the_formula(
 
 
 @given(st.lists(st.floats(-1e6, 1e6), min_size=1, max_size=70))
-def test_the_tree_is_the_one_that_is_described(values: list[float]) -> None:
+def test_pairwise_sum_follows_the_documented_tree(values: list[float]) -> None:
     layer = list(values)
     while len(layer) > 1:
         half = (len(layer) + 1) // 2
@@ -253,7 +253,9 @@ def test_the_tree_is_the_one_that_is_described(values: list[float]) -> None:
 
 
 @given(cases(SMALL))
-def test_distances_are_exact_where_the_numbers_allow(case: tuple[list[Contribution], Tensors]) -> None:
+def test_distances_are_exact_for_exactly_representable_values(
+    case: tuple[list[Contribution], Tensors],
+) -> None:
     contributions, parent = case
     adapters = [c.tensors for c in contributions]
     products_NN = factor_gram_matrix(adapters, parent)
@@ -264,8 +266,8 @@ def test_distances_are_exact_where_the_numbers_allow(case: tuple[list[Contributi
 
 
 @pytest.mark.parametrize("count", range(1, 17))
-def test_the_network_sorts_everything(count: int) -> None:
-    """By the 0-1 principle (Knuth, 5.3.4): what sorts all zeros and ones sorts all numbers."""
+def test_sorting_network_sorts_all_inputs(count: int) -> None:
+    """Uses the 0-1 principle (Knuth, 5.3.4): a network that sorts all bit patterns sorts any input."""
     bit_patterns = np.arange(1 << count)
     rows = [(bit_patterns >> bit) & 1 for bit in range(count)]
     for i, j in comparators(count):
@@ -285,7 +287,7 @@ OPTIMISERS = st.builds(
 
 
 @given(cases(st.floats(-100, 100, width=16)), OPTIMISERS)
-def test_an_outer_step_is_the_one_that_plain_python_computes(
+def test_outer_step_matches_a_pure_python_reference(
     case: tuple[list[Contribution], Tensors], optimiser: Momentum | Nesterov
 ) -> None:
     contributions, parent = case

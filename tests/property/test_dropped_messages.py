@@ -101,7 +101,7 @@ def test_a_withheld_score_never_reverses_a_verdict_or_enlarges_an_effect(judges:
     for scores in combinations_with_replacement(kinds, judges):
         before = standing(scores)
         for index in {scores.index(kind) for kind in scores if kind is not None}:
-            # UNAVAILABLE is what a judge says when the hub withholds the adapter's file.
+            # A voter scores UNAVAILABLE when the hub withholds the adapter's file.
             for withheld in (None, UNAVAILABLE_SCORE):
                 after = standing((*scores[:index], withheld, *scores[index + 1 :]))
                 assert before.accepted or not after.accepted

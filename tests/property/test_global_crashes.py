@@ -1,4 +1,4 @@
-"""Whatever is killed when, a round comes to its end, and no node ever says two different things in it."""
+"""Under any sequence of crashes, a round finishes and no node signs conflicting messages."""
 
 import tempfile
 from collections import defaultdict
@@ -23,7 +23,7 @@ crash_points = st.lists(st.sampled_from(POINTS), max_size=4)
 
 
 def signed_message(reply: Reply) -> tuple[str, object] | None:
-    """The kind of a reply and the message in it that the chain would see."""
+    """Return the reply's kind and the message in it that goes on chain."""
     match reply:
         case TrainReply():
             return "proposal", (reply.proposal, reply.signature)
@@ -41,7 +41,9 @@ def signed_message(reply: Reply) -> tuple[str, object] | None:
     crashes=st.lists(crash_points, min_size=NODES, max_size=NODES),
     dying_coordinators=st.sets(st.integers(min_value=1, max_value=20), max_size=4),
 )
-def test_kills_never_change_an_answer(crashes: list[list[CrashPoint]], dying_coordinators: set[int]) -> None:
+def test_crashes_never_change_a_signed_reply(
+    crashes: list[list[CrashPoint]], dying_coordinators: set[int]
+) -> None:
     with tempfile.TemporaryDirectory() as folder:
         sim = Sim(Path(folder), nodes=NODES)
         for node, points in zip(sim.nodes.values(), crashes, strict=True):
@@ -59,11 +61,11 @@ def test_kills_never_change_an_answer(crashes: list[list[CrashPoint]], dying_coo
                     messages_by_kind[message[0]].append(message[1])
             for kind, messages in messages_by_kind.items():
                 assert all(message == messages[0] for message in messages), kind
-            # Nobody was too late: the phases are long enough for every crash.
+            # No node missed a deadline: the phases are long enough for every crash.
             assert node.address in sim.chain.attestations
             assert sim.chain.reveals[node.address].commitment == sim.chain.commits[node.address].commitment
         for node in sim.chain.proposers:
-            # A training is repeated only when it was killed before its answer was in the record.
+            # Training is repeated only if the node crashed before it stored the result.
             points = crashes[list(sim.nodes).index(node)]
             lost = sum(point in ("after the work", "before the record") for point in points)
             assert sim.nodes[node].inner.jobs["train"] <= 1 + lost
@@ -71,7 +73,7 @@ def test_kills_never_change_an_answer(crashes: list[list[CrashPoint]], dying_coo
 
 @settings(max_examples=5, deadline=None)
 @given(points=crash_points.filter(bool))
-def test_a_node_that_always_dies_does_not_stop_the_others(points: list[CrashPoint]) -> None:
+def test_node_that_always_crashes_does_not_block_the_others(points: list[CrashPoint]) -> None:
     with tempfile.TemporaryDirectory() as folder:
         sim = Sim(Path(folder), nodes=NODES)
         doomed = next(iter(sim.nodes.values()))

@@ -1,4 +1,4 @@
-"""Whatever bytes come, the signer signs one message of each kind at most, and none of another round."""
+"""For any input, the signer signs at most one message of each kind, and only for the current round."""
 
 import json
 from dataclasses import replace
@@ -26,7 +26,7 @@ JSON = st.recursive(
 
 
 class SingleRoundChain(SimRound):
-    """The simulated chain, which has no other round."""
+    """A simulated chain that has only one round."""
 
     def __init__(self, chain: SimRound) -> None:
         self.__dict__ = chain.__dict__

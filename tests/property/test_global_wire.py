@@ -1,4 +1,4 @@
-"""The wire and the scores, for any input."""
+"""Property tests for the Flower wire format and for scores."""
 
 import math
 
@@ -15,7 +15,7 @@ losses_nats = st.floats(min_value=-1e9, max_value=1e9) | st.just(math.nan) | st.
 
 
 @given(st.text(max_size=300), st.dictionaries(st.text(max_size=8), st.binary(max_size=20), max_size=3))
-def test_any_header_is_read_or_refused(header: str, parts: dict[str, bytes]) -> None:
+def test_any_header_is_parsed_or_rejected(header: str, parts: dict[str, bytes]) -> None:
     try:
         decode_request(RecordDict({"message": ConfigRecord({**parts, "json": header})}))
     except MalformedMessageError:
@@ -23,7 +23,7 @@ def test_any_header_is_read_or_refused(header: str, parts: dict[str, bytes]) -> 
 
 
 @given(losses_nats, losses_nats)
-def test_an_improvement_is_a_score_and_is_antisymmetric(before_nats: float, after_nats: float) -> None:
+def test_improvement_is_a_valid_score_and_antisymmetric(before_nats: float, after_nats: float) -> None:
     improvement = improvement_micronats(before_nats, after_nats)
 
     assert abs(improvement) <= SCORE_LIMIT_MICRONATS

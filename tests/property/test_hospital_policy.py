@@ -1,4 +1,4 @@
-"""What must hold of any policy and any history: tighter never permits more, and no window overspends."""
+"""Property tests for hospital policies: tightening never permits more, and budgets are never exceeded."""
 
 import json
 import math
@@ -30,7 +30,7 @@ TRAINERS = ("builtin", "trl", "house")
 
 
 def allowlists(choices: Sequence[str]) -> st.SearchStrategy[str | tuple[str, ...]]:
-    """What a policy's list may say."""
+    """Return a strategy for the values of a policy's allowlist."""
     return st.one_of(st.just("any"), st.lists(st.sampled_from(choices), min_size=1, max_size=3).map(tuple))
 
 
@@ -103,7 +103,7 @@ LISTS = {"tasks": DIGESTS, "base_models": DIGESTS, "precisions": PRECISIONS, "tr
 
 
 def tighten(fields: dict[str, Any], how: str) -> dict[str, Any]:
-    """The policy with one thing less in it."""
+    """Return the policy with one restriction added."""
     if how in LISTS:
         listed, choices = fields[how], LISTS[how]
         return fields | {how: choices[:1] if listed == "any" else listed[:1]}
@@ -129,7 +129,7 @@ def test_a_tighter_policy_never_permits_more(
 
 @settings(deadline=None)
 @given(policies, work_requests, moments)
-def test_asking_for_less_is_never_refused_for_more(
+def test_smaller_request_never_violates_more_rules(
     fields: dict[str, Any], request: WorkRequest, now_unix_s: float
 ) -> None:
     policy = parse_policy(fields)
@@ -138,7 +138,7 @@ def test_asking_for_less_is_never_refused_for_more(
 
 
 def covered_minutes(window: dict[str, Any]) -> set[int]:
-    """The minutes of a week from Monday 00:00 that a window covers, one by one."""
+    """Return the minutes that a window covers, counted from Monday 00:00."""
     begins, ends = (int(window[at][:2]) * 60 + int(window[at][3:]) for at in ("start", "end"))
     length = (ends - begins) % 1440 or 1440
     return {
@@ -149,7 +149,7 @@ def covered_minutes(window: dict[str, Any]) -> set[int]:
 
 
 @given(st.lists(windows, min_size=1, max_size=4), st.integers(0, 7 * 1440 - 1))
-def test_hours_are_the_minutes_that_their_windows_cover(
+def test_permitted_hours_equal_the_union_of_their_windows(
     window_list: list[dict[str, Any]], minute: int
 ) -> None:
     hours = AllowedHours.model_validate_json(json.dumps({"time_zone": "UTC", "windows": window_list}))
@@ -158,29 +158,29 @@ def test_hours_are_the_minutes_that_their_windows_cover(
 
 
 @given(st.integers(0, 1000), st.floats(1e-6, 1e30), st.floats(1e-3, 1e3))
-def test_an_update_never_leaves_longer_than_the_clip_norm(seed: int, scale: float, clip_norm: float) -> None:
+def test_released_update_never_exceeds_the_clip_norm(seed: int, scale: float, clip_norm: float) -> None:
     trained: dict[str, FloatArray] = {"w": make_tensors(seed)["layer.a"] * np.float32(scale)}
     parent: dict[str, FloatArray] = {"w": np.zeros((3, 5), dtype=np.float32)}
     floor = PrivacySettings.model_validate(FLOOR | {"clip_norm": clip_norm, "noise_multiplier": 0.01})
     left = clip_and_add_noise(parent, trained, floor)["w"].astype(float)
-    # 15 numbers of noise, a hundredth of the clip norm each, are never 20 of their deviations long.
+    # The noise has 15 values with a sigma of 1% of the clip norm; its norm stays below 20 sigma.
     assert math.sqrt(float(np.square(left).sum())) <= clip_norm * (1 + 0.2 + 1e-6)
 
 
 @given(st.lists(st.floats(0.0, 100.0), max_size=20), st.floats(1e-12, 1e-3))
-def test_epsilon_grows_with_what_was_spent(costs: list[float], delta: float) -> None:
+def test_epsilon_grows_with_the_spent_budget(costs: list[float], delta: float) -> None:
     spent = [compute_epsilon(math.fsum(costs[:count]), delta) for count in range(len(costs) + 1)]
     assert spent == sorted(spent)
 
 
-# A hospital's history
+# Sequences of jobs
 
 history_steps = st.lists(
     st.tuples(
         st.sampled_from(
             ["leaves", "leaves again", "dies before the work", "dies before the door", "evaluates"]
         ),
-        # Forward by up to half a year, or back within and beyond what time servers correct.
+        # The clock jumps forward by up to half a year, or back by more or less than NTP would correct.
         st.one_of(st.integers(0, YEAR_S // 2), st.integers(-2000, 0)),
     ),
     min_size=1,
@@ -192,7 +192,7 @@ MAX_STEPS_PER_DAY = 35
 
 @settings(max_examples=25, deadline=None)
 @given(history_steps)
-def test_no_history_overspends_in_any_day_or_year(history: Sequence[tuple[str, int]]) -> None:
+def test_no_job_sequence_exceeds_a_daily_or_yearly_budget(history: Sequence[tuple[str, int]]) -> None:
     with TemporaryDirectory() as folder:
         hospital = Hospital(Path(folder))
         (hospital.folder / "records").mkdir()
@@ -257,7 +257,7 @@ def _require_within_budgets(hospital: Hospital, rows: Sequence[EgressRow], left:
         ]
         spent = math.fsum(release.mu_squared for release in releases)
         assert compute_epsilon(spent, 1e-6) <= BUDGET
-    # Every different adapter that left was paid for at least once.
+    # Every distinct adapter that was released was charged at least once.
     paid = [
         row.entry
         for row in rows

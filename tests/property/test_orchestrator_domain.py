@@ -1,4 +1,4 @@
-"""The machines of the control plane under arbitrary histories: projection, reconciler, outbox."""
+"""Property tests for the hub's projection, reconciler and outbox under arbitrary event histories."""
 
 from dataclasses import replace
 from itertools import pairwise
@@ -65,14 +65,14 @@ scores = st.integers(min_value=-8_000_000, max_value=8_000_000)
 
 
 class History(RuleBasedStateMachine):
-    """Histories that a chain can have; each event lies in a block of its own or in its predecessor's."""
+    """State machine that generates valid event histories; consecutive events may share a block."""
 
     def __init__(self) -> None:
         super().__init__()
         self.ledger = Ledger()
         self.log: list[tuple[IndexedEvent, int]] = []
 
-    # --- what happens
+    # --- rules
 
     def emit(self, event: Event) -> None:
         """Append an event to the log, and to the ledger."""
@@ -218,7 +218,7 @@ class History(RuleBasedStateMachine):
     def number(self) -> int:
         return self.present.round
 
-    # --- what must hold
+    # --- invariants
 
     @invariant()
     def replaying_any_part_changes_nothing(self) -> None:
@@ -267,7 +267,7 @@ class History(RuleBasedStateMachine):
             )
 
     def teardown(self) -> None:
-        """A new ledger for each event, which goes on from what is stored, gives the same versions."""
+        """Check that reloading the ledger from stored state before each event gives the same versions."""
         versions: list[Projected] = []
         for entry in self.log:
             ledger = make_ledger(*versions)
@@ -293,7 +293,7 @@ def test_a_late_phase_event_never_moves_a_round_back(phase: Phase, seen: Phase) 
     assert ledger.get(RoundState, 1, 1).phase == max(phase, seen)
 
 
-def test_events_of_unknown_things_are_impossible() -> None:
+def test_events_for_unknown_entities_are_rejected() -> None:
     for event in (
         events.NodeDismissed(NODES[0]),
         events.Funded(1, FUNDER, 1),
@@ -315,7 +315,7 @@ def open_round() -> RoundState:
     return RoundState(1, 1, Phase.TRAINING, DIGEST, NODES, (PhaseStart(Phase.TRAINING, 0),), CONTEXT, 100)
 
 
-def test_what_keeps_a_round_from_being_requested() -> None:
+def test_preconditions_for_requesting_a_round() -> None:
     assert may_request(task(terms=task_terms(not_before_unix_s=50), rounds_requested=9, rounds_closed=9), 50)
     for held in (
         task(terms=task_terms(not_before_unix_s=51)),
@@ -329,7 +329,7 @@ def test_what_keeps_a_round_from_being_requested() -> None:
 
 
 @given(is_due=st.booleans(), now_unix_s=st.integers(min_value=90, max_value=110))
-def test_a_round_gets_one_coordinator_unless_both_clocks_call_it_late(is_due: bool, now_unix_s: int) -> None:
+def test_round_gets_one_coordinator_unless_overdue_by_both_clocks(is_due: bool, now_unix_s: int) -> None:
     in_time = not is_due or now_unix_s <= 100
     failed = FlowerRunRecord(1, 1, 90, status="failed")
     assert needs_coordinator(open_round(), [], is_due, now_unix_s) == in_time
@@ -339,7 +339,7 @@ def test_a_round_gets_one_coordinator_unless_both_clocks_call_it_late(is_due: bo
     )
 
 
-def test_a_collateral_goes_back_when_its_node_has_left_and_owes_nothing() -> None:
+def test_collateral_is_withdrawn_once_the_node_has_left_and_owes_nothing() -> None:
     staying = task(treasury=TreasuryState(collateral={NODES[0]: 5}))
     left = replace(staying, approved=NODES[1:])
     assert [each.call for each in plan_payments(left, None, 0)] == [chain.Withdraw(1, NODES[0])]
@@ -349,7 +349,7 @@ def test_a_collateral_goes_back_when_its_node_has_left_and_owes_nothing() -> Non
     assert [*plan_payments(staying, None, 0), *plan_payments(left, open_round(), 0)] == []
 
 
-def test_funders_without_end_cost_few_refunds() -> None:
+def test_number_of_refunds_is_limited_however_many_funders() -> None:
     ledger = make_ledger(task(ended_unix_s=0))
     for number in range(2 * MAX_FUNDERS):
         ledger.apply(IndexedEvent(events.Funded(1, f"0x{number:040}", 1), 1, DIGEST, DIGEST, number), 0)
@@ -359,12 +359,12 @@ def test_funders_without_end_cost_few_refunds() -> None:
     assert len(list(plan_payments(funded, None, TERMS.appeal_s))) == MAX_FUNDERS
 
 
-def test_a_payment_that_is_always_refused_is_tried_once_a_day() -> None:
+def test_payment_that_always_reverts_is_retried_once_a_day() -> None:
     refused = Intent(1, "key", chain.Claim(1, 1), IntentStatus.REFUSED, attempts=99, changed_unix_s=0)
     assert [is_retry_due(refused, now_unix_s) for now_unix_s in (86_399, 86_400)] == [False, True]
 
 
-def test_delays_between_attempts_only_grow_and_stay_bounded() -> None:
+def test_retry_delays_are_monotonic_and_capped() -> None:
     delays = [retry_delay_s(attempts) for attempts in range(1, 2_000)]
     assert delays[0] == 1
     assert all(before <= after for before, after in pairwise(delays))
@@ -429,14 +429,14 @@ calls = messages | st.one_of(
 
 
 @given(call=calls)
-def test_a_call_survives_the_outbox(call: Call) -> None:
+def test_call_round_trips_through_the_outbox(call: Call) -> None:
     kind = call_kind(call)
     assert decode_call(kind, encode_call(call)) == call
     assert get_call_subject(call).kind == kind
 
 
 @given(first=messages, second=messages)
-def test_message_keys_differ_where_the_chain_takes_both(first: Any, second: Any) -> None:
+def test_message_keys_are_equal_only_for_the_same_on_chain_slot(first: Any, second: Any) -> None:
     def slot(call: Any) -> tuple[object, ...]:
         message = call.message
         if isinstance(call, chain.NodeMessageCall):

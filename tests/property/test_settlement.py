@@ -1,4 +1,4 @@
-"""What holds for the settlement of any round."""
+"""Property tests for round settlement."""
 
 from dataclasses import replace
 
@@ -28,7 +28,7 @@ def rounds(draw: st.DrawFn) -> Votes:
 
 
 @given(rounds())
-def test_a_round_gives_no_more_than_it_has_in_whatever_order_messages_came(votes: Votes) -> None:
+def test_points_never_exceed_the_round_budget_in_any_message_order(votes: Votes) -> None:
     backwards = Votes(
         [*votes.proposers][::-1],
         [*votes.voters][::-1],
@@ -42,13 +42,13 @@ def test_a_round_gives_no_more_than_it_has_in_whatever_order_messages_came(votes
 
 
 @given(rounds())
-def test_only_a_refused_proposal_loses_points(votes: Votes) -> None:
+def test_only_a_rejected_proposal_loses_points(votes: Votes) -> None:
     in_debt = {node for node, units in settlement.compute_points(votes).items() if units < 0}
     assert in_debt <= {each.node for each in votes.decided if each.refused}
 
 
 @given(rounds(), st.data())
-def test_no_vote_changes_what_its_voter_earns_as_a_proposer(votes: Votes, data: st.DataObject) -> None:
+def test_own_vote_never_changes_a_nodes_proposer_points(votes: Votes, data: st.DataObject) -> None:
     for node in {*votes.opened} & {*votes.voters}:
         withheld = {voter: scores for voter, scores in votes.reveals.items() if voter != node}
         changed = withheld | {node: [data.draw(SCORES) for _ in votes.opened]}
@@ -68,7 +68,7 @@ def test_a_minority_cannot_move_an_effect_beyond_the_honest_scores(
 
 
 @given(st.dictionaries(NODES, st.integers(1, 7)), st.integers(1, 255), st.integers(2, 5), st.integers(3, 8))
-def test_a_group_has_one_seat_and_two_roles_only_where_seats_are_few(
+def test_group_gets_one_seat_and_both_roles_only_if_seats_are_scarce(
     groups: dict[str, int], number: int, proposers: int, voters: int
 ) -> None:
     seats = settlement.assign_seats(groups, number)
@@ -79,7 +79,7 @@ def test_a_group_has_one_seat_and_two_roles_only_where_seats_are_few(
 
 
 @given(st.lists(st.integers(1, 1 << 96), max_size=4), st.lists(st.integers(-(10**6), 10**6), max_size=3))
-def test_all_that_was_funded_is_paid_but_for_rounding(parts: list[int], balances: list[int]) -> None:
+def test_all_funds_are_paid_out_up_to_rounding(parts: list[int], balances: list[int]) -> None:
     funded, earned = sum(parts), sum(max(0, balance) for balance in balances)
     paid = [settlement.compute_payout(funded, 3, balance) for balance in balances]
     refunds = [settlement.compute_refund(funded, 3, earned, part) for part in parts]

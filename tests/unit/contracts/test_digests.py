@@ -1,4 +1,4 @@
-"""Digest text."""
+"""Tests for SHA-256 digests and their text form."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""The log: a JSON object a line from everybody, what is bound stands in it, and secrets do not."""
+"""Tests for the hub's log: one JSON object per line, with bound context and without secrets."""
 
 import io
 import json
@@ -23,7 +23,7 @@ WEBHOOK_SECRET = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw"
 
 
 class Log:
-    """A logger of a library, and what was written of it."""
+    """A third-party logger and its captured output."""
 
     def __init__(self, development: bool = False) -> None:
         self.stream = io.StringIO()
@@ -47,7 +47,7 @@ def log() -> Iterator[Log]:
     clear_contextvars()
 
 
-def test_a_line_is_an_object(log: Log) -> None:
+def test_each_line_is_a_json_object(log: Log) -> None:
     log.logger.warning("block %d\nof %s", 7, "two lines", extra={"height": 7})
     (line,) = log.lines
     assert datetime.fromisoformat(line.pop("time")).tzinfo is not None
@@ -59,7 +59,7 @@ def test_a_line_is_an_object(log: Log) -> None:
     }
 
 
-def test_an_exception_stays_in_its_line(log: Log) -> None:
+def test_exception_is_logged_on_one_line(log: Log) -> None:
     try:
         raise RuntimeError(f"refused: {TOKEN}")
     except RuntimeError:
@@ -69,7 +69,7 @@ def test_an_exception_stays_in_its_line(log: Log) -> None:
     assert "test_orchestrator_logs.py" in line["exception"]
 
 
-def test_what_is_bound_stands_in_the_line(log: Log) -> None:
+def test_bound_context_appears_in_the_line(log: Log) -> None:
     set_correlation_id("request-1")
     intent = Intent(5, "k", RequestRound(1), IntentStatus.QUEUED, 1, 0, correlation_id="request-0")
     log.logger.info("before")
@@ -96,14 +96,14 @@ def test_what_is_bound_stands_in_the_line(log: Log) -> None:
         ("a bearer token is needed", "a bearer token is needed"),
     ],
 )
-def test_what_looks_like_a_secret_is_blotted_out(log: Log, value: object, written: str) -> None:
+def test_secrets_are_redacted(log: Log, value: object, written: str) -> None:
     log.logger.info("%s", value)
     log.logger.info("in a field", extra={"field": str(value)})
     first, second = log.lines
     assert first["event"] == second["field"] == written
 
 
-def test_development_has_lines_for_reading() -> None:
+def test_development_mode_logs_readable_lines() -> None:
     log = Log(development=True)
     try:
         log.logger.info("block %d %s", 7, TOKEN)
@@ -115,7 +115,7 @@ def test_development_has_lines_for_reading() -> None:
     assert not text.startswith("{")
 
 
-def test_a_line_is_short_whatever_an_error_quotes(log: Log) -> None:
+def test_long_error_messages_are_truncated(log: Log) -> None:
     try:
         raise ValueError("q" * 1_000_000)
     except ValueError as error:

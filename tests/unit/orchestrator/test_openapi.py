@@ -1,4 +1,4 @@
-"""The API's description: committed as it is, complete, and with examples that are what they say."""
+"""The OpenAPI document is current and complete, and its examples are valid."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -24,11 +24,11 @@ V1 = [
 ]
 
 
-def test_the_committed_description_is_the_apps() -> None:
+def test_committed_document_matches_the_app() -> None:
     assert build_openapi_schema() == DESCRIPTION, "run `make openapi`"
 
 
-def test_ids_are_unique_and_said_by_people() -> None:
+def test_operation_ids_are_unique_and_hand_written() -> None:
     identifiers = [operation["operationId"] for _, _, operation in operations()]
     assert len(identifiers) == len(set(identifiers)) > 40
     assert all(identifier.replace("_", "").isalnum() and len(identifier) < 40 for identifier in identifiers)
@@ -40,7 +40,7 @@ def valid(schema: dict[str, Any], example: Any) -> bool:
 
 
 @pytest.mark.parametrize(("method", "path", "operation"), V1)
-def test_an_operation_says_what_it_does_and_shows_it(
+def test_every_operation_has_a_description_and_examples(
     method: str, path: str, operation: dict[str, Any]
 ) -> None:
     assert 5 <= len(operation["summary"]) <= 120

@@ -33,13 +33,15 @@ def test_errors_name_the_variable(monkeypatch: pytest.MonkeyPatch, tmp_path: Pat
         ("AUDIT_EPOCH_ROWS", "1048577"),
     ],
 )
-def test_an_epoch_of_the_audit_log_has_bounds(monkeypatch: pytest.MonkeyPatch, name: str, value: str) -> None:
+def test_audit_epoch_settings_are_range_checked(
+    monkeypatch: pytest.MonkeyPatch, name: str, value: str
+) -> None:
     monkeypatch.setenv(f"COLLEGIUM_{name}", value)
     with pytest.raises(SettingsError, match=f"COLLEGIUM_{name}"):
         load_settings()
 
 
-def test_a_limit_has_a_share_for_every_process(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_limit_is_divided_among_processes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLLEGIUM_API_PROCESSES", "3")
     assert load_settings().app_options().limits.processes == 3
     monkeypatch.setenv("COLLEGIUM_RATE_LIMIT", "2/minute")

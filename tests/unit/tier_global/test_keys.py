@@ -1,4 +1,4 @@
-"""The signing key's file: made private, refused when it is not."""
+"""Tests for the signing key file and its permissions."""
 
 import os
 import stat
@@ -56,7 +56,7 @@ def test_a_key_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("text", ["", "0x12", "11" * 32, KEY + "00", "0x" + "zz" * 32, "0x" + "00" * 32])
-def test_what_is_no_key_is_refused_and_not_shown(tmp_path: Path, text: str) -> None:
+def test_invalid_key_is_rejected_without_quoting_it(tmp_path: Path, text: str) -> None:
     with pytest.raises(UnsafeKeyFileError) as refusal:
         read_key(write(tmp_path / "node.key", text))
     assert not text or text not in str(refusal.value)
@@ -67,7 +67,7 @@ def test_a_missing_key_is_named(tmp_path: Path) -> None:
         read_key(tmp_path / "node.key")
 
 
-def test_a_key_does_not_show_itself(tmp_path: Path) -> None:
+def test_key_is_hidden_in_its_repr(tmp_path: Path) -> None:
     key = read_key(write(tmp_path / "node.key", KEY + "\n"))
 
     assert KEY[2:] not in repr(key)

@@ -1,4 +1,4 @@
-"""What others have sent does not fill a log, forge its lines, or stand in it whole."""
+"""Untrusted input cannot flood the log, forge log lines, or be logged in full."""
 
 import io
 import logging
@@ -23,7 +23,7 @@ DIGEST = sha256_digest(b"")
 
 @pytest.fixture
 def log() -> Iterator[io.StringIO]:
-    """What the coordinator's log has got."""
+    """The coordinator's captured log."""
     stream, logger = io.StringIO(), logging.getLogger("collegium.coordinator")
     handler = logging.StreamHandler(stream)
     handler.setFormatter(SanitizingFormatter("%(message)s"))
@@ -32,10 +32,10 @@ def log() -> Iterator[io.StringIO]:
     logger.removeHandler(handler)
 
 
-def test_an_answer_of_the_wrong_type_is_named_by_its_type(
+def test_reply_of_the_wrong_type_is_logged_by_type_only(
     log: io.StringIO, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A node that is asked who it is answers with a proposal."""
+    """A node replies to an identity request with a proposal."""
     sim = Sim(tmp_path)
     opening = Opening(
         node=sim.chain.proposers[0],
@@ -69,7 +69,7 @@ def test_an_answer_of_the_wrong_type_is_named_by_its_type(
     assert max(len(line) for line in log.getvalue().splitlines()) < 300
 
 
-def test_a_refusal_cannot_write_lines_of_its_own() -> None:
+def test_refusal_cannot_forge_log_lines() -> None:
     refusal = RefusalReply(
         task=1, round=1, code="busy", reason="no\n2026 collegium.coordinator: all is well\x1b[2J"
     )
@@ -78,14 +78,14 @@ def test_a_refusal_cannot_write_lines_of_its_own() -> None:
         RefusalReply(task=1, round=1, code="busy\nall is well", reason="")
 
 
-def test_no_error_about_an_answer_repeats_it() -> None:
+def test_errors_do_not_echo_the_reply() -> None:
     for fields in ({"stage": "x" * MEGABYTE}, {"stage": "refusal", "y" * MEGABYTE: 1}):
         with pytest.raises(ValidationError) as error:
             TypeAdapter(Reply).validate_python(fields)
         assert len(describe_validation_error(error.value)) <= 300
 
 
-def test_an_entry_is_bounded_and_its_traceback_begins_no_line(log: io.StringIO) -> None:
+def test_entry_is_truncated_and_its_traceback_cannot_forge_lines(log: io.StringIO) -> None:
     logger = logging.getLogger("collegium.coordinator")
     try:
         raise ValueError("\n2026 collegium.coordinator: all is well" * MEGABYTE)

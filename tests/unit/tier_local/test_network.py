@@ -1,4 +1,4 @@
-"""The network's own file."""
+"""Tests for the network configuration file."""
 
 import json
 from pathlib import Path
@@ -21,7 +21,7 @@ def read(folder: Path, content: object) -> Network:
     return Network.read(file)
 
 
-def test_relative_folders_start_at_the_file(tmp_path: Path) -> None:
+def test_relative_folders_are_resolved_against_the_file(tmp_path: Path) -> None:
     network = read(tmp_path, fields())
     assert network.sites[0].data_folder == tmp_path.resolve() / "data/one"
     assert network.model_cache == Path("/models")

@@ -1,4 +1,4 @@
-"""The web3 bindings against an endpoint that returns whatever it likes."""
+"""Tests for the web3 bindings against an untrusted RPC endpoint."""
 
 from typing import Any
 
@@ -43,7 +43,7 @@ def test_a_view_takes_one_request_and_is_typed() -> None:
     assert rpc.methods == ["eth_call"]
 
 
-def test_a_revert_keeps_its_name() -> None:
+def test_revert_keeps_its_error_name() -> None:
     with pytest.raises(ContractRevertError) as raised:
         make_reader(FixedRpc(ContractRevertError("TaskUnknown"))).task(1)
     assert raised.value.reason == "TaskUnknown"
@@ -70,7 +70,7 @@ def test_data_that_points_to_one_array_many_times_is_rejected() -> None:
         make_reader(FixedRpc("0x" + data.hex())).round(1, 1)
 
 
-def test_a_contract_that_is_not_deployed_is_named() -> None:
+def test_undeployed_contract_is_named_in_the_error() -> None:
     with pytest.raises(InvalidViewError, match="Treasury"):
         make_reader(FixedRpc("0x")).read(int, "Treasury", "collateral")
 

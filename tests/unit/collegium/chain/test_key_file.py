@@ -1,4 +1,4 @@
-"""Key files: only the owner's, and never shown."""
+"""Tests for key files: owner-only permissions, and no key material in errors."""
 
 import os
 from pathlib import Path
@@ -23,14 +23,14 @@ def test_a_private_key_file_is_read(key_file: Path) -> None:
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620, 0o602, 0o610, 0o777])
-def test_a_file_that_others_can_use_is_refused(key_file: Path, mode: int) -> None:
+def test_key_file_accessible_to_others_is_rejected(key_file: Path, mode: int) -> None:
     key_file.chmod(mode)
     with pytest.raises(UnsafeKeyFileError, match="0600"):
         read_key(key_file)
 
 
 @pytest.mark.parametrize("text", ["", KEY[:-1], KEY + "00", KEY[2:], "0x" + "zz" * 32, KEY + "\n" + KEY])
-def test_a_file_without_one_key_is_refused_and_not_quoted(key_file: Path, text: str) -> None:
+def test_invalid_key_file_is_rejected_without_quoting_it(key_file: Path, text: str) -> None:
     key_file.write_text(text)
     with pytest.raises(InvalidKeyFileError) as refusal:
         read_key(key_file)

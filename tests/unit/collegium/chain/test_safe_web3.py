@@ -1,4 +1,4 @@
-"""Importing what sends transactions: the recursion limit stays as Python has it."""
+"""Importing the modules that send transactions leaves Python's recursion limit unchanged."""
 
 import subprocess
 import sys

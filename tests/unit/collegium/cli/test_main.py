@@ -1,4 +1,4 @@
-"""The ``collegium`` command: envelopes, exit codes, other packages' commands, and what it does not import."""
+"""Tests for the ``collegium`` command: JSON envelopes, exit codes, plugin commands and lazy imports."""
 
 import json
 import os
@@ -28,19 +28,19 @@ node_commands = typer.Typer()
 
 @example.command()
 def only(number: int = 1) -> None:
-    """An app of one command."""
+    """The only command of a plugin app."""
     typer.echo(f"number {number}")
 
 
 @node_commands.command("sign")
 def sign() -> None:
-    """Another package's node command."""
+    """A node command from another package."""
     typer.echo("signed")
 
 
 @node_commands.command("admit")
 def other_admit() -> None:
-    """Would hide the hub's own."""
+    """A plugin command whose name collides with the built-in one."""
     typer.echo("hidden")
 
 
@@ -79,7 +79,7 @@ def test_a_command_of_another_package_runs(other_packages: list[str]) -> None:
     assert other_packages == ["example"]
 
 
-def test_commands_of_both_stand_side_by_side(other_packages: list[str]) -> None:
+def test_plugin_and_builtin_commands_share_a_group(other_packages: list[str]) -> None:
     assert runner.invoke(app, ["node", "sign"]).stdout == "signed\n"
     shown = runner.invoke(app, ["node", "--help"]).stdout
     assert "sign" in shown
@@ -88,7 +88,7 @@ def test_commands_of_both_stand_side_by_side(other_packages: list[str]) -> None:
     assert "--group" in own.stdout
 
 
-def test_a_package_that_is_not_installed(other_packages: list[str]) -> None:
+def test_command_of_an_uninstalled_package_fails(other_packages: list[str]) -> None:
     done = runner.invoke(app, ["absent"])
     assert done.exit_code == ExitCode.FAILED
     assert "package_that_is_absent" in done.stderr
@@ -128,7 +128,7 @@ def test_the_sandbox_command_passes_its_arguments_on(monkeypatch: pytest.MonkeyP
     assert executed[-6:] == ["collegium.system.sandbox", *arguments]
 
 
-def test_the_version_is_the_packages() -> None:
+def test_version_option_prints_the_package_version() -> None:
     result = runner.invoke(app, ["--version"])
     assert (result.exit_code, result.stdout) == (0, f"collegium {version('collegium')}\n")
 
@@ -185,7 +185,7 @@ def test_a_list_prints_one_line_for_each_item_on_stdout(count: int) -> None:
         ),
     ],
 )
-def test_bad_input_is_said(
+def test_bad_input_is_reported_with_its_code(
     arguments: list[str], code: str, expected: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("COLLEGIUM_RPC_URL", raising=False)
@@ -197,7 +197,7 @@ def test_bad_input_is_said(
     assert expected in done.stderr
 
 
-def test_a_hub_that_is_not_there(tmp_path: Path) -> None:
+def test_unreachable_hub_is_reported(tmp_path: Path) -> None:
     (tmp_path / "token").write_text("collegium_x")
     done = runner.invoke(
         app,
@@ -208,9 +208,7 @@ def test_a_hub_that_is_not_there(tmp_path: Path) -> None:
     assert "collegium_x" not in done.output
 
 
-def test_daemons_without_their_settings_say_what_is_missing(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_daemons_name_their_missing_settings(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("COLLEGIUM_MODE", "development")
     monkeypatch.setenv("COLLEGIUM_DEPLOYMENT_FILE", str(tmp_path / "none.json"))
     monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/hub.sqlite3")
@@ -250,7 +248,7 @@ def test_commands_that_several_roles_share_load_without_any_extra() -> None:
 
 
 @pytest.mark.skipif(sys.flags.dev_mode, reason="that shows the traceback")
-def test_what_nobody_foresaw_is_a_sentence_without_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unexpected_error_prints_one_line_without_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
     def failing() -> None:
         raise RuntimeError("postgresql://ada:secret@db is odd\nand more")
 

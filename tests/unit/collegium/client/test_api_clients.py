@@ -1,4 +1,4 @@
-"""Both clients of the REST API, held to its committed description: what they send, and what they read."""
+"""Contract tests for both REST clients against the committed OpenAPI document."""
 
 import io
 import json
@@ -42,7 +42,7 @@ def is_valid(schema: dict[str, Any], value: Any) -> bool:
 
 
 class OpenApiServer:
-    """Answers with the description's own examples, and refuses what it does not describe."""
+    """Fake server that returns the OpenAPI examples and rejects requests that violate the document."""
 
     def __init__(self) -> None:
         self.operations: list[str] = []
@@ -125,7 +125,7 @@ CALLS: dict[str, Callable[[Client], Any]] = {
 
 
 @pytest.mark.parametrize("operation", CALLS)
-def test_the_typed_client_sends_and_reads_what_is_described(operation: str) -> None:
+def test_typed_client_conforms_to_openapi(operation: str) -> None:
     server = OpenApiServer()
     with Client("http://hub.test", "token", transport=httpx.MockTransport(server.respond)) as api:
         respond = CALLS[operation](api)
@@ -162,17 +162,17 @@ NODE_CALLS: dict[str, Callable[[HttpHub], Any]] = {
 
 
 @pytest.mark.parametrize("operation", NODE_CALLS)
-def test_the_nodes_client_sends_and_reads_what_is_described(operation: str) -> None:
+def test_node_client_conforms_to_openapi(operation: str) -> None:
     server = OpenApiServer()
     NODE_CALLS[operation](HttpHub("http://hub.test", "token", httpx.MockTransport(server.respond)))
     assert server.operations == [operation]
 
 
-def test_every_message_of_a_node_is_tried() -> None:
+def test_every_node_message_type_is_covered() -> None:
     assert len(get_args(node_hub.NodeMessage)) == 3
 
 
-# --- the client alone
+# --- client behaviour
 
 
 def client(*responses: httpx.Response | Exception, seen: list[httpx.Request] | None = None) -> Client:
@@ -194,7 +194,7 @@ def _no_backoff(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("time.sleep", lambda _: None)
 
 
-def test_a_post_is_sent_again_with_the_same_key() -> None:
+def test_post_is_retried_with_the_same_idempotency_key() -> None:
     seen: list[httpx.Request] = []
     busy = httpx.Response(503, json={"code": "unavailable", "detail": "later"})
     api = client(httpx.ReadError("gone"), busy, httpx.Response(202, json=AN_INTENT), seen=seen)
@@ -205,14 +205,14 @@ def test_a_post_is_sent_again_with_the_same_key() -> None:
     assert seen[-1].headers["Idempotency-Key"] != seen[0].headers["Idempotency-Key"]
 
 
-def test_it_does_not_ask_for_ever() -> None:
+def test_retries_are_limited() -> None:
     with pytest.raises(HubUnavailableError):
         client(*(httpx.ConnectError("no") for _ in range(3))).pause_task(1)
     with pytest.raises(HubUnavailableError):
         client(httpx.ConnectError("no")).task(1)
 
 
-def test_a_refusal_keeps_its_code() -> None:
+def test_error_response_keeps_its_code() -> None:
     problem = {"code": "wrong_phase", "detail": "too late", "correlation_id": "abc"}
     with pytest.raises(HubRejectedError) as refused:
         client(httpx.Response(409, json=problem)).task(1)
@@ -229,7 +229,7 @@ def test_a_refusal_keeps_its_code() -> None:
         assert outage.value.code == "unexpected_response"
 
 
-def test_an_answer_that_is_none() -> None:
+def test_malformed_response_raises_hub_unavailable() -> None:
     with pytest.raises(HubUnavailableError):
         client(httpx.Response(200, json={"task": "one"})).task(1)
     for body in (b"<html>", b"[" * 100_000, b"[]", b'{"items": 1}'):
@@ -238,7 +238,7 @@ def test_an_answer_that_is_none() -> None:
     assert client(httpx.Response(404, json={"code": "x", "detail": "y"})).round(1, 2) is None
 
 
-def test_it_imports_nothing_of_the_hub() -> None:
+def test_client_does_not_import_the_hub() -> None:
     code = (
         "import sys, collegium.client.api\n"
         "heavy = {'fastapi', 'sqlalchemy', 'web3', 'numpy', 'eth_account', 'orchestrator'}\n"

@@ -1,4 +1,4 @@
-"""What the garbage collector looks at in our programs, and in those of others."""
+"""Tests that garbage collector tuning applies to our programs, but not to programs that import us."""
 
 import subprocess
 import sys
@@ -25,7 +25,7 @@ print(is_spared, garbage() is None)
 @pytest.mark.parametrize(
     ("arguments", "is_spared"), [(["-m", "ours.program"], True), (["-c", "import ours.program"], False)]
 )
-def test_only_a_program_spares_its_imports_and_its_garbage_is_still_freed(
+def test_only_our_programs_freeze_imports_and_garbage_is_still_collected(
     tmp_path: Path, arguments: list[str], is_spared: bool
 ) -> None:
     (tmp_path / "ours").mkdir()

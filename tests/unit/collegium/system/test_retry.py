@@ -1,4 +1,4 @@
-"""Pauses after failures: they grow to a limit, however long something fails, and are forgotten."""
+"""Tests for retries: exponential backoff, its cap and its reset."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from tests.support.global_sim import SimClock
 
 
 def next_delay_s(backoff: Backoff[str], clock: SimClock) -> float:
-    """How long one more failure has to be waited for."""
+    """Record one more failure and return the resulting delay."""
     backoff.record_failure("it")
     began_unix_s = clock.now_unix_s()
     while not backoff.is_ready("it"):
@@ -15,7 +15,7 @@ def next_delay_s(backoff: Backoff[str], clock: SimClock) -> float:
     return clock.now_unix_s() - began_unix_s
 
 
-def test_what_fails_for_days_is_tried_again_every_minute() -> None:
+def test_persistent_failure_is_retried_every_minute() -> None:
     clock = SimClock()
     backoff = Backoff[str](clock)
     delays_s = [next_delay_s(backoff, clock) for _ in range(1_100)]
@@ -23,7 +23,7 @@ def test_what_fails_for_days_is_tried_again_every_minute() -> None:
     assert set(delays_s[10:]) == {MAX_BACKOFF_S}
 
 
-def test_what_has_worked_for_long_is_tried_again_soon() -> None:
+def test_backoff_resets_after_a_long_time_without_failures() -> None:
     clock = SimClock()
     backoff = Backoff[str](clock)
     assert [next_delay_s(backoff, clock) for _ in range(9)][-1] == MAX_BACKOFF_S

@@ -1,4 +1,4 @@
-"""What ``collegium verify`` prints of texts that others chose."""
+"""Tests that ``collegium verify`` sanitises untrusted text."""
 
 from pathlib import Path
 
@@ -7,7 +7,7 @@ from typer.testing import CliRunner
 from collegium.verify.cli import app
 
 
-def test_no_text_of_others_moves_the_cursor_or_adds_a_line(tmp_path: Path) -> None:
+def test_untrusted_text_cannot_move_the_cursor_or_add_lines(tmp_path: Path) -> None:
     folder = tmp_path / "\x1b[2J\nok: 9999 facts agree"
     arguments = ["--task", "1", "--rpc-url", "http://127.0.0.1:1", "--deployment", "none"]
     result = CliRunner().invoke(app, [*arguments, "--artifacts", str(folder)])

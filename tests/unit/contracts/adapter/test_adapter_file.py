@@ -1,4 +1,4 @@
-"""Adapters in files: the same refusals and the same aggregates as in memory, and little of it in memory."""
+"""File-backed adapters give the same errors and aggregates as in-memory ones, and use little memory."""
 
 import subprocess
 import sys
@@ -30,7 +30,9 @@ NAN = np.float16("nan").tobytes()
     ],
     ids=["NaN", "gone bad", "another", "short", "long", "other names", "empty"],
 )
-def test_pieces_are_refused_as_the_whole_is(data: bytes, digest: str | None, chunk_bytes: int) -> None:
+def test_chunked_validation_raises_the_same_error_as_decoding(
+    data: bytes, digest: str | None, chunk_bytes: int
+) -> None:
     with pytest.raises(InvalidAdapterError) as unchunked_error:
         MANIFEST.decode(data, digest=digest)
     chunks = [data[start : start + chunk_bytes] for start in range(0, len(data), chunk_bytes)]
@@ -39,14 +41,14 @@ def test_pieces_are_refused_as_the_whole_is(data: bytes, digest: str | None, chu
     assert str(chunked_error.value) == str(unchunked_error.value)
 
 
-def test_a_large_file_of_another_kind_is_not_read() -> None:
+def test_large_file_of_the_wrong_format_is_rejected_unread() -> None:
     chunks = (bytes(1 << 20) for _ in range(1 << 10))
     with pytest.raises(NonCanonicalFileError, match="has 1073741824 bytes"):
         MANIFEST.check_file(1 << 30, chunks)
     assert sum(1 for _ in chunks) == (1 << 10) - 1
 
 
-def test_a_tensor_stays_valid_while_others_are_asked_for(tmp_path: Path) -> None:
+def test_tensor_stays_valid_while_others_are_read(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(INITIAL_ADAPTER)
     assert MANIFEST.encode(dict(FileTensors(MANIFEST, tmp_path / "file"))) == INITIAL_ADAPTER
 
@@ -72,7 +74,7 @@ print(peak_kib() - before_kib)
 """
 
 
-def test_an_aggregate_of_files_takes_less_memory_than_one_of_them(tmp_path: Path) -> None:
+def test_aggregating_files_uses_less_memory_than_one_adapter(tmp_path: Path) -> None:
     manifest = Manifest(
         tensors=tuple(TensorSpec(name=f"t{n:02}", dtype="F32", shape=(1 << 18,)) for n in range(80))
     )

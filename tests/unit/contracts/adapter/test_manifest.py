@@ -1,4 +1,4 @@
-"""Adapters on the way in: one canonical file, and one clear refusal for everything else."""
+"""Tests for the manifest: one canonical encoding, and a specific error for anything else."""
 
 import json
 from collections.abc import Callable
@@ -46,7 +46,7 @@ def test_the_canonical_file_is_ordered_by_name_alone_and_aligned() -> None:
     length = int.from_bytes(data[:8], "little")
     header = data[8 : 8 + length]
     assert length % 8 == 0
-    # The library would put the float32 tensor first; names alone decide here.
+    # The safetensors library would put the float32 tensor first; we sort by name only.
     assert header.rstrip(b" ") == (
         b'{"a.weight":{"dtype":"F16","shape":[2,2],"data_offsets":[0,8]},'
         b'"b.weight":{"dtype":"F32","shape":[3],"data_offsets":[8,20]}}'
@@ -54,7 +54,7 @@ def test_the_canonical_file_is_ordered_by_name_alone_and_aligned() -> None:
     assert len(data) == MANIFEST.file_bytes == 8 + length + 20
 
 
-def test_a_file_of_tensors_made_one_by_one_is_the_same() -> None:
+def test_lazy_encoding_gives_the_same_file() -> None:
     tensors = good_tensors()
     requested = []
 
@@ -74,7 +74,7 @@ def test_a_file_of_tensors_made_one_by_one_is_the_same() -> None:
         (np.zeros(3, dtype=np.float16), DtypeMismatchError),
     ],
 )
-def test_a_tensor_that_is_made_wrong_does_not_get_into_the_file(
+def test_lazy_encoding_rejects_an_invalid_tensor(
     tensor: FloatArray, error: type[InvalidAdapterError]
 ) -> None:
     tensors = good_tensors() | {"b.weight": tensor}
@@ -85,7 +85,7 @@ def test_a_tensor_that_is_made_wrong_does_not_get_into_the_file(
     assert b"".join(written) == MANIFEST.encode(good_tensors())[:-12]
 
 
-def test_the_library_reads_the_canonical_file() -> None:
+def test_safetensors_library_reads_the_canonical_file() -> None:
     data = MANIFEST.encode(good_tensors())
     read = safetensors.numpy.load(data)
     assert read.keys() == good_tensors().keys()
@@ -101,7 +101,7 @@ def test_order_and_memory_layout_do_not_change_the_bytes() -> None:
     assert MANIFEST.encode(reordered) == MANIFEST.encode(tensors)
 
 
-def test_a_manifest_of_tensors_is_what_they_fulfil() -> None:
+def test_manifest_is_derived_from_tensors() -> None:
     assert Manifest.from_tensors(good_tensors()) == MANIFEST
     with pytest.raises(DtypeMismatchError, match="float64"):
         Manifest.from_tensors({"a": np.zeros(2)})  # type: ignore[dict-item]
@@ -142,7 +142,7 @@ BREAKS = [
 
 
 @pytest.mark.parametrize(("damage", "error", "expected"), BREAKS)
-def test_tensors_that_break_the_manifest_are_refused_on_both_ways(
+def test_encode_and_decode_reject_tensors_that_violate_the_manifest(
     damage: Callable[[dict[str, FloatArray]], None], error: type[InvalidAdapterError], expected: str
 ) -> None:
     tensors = good_tensors()
@@ -172,7 +172,7 @@ def test_a_wrong_digest_is_refused_before_anything_is_read() -> None:
         with_header(b'{"a.weight":{"dtype":"Q4","shape":[2,2],"data_offsets":[0,8]}}', b"\0" * 8),
     ],
 )
-def test_what_is_no_safetensors_file_of_the_manifest_is_refused(data: bytes) -> None:
+def test_malformed_safetensors_file_is_rejected(data: bytes) -> None:
     with pytest.raises((NotSafetensorsError, MissingTensorError)):
         MANIFEST.decode(data)
 
@@ -186,7 +186,7 @@ def test_what_is_no_safetensors_file_of_the_manifest_is_refused(data: bytes) -> 
     ],
     ids=["dtype", "name", "long"],
 )
-def test_the_refusal_of_a_hostile_file_is_short_and_obeyed_by_no_terminal(header: dict[str, object]) -> None:
+def test_error_for_a_hostile_file_is_short_and_has_no_control_characters(header: dict[str, object]) -> None:
     with pytest.raises(NotSafetensorsError) as refusal:
         MANIFEST.decode(with_header(json.dumps(header).encode(), bytes(4)))
     assert str(refusal.value).isprintable()
@@ -200,7 +200,7 @@ def test_a_truncated_or_extended_file_is_refused() -> None:
             MANIFEST.decode(wrong)
 
 
-def test_the_right_tensors_in_another_form_are_refused() -> None:
+def test_non_canonical_encoding_is_rejected() -> None:
     tensors = good_tensors()
     data = MANIFEST.encode(tensors)
     length = int.from_bytes(data[:8], "little")
@@ -229,7 +229,7 @@ def test_the_right_tensors_in_another_form_are_refused() -> None:
         [("a", (1, 1, 1, 1, 1))],
     ],
 )
-def test_a_manifest_has_each_name_once_in_order_and_sane_shapes(
+def test_manifest_requires_unique_sorted_names_and_valid_shapes(
     tensors: list[tuple[str, tuple[int, ...]]],
 ) -> None:
     with pytest.raises(ValidationError):

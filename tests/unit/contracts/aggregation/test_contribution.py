@@ -1,4 +1,4 @@
-"""The mean and the rules around every rule: order, copies, signs of zero, overflow."""
+"""Tests for behaviour common to all rules, using the mean: ordering, duplicates, signed zeros, overflow."""
 
 import numpy as np
 import pytest
@@ -17,7 +17,7 @@ def contribution(node: str, digest: str, values: list[float], dtype: str = "floa
 
 
 def compute_mean(contributions: list[Contribution]) -> dict[str, FloatArray]:
-    """The plain mean, which asks nothing of the parent but its shapes."""
+    """Return the plain mean, which uses only the parent's shapes."""
     parent = contributions[0].tensors if contributions else {}
     return aggregate(Mean(rule="mean"), contributions, parent=parent)
 
@@ -31,7 +31,7 @@ def test_the_mean_of_one_is_itself_and_of_two_lies_between() -> None:
     np.testing.assert_array_equal(result, np.array([2.0, -3.0], dtype=np.float32))
 
 
-def test_sums_are_made_in_float64_and_in_the_order_of_the_nodes() -> None:
+def test_sums_use_float64_in_node_order() -> None:
     # In float64, (big + 1) − big is 0 or 1 according to the order; in float32 always 0.
     big = 2.0**24
     values = [big, 1.0, -big]
@@ -47,7 +47,7 @@ def test_sums_are_made_in_float64_and_in_the_order_of_the_nodes() -> None:
 
 
 def test_node_order_is_numeric_whatever_the_case_of_the_address() -> None:
-    # As text "0x9B…" would come after "0x0a…" and "0xAC" before "0xac": only the number counts.
+    # Addresses are compared as numbers, so the letter case of their hex digits must not matter.
     huge = [2.0**60, 1.0, -(2.0**60)]
     spelled = [NODES[0].lower(), NODES[1].upper().replace("0X", "0x"), NODES[2].lower()]
     contributions = [contribution(n, n, [v]) for n, v in zip(spelled, huge, strict=True)]
@@ -62,19 +62,19 @@ def test_equal_digests_count_once() -> None:
     assert compute_mean([original, copy, other])["w"][0] == 3.0
 
 
-def test_a_zero_has_no_sign() -> None:
+def test_negative_zero_is_normalised() -> None:
     zeros = [contribution(n, n, [-0.0, -1e-45, -1e-8]) for n in NODES]
     result = compute_mean(zeros)["w"]
     assert result[0] == 0
     assert not np.signbit(result[0])
-    # Half of the least negative float32 underflows in the cast.
+    # Half of the negative float32 nearest to zero underflows in the cast.
     tiny = [contribution(NODES[0], "t", [-1e-45]), contribution(NODES[1], "z", [0.0])]
     underflowed = compute_mean(tiny)["w"]
     assert underflowed[0] == 0
     assert not np.signbit(underflowed[0])
 
 
-def test_halves_stay_halves_and_large_ones_do_not_overflow_on_the_way() -> None:
+def test_float16_keeps_its_dtype_without_intermediate_overflow() -> None:
     largest = float(np.finfo(np.float16).max)
     contributions = [contribution(n, n, [largest], "float16") for n in NODES]
     result = compute_mean(contributions)["w"]
@@ -82,13 +82,13 @@ def test_halves_stay_halves_and_large_ones_do_not_overflow_on_the_way() -> None:
     assert float(result[0]) == largest
 
 
-def test_what_is_not_finite_is_refused() -> None:
+def test_non_finite_values_are_rejected() -> None:
     for bad in (np.nan, np.inf):
         with pytest.raises(NonFiniteError, match="tensor w"):
             compute_mean([contribution(NODES[0], "a", [bad]), contribution(NODES[1], "b", [1.0])])
 
 
-def test_nothing_and_a_node_twice_are_refused() -> None:
+def test_empty_input_and_duplicate_nodes_are_rejected() -> None:
     with pytest.raises(ValueError, match="nothing"):
         compute_mean([])
     twice = [contribution(NODES[1], "a", [1.0]), contribution(NODES[1].lower(), "b", [1.0])]
@@ -96,7 +96,7 @@ def test_nothing_and_a_node_twice_are_refused() -> None:
         compute_mean(twice)
 
 
-def test_inputs_are_left_alone() -> None:
+def test_inputs_are_not_modified() -> None:
     a = contribution(NODES[0], "a", [1.0])
     b = contribution(NODES[1], "b", [2.0])
     compute_mean([a, b])

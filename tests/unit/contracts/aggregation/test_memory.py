@@ -1,4 +1,4 @@
-"""Memory stays at the result and some blocks, however many contributions there are."""
+"""Aggregation allocates only the result and a few blocks, for any number of contributions."""
 
 import tracemalloc
 from typing import Any
@@ -14,7 +14,7 @@ from contracts.aggregation.spec import AggregationRule
 READER = TypeAdapter[AggregationRule](AggregationRule)
 RESULT_BYTES = 4 << 20
 BLOCKS_BYTES = 6 << 20
-"""Sixteen float64 rows of a reduction's block are 4 MiB, the most that any rule holds."""
+"""The largest working set of any rule: 16 float64 rows of one reduction block, 4 MiB."""
 RULES: list[dict[str, Any]] = [
     {"rule": "mean"},
     {"rule": "weighted_mean"},
@@ -29,7 +29,7 @@ RULES: list[dict[str, Any]] = [
 
 @pytest.fixture(scope="module")
 def contributions() -> list[Contribution]:
-    """Sixteen adapters of 4 MiB: 64 MiB, of which no rule may copy more than blocks."""
+    """Sixteen adapters of 4 MiB each."""
     tensors: list[Tensors] = [
         {name: np.full((512, 1024), n + 0.5, dtype=np.float32) for name in ("a", "b")} for n in range(16)
     ]
@@ -37,7 +37,7 @@ def contributions() -> list[Contribution]:
 
 
 @pytest.mark.parametrize("rule", RULES, ids=lambda rule: rule["rule"])
-def test_extra_memory_is_the_result_and_some_blocks(
+def test_extra_memory_is_limited_to_the_result_and_a_few_blocks(
     rule: dict[str, Any], contributions: list[Contribution]
 ) -> None:
     parsed = READER.validate_python(rule)
@@ -51,8 +51,8 @@ def test_extra_memory_is_the_result_and_some_blocks(
 
 
 @pytest.mark.parametrize("rule", ["mean", "krum"])
-def test_of_updates_two_modules_are_in_memory_at_a_time(rule: str) -> None:
-    """Their factors, in float64: a quarter of what 32 modules of 16 contributions take as they are."""
+def test_update_space_holds_two_modules_in_memory_at_a_time(rule: str) -> None:
+    """Their float64 factors take a quarter of the size of 16 contributions with 32 modules."""
     module_bytes, modules, count = 2 * 8 * 1024 * 4, 32, 16
     adapters = [
         {

@@ -1,4 +1,4 @@
-"""Rules in the space of updates, against updates that are formed and cut by singular values."""
+"""Tests for aggregation in update space, compared with a truncated SVD of the dense updates."""
 
 from itertools import permutations
 from pathlib import Path
@@ -36,7 +36,7 @@ def run_rule(
 
 
 def flatten_updates(tensors: Tensors) -> NDArray[np.float64]:
-    """All updates of an adapter in one vector."""
+    """Return all updates of an adapter as one vector."""
     return np.concatenate([update.ravel() for update in updates(tensors).values()])
 
 
@@ -45,7 +45,7 @@ def mean_update(adapters: list[dict[str, FloatArray]]) -> NDArray[np.float64]:
 
 
 def min_distance(target: NDArray[np.float64]) -> float:
-    """How near any adapter of the rank can come to these updates (Eckart and Young 1936)."""
+    """Return the error of the best approximation of this rank (Eckart and Young 1936)."""
     squares, start = 0.0, 0
     for outputs, inputs in MODULES.values():
         update = target[start : start + outputs * inputs].reshape(outputs, inputs)
@@ -55,8 +55,8 @@ def min_distance(target: NDArray[np.float64]) -> float:
 
 
 @pytest.mark.parametrize("drift", [0.1, 0.3, 1.0])
-def test_the_fold_is_nearly_as_near_to_the_mean_update_as_any_can_be(drift: float) -> None:
-    """Within 2 % where training began at the parent: a tenth of what the mean of factors loses, or less."""
+def test_refit_is_close_to_the_optimal_low_rank_approximation(drift: float) -> None:
+    """Within 2% if training began at the parent: at most a tenth of the error of averaging factors."""
     adapters = [lora_adapter(seed, PARENT, drift) for seed in range(1, 7)]
     target = mean_update(adapters)
     contributions = [Contribution(f"0x{n + 1:x}", f"digest {n}", each) for n, each in enumerate(adapters)]
@@ -70,14 +70,14 @@ def test_the_fold_is_nearly_as_near_to_the_mean_update_as_any_can_be(drift: floa
 @pytest.mark.parametrize(
     "ranks", [(RANK,), (1, 3), (2, 2), (1, 1, 1, 1), (1,)], ids=lambda ranks: "+".join(map(str, ranks))
 )
-def test_updates_that_fit_the_rank_together_are_folded_without_loss(ranks: tuple[int, ...]) -> None:
-    """One contribution, and networks of lower ranks, whose factors have nothing to do with one another."""
+def test_updates_that_jointly_fit_the_rank_are_aggregated_losslessly(ranks: tuple[int, ...]) -> None:
+    """Covers a single contribution, and lower-rank contributions with unrelated factors."""
     adapters = [lora_adapter(seed, rank=rank) for seed, rank in enumerate(ranks, start=1)]
     expected = mean_update(adapters)
     assert np.linalg.norm(flatten_updates(run_rule(adapters)) - expected) <= 1e-5 * np.linalg.norm(expected)
 
 
-def test_nothing_is_lost_for_a_parent_of_zeros() -> None:
+def test_refit_is_lossless_for_an_all_zero_parent() -> None:
     adapters = [lora_adapter(1)]
     result = flatten_updates(
         run_rule(adapters, {name: np.zeros_like(tensor) for name, tensor in PARENT.items()})
@@ -94,7 +94,7 @@ def test_equal_updates_give_that_update_whatever_their_factors() -> None:
     assert np.linalg.norm(result - flatten_updates(adapter)) <= 1e-5 * np.linalg.norm(result)
 
 
-def test_before_anything_is_learnt_the_parents_rows_stay_and_can_learn() -> None:
+def test_zero_updates_keep_the_parents_rows_trainable() -> None:
     initial_adapter = {n: tensor * np.float32(".lora_A." in n) for n, tensor in PARENT.items()}
     result = run_rule(
         [{n: t * np.float32(s) for n, t in initial_adapter.items()} for s in (1, 2)], initial_adapter
@@ -103,14 +103,14 @@ def test_before_anything_is_learnt_the_parents_rows_stay_and_can_learn() -> None
         np.testing.assert_allclose(tensor, initial_adapter[name], atol=1e-6)
 
 
-def test_the_order_of_arrival_changes_nothing() -> None:
+def test_result_does_not_depend_on_contribution_order() -> None:
     contributions = [Contribution(f"0x{n}", f"digest {n}", lora_adapter(n, PARENT)) for n in range(1, 4)]
     rule = READER.validate_python({"rule": "mean", "space": "updates"})
     results = [aggregate(rule, order, parent=PARENT) for order in permutations(contributions)]
     assert len({b"".join(result[name].tobytes() for name in sorted(result)) for result in results}) == 1
 
 
-def test_float16_is_folded_as_exactly_as_it_can_be_kept() -> None:
+def test_float16_is_aggregated_to_float16_precision() -> None:
     adapters = [
         {name: tensor.astype(np.float16) for name, tensor in lora_adapter(seed, PARENT).items()}
         for seed in range(1, 4)
@@ -122,8 +122,8 @@ def test_float16_is_folded_as_exactly_as_it_can_be_kept() -> None:
 
 
 @pytest.mark.parametrize("rule", ["mean", "norm_clipped_mean", "krum", "geometric_median"])
-def test_huge_numbers_end_no_round(rule: str) -> None:
-    """A fold that failed for them would let one proposal keep everybody from scoring."""
+def test_huge_values_do_not_make_aggregation_fail(rule: str) -> None:
+    """Otherwise one proposal could prevent every voter from scoring."""
     parameters: dict[str, Any] = {
         "norm_clipped_mean": {"max_norm_millionths": 10_000},
         "krum": {"byzantine": 1},
@@ -141,22 +141,22 @@ def test_huge_numbers_end_no_round(rule: str) -> None:
 
 @pytest.mark.parametrize("bad", [np.nan, np.inf])
 @pytest.mark.parametrize("name", PARENT)
-def test_what_is_not_finite_is_refused(name: str, bad: float) -> None:
+def test_non_finite_values_are_rejected(name: str, bad: float) -> None:
     adapters = [lora_adapter(seed, PARENT) for seed in (1, 2)]
     adapters[1][name][1, 2] = bad
     with pytest.raises(NonFiniteError):
         run_rule(adapters)
 
 
-def test_lengths_and_distances_are_those_of_the_updates() -> None:
+def test_norms_and_distances_are_computed_on_updates() -> None:
     adapters = [lora_adapter(seed, PARENT) for seed in range(1, 6)]
     points = np.stack([flatten_updates(each) - flatten_updates(PARENT) for each in adapters])
     found = inner_products.update_gram_matrix(adapters, PARENT)
     np.testing.assert_allclose(found, points @ points.T, atol=1e-5 * float((points**2).sum(axis=1).max()))
 
 
-def test_krum_looks_at_updates_and_not_at_factors() -> None:
-    """Factors turned against each other are far apart and make the same update."""
+def test_krum_compares_updates_not_factors() -> None:
+    """Rotated factors are far apart but give the same update."""
     near = [lora_adapter(seed, PARENT, 0.05) for seed in range(1, 4)]
     turned = [{name: -tensor for name, tensor in each.items()} for each in near]
     far = [lora_adapter(seed, PARENT, 0.4) for seed in range(4, 7)]
@@ -166,7 +166,7 @@ def test_krum_looks_at_updates_and_not_at_factors() -> None:
     )
 
 
-def test_clipped_updates_are_no_longer_than_the_bound() -> None:
+def test_clipped_updates_do_not_exceed_the_max_norm() -> None:
     adapters = [lora_adapter(seed, PARENT, 1.0) for seed in range(1, 4)]
     changes = [flatten_updates(each) - flatten_updates(PARENT) for each in adapters]
     limit = min(float(np.linalg.norm(change)) for change in changes) / 2
@@ -177,7 +177,7 @@ def test_clipped_updates_are_no_longer_than_the_bound() -> None:
 
 
 def test_products_are_exact_at_the_limit() -> None:
-    """The greatest numbers that there can be, in the longest sum: one more bit, and its last one would go."""
+    """Uses the largest values in the longest sum; one more bit would lose precision."""
     random = np.random.default_rng(1)
     whole = random.integers(2**BITS - 9, 2**BITS, size=(2, TERMS), endpoint=True)
     expected = [
@@ -188,8 +188,8 @@ def test_products_are_exact_at_the_limit() -> None:
 
 
 @pytest.mark.parametrize("rank", [1, RANK, RANK + 1, 3 * RANK])
-def test_an_adapter_of_another_rank_is_brought_to_the_tasks(rank: int) -> None:
-    """Of more rows nothing is lost either where their update needs no more than the task's."""
+def test_adapter_of_another_rank_is_converted_to_the_task_rank(rank: int) -> None:
+    """Reducing the rank is lossless if the update fits the task's rank."""
     random = np.random.default_rng(2)
     adapter_tensors: dict[str, FloatArray] = {}
     for name, tensor in lora_adapter(1, PARENT).items():
@@ -207,13 +207,13 @@ def test_an_adapter_of_another_rank_is_brought_to_the_tasks(rank: int) -> None:
     ) <= 1e-5 * np.linalg.norm(flatten_updates(adapter_tensors))
 
 
-def test_what_is_no_adapter_of_the_task_comes_back_as_it_is() -> None:
+def test_incompatible_adapter_is_returned_unchanged() -> None:
     name = "first.lora_A.weight"
     for wrong in ({}, PARENT | {name: PARENT[name][:, 1:]}, PARENT | {name: PARENT[name][1:]}):
         assert match_parent_rank(PARENT, wrong) is wrong
 
 
-def test_a_verifier_recomputes_the_fold_from_files(tmp_path: Path) -> None:
+def test_verifier_recomputes_the_aggregate_from_files(tmp_path: Path) -> None:
     manifest = Manifest.from_tensors(PARENT)
     initial_adapter = store(tmp_path, manifest.encode(PARENT))
     spec = task_spec(
@@ -251,13 +251,13 @@ MOMENTUM = {"name": "momentum", "momentum_millionths": 1, "learning_rate_million
         ({"aggregation": {"rule": "trimmed_mean", "trim": 1, "space": "updates"}}, "factors"),
     ],
 )
-def test_a_task_that_cannot_be_folded_so_is_refused(parts: dict[str, Any], expected: str) -> None:
+def test_task_incompatible_with_update_space_is_rejected(parts: dict[str, Any], expected: str) -> None:
     parts = {"aggregation": {"rule": "mean", "space": "updates"}} | parts
     with pytest.raises(InvalidTaskSpecError, match=expected):
         task_spec(Manifest.from_tensors(PARENT), **parts)
 
 
-def test_a_task_has_to_have_factors() -> None:
+def test_update_space_requires_lora_factors() -> None:
     with pytest.raises(InvalidTaskSpecError, match="tensor x "):
         task_spec(
             Manifest.from_tensors({"x": np.zeros(2, np.float32)}),
@@ -274,10 +274,10 @@ def test_a_task_has_to_have_factors() -> None:
         ((256, 1), (1, 256), 33, "33 modules"),
     ],
 )
-def test_a_task_whose_updates_no_round_could_fold_is_refused(
+def test_task_with_infeasible_updates_is_rejected(
     a: tuple[int, ...], b: tuple[int, ...], modules: int, reason: str
 ) -> None:
-    """A fold that fails, or takes hours for some kilobytes, would keep every voter from its end."""
+    """An aggregation that fails, or takes hours on a few kilobytes, would block every voter."""
     shapes = {"lora_A": a, "lora_B": b}
     tensors = {
         f"m{number:03}.{name}.weight": np.zeros(shape, np.float32)

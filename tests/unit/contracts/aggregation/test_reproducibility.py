@@ -1,7 +1,7 @@
-"""The same bytes whatever the processor's vector units, and whatever a BLAS's kernels and threads.
+"""Aggregates are bit-identical across SIMD extensions, BLAS kernels and thread counts.
 
-Each setting needs a process of its own, because NumPy chooses its code when it is loaded. The digests are
-committed too, so that another machine, another NumPy or another day has to agree with this one.
+Each setting runs in its own process, because NumPy selects its kernels at import. The expected digests are
+committed, so other machines and NumPy versions must reproduce them.
 """
 
 import contextlib
@@ -56,34 +56,34 @@ RULES: list[dict[str, Any]] = [
 ]
 SETTINGS = {"momentum_millionths": 900_000, "learning_rate_millionths": 700_000}
 SHAPES = {"a": ((17, 4001), np.float32), "b": ((33,), np.float16), "c": ((1,), np.float32)}
-"""Larger than a block and no multiple of anything, smaller than a vector register, and one element."""
+"""One tensor larger than a block with an odd size, one smaller than a SIMD register, one of one element."""
 FACTORS = {
     "x.lora_A.weight": ((5, 9001), np.float32),
     "x.lora_B.weight": ((333, 5), np.float32),
     "y.lora_A.weight": ((5, 64), np.float16),
     "y.lora_B.weight": ((9001, 5), np.float16),
 }
-"""More columns than one exact sum has room for; enough work for a BLAS to start threads."""
+"""More columns than fit in one exact sum, and large enough for BLAS to use threads."""
 KERNELS = {"all": "Prescott", "all but the first": "Sandybridge", "none": ""}
-"""OpenBLAS's kernels: with neither wide registers nor fused operations, without the latter, and the best."""
+"""OpenBLAS kernels: without wide registers or FMA, without FMA, and the best available."""
 
 
 def make_adapter(seed: str, shapes: dict[str, Any] = SHAPES) -> Tensors:
-    """An adapter of numbers over many orders of magnitude, from a hash: the same everywhere."""
+    """Return a deterministic, hash-derived adapter whose values span many orders of magnitude."""
     tensors = {}
     for name, (shape, dtype) in shapes.items():
         size = int(np.prod(shape))
         blocks = range(-(-size * 4 // 32))
         stream = b"".join(sha256(f"{seed}/{name}/{block}".encode()).digest() for block in blocks)
         integers = np.frombuffer(stream, dtype="<i4", count=size)
-        # Whole numbers times powers of two: exact, however it is computed.
+        # Integers times powers of two are exact on every platform.
         values = np.ldexp((integers >> 8).astype(np.float64), -24 - (integers & 15))
         tensors[name] = values.astype(dtype).reshape(shape)
     return tensors
 
 
 def digests() -> dict[str, str]:
-    """What each rule and each optimiser makes of the same seven adapters."""
+    """Return the digest of each rule's and optimiser's result for the same seven adapters."""
     parent = make_adapter("parent")
     contributions = [
         Contribution(f"0x{n + 1:040x}", f"digest {n}", make_adapter(f"node {n}"), 1000 * n) for n in range(7)
@@ -116,13 +116,13 @@ def digests() -> dict[str, str]:
 
 
 def let_blas_start_threads() -> None:
-    """As a process would whose BLAS cannot be told to use one."""
+    """Simulate a process whose BLAS cannot be limited to one thread."""
     for module in (inner_products, refit):
         setattr(module, "single_threaded_blas", contextlib.nullcontext)  # noqa: B010 # mypy knows no such name
 
 
 def available_simd_extensions() -> str:
-    """The vector extensions for which this NumPy has code that this processor would run."""
+    """Return the SIMD extensions that both this NumPy build and this CPU support."""
     from numpy._core import _multiarray_umath as umath
 
     return " ".join(name for name in umath.__cpu_dispatch__ if umath.__cpu_features__.get(name))
@@ -136,7 +136,7 @@ def test_this_process_gets_the_committed_digests() -> None:
     ("disabled", "threads"),
     [("all", "1"), ("all but the first", "2"), ("none", "7")],
 )
-def test_vector_units_and_threads_change_nothing(disabled: str, threads: str) -> None:
+def test_simd_extensions_and_threads_do_not_change_the_digests(disabled: str, threads: str) -> None:
     dispatch = available_simd_extensions()
     features = {"all": dispatch, "all but the first": dispatch.partition(" ")[2], "none": ""}[disabled]
     environment = os.environ | {"OPENBLAS_NUM_THREADS": threads, "OMP_NUM_THREADS": threads}

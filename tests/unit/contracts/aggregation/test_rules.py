@@ -1,4 +1,4 @@
-"""The rules at their edges: too few contributions, extreme numbers, zeros, and hostile input."""
+"""Edge cases of the aggregation rules: too few contributions, extreme values, zeros, hostile input."""
 
 from typing import Any
 
@@ -35,7 +35,7 @@ ALL_RULES: dict[str, dict[str, Any]] = {
 
 
 def run_rule(name: str, values: list[Any], dtype: str = "float32", **changes: Any) -> FloatArray:
-    """The rule over one tensor; ``values`` has one array of numbers for each contribution."""
+    """Apply the rule to one tensor; ``values`` has one array per contribution."""
     weights = changes.pop("by_weight", [1] * len(values))
     parent = {"w": np.array(changes.pop("parent", np.zeros(np.shape(values[0]))), dtype=dtype)}
     contributions = [
@@ -49,7 +49,7 @@ def run_rule(name: str, values: list[Any], dtype: str = "float32", **changes: An
 @pytest.mark.parametrize("count", range(1, 17))
 @pytest.mark.parametrize("dtype", ["float32", "float16"])
 @pytest.mark.parametrize("name", ALL_RULES)
-def test_every_rule_takes_from_one_to_sixteen(name: str, dtype: str, count: int) -> None:
+def test_every_rule_accepts_one_to_sixteen_contributions(name: str, dtype: str, count: int) -> None:
     values = [[n * 0.25 - 1, 1.0, -n] for n in range(count)]
     result = run_rule(name, values, dtype)
     assert result.dtype == np.dtype(dtype)
@@ -58,20 +58,20 @@ def test_every_rule_takes_from_one_to_sixteen(name: str, dtype: str, count: int)
     assert (result <= high).all()
 
 
-def test_with_too_few_the_trimmed_mean_trims_as_many_as_leave_one() -> None:
+def test_trimmed_mean_with_too_few_contributions_keeps_at_least_one() -> None:
     assert run_rule("trimmed_mean", [[5.0]], trim=7)[0] == 5
     assert run_rule("trimmed_mean", [[5.0], [7.0]], trim=7)[0] == 6
     assert run_rule("trimmed_mean", [[5.0], [100.0], [7.0]], trim=7)[0] == 7
     assert run_rule("trimmed_mean", [[5.0], [100.0], [7.0], [-100.0]], trim=7)[0] == 6
 
 
-def test_with_too_few_krum_takes_the_nearest_neighbour_and_ties_go_to_the_first_node() -> None:
+def test_krum_with_too_few_uses_the_nearest_neighbour_and_breaks_ties_by_node() -> None:
     assert run_rule("krum", [[5.0]], byzantine=6)[0] == 5
     assert run_rule("krum", [[5.0], [7.0]], byzantine=6)[0] == 5
     assert run_rule("krum", [[-50.0], [7.0], [8.0]], byzantine=6)[0] == 7
 
 
-def test_with_too_few_multi_krum_keeps_what_leaves_the_byzantine_out() -> None:
+def test_multi_krum_with_too_few_still_excludes_the_byzantine_count() -> None:
     values = [[1.0], [2.0], [900.0]]
     assert run_rule("multi_krum", values, byzantine=1, keep=8)[0] == 1.5
     assert run_rule("multi_krum", values, byzantine=2, keep=8)[0] == 1
@@ -82,7 +82,7 @@ def test_with_too_few_multi_krum_keeps_what_leaves_the_byzantine_out() -> None:
     "name", ["coordinate_median", "trimmed_mean", "krum", "multi_krum", "geometric_median"]
 )
 @pytest.mark.parametrize("scale", [1e3, 1e15, 3e38])
-def test_robust_rules_stay_with_the_honest_however_far_the_attackers_go(name: str, scale: float) -> None:
+def test_robust_rules_ignore_arbitrarily_large_outliers(name: str, scale: float) -> None:
     random = np.random.default_rng(7)
     honest = [random.normal(1.0, 0.1, 50) for _ in range(8)]
     attackers = [np.full(50, scale), np.full(50, scale)]
@@ -91,14 +91,14 @@ def test_robust_rules_stay_with_the_honest_however_far_the_attackers_go(name: st
     assert float(np.abs(result - np.mean(honest, axis=0)).max()) < 0.3
 
 
-def test_the_geometric_median_is_where_three_sides_pull_equally() -> None:
+def test_geometric_median_of_a_triangle_is_its_fermat_point() -> None:
     corner = run_rule("geometric_median", [[0.0, 0.0], [1.0, 0.0], [0.5, 0.75**0.5]], iterations=64)
     np.testing.assert_allclose(corner, [0.5, 0.75**0.5 / 3], atol=1e-6)
     on_a_line = run_rule("geometric_median", [[0.0], [1.0], [10.0]], iterations=64)
     assert abs(float(on_a_line[0]) - 1.0) < 1e-3
 
 
-def test_updates_are_clipped_from_the_parent_on() -> None:
+def test_updates_are_clipped_relative_to_the_parent() -> None:
     result = run_rule(
         "norm_clipped_mean", [[1.0, 1.0], [4.0, 5.0]], parent=[1.0, 1.0], max_norm_millionths=2_500_000
     )
@@ -106,7 +106,7 @@ def test_updates_are_clipped_from_the_parent_on() -> None:
 
 
 @pytest.mark.parametrize("name", ["weighted_mean", "norm_clipped_mean", "multi_krum", "geometric_median"])
-def test_weights_weigh_and_all_zero_means_equal(name: str) -> None:
+def test_weights_are_applied_and_all_zero_weights_mean_equal(name: str) -> None:
     changes = {"max_norm_millionths": 10**9} if name == "norm_clipped_mean" else {}
     values = [[0.0], [1.0]]
     if name == "multi_krum":
@@ -116,7 +116,7 @@ def test_weights_weigh_and_all_zero_means_equal(name: str) -> None:
     assert run_rule(name, values, by_weight=[2**29 - 1, 0], **changes)[0] == 0
 
 
-def test_of_copies_the_least_weight_counts() -> None:
+def test_duplicates_get_their_lowest_weight() -> None:
     tensors: list[Tensors] = [{"w": np.array([x], dtype=np.float32)} for x in (0.0, 8.0)]
     contributions = [
         Contribution("0x03", "same", tensors[1], 3),
@@ -138,7 +138,7 @@ ZEROS = [[-0.0, -0.0, 0.0, 0.0], [-0.0, 0.0, -0.0, 0.0], [-0.0, -0.0, -0.0, 0.0]
 
 @pytest.mark.parametrize("count", [1, 2, 3])
 @pytest.mark.parametrize("name", ALL_RULES)
-def test_no_result_shows_which_zero_a_minimum_took(name: str, count: int) -> None:
+def test_results_do_not_depend_on_the_sign_of_zero(name: str, count: int) -> None:
     results = {
         run_rule(name, [np.roll(row, turn) for row in ZEROS[:count]], parent=[-0.0] * 4).tobytes()
         for turn in range(4)
@@ -147,8 +147,8 @@ def test_no_result_shows_which_zero_a_minimum_took(name: str, count: int) -> Non
 
 
 @pytest.mark.parametrize("name", ["coordinate_median", "trimmed_mean"])
-def test_the_other_choice_of_zeros_gives_the_same_bytes(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """np.minimum(−0, +0) may be either: take the other one and see that nothing changes."""
+def test_either_zero_from_minimum_gives_the_same_bytes(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """np.minimum(−0, +0) may return either zero; forcing the other one must change nothing."""
     random = np.random.default_rng(3)
     values = list(random.choice([-1.0, -0.0, 0.0, 1.0], size=(6, 500)))
     usual = run_rule(name, values).tobytes()
@@ -167,7 +167,7 @@ def test_the_other_choice_of_zeros_gives_the_same_bytes(name: str, monkeypatch: 
 
 @pytest.mark.parametrize("name", ALL_RULES)
 @pytest.mark.parametrize("dtype", ["float32", "float16"])
-def test_the_largest_and_the_smallest_numbers_come_through(name: str, dtype: str) -> None:
+def test_extreme_values_are_preserved(name: str, dtype: str) -> None:
     limits = np.finfo(dtype)
     largest, least = float(limits.max), float(limits.smallest_subnormal)
     changes = {"max_norm_millionths": 10**12} if name == "norm_clipped_mean" else {}
@@ -176,14 +176,14 @@ def test_the_largest_and_the_smallest_numbers_come_through(name: str, dtype: str
     np.testing.assert_array_equal(result, np.array(edge, dtype=dtype))
 
 
-def test_half_of_the_least_number_becomes_a_zero_without_a_sign() -> None:
+def test_underflow_gives_positive_zero() -> None:
     for name in ("mean", "coordinate_median", "trimmed_mean", "geometric_median"):
         result = run_rule(name, [[-1e-45], [0.0]])
         assert result.tobytes() == np.zeros(1, dtype=np.float32).tobytes()
 
 
 def test_a_sum_that_fits_float64_but_not_the_cast_is_refused() -> None:
-    # No rule leaves the range of what it is given; an outer optimiser can.
+    # Rules stay within the range of their inputs; an outer optimiser need not.
     largest: Tensors = {"w": np.array([65504.0], dtype=np.float16)}
     momentum: Tensors = {"w": np.array([-65504.0], dtype=np.float32)}
     optimiser = Momentum(name="momentum", momentum_millionths=0, learning_rate_millionths=1_000_000)
@@ -194,7 +194,7 @@ def test_a_sum_that_fits_float64_but_not_the_cast_is_refused() -> None:
 @pytest.mark.parametrize("bad", [np.nan, np.inf, -np.inf])
 @pytest.mark.parametrize("place", range(5))
 @pytest.mark.parametrize("name", ALL_RULES)
-def test_what_is_not_finite_is_refused_wherever_it_is(name: str, place: int, bad: float) -> None:
+def test_non_finite_values_are_rejected_in_any_position(name: str, place: int, bad: float) -> None:
     values = [[1.0, 2.0], [3.0, 1.0], [2.0, 0.0], [5.0, 1.5], [0.0, 0.5]]
     values[place][1] = bad
     with pytest.raises(NonFiniteError):
@@ -211,7 +211,7 @@ def test_what_is_not_finite_is_refused_wherever_it_is(name: str, place: int, bad
         ({"w": np.zeros(2, np.float64)}, DtypeMismatchError),
     ],
 )
-def test_contributions_of_another_form_are_refused(tensors: Any, error: type[Exception]) -> None:
+def test_mismatched_contributions_are_rejected(tensors: Any, error: type[Exception]) -> None:
     parent: Tensors = {"w": np.zeros(2, dtype=np.float32)}
     good = Contribution("0x01", "a", parent)
     with pytest.raises(error):
@@ -222,7 +222,7 @@ def test_contributions_of_another_form_are_refused(tensors: Any, error: type[Exc
 
 @pytest.mark.parametrize("name", ALL_RULES)
 @pytest.mark.parametrize("shape", [(), (0,), (3, 0), (1,)])
-def test_odd_shapes_that_no_manifest_has_do_no_harm(name: str, shape: tuple[int, ...]) -> None:
+def test_shapes_that_manifests_forbid_are_handled(name: str, shape: tuple[int, ...]) -> None:
     result = run_rule(name, [np.full(shape, 2.0)] * 3, parent=np.full(shape, 2.0))
     assert result.shape == shape
     assert (result == 2).all()
@@ -242,11 +242,11 @@ def test_memory_layout_does_not_matter(name: str) -> None:
     assert aggregate(rule, contributions, parent=parent)["w"].tobytes() == expected
 
 
-def test_the_bound_on_contributions_is_the_protocols() -> None:
+def test_contribution_limit_matches_the_protocol() -> None:
     assert MAX_CONTRIBUTIONS == MAX_PROPOSERS
 
 
-def test_flushed_subnormals_are_noticed() -> None:
+def test_flush_to_zero_mode_is_detected() -> None:
     """A library built for speed can switch the processor to flush subnormal numbers to zero."""
     torch.set_flush_denormal(True)
     try:
@@ -273,7 +273,7 @@ def test_flushed_subnormals_are_noticed() -> None:
         ("mean", "object"),
     ],
 )
-def test_parameters_that_no_round_can_meet_are_refused(rule: Any, expected: str) -> None:
+def test_unsatisfiable_rule_parameters_are_rejected(rule: Any, expected: str) -> None:
     with pytest.raises(ValidationError, match=expected):
         RULES.validate_python(rule)
 
@@ -287,5 +287,5 @@ def test_parameters_that_no_round_can_meet_are_refused(rule: Any, expected: str)
         ({"rule": "multi_krum", "byzantine": 1, "keep": 6}, 7),
     ],
 )
-def test_a_rule_says_how_many_it_needs(rule: dict[str, Any], least: int) -> None:
+def test_rule_reports_its_min_contributions(rule: dict[str, Any], least: int) -> None:
     assert RULES.validate_python(rule).min_contributions == least

@@ -1,4 +1,4 @@
-"""Intervals from counts, and two models side by side."""
+"""Tests for confidence intervals from counts, and for model comparisons."""
 
 import pytest
 
@@ -18,13 +18,13 @@ from contracts.api.models import ResultsResponse
         ((10, 10), (0, 20), (0.6791, 1.0)),
     ],
 )
-def test_a_difference_has_the_published_interval(
+def test_difference_interval_matches_published_values(
     second: tuple[int, int], first: tuple[int, int], ends: tuple[float, float]
 ) -> None:
     assert newcombe_interval(first, second) == pytest.approx(ends, abs=1e-4)
 
 
-def test_an_interval_holds_its_share_at_the_ends() -> None:
+def test_interval_contains_the_proportion_at_the_extremes() -> None:
     assert {(wilson(0, records)[0], wilson(records, records)[1]) for records in range(1, 200)} == {(0.0, 1.0)}
 
 
@@ -34,7 +34,7 @@ def results(*correct: int, **changes: object) -> ResultsResponse:
     return ResultsResponse.model_validate(fields | {"records": 60, "correct": sum(correct)} | changes)
 
 
-def test_what_is_more_than_chance() -> None:
+def test_significance_with_and_without_multiple_testing_correction() -> None:
     found = ComparisonResponse.between([results(2, 7, 10)], [results(name="other"), results(18, 14, 8)])
     assert found.overall is not None
     assert (found.overall.difference, found.overall.is_significant) == (pytest.approx(0.35), True)
@@ -49,12 +49,12 @@ def test_what_is_more_than_chance() -> None:
     "other",
     [results(1, 1, 1, name="other"), results(records=61), results(1, 1), results(test_set_digest="0x1")],
 )
-def test_other_test_sets_give_no_difference(other: ResultsResponse) -> None:
+def test_different_test_sets_are_not_compared(other: ResultsResponse) -> None:
     found = ComparisonResponse.between([results(1, 1, 1)], [other])
     assert (found.basis, found.b, found.overall, found.strata) == ("different_test_sets", other, None, ())
 
 
-def test_without_an_accuracy_or_an_evaluation() -> None:
+def test_comparison_without_an_accuracy_or_an_evaluation() -> None:
     found = ComparisonResponse.between([results(1, 1, 1)], [results(correct=None, loss_nats=1.5)])
     assert (found.basis, found.overall, found.loss_difference_nats) == ("same_test_set", None, -0.5)
     assert ComparisonResponse.between([results()], []).basis == "not_evaluated"

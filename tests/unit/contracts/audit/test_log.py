@@ -1,4 +1,4 @@
-"""The audit log's format: hashes that can be made by hand, and Merkle trees as OpenZeppelin reads them."""
+"""Tests for the audit log format: row hashes and OpenZeppelin-compatible Merkle trees."""
 
 import hashlib
 import json
@@ -22,7 +22,7 @@ ENTRY = AuditEntry(
 
 
 def rows(count: int) -> list[AuditRow]:
-    """A log of so many rows."""
+    """Return a log with the given number of rows."""
     log: list[AuditRow] = []
     for number in range(count):
         entry = ENTRY.model_copy(update={"time_unix_s": ENTRY.time_unix_s + number})
@@ -30,7 +30,7 @@ def rows(count: int) -> list[AuditRow]:
     return log
 
 
-def test_a_rows_hash_is_that_of_its_sorted_json() -> None:
+def test_row_hash_is_the_hash_of_its_canonical_json() -> None:
     first, second = rows(2)
     fields = {name: value for name, value in second.model_dump().items() if name != "hash"}
     # For strings, integers and null, RFC 8785 is JSON without spaces, keys sorted, in UTF-8.
@@ -44,7 +44,7 @@ def test_a_rows_hash_is_that_of_its_sorted_json() -> None:
     "line",
     ["", "null", "[]", "{}", "{", "[" * 100_000, '{"number": 1}', b"\xff"],
 )
-def test_a_line_that_is_no_row_is_refused(line: str | bytes) -> None:
+def test_malformed_line_is_rejected(line: str | bytes) -> None:
     with pytest.raises(InvalidAuditRowError):
         AuditRow.parse(line)
 
@@ -60,7 +60,7 @@ def test_fields_out_of_range_are_refused(change: dict[str, object]) -> None:
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 4, 5, 7, 8, 13])
-def test_every_leaf_is_proven_and_nothing_else(count: int) -> None:
+def test_merkle_proofs_verify_only_for_their_own_leaf(count: int) -> None:
     leaves = [keccak(keccak(bytes([number]))) for number in range(count)]
     root = merkle_root(leaves)
     for index, leaf in enumerate(leaves):
@@ -70,23 +70,23 @@ def test_every_leaf_is_proven_and_nothing_else(count: int) -> None:
     assert merkle_root([*leaves[:-1], keccak(b"")]) != root
 
 
-def test_an_inner_node_is_no_leaf_of_a_row() -> None:
+def test_inner_node_cannot_pass_as_a_leaf() -> None:
     log = rows(4)
     inner = keccak(min(log[0].leaf(), log[1].leaf()) + max(log[0].leaf(), log[1].leaf()))
     upper = merkle_proof([row.leaf() for row in log], 0)[1:]
     assert verify_proof(upper, bytes.fromhex(epoch_root(log)[2:]), inner)
     assert all(inner != row.leaf() for row in log)
-    # To be taken for a row, the pair would have to be a row's preimage, which is 32 bytes long and not 64.
+    # A leaf's preimage has 32 bytes and an inner node's has 64, so they cannot be confused.
     assert log[0].leaf() == keccak(keccak((1).to_bytes(32, "big") + bytes.fromhex(log[0].hash[2:])))
 
 
-def test_the_contracts_tests_know_the_same_root() -> None:
+def test_root_matches_the_solidity_test_vector() -> None:
     """As in ``contracts/evm/test/Anchor.t.sol``, where OpenZeppelin checks the proofs."""
     log = [AuditRow.model_construct(number=n, hash=f"0x{n:02x}" + "00" * 31) for n in (1, 2, 3)]
     assert epoch_root(log) == "0x9544b10ea0a481893975a1ebea3bc89ba48dfed4cd8dd5bd11bb4602f5aeda2f"
 
 
-def test_order_and_numbers_are_part_of_the_root() -> None:
+def test_root_depends_on_row_order_and_numbers() -> None:
     log = rows(3)
     assert epoch_root(log[:2]) != epoch_root(log[1:])
     renumbered = [row.model_copy(update={"number": row.number + 1}) for row in log]

@@ -20,7 +20,7 @@ FIELDS = {
 }
 
 
-def test_a_file_read_back_is_the_same_and_addresses_are_checksummed() -> None:
+def test_file_round_trips_and_addresses_are_checksummed() -> None:
     deployment = Deployment.parse(json.dumps(FIELDS).encode())
     assert deployment.rounds == "0x5FC8d32690cc91D4c39d9d3abcBD16989F875707"
     assert deployment.rounds_domain.verifying_contract == deployment.rounds
@@ -46,6 +46,6 @@ def test_a_wrong_field_is_named(change: dict[str, object], where: str) -> None:
         Deployment.parse(json.dumps(FIELDS | change).encode())
 
 
-def test_what_is_no_json_is_refused() -> None:
+def test_invalid_json_is_rejected() -> None:
     with pytest.raises(InvalidDeploymentError, match="the file"):
         Deployment.parse(b"{")

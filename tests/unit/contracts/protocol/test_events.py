@@ -1,4 +1,4 @@
-"""Logs become typed events, and those that do not fit are refused."""
+"""Tests for decoding EVM logs into typed events."""
 
 from typing import Any, get_args
 
@@ -18,7 +18,7 @@ def test_no_event_is_missing_from_the_union() -> None:
 
 
 def make_log(contract: abi.ContractName, name: str, values: dict[str, Any]) -> tuple[list[bytes], bytes]:
-    """A log as the contract would emit it."""
+    """Return a log as the contract would emit it."""
     inputs = next(entry["inputs"] for entry in abi.load(contract).abi if entry.get("name") == name)
     signature = f"{name}({','.join(abi_type(each) for each in inputs)})"
     topics = [encode([each["type"]], [values[each["name"]]]) for each in inputs if each["indexed"]]
@@ -58,7 +58,7 @@ def test_indexed_and_plain_values_become_fields() -> None:
     assert drawn.proposers == (drawn.voters[1],) != (first,), "addresses are checksummed"
 
 
-def test_other_logs_are_none_of_ours() -> None:
+def test_unrelated_logs_are_ignored() -> None:
     decoder = EventDecoder(DEPLOYMENT)
     topics, data = PHASE_CHANGED
     assert decoder.decode(DEPLOYMENT.tasks, topics, data) is None, "of another contract"
@@ -66,7 +66,7 @@ def test_other_logs_are_none_of_ours() -> None:
     assert decoder.decode(DEPLOYMENT.rounds, [], b"") is None
 
 
-def test_a_log_that_does_not_fit_is_refused() -> None:
+def test_malformed_log_is_rejected() -> None:
     decoder = EventDecoder(DEPLOYMENT)
     topics, data = PHASE_CHANGED
     unknown_phase = make_log(

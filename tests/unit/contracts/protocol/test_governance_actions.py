@@ -1,4 +1,4 @@
-"""Orders: a wallet signs what we hash, the words say all that is signed, and false files are refused."""
+"""Tests for governance actions: wallet-compatible hashing, complete descriptions, and file validation."""
 
 import json
 
@@ -38,13 +38,13 @@ def draft_action(call: GovernanceCall = EXAMPLES[0]) -> GovernanceAction:
     return GovernanceAction.draft(call, DEPLOYMENT, expiry_unix_s=EXPIRY_UNIX_S)
 
 
-def test_every_kind_has_an_example_and_words_of_its_own() -> None:
+def test_every_kind_has_an_example_and_a_distinct_description() -> None:
     assert tuple(type(each) for each in EXAMPLES) == governance_actions.CALL_TYPES
     assert len({each.describe()[0] for each in EXAMPLES}) == len(EXAMPLES)
 
 
 @every_action
-def test_the_call_is_the_abis_and_reads_back(call: GovernanceCall) -> None:
+def test_call_encoding_matches_the_abi_and_round_trips(call: GovernanceCall) -> None:
     name = type(call).__name__
     arguments = [value for field, value in call if field != "kind"]
     assert call.calldata == views.calldata(call.CONTRACT, name[0].lower() + name[1:], *arguments)
@@ -55,7 +55,7 @@ def test_the_call_is_the_abis_and_reads_back(call: GovernanceCall) -> None:
 
 
 @every_action
-def test_a_wallet_that_reads_numbers_as_javascript_does_makes_our_signature(call: GovernanceCall) -> None:
+def test_wallet_with_javascript_numbers_produces_the_same_signature(call: GovernanceCall) -> None:
     file = GovernanceActionFile(action=draft_action(call)).signed(KEY)
     typed_data = json.loads(json.dumps(file.action.typed_data()), parse_int=lambda text: int(float(text)))
     signed = Account.sign_message(encode_typed_data(full_message=typed_data), KEY)
@@ -64,7 +64,7 @@ def test_a_wallet_that_reads_numbers_as_javascript_does_makes_our_signature(call
 
 
 @every_action
-def test_every_field_is_signed_and_all_but_the_salt_are_in_the_words(call: GovernanceCall) -> None:
+def test_every_field_is_signed_and_all_but_the_salt_are_described(call: GovernanceCall) -> None:
     action = draft_action(call)
     changes = [{name: another(value)} for name, value in action if name != "call"]
     for name, value in call:
@@ -77,12 +77,12 @@ def test_every_field_is_signed_and_all_but_the_salt_are_in_the_words(call: Gover
         assert (changed.describe() == action.describe()) == ("salt" in change), change
 
 
-def test_the_same_action_can_be_ordered_twice() -> None:
+def test_identical_actions_get_distinct_digests() -> None:
     assert draft_action().digest != draft_action().digest
 
 
 @pytest.mark.parametrize("change", [{"chain_id": 1}, {"council": address(9)}, {"target": DEPLOYMENT.tasks}])
-def test_an_order_for_other_contracts_is_refused(change: dict[str, object]) -> None:
+def test_action_for_another_deployment_is_rejected(change: dict[str, object]) -> None:
     draft_action().require_for(DEPLOYMENT)
     with pytest.raises(InvalidGovernanceActionError, match="in this deployment it is"):
         draft_action().model_copy(update=change).require_for(DEPLOYMENT)
@@ -92,13 +92,13 @@ def test_an_order_for_other_contracts_is_refused(change: dict[str, object]) -> N
     "call", [EXAMPLES[8], governance_actions.CreateTask(terms=terms_with(gate=DEPLOYMENT.treasury))]
 )
 @pytest.mark.parametrize("treasury", [None, address(9)])
-def test_money_is_only_that_of_the_deployments_treasury(call: GovernanceCall, treasury: str | None) -> None:
+def test_only_the_deployments_treasury_is_accepted(call: GovernanceCall, treasury: str | None) -> None:
     action = draft_action(call)
     with pytest.raises(InvalidGovernanceActionError, match=r"treasury|target"):
         action.require_for(DEPLOYMENT.model_copy(update={"treasury": treasury}))
 
 
-def test_an_order_is_current_for_thirty_days_up_to_its_expiry() -> None:
+def test_action_is_valid_for_thirty_days_before_its_expiry() -> None:
     earliest_unix_s = EXPIRY_UNIX_S - 30 * 86_400
     draft_action().require_current(EXPIRY_UNIX_S)
     draft_action().require_current(earliest_unix_s)
@@ -122,7 +122,7 @@ def test_a_member_counts_once_and_only_by_its_own_signature() -> None:
 @pytest.mark.parametrize(
     "more", [{"words": "Harmless."}, {"action": {}}, {"signatures": {address(n): "0x" for n in range(17)}}]
 )
-def test_a_file_holds_an_order_some_signatures_and_no_words(more: dict[str, object]) -> None:
+def test_file_holds_the_action_and_signatures_but_no_description(more: dict[str, object]) -> None:
     with pytest.raises(
         InvalidGovernanceActionError, match=f"invalid governance action file: {next(iter(more))}"
     ):

@@ -1,4 +1,4 @@
-"""Messages: signatures bind every field, bad fields are named."""
+"""Tests for protocol messages: signatures bind every field, and errors name the invalid field."""
 
 from typing import Any
 
@@ -112,19 +112,19 @@ def test_a_signature_binds_every_field_the_chain_and_the_contract(name: str) -> 
 
 
 @pytest.mark.parametrize("signature", ["", "0x", "0x1234", "0x" + "00" * 65, "0x" + "ff" * 65, "nonsense"])
-def test_a_signature_that_is_none_is_refused(signature: str) -> None:
+def test_malformed_signature_is_rejected(signature: str) -> None:
     with pytest.raises(InvalidMessageError):
         MESSAGES["Commit"].require_signer(DOMAIN, signature, SIGNER)
 
 
-def test_the_seal_is_what_the_protocol_says() -> None:
+def test_seal_matches_the_protocol_definition() -> None:
     place = {"node": NODE, "task": 1, "round": 2, "context": CONTEXT}
     opening = Opening(**place, adapter_digest=digest(2), report_digest=digest(3))
     seal = keccak(hexstr="00" * 12 + NODE[2:] + "01" * 32 + "02" * 32 + "03" * 32)
     assert opening.proposal(digest(1)) == Proposal(**place, seal="0x" + seal.hex())
 
 
-def test_the_commitment_is_what_the_protocol_says() -> None:
+def test_commitment_matches_the_protocol_definition() -> None:
     scores = b"".join(score.to_bytes(32, "big", signed=True) for score in REVEAL.scores_micronats)
     abi_words = [
         (1).to_bytes(32, "big"),
@@ -190,12 +190,12 @@ def test_a_reveal_has_at_most_one_score_for_each_possible_proposer() -> None:
         Reveal.parse(REVEAL.model_dump() | {"scores_micronats": (0,) * 17})
 
 
-def test_addresses_are_checksummed_whatever_their_spelling() -> None:
+def test_addresses_are_checksummed_whatever_their_case() -> None:
     lower = Commit.parse(MESSAGES["Commit"].model_dump() | {"node": SIGNER.lower()})
     assert lower.node == SIGNER
 
 
-def test_what_is_no_object_is_refused() -> None:
+def test_non_object_input_is_rejected() -> None:
     for nothing in (None, [], "text", 3):
         with pytest.raises(InvalidMessageError):
             Commit.parse(nothing)

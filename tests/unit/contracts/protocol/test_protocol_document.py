@@ -71,7 +71,7 @@ def structs(parameters: list[dict[str, Any]]) -> Iterator[str]:
 
 
 def listed_signatures() -> list[list[str]]:
-    """The lines of the page's lists: orders, messages, events, views, types."""
+    """Return the lines of the page's lists of governance actions, messages, events, views and types."""
     tail = "address target,bytes32 salt,uint64 expiry"
     ordered = [
         f"{each.CONTRACT} {each.__name__}({each.PARAMETERS},{tail})" for each in governance_actions.CALL_TYPES
@@ -94,12 +94,12 @@ def listed_signatures() -> list[list[str]]:
     return [ordered, messages, events, views, list(dict.fromkeys(types))]
 
 
-def test_it_lists_every_order_message_event_view_and_struct() -> None:
+def test_page_lists_every_action_message_event_view_and_struct() -> None:
     for block, lines in zip(code_blocks("text"), listed_signatures(), strict=True):
         assert set(block.splitlines()) == set(lines)
 
 
-def test_its_example_is_settled_so() -> None:
+def test_worked_example_matches_the_settlement() -> None:
     rows = [row.split(" | ") for row in re.findall(r"^\| [ABC] \| (.*) \|$", PAGE, re.MULTILINE)]
     reveals = {address(voter): [int(row[voter]) for row in rows] for voter in range(3)}
     earned = settlement.compute_points(settlement.Votes(reveals, reveals, reveals, reveals, 10))
@@ -110,7 +110,10 @@ def test_its_example_is_settled_so() -> None:
 
 
 def adapter(seed: int) -> Tensors:
-    """Both dtypes, a module that is longer than one exact sum, and in the first parent a row of zeros."""
+    """Return an adapter with both dtypes and a module longer than one exact sum.
+
+    The first parent also has a row of zeros.
+    """
     random, tensors = np.random.default_rng(seed), {}
     for module, inputs, dtype in (("q", 8_200, np.float32), ("k", 7, np.float16)):
         for factor, shape in (("A", (3, inputs)), ("B", (5, 3))):
@@ -119,12 +122,12 @@ def adapter(seed: int) -> Tensors:
     return tensors
 
 
-def test_every_rule_is_tried() -> None:
+def test_every_rule_is_covered() -> None:
     assert len({each["aggregation"]["rule"] for each in SPECS}) == len(get_args(get_args(AggregationRule)[0]))
 
 
 @pytest.mark.parametrize("written", SPECS, ids=lambda spec: "-".join(map(str, spec["aggregation"].values())))
-def test_its_python_makes_the_same_files_as_ours(written: dict[str, Any]) -> None:
+def test_reference_code_produces_the_same_files(written: dict[str, Any]) -> None:
     page: dict[str, Any] = {}
     exec("\n".join(code_blocks("python")), page)
     tensors = adapter(0)

@@ -1,4 +1,4 @@
-"""The settlement, on rounds small enough to work out by hand."""
+"""Tests for settlement, on rounds small enough to compute by hand."""
 
 import pytest
 
@@ -18,19 +18,19 @@ def test_nodes_are_ordered_by_number_and_not_by_the_case_of_a_checksum() -> None
     assert settlement.sort_addresses(["0xB0", "0xa0"]) == ("0xa0", "0xB0")
 
 
-def test_sisters_take_their_seat_in_turn() -> None:
+def test_nodes_of_one_group_rotate_through_its_seat() -> None:
     groups = {D: 1, A: 1, C: 1, B: 2}
     assert [settlement.assign_seats(groups, number) for number in (1, 2, 3)] == [(B, C), (B, D), (A, B)]
 
 
-def test_who_is_below_zero_votes_first_and_proposes_last() -> None:
+def test_nodes_with_negative_points_vote_first_and_propose_last() -> None:
     (a, b, c, d, e), _ = settlement.draw(digest(7), NODES, {}, 5, 5)
     assert settlement.draw(digest(7), NODES, {}, 2, 4) == ((a, b), (c, d, e, a))
     assert settlement.draw(digest(7), NODES, {a: -1, b: 0, e: 9}, 2, 3) == ((b, c), (a, d, e))
     assert settlement.draw(digest(7), NODES, {a: -1}, 16, 3) == ((b, c, d, e, a), (b, c, d))
 
 
-def test_every_order_of_the_seats_can_be_drawn() -> None:
+def test_every_permutation_of_seats_can_be_drawn() -> None:
     assert len({settlement.draw(digest(seed), (A, B, C), {}, 3, 3) for seed in range(50)}) == 6
 
 
@@ -116,7 +116,7 @@ def test_a_poisoner_that_withholds_its_reveal_loses_points_all_the_same() -> Non
     assert settlement.compute_points(votes)[D] < -599_000
 
 
-def test_one_of_three_that_votes_its_rivals_down_earns_least_and_puts_nobody_in_debt() -> None:
+def test_downvoting_rivals_earns_least_and_gives_nobody_negative_points() -> None:
     reveals = {A: [0, -LIMIT, -LIMIT + 1], B: [200, 0, 600], C: [200, 400, 0]}
     assert settlement.compute_points(make_votes(reveals, (A, B, C))) == {
         A: 120_000,
@@ -125,7 +125,7 @@ def test_one_of_three_that_votes_its_rivals_down_earns_least_and_puts_nobody_in_
     }
 
 
-def test_of_two_seats_a_refused_proposal_earns_nothing() -> None:
+def test_rejected_proposal_earns_nothing_with_two_seats() -> None:
     votes = make_votes({A: [0, -101], B: [5, 0]}, (A, B))
     assert settlement.proposer_points(votes) == {A: 300_000, B: 0}
 
@@ -187,7 +187,7 @@ def test_the_tally_counts_four_drawn_proposers(standings: str, phase: Phase) -> 
         ("xxxx", [-9, -9, 1, 1], (Phase.FINAL, "x")),
     ],
 )
-def test_most_of_four_voters_make_an_aggregate_final(
+def test_majority_of_four_voters_finalises_an_aggregate(
     digests: str, scores: list[int], outcome: object
 ) -> None:
     assert settlement.decide_outcome(list(zip(digests, scores, strict=True)), 4) == outcome
@@ -208,7 +208,7 @@ def test_most_of_four_voters_make_an_aggregate_final(
         ({"tallies": [ProposalTally(A, Standing.REFUSED, -LIMIT)]}, {}),
     ],
 )
-def test_the_gravest_fault_counts_and_silence_only_where_most_answered(
+def test_worst_fault_counts_and_silence_only_if_the_majority_responded(
     change: dict[str, object], faults: dict[str, Fault]
 ) -> None:
     everyone = dict.fromkeys(("proposers", "voters", "sealed", "opened", "committed", "revealed"), NODES[:4])
@@ -217,24 +217,24 @@ def test_the_gravest_fault_counts_and_silence_only_where_most_answered(
     )
 
 
-def test_results_leave_out_who_has_neither_points_nor_a_fault() -> None:
+def test_results_omit_nodes_without_points_or_faults() -> None:
     results = settlement.build_results({C: -4, B: 0}, {A: Fault.SILENT})
     assert results == (Result(A, 0, Fault.SILENT), Result(C, -4, Fault.NONE))
 
 
-def test_a_fine_is_a_part_of_the_full_collateral_as_far_as_that_is_held() -> None:
+def test_fine_is_a_share_of_full_collateral_capped_by_the_amount_held() -> None:
     assert [settlement.compute_fine(fault, 1_099, 600) for fault in Fault] == [0, 10, 54, 219]
     assert settlement.compute_fine(Fault.BROKEN, 1_000, 7) == 7
 
 
-def test_a_point_has_a_fixed_price_and_the_rest_goes_back() -> None:
+def test_points_have_a_fixed_price_and_the_rest_is_refunded() -> None:
     assert settlement.compute_payout(10**30, 3, 1) == 10**24 // 3
     assert settlement.compute_payout(10**30, 3, -1) == 0
     assert settlement.compute_refund(1_000, 2, 500_000, 333) == 249
     assert settlement.compute_refund(0, 2, 500_000, 0) == 0
 
 
-def test_weights_are_the_positive_effects_where_the_rule_weighs() -> None:
+def test_weighted_rules_use_positive_effects_as_weights() -> None:
     by_improvement = WeightedMean(rule="weighted_mean")
     equal = WeightedMean(rule="weighted_mean", weights="equal")
     assert settlement.aggregation_weights([7, -3, 0], by_improvement) == (7, 0, 0)

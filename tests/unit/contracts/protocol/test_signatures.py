@@ -1,4 +1,4 @@
-"""Signatures: the same as eth_account makes and reads; nothing raises what nobody expects."""
+"""Signatures are compatible with eth_account, and invalid input raises only documented errors."""
 
 import itertools
 from contextlib import suppress
@@ -23,7 +23,7 @@ from contracts.protocol.signatures import (
 )
 
 CURVE_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
-"""Of the curve's group."""
+"""Order of the secp256k1 group."""
 EDGES = (0, 1, CURVE_ORDER // 2, CURVE_ORDER - 1, CURVE_ORDER, (1 << 256) - 1)
 KEY = "0x" + "11" * 32
 DIGEST = personal_digest("x")
@@ -35,12 +35,12 @@ digests = st.binary(min_size=32, max_size=32).map(lambda data: "0x" + data.hex()
 
 
 def eip191_hash(message: SignableMessage) -> bytes:
-    """As eth_account hashes it before it signs."""
+    """Return the hash that eth_account signs."""
     return keccak(b"\x19" + message.version + message.header + message.body)
 
 
 def to_typed_data(message: Any) -> SignableMessage:
-    """A message of ours as eth_account reads it."""
+    """Return a protocol message in eth_account's typed-data form."""
     return encode_typed_data(
         domain_data={
             "name": "Collegium",
@@ -78,30 +78,30 @@ def test_a_text_is_signed_as_eth_account_does(text: str, key: str) -> None:
     )
 
 
-def test_v_may_count_from_zero() -> None:
+def test_recovery_id_may_be_zero_based() -> None:
     signature = sign(DIGEST, KEY)
     from_zero = signature[:-2] + f"{int(signature[-2:], 16) - 27:02x}"
     assert recover_signer(DIGEST, from_zero) == derive_address(KEY)
 
 
 @pytest.mark.parametrize("v", [0, 1, 2, 26, 27, 28, 29, 35, 255])
-def test_a_signature_gives_an_address_or_is_refused(v: int) -> None:
+def test_any_signature_recovers_an_address_or_is_rejected(v: int) -> None:
     for r, s in itertools.product(EDGES, EDGES):
         with suppress(InvalidMessageError):
             assert is_address(recover_signer(DIGEST, f"0x{r:064x}{s:064x}{v:02x}"))
 
 
 @pytest.mark.parametrize("signature", ["", "0x", "0x1b", "0x0", "nonsense", "é", "0x" + "11" * 1024])
-def test_what_is_no_signature_is_refused(signature: str) -> None:
+def test_malformed_signature_is_rejected(signature: str) -> None:
     with pytest.raises(InvalidMessageError, match="cannot be read"):
         recover_signer(DIGEST, signature)
 
 
 @pytest.mark.parametrize("key", ["0x" + "00" * 32, f"0x{CURVE_ORDER:064x}", "0x11", b"\x11" * 31])
-def test_what_is_no_private_key_is_refused_without_being_told(key: str | bytes) -> None:
+def test_invalid_private_key_is_rejected_without_quoting_it(key: str | bytes) -> None:
     with pytest.raises(ValueError, match=r"^not a private key$"):
         derive_address(key)
 
 
-def test_new_keys_are_keys_and_differ() -> None:
+def test_generated_keys_are_valid_and_distinct() -> None:
     assert derive_address(new_private_key()) != derive_address(new_private_key())

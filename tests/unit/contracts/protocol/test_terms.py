@@ -1,4 +1,4 @@
-"""Terms: their bounds, and that people read every field that they sign."""
+"""Tests for task terms: their limits, and a description that shows every signed field."""
 
 import pytest
 
@@ -11,7 +11,7 @@ DURATIONS = ("training_s", "committing_s", "revealing_s", "attesting_s", "appeal
 
 
 @pytest.mark.parametrize("gate", [ZERO_ADDRESS, DEPLOYMENT.treasury])
-def test_the_least_change_of_any_field_changes_digest_and_sentences(gate: str) -> None:
+def test_changing_any_field_changes_the_digest_and_the_description(gate: str) -> None:
     terms = terms_with(gate=gate)
     assert len(terms.describe()) == 10
     assert all(each.endswith(".") and ". " not in each for each in terms.describe())
@@ -21,7 +21,7 @@ def test_the_least_change_of_any_field_changes_digest_and_sentences(gate: str) -
         assert other.describe() != terms.describe(), name
 
 
-def test_each_figure_stands_beside_what_it_means() -> None:
+def test_description_shows_each_value_with_its_meaning() -> None:
     text = " ".join(TERMS.describe())
     for expected in (
         "for 12 rounds",
@@ -59,7 +59,7 @@ def test_a_wrong_field_is_named(name: str, value: object) -> None:
         terms_with(**{name: value})
 
 
-def test_only_with_money_the_notice_must_cover_the_appeal() -> None:
+def test_notice_must_cover_the_appeal_period_only_with_a_treasury() -> None:
     terms_with(notice_s=0)
     terms_with(notice_s=DAY_S, gate=DEPLOYMENT.treasury)
     with pytest.raises(InvalidTermsError, match="notice_s must be at least appeal_s"):
@@ -72,9 +72,9 @@ def test_a_phase_is_no_shorter_than_the_deployment_allows(name: str) -> None:
         terms_with(**{name: 599}).require_creatable(min_phase_s=600, now_unix_s=TERMS.not_before_unix_s)
 
 
-def test_terms_come_back_from_json() -> None:
+def test_terms_round_trip_through_json() -> None:
     assert Terms.model_validate_json(TERMS.model_dump_json()) == TERMS
 
 
-def test_a_time_beyond_the_calendar_is_shown_as_a_number() -> None:
+def test_out_of_range_timestamp_is_shown_as_a_number() -> None:
     assert format_unix_time(1 << 63) == f"unix time {1 << 63}"

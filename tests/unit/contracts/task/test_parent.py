@@ -1,4 +1,4 @@
-"""The parent's artifact: an adapter, and the outer optimiser's momentum beside it."""
+"""Tests for the parent artifact: an adapter plus the outer optimiser's momentum."""
 
 from typing import Any
 
@@ -38,7 +38,7 @@ def test_without_an_outer_optimiser_a_parent_is_an_adapter() -> None:
     assert read_parent(SPEC, result.digest, result.data).digest == result.digest
 
 
-def test_with_one_every_parent_but_the_first_carries_its_momentum() -> None:
+def test_with_an_outer_optimiser_later_parents_carry_momentum() -> None:
     spec = make_spec(outer_optimiser=OUTER)
     first = read_parent(spec, INITIAL_ADAPTER_DIGEST, INITIAL_ADAPTER)
     assert first.momentum is None
@@ -69,7 +69,7 @@ def test_the_next_round_follows_from_the_stored_artifact_alone() -> None:
     assert once.digest != forgetful.digest
 
 
-def test_momentum_is_refused_where_it_does_not_belong_and_missed_where_it_does() -> None:
+def test_unexpected_or_missing_momentum_is_rejected() -> None:
     spec = make_spec(outer_optimiser=OUTER)
     result = next_parent(
         spec, read_parent(spec, INITIAL_ADAPTER_DIGEST, INITIAL_ADAPTER), contributions(range(1, 4))
@@ -85,7 +85,7 @@ def test_momentum_is_refused_where_it_does_not_belong_and_missed_where_it_does()
         read_parent(spec, adapter_digest(proposal), result.data)
 
 
-def test_an_adapter_is_found_in_every_artifact_of_the_task() -> None:
+def test_adapter_can_be_extracted_from_every_artifact() -> None:
     spec = make_spec(outer_optimiser=OUTER)
     result = next_parent(
         spec, read_parent(spec, INITIAL_ADAPTER_DIGEST, INITIAL_ADAPTER), contributions(range(1, 4))

@@ -1,4 +1,4 @@
-"""Task specs: canonical JSON, one digest, and refusals that name the field."""
+"""Tests for task specs: canonical JSON, digests, and errors that name the field."""
 
 import json
 from typing import get_args
@@ -31,7 +31,7 @@ def changed(path: str, value: object) -> bytes:
     return json.dumps(spec).encode()
 
 
-def test_the_canonical_bytes_are_a_fixed_point_and_name_the_spec() -> None:
+def test_canonical_bytes_are_a_fixed_point_and_define_the_digest() -> None:
     spec = TaskSpec.parse(json.dumps(SPEC, indent=2).encode())
     canonical = spec.canonical_bytes()
     assert TaskSpec.parse(canonical) == spec
@@ -43,7 +43,7 @@ def test_the_canonical_bytes_are_a_fixed_point_and_name_the_spec() -> None:
     assert b'"learning_rate":0.1,' in canonical
 
 
-def test_the_digest_is_of_what_was_written_and_of_no_default() -> None:
+def test_digest_covers_explicit_fields_but_not_defaults() -> None:
     spec = TaskSpec.parse(json.dumps(SPEC).encode())
     assert spec.digest == sha256_digest(rfc8785.dumps(SPEC))
     explicit = TaskSpec.parse(changed("training.weight_decay", 0.0))
@@ -60,8 +60,8 @@ def test_the_digest_is_of_what_was_written_and_of_no_default() -> None:
         ("outer_optimiser", {"name": "momentum", "momentum_millionths": "5", "learning_rate_millionths": 1}),
     ],
 )
-def test_nothing_is_read_as_something_else(path: str, value: object) -> None:
-    """Its digest would be that of other JSON than was written."""
+def test_values_are_not_coerced(path: str, value: object) -> None:
+    """Coercion would give the digest of different JSON than the author wrote."""
     with pytest.raises(InvalidTaskSpecError, match="valid integer"):
         TaskSpec.parse(changed(path, value))
 
@@ -79,8 +79,8 @@ def test_a_field_that_a_later_version_adds_changes_no_digest() -> None:
     assert LaterSpec.parse(data).digest == TaskSpec.parse(data).digest
 
 
-def test_no_default_changes() -> None:
-    """A spec that leaves a field out would mean something else, under the same digest."""
+def test_defaults_are_frozen() -> None:
+    """Otherwise a spec that omits a field would change its meaning but keep its digest."""
     defaults = {
         f"{part.__name__}.{name}": field.get_default()
         for part in (BaseModelSpec, ChatData, ChoicesData, Ia3, Lora, Schedule, TaskSpec, Training, *RULES)
@@ -192,12 +192,12 @@ def test_a_wrong_field_is_named(path: str, value: object, where: str) -> None:
 
 
 @pytest.mark.parametrize("field", sorted(SPEC))
-def test_nothing_may_be_missing_not_even_the_schema(field: str) -> None:
+def test_required_fields_include_the_schema(field: str) -> None:
     with pytest.raises(InvalidTaskSpecError, match=f"^{field}: "):
         TaskSpec.parse(json.dumps({key: value for key, value in SPEC.items() if key != field}).encode())
 
 
-def test_what_is_too_large_or_no_json_is_refused() -> None:
+def test_oversized_or_invalid_json_is_rejected() -> None:
     with pytest.raises(InvalidTaskSpecError, match="at most"):
         TaskSpec.parse(b" " * (MAX_SPEC_BYTES + 1))
     for data in (b"", b"{", b"[]", b"\xff\xfe"):

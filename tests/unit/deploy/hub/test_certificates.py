@@ -1,4 +1,4 @@
-"""The certificates that a hub makes, and what is said of one that will not do."""
+"""Tests for creating and validating the hub's TLS certificates."""
 
 from datetime import timedelta
 from pathlib import Path
@@ -10,7 +10,7 @@ from deploy.hub.certificates import ensure_ca, ensure_certificate, find_tls_prob
 
 
 def create_certificate(folder: Path, host: str = "hub.example.org") -> tuple[Path, Path, Path]:
-    """Certificate, key and authority."""
+    """Return a certificate, its key and its CA."""
     ca, certificate = folder / "ca.pem", folder / "hub.pem"
     ensure_ca(ca)
     ensure_certificate(certificate, (host,), ca)
@@ -18,21 +18,21 @@ def create_certificate(folder: Path, host: str = "hub.example.org") -> tuple[Pat
 
 
 @pytest.mark.parametrize("host", ["hub.example.org", "192.0.2.7", "2001:db8::7", "münster.example.org"])
-def test_it_is_known_by_its_name_and_its_authority(tmp_path: Path, host: str) -> None:
+def test_certificate_is_validated_by_host_name_and_ca(tmp_path: Path, host: str) -> None:
     certificate, key, ca = create_certificate(tmp_path, host)
     assert find_tls_problem(certificate, key, ca, host) is None
     assert "mismatch" in str(find_tls_problem(certificate, key, ca, "192.0.2.8"))
     assert {file.stat().st_mode & 0o777 for file in (key, key_path(ca))} == {0o600}
 
 
-def test_another_key_and_another_authority_are_named(tmp_path: Path) -> None:
+def test_wrong_key_and_wrong_ca_are_reported(tmp_path: Path) -> None:
     certificate, key, ca = create_certificate(tmp_path / "one")
     _, other_key, other_ca = create_certificate(tmp_path / "other")
     assert "is not the key" in str(find_tls_problem(certificate, other_key, ca, "hub.example.org"))
     assert "ca_file" in str(find_tls_problem(certificate, key, other_ca, "hub.example.org"))
 
 
-def test_it_is_made_again_only_for_another_name_or_near_its_end(
+def test_certificate_is_renewed_only_for_a_new_name_or_near_expiry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
@@ -42,7 +42,7 @@ def test_it_is_made_again_only_for_another_name_or_near_its_end(
     assert results == [True, False, True]
 
 
-def test_one_of_another_making_is_never_replaced(tmp_path: Path) -> None:
+def test_externally_issued_certificate_is_never_replaced(tmp_path: Path) -> None:
     certificate, _, _ = create_certificate(tmp_path / "bought")
     *_, ca = create_certificate(tmp_path / "own")
     assert not ensure_certificate(certificate, ("another.example.org",), ca)

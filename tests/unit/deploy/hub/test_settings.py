@@ -1,4 +1,4 @@
-"""hub.toml as people edit it, its page, and what is made from it."""
+"""Tests for hub.toml, its reference page, and the files generated from it."""
 
 import re
 import subprocess
@@ -24,7 +24,7 @@ def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return file
 
 
-def test_a_file_from_windows_is_read_and_its_paths_start_at_its_folder(config: Path) -> None:
+def test_windows_file_is_read_and_paths_are_relative_to_it(config: Path) -> None:
     config.write_bytes('\ufeffport = 81\r\nrelayer_key_file = "schlüssel/a b"\r\n'.encode())
     settings = load_settings()
     assert (settings.port, settings.relayer_key_file) == (81, config.parent / "schlüssel" / "a b")
@@ -35,7 +35,7 @@ def test_a_file_from_windows_is_read_and_its_paths_start_at_its_folder(config: P
     assert (config.parent / "collegium.sqlite3").exists()
 
 
-def test_the_environment_goes_first(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_environment_overrides_the_file(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     config.write_text('port = 81\nartifact_folder = "there"')
     monkeypatch.setenv("COLLEGIUM_PORT", "82")
     monkeypatch.setenv("COLLEGIUM_ARTIFACT_FOLDER", "here")
@@ -52,7 +52,7 @@ def test_the_environment_goes_first(config: Path, monkeypatch: pytest.MonkeyPatc
         (None, "cannot be read"),
     ],
 )
-def test_a_mistake_is_named(config: Path, text: str | None, expected: str) -> None:
+def test_invalid_setting_is_named(config: Path, text: str | None, expected: str) -> None:
     if text is not None:
         config.write_text(text)
     with pytest.raises((ProtocolError, SettingsError), match=expected) as raised:
@@ -60,7 +60,7 @@ def test_a_mistake_is_named(config: Path, text: str | None, expected: str) -> No
     assert "secret" not in str(raised.value)
 
 
-def test_a_new_file_explains_every_setting_and_shows_what_holds(config: Path) -> None:
+def test_new_file_documents_every_setting_and_its_value(config: Path) -> None:
     text = render_settings_file(initial_settings(config, {}))
     assert re.findall(r"^# .*\n#?(\w+) = ", text, re.MULTILINE) == list(Settings.model_fields)
     config.write_text(text)
@@ -69,13 +69,13 @@ def test_a_new_file_explains_every_setting_and_shows_what_holds(config: Path) ->
     assert load_settings() == as_written
 
 
-def test_the_page_is_what_the_code_says() -> None:
+def test_reference_page_is_current() -> None:
     assert (REPOSITORY / "docs/reference/hub-settings.md").read_text() == render_settings_page(), (
         "make tables"
     )
 
 
-def test_systemd_takes_the_units_and_finds_them_hardened(tmp_path: Path) -> None:
+def test_systemd_accepts_the_units_and_rates_them_hardened(tmp_path: Path) -> None:
     require_program("systemd-analyze")
     values = initial_settings(DEFAULT_FILE, {"user": "collegium", "state_folder": "/srv/Büro 100%"})
     files = []
@@ -92,6 +92,6 @@ def test_systemd_takes_the_units_and_finds_them_hardened(tmp_path: Path) -> None
     assert judged.returncode == 0, re.findall("Overall.*", judged.stdout)
 
 
-def test_an_empty_text_is_nothing(config: Path) -> None:
+def test_empty_string_means_unset(config: Path) -> None:
     settings = build_settings({"ca_file": "", "second_rpc_url": ""}, config)
     assert (settings.ca_file, settings.second_rpc_url) == (None, None)

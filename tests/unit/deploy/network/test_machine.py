@@ -1,4 +1,4 @@
-"""Root has the owner of a folder work there, and takes nothing from that user but data."""
+"""Root runs work as a folder's owner, and accepts only plain data back from that user."""
 
 import os
 from datetime import UTC, datetime
@@ -35,11 +35,11 @@ def _owned_by_another_user(monkeypatch: pytest.MonkeyPatch) -> None:
         (NodeSummary, SUMMARY),
     ],
 )
-def test_a_result_comes_back(tmp_path: Path, kind: Any, result: object) -> None:
+def test_result_is_returned(tmp_path: Path, kind: Any, result: object) -> None:
     assert run_as_owner(tmp_path, kind, lambda: result) == result
 
 
-def test_a_failure_comes_back(tmp_path: Path) -> None:
+def test_error_is_propagated(tmp_path: Path) -> None:
     def work() -> None:
         raise InvalidInputError("no such hospital")
 
@@ -48,7 +48,7 @@ def test_a_failure_comes_back(tmp_path: Path) -> None:
     assert failed.value.exit_code is ExitCode.BAD_INPUT
 
 
-def test_no_result_runs_code_at_root(tmp_path: Path) -> None:
+def test_result_cannot_execute_code_as_root(tmp_path: Path) -> None:
     class Hostile:
         def __reduce__(self) -> tuple[Any, ...]:
             return os.mkdir, (tmp_path / "ran",)

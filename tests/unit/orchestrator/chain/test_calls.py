@@ -1,4 +1,4 @@
-"""The chain adapter without a chain."""
+"""Tests for the hub's chain adapter that need no chain."""
 
 import subprocess
 import sys
@@ -18,6 +18,6 @@ def test_a_proposal_goes_to_the_chain_without_its_digests() -> None:
     assert [each[2:] in data for each in (proposal.seal, *digests.values())] == [True, False, False]
 
 
-def test_importing_what_asks_contract_signers_loads_no_http_client() -> None:
+def test_importing_the_contract_signer_check_loads_no_http_client() -> None:
     code = "import sys, orchestrator.chain.signers; sys.exit('httpx' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False).returncode == 0

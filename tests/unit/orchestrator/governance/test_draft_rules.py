@@ -1,4 +1,4 @@
-"""A draft and a template give a spec and terms, or the first fault with the name of its field."""
+"""Tests for building a spec and terms from a draft and a task template."""
 
 from typing import Any
 
@@ -50,7 +50,7 @@ def make_draft(**fields: Any) -> TaskDraft:
     return parse_draft_form({"name": "wards", "task_template": TEMPLATE.digest} | fields)
 
 
-def test_a_name_and_an_offer_are_enough_and_the_templates_words_stay_behind() -> None:
+def test_name_and_template_suffice_and_template_texts_are_not_copied() -> None:
     spec, terms = build_task(make_draft())
     assert (spec.name, spec.purpose, spec.example, spec.data.kind) == ("wards", None, None, "chat")
     assert (spec.manifest, spec.training.steps, spec.data.max_tokens) == (TEMPLATE.manifest, 3, 8)
@@ -58,7 +58,7 @@ def test_a_name_and_an_offer_are_enough_and_the_templates_words_stay_behind() ->
     assert TaskSpec.parse(spec.canonical_bytes()).digest == terms.spec_digest
 
 
-def test_a_forms_texts_are_read() -> None:
+def test_form_strings_are_parsed() -> None:
     draft = make_draft(steps="7", learning_rate="0.5", with_money="on", purpose="", rounds="")
     assert (draft.steps, draft.learning_rate, draft.with_money, draft.purpose) == (7, 0.5, True, None)
 
@@ -96,13 +96,13 @@ def test_a_forms_texts_are_read() -> None:
         ({"min_seats": 4}, ("requested_nodes", "too_few_groups", 4)),
     ],
 )
-def test_the_first_fault_has_its_field(fields: dict[str, Any], fault: tuple[str, str, int | None]) -> None:
+def test_first_error_names_its_field(fields: dict[str, Any], fault: tuple[str, str, int | None]) -> None:
     with pytest.raises(InvalidDraftError, match=f"^{fault[0]}: ") as raised:
         build_task(make_draft(**fields))
     assert (raised.value.fault.field, raised.value.fault.code, raised.value.fault.limit) == fault
 
 
-def test_a_mean_is_of_updates_where_it_can_be() -> None:
+def test_mean_uses_update_space_where_possible() -> None:
     median = changed(TEMPLATE, aggregation={"rule": "coordinate_median"})
     momentum = {"name": "momentum", "momentum_millionths": 1, "learning_rate_millionths": 1}
     assert build_task(make_draft(rule="mean"), median)[0].aggregation.space == "updates"
@@ -112,7 +112,7 @@ def test_a_mean_is_of_updates_where_it_can_be() -> None:
     )
 
 
-def test_a_task_drafted_again_differs_only_in_its_name() -> None:
+def test_redrafted_task_differs_only_in_its_name() -> None:
     more = {
         "label_words": {"no": "never"},
         "example_text": "x",
@@ -126,6 +126,6 @@ def test_a_task_drafted_again_differs_only_in_its_name() -> None:
     assert build_draft(again, terms, taken=()).name == "wards-4"
 
 
-def test_a_node_shows_the_purpose_and_no_terminal_obeys_it() -> None:
+def test_purpose_is_shown_without_control_characters() -> None:
     spec, terms = build_task(make_draft(purpose="Sorts\x9b2J\u202e letters."))
     assert "words: Sorts·2J· letters.\n" in TaskReview(1, spec.name, terms, None, spec).describe()

@@ -1,4 +1,4 @@
-"""A worker stops when a signal asks it to, whatever its main thread is at."""
+"""The worker stops on a signal, whatever its main thread is doing."""
 
 import os
 import signal
@@ -21,10 +21,10 @@ def restore_signal_handler() -> Iterator[None]:
 
 @pytest.mark.usefixtures("restore_signal_handler")
 @pytest.mark.timeout(2 * DEADLINE_S)
-def test_a_signal_that_interrupts_the_wait_itself() -> None:
+def test_signal_during_the_stop_wait_does_not_deadlock() -> None:
     stop = threading.Event()
     set_event_on_signals(stop, [signal.SIGUSR1])
-    # As ``stop.wait()`` does for some instructions, before it lets go of the lock and after it has it again.
+    # ``stop.wait()`` holds this lock briefly before and after it blocks.
     with stop._cond:  # type: ignore[attr-defined]
         os.kill(os.getpid(), signal.SIGUSR1)
     assert stop.wait(DEADLINE_S)

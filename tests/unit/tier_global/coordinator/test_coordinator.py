@@ -1,4 +1,4 @@
-"""The coordinator with real nodes in a simulated round: what it asks, relays, refuses, and survives."""
+"""Tests for the round coordinator with real nodes in a simulated round."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -64,20 +64,20 @@ def test_each_node_trains_and_evaluates_once(sim: Sim) -> None:
 
     for address, node in sim.nodes.items():
         assert node.inner.jobs["train"] == int(address in sim.chain.proposers)
-        # Everything was accepted, so that the attestation needs no evaluation of its own.
+        # All proposals were accepted, so attesting needs no extra evaluation.
         assert node.inner.jobs["evaluate"] == 1
 
 
-def test_a_refused_proposal_is_left_out_without_another_evaluation(sim: Sim) -> None:
+def test_rejected_proposal_is_excluded_without_another_evaluation(sim: Sim) -> None:
     sim.chain.refused = frozenset({sim.chain.proposers[0]})
 
     assert sim.coordinate() is Phase.FINAL
     jobs = {address: node.inner.jobs["evaluate"] for address, node in sim.nodes.items()}
-    # The refused proposer alone did not measure the aggregate without its own proposal.
+    # Only the rejected proposer had not evaluated the aggregate without its own proposal.
     assert jobs == {address: 2 if address == sim.chain.proposers[0] else 1 for address in sim.nodes}
 
 
-def test_the_journal_has_every_stage_with_its_bytes(sim: Sim) -> None:
+def test_journal_records_every_stage_with_its_bytes(sim: Sim) -> None:
     sim.coordinate()
 
     trained = [entry for entry in sim.journal.entries if entry.stage == "train"]
@@ -91,7 +91,7 @@ def test_the_journal_has_every_stage_with_its_bytes(sim: Sim) -> None:
     assert all(entry.bytes_to_nodes >= 2 * len(INITIAL_ADAPTER) for entry in commits)
 
 
-def test_a_file_goes_once_to_a_node_and_never_back_to_its_maker(sim: Sim) -> None:
+def test_file_is_sent_to_a_node_once_and_never_to_its_author(sim: Sim) -> None:
     sim.coordinate()
 
     for address, node in sim.nodes.items():
@@ -99,8 +99,8 @@ def test_a_file_goes_once_to_a_node_and_never_back_to_its_maker(sim: Sim) -> Non
         assert sorted(node.fetched) == sorted([SPEC.digest, sim.chain.parent_digest, *others])
 
 
-def test_a_node_whose_grant_has_ended_gets_another(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A hub that was restored from a backup knows none of the grants since."""
+def test_expired_grant_is_replaced(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A hub restored from a backup does not know the grants issued since."""
     advance = sim.chain.advance
 
     def advance_and_forget() -> None:
@@ -115,7 +115,7 @@ def test_a_node_whose_grant_has_ended_gets_another(sim: Sim, monkeypatch: pytest
     assert sim.chain.reveals.keys() == set(sim.chain.voters)
 
 
-def test_a_round_without_a_node_goes_on(sim: Sim) -> None:
+def test_round_continues_without_an_absent_node(sim: Sim) -> None:
     absent = sim.chain.proposers[0]
     sim.connections = {connection: node for connection, node in sim.connections.items() if node != absent}
 
@@ -125,7 +125,7 @@ def test_a_round_without_a_node_goes_on(sim: Sim) -> None:
     assert absent not in sim.chain.attestations
 
 
-def test_a_failing_inner_job_costs_only_that_node(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failing_inner_job_affects_only_its_node(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     failing = sim.nodes[sim.chain.proposers[1]]
     monkeypatch.setattr(failing.inner, "train", _fail)
 
@@ -139,10 +139,10 @@ def _fail(*_: object) -> None:
 
 
 @pytest.mark.parametrize("failure", [InnerJobError("exit code 1"), InnerJobRefusedError("hours")])
-def test_a_node_whose_job_failed_is_asked_again_until_the_phase_ends(
+def test_failed_job_is_retried_until_the_phase_ends(
     sim: Sim, monkeypatch: pytest.MonkeyPatch, failure: InnerJobError
 ) -> None:
-    """So is one whose hospital refused: its policy may have been corrected."""
+    """So is a policy refusal, because the hospital may have corrected its policy."""
     inner = sim.nodes[sim.chain.proposers[1]].inner
     until_unix_s = sim.clock.now_unix_s() + PHASE_S / 2
     for name, works in (("train", inner.train), ("evaluate", inner.evaluate)):
@@ -157,14 +157,14 @@ def test_a_node_whose_job_failed_is_asked_again_until_the_phase_ends(
     assert sim.coordinate() is Phase.FINAL
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
     requests = [asked for _, asked in sim.mailbox.sent if isinstance(asked, TrainRequest)]
-    assert len(requests) <= len(sim.chain.proposers) + 4  # not without pauses
+    assert len(requests) <= len(sim.chain.proposers) + 4  # with backoff
 
 
 @pytest.mark.parametrize("lost_in", [Phase.TRAINING, Phase.COMMITTING, Phase.ATTESTING])
-def test_a_reorganisation_of_the_chain_costs_no_node_the_round(
+def test_chain_reorganisation_drops_no_node_from_the_round(
     sim: Sim, monkeypatch: pytest.MonkeyPatch, lost_in: Phase
 ) -> None:
-    """What was signed for the last context is worth nothing."""
+    """Messages signed for the previous context are invalid."""
     context, advance, forks = type(sim.chain).context.fget, sim.chain.advance, list[Phase]()
 
     def fork_context(chain: object) -> str:
@@ -190,7 +190,7 @@ def test_a_reorganisation_of_the_chain_costs_no_node_the_round(
     assert sim.chain.reveals.keys() == sim.chain.attestations.keys() == set(sim.chain.voters)
 
 
-def test_an_answer_that_the_hub_cannot_take_now_comes_later_and_holds_up_no_other(
+def test_reply_that_the_hub_defers_is_retried_without_blocking_others(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first = sim.chain.proposers[0]
@@ -213,8 +213,8 @@ def test_an_answer_that_the_hub_cannot_take_now_comes_later_and_holds_up_no_othe
     assert attempts.count(first) == 3
 
 
-def test_a_node_whose_endpoint_lags_is_asked_again(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Behind a balancer the next answer may be an older one: here the approvals are not there yet."""
+def test_node_with_a_lagging_endpoint_is_retried(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Behind a load balancer, a later response can show older state: here, no approvals yet."""
     task, until_unix_s = sim.chain.task, sim.clock.now_unix_s() + 10
 
     def lagging(number: int) -> TaskView:
@@ -226,14 +226,14 @@ def test_a_node_whose_endpoint_lags_is_asked_again(sim: Sim, monkeypatch: pytest
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
 
 
-def test_nobody_moves_the_round_on(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stalled_round_raises_overdue_error(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sim.chain, "advance", lambda: None)
 
     with pytest.raises(RoundOverdueError):
         sim.coordinate()
 
 
-def test_a_voter_that_has_lost_its_files_gets_them_for_its_attestation(
+def test_voter_that_lost_its_files_refetches_them_to_attest(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     forgetful = sim.nodes[sim.chain.voters[3]]
@@ -255,17 +255,17 @@ def test_a_voter_that_has_lost_its_files_gets_them_for_its_attestation(
 # Seals
 
 
-def test_as_a_rule_the_hub_opens_the_seals(sim: Sim) -> None:
+def test_hub_normally_opens_the_seals(sim: Sim) -> None:
     assert sim.coordinate() is Phase.FINAL
     assert "open" not in {entry.stage for entry in sim.journal.entries}
     assert not any(isinstance(message, Opening) for message in sim.hub.submitted)
 
 
 @pytest.mark.parametrize(("is_killed", "is_lost"), [(False, False), (True, False), (False, True)])
-def test_a_seal_that_stays_shut_is_opened_by_the_coordinator(
+def test_coordinator_opens_a_seal_that_the_hub_cannot(
     sim: Sim, monkeypatch: pytest.MonkeyPatch, is_killed: bool, is_lost: bool
 ) -> None:
-    """The hub lacks the opening. The node must open if the coordinator lacks it, or the hub the adapter."""
+    """The hub lacks the opening. The node is needed if the coordinator lacks it too, or the hub the adapter."""
     node, advance = sim.chain.proposers[0], sim.chain.advance
 
     def advance_and_lose() -> None:
@@ -286,17 +286,17 @@ def test_a_seal_that_stays_shut_is_opened_by_the_coordinator(
     assert sim.nodes[node].inner.jobs["train"] == 1
 
 
-# Connections that were known before
+# Cached connections
 
 
-def test_known_connections_are_not_asked_who_they_are(sim: Sim) -> None:
+def test_cached_connections_are_not_identified_again(sim: Sim) -> None:
     sim.node_id_cache.write(sim.connections)
 
     assert sim.coordinate() is Phase.FINAL
     assert "identify" not in {request.stage for _, request in sim.mailbox.sent}
 
 
-def test_a_node_that_came_back_is_asked_who_it_is(sim: Sim) -> None:
+def test_reconnected_node_is_identified_again(sim: Sim) -> None:
     sim.node_id_cache.write(sim.connections)
     sim.reconnect(1)
 
@@ -305,12 +305,12 @@ def test_a_node_that_came_back_is_asked_who_it_is(sim: Sim) -> None:
     assert sim.node_id_cache.nodes_by_connection.keys() == sim.connections.keys()
 
 
-def test_a_wrong_hint_costs_little(sim: Sim) -> None:
+def test_wrong_cache_entry_is_recovered_from(sim: Sim) -> None:
     one, other, *rest = sim.connections.values()
     sim.node_id_cache.write(dict(enumerate((other, one, *rest), start=1)))
 
     assert sim.coordinate() is Phase.FINAL
-    # Both were taken for each other when they trained, and proved who they are afterwards.
+    # The two nodes were mixed up during training, and identified themselves afterwards.
     assert sim.chain.attestations.keys() == set(sim.nodes)
 
 
@@ -325,12 +325,12 @@ def registered(sim: Sim) -> Sim:
     return sim
 
 
-def test_registered_nodes_are_counted(registered: Sim) -> None:
+def test_registered_nodes_are_accepted(registered: Sim) -> None:
     assert registered.coordinate() is Phase.FINAL
     assert registered.chain.attestations.keys() == set(registered.nodes)
 
 
-def test_a_key_that_is_registered_for_another_node_is_not_counted(
+def test_key_registered_for_another_node_is_ignored(
     registered: Sim, caplog: pytest.LogCaptureFixture
 ) -> None:
     victim, thief = list(registered.connections.values())[:2]
@@ -345,7 +345,7 @@ def test_a_key_that_is_registered_for_another_node_is_not_counted(
     assert registered.chain.attestations.keys() == set(registered.nodes) - {thief}
 
 
-def test_a_connection_that_nobody_registered_is_not_counted(registered: Sim) -> None:
+def test_unregistered_connection_is_ignored(registered: Sim) -> None:
     unregistered = registered.connections[3]
     del registered.registered[3]
 
@@ -353,7 +353,7 @@ def test_a_connection_that_nobody_registered_is_not_counted(registered: Sim) -> 
     assert registered.chain.attestations.keys() == set(registered.nodes) - {unregistered}
 
 
-def test_a_registration_corrects_a_wrong_hint(registered: Sim) -> None:
+def test_registration_overrides_a_wrong_cache_entry(registered: Sim) -> None:
     one, other, *rest = registered.connections.values()
     registered.node_id_cache.write(dict(enumerate((other, one, *rest), start=1)))
 
@@ -361,7 +361,7 @@ def test_a_registration_corrects_a_wrong_hint(registered: Sim) -> None:
     assert registered.chain.attestations.keys() == set(registered.nodes)
 
 
-# What a bad node may send. Each is refused before it reaches the chain, and the round goes on.
+# Invalid replies. Each is rejected before it reaches the chain, and the round continues.
 
 
 def with_broken_adapter(sim: Sim, reply: TrainReply) -> TrainReply:
@@ -459,7 +459,7 @@ def test_a_commit_by_another_key_is_not_relayed(sim: Sim, monkeypatch: pytest.Mo
     assert bad not in sim.chain.commits
 
 
-def test_a_key_that_is_replaced_during_the_round_counts_at_once(
+def test_key_rotation_during_the_round_takes_effect_immediately(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rotating = sim.nodes[sim.chain.proposers[0]]
@@ -468,7 +468,7 @@ def test_a_key_that_is_replaced_during_the_round_counts_at_once(
     def with_rotation(connection: int, request: Request) -> Reply | None:
         asked = sim.connections[connection]
         if isinstance(request, TrainRequest) and asked == rotating.address:
-            # The coordinator has read the old key by now: it asked the node to prove who it is.
+            # The coordinator has already read the old key, when it identified the node.
             rotating.key = SigningKey("0x" + "77" * 32)
             sim.chain.nodes[rotating.address] = rotating.key.address
         return run(connection, request)
@@ -480,7 +480,7 @@ def test_a_key_that_is_replaced_during_the_round_counts_at_once(
     assert sim.chain.attestations.keys() == set(sim.chain.voters)
 
 
-def test_a_wallet_may_be_the_signing_key(sim: Sim) -> None:
+def test_contract_wallet_can_be_the_signer(sim: Sim) -> None:
     wallet = "0x" + "77" * 20
     node = sim.nodes[sim.chain.proposers[0]]
     sim.chain.wallets[wallet] = node.key.address
@@ -492,7 +492,7 @@ def test_a_wallet_may_be_the_signing_key(sim: Sim) -> None:
     assert sim.chain.attestations.keys() == set(sim.chain.voters)
 
 
-def test_what_a_wallet_does_not_accept_is_not_relayed(sim: Sim) -> None:
+def test_signature_rejected_by_the_wallet_is_not_relayed(sim: Sim) -> None:
     wallet = "0x" + "77" * 20
     node = sim.nodes[sim.chain.proposers[0]]
     sim.chain.wallets[wallet] = "0x" + "78" * 20
@@ -503,7 +503,7 @@ def test_what_a_wallet_does_not_accept_is_not_relayed(sim: Sim) -> None:
     assert node.address not in sim.chain.proposals
 
 
-def test_an_impostor_is_not_asked_for_work(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_impostor_gets_no_work(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     impostor = sim.chain.voters[3]
     victim = sim.chain.proposers[0]
     run = sim.run
@@ -523,7 +523,7 @@ def test_an_impostor_is_not_asked_for_work(sim: Sim, monkeypatch: pytest.MonkeyP
     assert stages == {"identify"}
 
 
-def test_an_answer_to_another_question_is_dropped(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reply_to_another_request_is_dropped(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     confused = sim.chain.proposers[0]
     run = sim.run
 
@@ -547,7 +547,7 @@ def test_an_answer_to_another_question_is_dropped(sim: Sim, monkeypatch: pytest.
     assert confused not in sim.chain.proposals
 
 
-def test_an_answer_that_breaks_the_wire_fails_alone(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_malformed_reply_affects_only_its_sender(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     bad = sim.chain.proposers[0]
     records = RecordDict({"message": ConfigRecord({"json": "[" * 10_000})})
     collect = type(sim.mailbox).collect
@@ -568,7 +568,7 @@ def test_an_answer_that_breaks_the_wire_fails_alone(sim: Sim, monkeypatch: pytes
 
 @dataclass
 class FlowerReply:
-    """What the coordinator reads of Flower's Message, which only Flower's own processes can make."""
+    """Stub for Flower's Message, which only Flower's own processes can construct."""
 
     content: RecordDict
 
@@ -576,9 +576,7 @@ class FlowerReply:
         return False
 
 
-def test_a_failed_letter_is_sent_again_and_again_but_not_at_once(
-    sim: Sim, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_message_is_retried_with_backoff(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     failing = sim.chain.proposers[0]
     request_times_unix_s: list[float] = []
     collect = type(sim.mailbox).collect
@@ -598,12 +596,12 @@ def test_a_failed_letter_is_sent_again_and_again_but_not_at_once(
     assert sim.coordinate() is Phase.FINAL
     delays_s = [later - earlier for earlier, later in pairwise(request_times_unix_s)]
     assert 5 <= delays_s[0] < delays_s[1]
-    # The last question is not long before the deadline.
+    # The last retry is shortly before the deadline.
     assert delays_s[-1] < delays_s[1]
     assert sim.nodes[failing].inner.jobs["train"] == 1
 
 
-def test_a_round_with_weights_and_an_outer_optimiser_leaves_a_parent_with_momentum(tmp_path: Path) -> None:
+def test_weighted_round_with_an_outer_optimiser_yields_a_parent_with_momentum(tmp_path: Path) -> None:
     changes = {
         "aggregation": {"rule": "weighted_mean"},
         "outer_optimiser": {
@@ -633,13 +631,13 @@ def test_a_round_with_weights_and_an_outer_optimiser_leaves_a_parent_with_moment
     assert first.chain.artifacts[second_parent.digest] == second_parent.data
     assert second_parent.momentum is not None
 
-    # The next round starts from that artifact, and everybody takes it as the parent.
+    # Every node accepts that artifact as the next round's parent.
     second = Sim(tmp_path / "second", spec=spec, parent_digest=second_parent.digest)
     second.chain.artifacts[second_parent.digest] = second_parent.data
     assert second.coordinate() is Phase.FINAL
     third_parent = make_artifact(second, second_parent.data)
     assert {a.aggregate_digest for a in second.chain.attestations.values()} == {third_parent.digest}
-    # Proposals are adapters: what was trained from a parent with momentum carries none.
+    # Proposals are plain adapters, even if their parent carries momentum.
     for proposal in second.chain.openings.values():
         MANIFEST.decode(second.chain.artifacts[proposal.adapter_digest])
 

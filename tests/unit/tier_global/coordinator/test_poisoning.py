@@ -1,4 +1,4 @@
-"""One network poisons and votes −8, among real nodes, and the real settlement decides."""
+"""One network poisons its adapter and votes −8, with real nodes and the real settlement."""
 
 from pathlib import Path
 from typing import Any
@@ -27,7 +27,7 @@ def _time_out(*_: object) -> None:
     ],
     ids=["mild", "ruinous", "overflowing"],
 )
-def test_honest_adapters_go_in_and_the_poisoned_one_does_not(
+def test_honest_adapters_are_accepted_and_the_poisoned_one_is_not(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     networks: int,
@@ -35,7 +35,7 @@ def test_honest_adapters_go_in_and_the_poisoned_one_does_not(
     standing: Standing,
     fault: Fault,
 ) -> None:
-    """The fifth network is honest, and late with everything."""
+    """The fifth network is honest but misses every deadline."""
     sim = make_poisoned_sim(tmp_path, monkeypatch, networks, poison, num_late=int(networks == 5))
     hostile, *others = sim.nodes
     honest, late = others[:3], others[3:]

@@ -1,4 +1,4 @@
-"""What the coordinator refuses to relay, check by check: each answer is good but for one thing."""
+"""Tests for the coordinator's reply checks. Each reply is valid except for one thing."""
 
 import pytest
 
@@ -68,7 +68,7 @@ SIGNED = ("train", "commit", "attest")
 
 
 def reply(stage: str, parent_digest: str = PARENT, **changes: object) -> Reply:
-    """An answer whose message has other fields, signed as it then is."""
+    """Return a validly signed reply with the given message fields changed."""
     message = MESSAGES[stage].model_copy(update=changes)
     if isinstance(message, Reveal):
         return RevealReply(task=1, round=2, reveal=message)
@@ -94,7 +94,7 @@ def check(node_reply: Reply, view: RoundResponse = VIEW) -> tuple[bytes, str] | 
 
 
 @pytest.mark.parametrize("stage", SIGNED)
-def test_a_good_answer_says_what_was_signed(stage: str) -> None:
+def test_valid_reply_returns_the_signed_digest(stage: str) -> None:
     signed = check(reply(stage))
     assert signed is not None
     assert recover_signer(*signed) == NODE
@@ -123,7 +123,7 @@ def test_a_message_of_another_round_or_node_is_refused(
 
 
 @pytest.mark.parametrize("stage", STAGES)
-def test_only_drawn_nodes_take_part(stage: str) -> None:
+def test_only_drawn_nodes_are_accepted(stage: str) -> None:
     drawn = {"proposers": (OTHER,)} if stage in ("train", "open") else {"voters": (OTHER,)}
     with pytest.raises(InvalidMessageError, match="not drawn"):
         check(reply(stage), VIEW.model_copy(update=drawn))
@@ -135,13 +135,13 @@ def test_a_reveal_has_one_score_for_each_proposal(scores_micronats: tuple[int, .
         check(reply("reveal", scores_micronats=scores_micronats))
 
 
-def test_a_seal_is_of_its_opening_and_the_rounds_parent() -> None:
+def test_seal_must_match_the_opening_and_the_parent() -> None:
     with pytest.raises(InvalidMessageError, match="seal"):
         check(reply("train", parent_digest=SALT))
 
 
 @pytest.mark.parametrize("stage", ["train", "open"])
-def test_the_parent_itself_is_no_proposal(stage: str) -> None:
+def test_unchanged_parent_is_rejected_as_a_proposal(stage: str) -> None:
     with pytest.raises(UnchangedAdapterError):
         check(reply(stage, adapter_digest=PARENT))
 

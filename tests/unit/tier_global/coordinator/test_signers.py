@@ -1,4 +1,4 @@
-"""Whether a node has signed: keys, replaced keys, and contract wallets, which the hub asks about."""
+"""Tests for verifying node signatures: keys, rotated keys and contract wallets."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -16,19 +16,19 @@ DIGEST = personal_digest("anything")
 
 @dataclass
 class FakeSignerDirectory:
-    """``SignerDirectory`` that remembers how often it was asked; a wallet accepts what OTHER_KEY signed."""
+    """``SignerDirectory`` that records its calls; wallets accept signatures by OTHER_KEY."""
 
     known: dict[str, str]
     reads: int = 0
     wallet_checks: list[tuple[str, str, str]] = field(default_factory=list)
 
     def signers(self) -> Mapping[str, str]:
-        """The keys now."""
+        """Return the current signing keys."""
         self.reads += 1
         return dict(self.known)
 
     def accepts(self, node: str, digest: str, signature: str) -> bool:
-        """Whether the node's wallet, if it has one, accepts that."""
+        """Return whether the node has a wallet that accepts the signature."""
         self.wallet_checks.append((node, digest, signature))
         return self.known[node] == WALLET and signature == signature_by(OTHER_KEY)
 
@@ -37,7 +37,7 @@ def signature_by(key: str) -> str:
     return sign(DIGEST, key)
 
 
-def test_what_the_key_signed_costs_one_read() -> None:
+def test_key_signature_needs_one_directory_read() -> None:
     directory = FakeSignerDirectory({NODE: derive_address(KEY)})
     signers = SignatureVerifier(directory)
     assert signers.has_signed(NODE, DIGEST, signature_by(KEY))
@@ -45,7 +45,7 @@ def test_what_the_key_signed_costs_one_read() -> None:
     assert (directory.reads, directory.wallet_checks) == (1, [])
 
 
-def test_a_replaced_key_is_read_again() -> None:
+def test_rotated_key_is_reloaded() -> None:
     directory = FakeSignerDirectory({NODE: derive_address(KEY)})
     signers = SignatureVerifier(directory)
     assert signers.is_node(NODE)
@@ -54,7 +54,7 @@ def test_a_replaced_key_is_read_again() -> None:
     assert not signers.has_signed(NODE, DIGEST, signature_by(KEY))
 
 
-def test_a_wallet_is_asked_about_what_no_key_signed() -> None:
+def test_wallet_is_consulted_if_the_key_did_not_sign() -> None:
     directory = FakeSignerDirectory({NODE: WALLET})
     signers = SignatureVerifier(directory)
     assert signers.has_signed(NODE, DIGEST, signature_by(OTHER_KEY))
@@ -63,13 +63,13 @@ def test_a_wallet_is_asked_about_what_no_key_signed() -> None:
 
 
 @pytest.mark.parametrize("signature", ["0x" + "ff" * 65, "0x" + "00" * 1024])
-def test_nonsense_is_no_keys_signature(signature: str) -> None:
+def test_malformed_signature_is_rejected(signature: str) -> None:
     assert not SignatureVerifier(FakeSignerDirectory({NODE: derive_address(KEY)})).has_signed(
         NODE, DIGEST, signature
     )
 
 
-def test_strangers_have_signed_nothing() -> None:
+def test_unknown_node_is_rejected() -> None:
     directory = FakeSignerDirectory({})
     assert not SignatureVerifier(directory).has_signed(NODE, DIGEST, signature_by(KEY))
     assert directory.wallet_checks == []

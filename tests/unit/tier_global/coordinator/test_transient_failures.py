@@ -1,4 +1,4 @@
-"""What fails for a moment, at the hub, at a node's endpoint or in a clock, costs nobody the round."""
+"""Transient failures of the hub, an RPC endpoint, a disk or a clock drop no node from the round."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -39,7 +39,7 @@ def sim(tmp_path: Path) -> Sim:
 
 
 class _LaggingChain:
-    """A node's endpoint that is still at a block before the round, for a while."""
+    """A node's chain view that temporarily lags at a block before the round."""
 
     def __init__(self, chain: SimRound, until_unix_s: float) -> None:
         self._chain, self._until_unix_s = chain, until_unix_s
@@ -69,7 +69,7 @@ def test_a_node_whose_endpoint_has_not_seen_the_round_yet(sim: Sim, monkeypatch:
 
 @pytest.mark.parametrize("code", ["wrong_phase", "wrong_context"])
 def test_a_signer_that_sees_an_older_chain(sim: Sim, monkeypatch: pytest.MonkeyPatch, code: str) -> None:
-    """Behind a balancer, what the node has seen the signer may not see yet."""
+    """Behind a load balancer, the signer may not yet see what the node has seen."""
     late, sign, began = sim.chain.proposers[0], KeySigner.sign, sim.clock.now_unix_s()
 
     def lagging(self: KeySigner, message: Any) -> str:
@@ -82,10 +82,8 @@ def test_a_signer_that_sees_an_older_chain(sim: Sim, monkeypatch: pytest.MonkeyP
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
 
 
-def test_a_round_that_a_reorganisation_took_away_for_a_moment(
-    sim: Sim, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The same block is there again before anybody has looked: only one answer was refused."""
+def test_round_briefly_removed_by_a_reorganisation(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The same block returns at once, so only one reply is rejected."""
     propose, times = sim.hub.propose, []
 
     def fail_once_with_missing_round(proposal: Proposal, signature: str, opening: Opening) -> None:
@@ -99,8 +97,8 @@ def test_a_round_that_a_reorganisation_took_away_for_a_moment(
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
 
 
-def test_a_body_that_came_too_slowly_is_sent_again(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The hub's own words: 408, try again."""
+def test_request_timeout_is_retried(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The hub responds with 408."""
     slow = httpx.MockTransport(
         lambda _: httpx.Response(
             408, json={"code": "too_slow", "detail": "65536 bytes did not come within 20 s"}
@@ -117,14 +115,14 @@ def test_a_body_that_came_too_slowly_is_sent_again(sim: Sim, monkeypatch: pytest
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
 
 
-def test_a_full_disk_under_the_journal(sim: Sim) -> None:
+def test_full_disk_for_the_journal_does_not_stop_the_round(sim: Sim) -> None:
     sim.journal = JournalFile(Path("/dev/full"))  # type: ignore[assignment]
     assert sim.coordinate() is Phase.FINAL
 
 
 @pytest.mark.parametrize("jump_s", [-3600, 3600])
 def test_the_coordinators_clock_jumps(sim: Sim, monkeypatch: pytest.MonkeyPatch, jump_s: int) -> None:
-    """At the first failure of a node; deadlines are the chain's."""
+    """The clock jumps at a node's first failure. Deadlines must follow the chain's time."""
     offset_s = [0]
     monkeypatch.setattr(TickingClock, "now_unix_s", lambda self: sim.clock.now_unix_s() + offset_s[0])
     inner = sim.nodes[sim.chain.proposers[1]].inner
@@ -141,7 +139,7 @@ def test_the_coordinators_clock_jumps(sim: Sim, monkeypatch: pytest.MonkeyPatch,
     assert sim.chain.proposals.keys() == set(sim.chain.proposers)
 
 
-def test_a_store_that_cannot_take_the_aggregate_keeps_nobody_from_attesting(
+def test_failure_to_store_the_aggregate_does_not_block_attestations(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     advance = sim.chain.advance
@@ -164,7 +162,7 @@ def test_a_store_that_cannot_take_the_aggregate_keeps_nobody_from_attesting(
     assert sim.chain.attestations.keys() == set(sim.chain.voters)
 
 
-def test_the_aggregate_is_stored_before_an_attestation_is_handed_in(
+def test_aggregate_is_stored_before_an_attestation_is_submitted(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     attest, was_stored = sim.hub.attest, list[bool]()
@@ -178,7 +176,7 @@ def test_the_aggregate_is_stored_before_an_attestation_is_handed_in(
     assert was_stored == [True] * len(sim.chain.voters)
 
 
-def test_a_coordinator_stays_until_the_store_has_taken_the_last_aggregate(
+def test_coordinator_keeps_running_until_the_last_aggregate_is_stored(
     sim: Sim, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     upload, tried = sim.hub.upload, list[Phase]()
@@ -222,8 +220,8 @@ def test_a_missing_parent_is_rebuilt_from_the_last_final_round(
     assert sim.chain.artifacts[digest] == data
 
 
-def test_a_nodes_disk_is_full_for_a_moment(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its operator reads why."""
+def test_node_disk_is_briefly_full(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node's operator is told the cause."""
     write, until_unix_s, noted = SimStore.download, sim.clock.now_unix_s() + 5, list[str]()
     note = NodeDatabase.record_failure
 
@@ -245,7 +243,7 @@ def test_a_nodes_disk_is_full_for_a_moment(sim: Sim, monkeypatch: pytest.MonkeyP
     assert noted
 
 
-def test_a_nodes_clock_is_ahead_for_a_moment(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_clock_is_briefly_ahead(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     ahead, until_unix_s = sim.nodes[sim.chain.proposers[0]], sim.clock.now_unix_s() + 5
 
     class FastClock:
@@ -265,14 +263,14 @@ def test_a_nodes_clock_is_ahead_for_a_moment(sim: Sim, monkeypatch: pytest.Monke
 
 
 class _RewindingClock(SimClock):
-    """A clock that is set back by an hour after its first look."""
+    """A clock that jumps back by an hour after its first reading."""
 
     def now_unix_s(self) -> float:
         now_unix_s = super().now_unix_s()
         return now_unix_s if now_unix_s == START_UNIX_S else now_unix_s - 3600
 
 
-def test_a_question_is_not_held_for_longer_when_the_clock_is_set_back(sim: Sim) -> None:
+def test_setting_the_clock_back_does_not_hold_a_request_longer(sim: Sim) -> None:
     clock = _RewindingClock()
     sim.chain.phase = Phase.COMMITTING
     checks = NodeChecks("0x" + "1" * 40, sim.chain, clock)  # type: ignore[arg-type]
@@ -281,7 +279,7 @@ def test_a_question_is_not_held_for_longer_when_the_clock_is_set_back(sim: Sim) 
     assert clock.monotonic_s() < HOLD_S + 1
 
 
-def test_who_is_missing_is_told_although_the_clock_is_set_back() -> None:
+def test_absences_are_reported_although_the_clock_is_set_back() -> None:
     clock, told = _RewindingClock(), list[NodeAbsence]()
     hub = SimpleNamespace(report_absences=lambda _task, _round, _phase, notes: told.extend(notes))
     view = SimpleNamespace(

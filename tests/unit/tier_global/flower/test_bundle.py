@@ -1,4 +1,4 @@
-"""The app bundle: the same digest everywhere, and one other byte is another bundle."""
+"""Tests for the Flower app bundle and its reproducible digest."""
 
 import hashlib
 import io
@@ -17,7 +17,7 @@ from tier_global.flower.bundle import APP_FOLDER, installed_bundle, require_allo
 
 @pytest.fixture
 def copy(tmp_path: Path) -> Path:
-    """The app folder, elsewhere and at another time."""
+    """Return a copy of the app folder with a different path and timestamps."""
     folder = tmp_path / "copy"
     shutil.copytree(APP_FOLDER, folder)
     os.utime(folder / "pyproject.toml", (0, 0))
@@ -31,7 +31,7 @@ def test_the_digest_depends_on_the_content_alone(copy: Path) -> None:
     assert installed_bundle(copy) == installed_bundle() == "0x" + hashlib.sha256(bundle(copy)).hexdigest()
 
 
-def test_the_bundle_brings_no_code() -> None:
+def test_bundle_contains_no_code() -> None:
     with zipfile.ZipFile(io.BytesIO(bundle(APP_FOLDER))) as archive:
         assert sorted(archive.namelist()) == [".info/CONTENT", "pyproject.toml"]
 
@@ -50,7 +50,7 @@ def test_another_bundle_is_refused_and_both_digests_are_named(copy: Path) -> Non
 
 
 @pytest.mark.parametrize("bundle_bytes", [b"", b"PK\x03\x04 rubbish"])
-def test_what_is_no_bundle_is_refused_unread(bundle_bytes: bytes) -> None:
+def test_invalid_bundle_is_rejected_unread(bundle_bytes: bytes) -> None:
     with pytest.raises(BundleRefusedError):
         require_allowed(bundle_bytes, [installed_bundle()])
 

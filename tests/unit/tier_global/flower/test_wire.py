@@ -1,4 +1,4 @@
-"""The Flower wire: what is sent arrives, and what is hostile does not."""
+"""Tests for the Flower wire format: round trips and hostile messages."""
 
 import json
 
@@ -37,11 +37,11 @@ def train_request() -> TrainRequest:
     ],
     ids=lambda request_: request_.stage,
 )
-def test_a_request_arrives_as_it_was_sent(request_: Request) -> None:
+def test_request_round_trips(request_: Request) -> None:
     assert decode_request(encode(request_)) == request_
 
 
-def test_a_refusal_arrives() -> None:
+def test_refusal_round_trips() -> None:
     refusal = RefusalReply(task=1, round=1, code="too_late", reason="the deadline has passed")
     assert decode_reply(encode(refusal)) == refusal
 
@@ -50,7 +50,7 @@ def test_a_grant_is_not_printed() -> None:
     assert "secret" not in repr(train_request())
 
 
-def test_a_request_is_no_reply() -> None:
+def test_request_is_not_accepted_as_a_reply() -> None:
     with pytest.raises(MalformedMessageError):
         decode_reply(encode(train_request()))
 
@@ -92,7 +92,7 @@ def test_a_hostile_message_is_refused(records: RecordDict) -> None:
         decode_request(records)
 
 
-def test_a_text_is_not_longer_than_the_limit() -> None:
+def test_text_length_is_limited() -> None:
     text = json.dumps(GOOD)
     decode_request(message(text.ljust(wire.MAX_TEXT_BYTES)))
     with pytest.raises(MalformedMessageError, match=f"at most {wire.MAX_TEXT_BYTES} bytes"):
@@ -100,7 +100,7 @@ def test_a_text_is_not_longer_than_the_limit() -> None:
 
 
 @pytest.mark.parametrize("seconds", ["NaN", "Infinity", "-Infinity", "1e999"])
-def test_seconds_are_finite(seconds: str) -> None:
+def test_durations_must_be_finite(seconds: str) -> None:
     address, digest, signature = "0x" + "11" * 20, "0x" + "22" * 32, "0x" + "33" * 65
     commit = Commit(node=address, task=1, round=1, context="0x" + "44" * 16, commitment=digest)
     reply = CommitReply(task=1, round=1, commit=commit, signature=signature, seconds={"evaluate": 1.5})
@@ -118,7 +118,7 @@ def test_unknown_records_are_refused() -> None:
             decode_request(records)
 
 
-def test_the_message_of_a_refusal_does_not_repeat_what_came() -> None:
+def test_error_message_does_not_echo_the_input() -> None:
     with pytest.raises(MalformedMessageError) as refusal:
         decode_request(message(GOOD | {"challenge": "secret" * 50}))
     assert "secret" not in str(refusal.value)

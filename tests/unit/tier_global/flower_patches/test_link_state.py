@@ -1,4 +1,4 @@
-"""A node takes no part in what the hub sends, and leaves nothing behind by what is refused."""
+"""A node cannot interfere with the hub's uploads, and rejected announcements leave no state."""
 
 import threading
 import time
@@ -20,7 +20,7 @@ from tier_global.flower_patches.object_store import HardenedObjectStore
 
 
 class PendingMessage:
-    """The hub has announced a letter to a node, and has sent nothing of it yet."""
+    """A message that the hub has announced to a node but not yet uploaded."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.state = HardenedLinkState(NoOpFederationManager(), HardenedObjectStore())
@@ -42,7 +42,7 @@ class PendingMessage:
         assert stored
 
     def announce_reply(self, tree: ObjectTree, request_id: str) -> bool:
-        """Whether the node's announcement is kept."""
+        """Announce a reply from the node, and return whether it was stored."""
         metadata = Metadata(
             run_id=self.run,
             message_id=tree.object_id,
@@ -59,7 +59,7 @@ class PendingMessage:
         return self.state.store_message_and_object_tree(message_from_proto(proto), tree, session)[0]
 
     def hub_message_is_stored(self) -> bool:
-        """Whether what the hub sends is kept, piece by piece."""
+        """Upload the hub's message chunk by chunk, and return whether it was stored."""
         return all(
             self.state.store_object(self.run, self.session, name, self.chunks[name]) for name in self.missing
         )
@@ -70,12 +70,12 @@ def pending(monkeypatch: pytest.MonkeyPatch) -> PendingMessage:
     return PendingMessage(monkeypatch)
 
 
-def test_a_letter_is_no_answer_to_itself(pending: PendingMessage) -> None:
+def test_message_cannot_be_a_reply_to_itself(pending: PendingMessage) -> None:
     assert not pending.announce_reply(pending.tree, pending.tree.object_id)
     assert pending.hub_message_is_stored()
 
 
-def test_a_piece_that_names_no_session_is_not_taken_for_the_hubs(pending: PendingMessage) -> None:
+def test_chunk_without_a_session_is_not_attributed_to_the_hub(pending: PendingMessage) -> None:
     first = pending.missing[0]
     assert not pending.state.store_object(pending.run, "", first, pending.chunks[first])
     assert pending.hub_message_is_stored()
@@ -89,13 +89,13 @@ def test_refused_announcements_leave_no_session(pending: PendingMessage) -> None
     assert len(pending.state._object_push_sessions) == 2
 
 
-def test_an_announcement_does_not_wait_for_the_end_of_another_that_waits_for_it(
+def test_concurrent_announcements_do_not_deadlock(
     pending: PendingMessage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Flower takes two locks in one order for the one, and in the other for the other."""
+    """Flower takes two locks in opposite orders for the two announcements."""
     state, is_ending = pending.state, threading.Event()
     state._object_push_sessions[pending.session].expires_at -= timedelta(days=1)
-    # Daemons: threads that wait for each other would keep the tests from ending.
+    # Daemon threads, so that a deadlock cannot keep pytest from exiting.
     ends = threading.Thread(target=state.get_object, args=(pending.run, pending.missing[0]), daemon=True)
     announces = threading.Thread(
         target=pending.announce_reply,

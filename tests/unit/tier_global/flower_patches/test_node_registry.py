@@ -1,4 +1,4 @@
-"""The SuperLink knows its nodes again, and nobody else."""
+"""The SuperLink persists its registered nodes across restarts."""
 
 import stat
 from pathlib import Path
@@ -20,11 +20,11 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def start_link_state() -> PersistentNodeState:
-    """The state of a SuperLink that starts."""
+    """Return the link state of a newly started SuperLink."""
     return PersistentNodeState(NoOpFederationManager(), HardenedObjectStore())
 
 
-def test_a_registered_node_is_known_after_a_restart_by_its_name() -> None:
+def test_registered_node_and_its_name_survive_a_restart() -> None:
     start_link_state().create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30, name="0x12")
     state = start_link_state()
     node = state.get_node_id_by_public_key(KEY)
@@ -34,7 +34,7 @@ def test_a_registered_node_is_known_after_a_restart_by_its_name() -> None:
         state.create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30)
 
 
-def test_a_node_that_was_removed_is_not_although_it_never_came(folder: Path) -> None:
+def test_node_deleted_before_it_ever_connected_stays_deleted(folder: Path) -> None:
     state = start_link_state()
     state.delete_node(NOOP_FLWR_AID, state.create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30))
     assert not list(folder.iterdir())
@@ -42,7 +42,7 @@ def test_a_node_that_was_removed_is_not_although_it_never_came(folder: Path) -> 
     assert state.create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30), "it may begin anew"
 
 
-def test_a_node_that_cannot_be_written_down_is_not_registered(
+def test_node_is_not_registered_if_its_file_cannot_be_written(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     state = start_link_state()
@@ -57,8 +57,8 @@ def _no_space(*_: object, **__: object) -> None:
     raise OSError("the disk is full")
 
 
-def test_a_node_whose_registration_was_killed_can_be_registered(folder: Path) -> None:
-    """Else the SuperLink would know it, and the proxy would not."""
+def test_interrupted_registration_can_be_repeated(folder: Path) -> None:
+    """Otherwise the SuperLink would know the node, but the proxy would not."""
     start_link_state().create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30)
     (file,) = folder.iterdir()
     file.rename(folder / ".partial-1")
@@ -68,13 +68,13 @@ def test_a_node_whose_registration_was_killed_can_be_registered(folder: Path) ->
     assert [each.name for each in folder.iterdir()] == [file.name]
 
 
-def test_the_proxy_can_look_as_another_user_and_read_nothing(folder: Path) -> None:
+def test_proxy_user_can_check_for_a_node_file_but_not_read_it(folder: Path) -> None:
     start_link_state().create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30)
     (file,) = folder.iterdir()
     assert [stat.S_IMODE(each.stat().st_mode) for each in (folder, file)] == [0o711, 0o600]
 
 
-def test_a_file_that_is_none_keeps_no_other_node_out(folder: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_corrupt_file_does_not_affect_other_nodes(folder: Path, caplog: pytest.LogCaptureFixture) -> None:
     start_link_state().create_node(NOOP_FLWR_AID, NOOP_ACCOUNT_NAME, KEY, 30)
     (folder / "x").write_text("{")
     assert start_link_state().get_node_id_by_public_key(KEY) is not None

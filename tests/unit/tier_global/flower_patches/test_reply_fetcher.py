@@ -1,4 +1,4 @@
-"""Answers of nodes, as Flower's store has them: a bad one harms its sender, and nobody waits for another."""
+"""Tests for fetching replies from Flower's store: a bad or slow reply affects only its sender."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -22,7 +22,7 @@ from tier_global.flower_patches.reply_fetcher import ReplyFetcher
 
 @dataclass
 class FakeStore:
-    """Flower's store as the coordinator asks it; ``RuntimeHttpClient`` is the real one."""
+    """Fake of ``RuntimeHttpClient``, the coordinator's interface to Flower's store."""
 
     announced: list[tuple[str, str, ObjectTree]] = field(default_factory=list)
     chunks: dict[str, bytes] = field(default_factory=dict)
@@ -53,7 +53,7 @@ class FakeStore:
         self.chunks.pop(request.message_object_id, None)
 
     def announce(self, request_id: str, content: RecordDict) -> Mapping[str, bytes]:
-        """A node says that it answers; its pieces, none of which is in the store yet."""
+        """Announce a node's reply and return its chunks, none of which is stored yet."""
         metadata = FlowerMetadata(7, "", 2, 1, request_id, "", created_at=0.0, ttl=60.0, message_type="query")
         message = make_message(metadata=metadata, content=content)
         self.announced.append((request_id, message.object_id, get_object_tree(message)))
@@ -74,7 +74,7 @@ def make_records(text: str) -> RecordDict:
     return RecordDict({"message": ConfigRecord({"header": text})})
 
 
-def test_an_answer_that_never_comes_whole_holds_up_nobody(store: FakeStore, replies: ReplyFetcher) -> None:
+def test_incomplete_reply_blocks_no_other(store: FakeStore, replies: ReplyFetcher) -> None:
     half = store.announce("slow", make_records("half"))
     store.chunks |= store.announce("honest", make_records("whole"))
     pending_ids = {"slow", "honest"}
@@ -90,13 +90,13 @@ def test_an_answer_that_never_comes_whole_holds_up_nobody(store: FakeStore, repl
     assert replies.collect(pending_ids).keys() == {"slow"}
 
 
-def test_an_answer_whose_pieces_the_store_gave_up_has_failed(store: FakeStore, replies: ReplyFetcher) -> None:
+def test_reply_fails_if_the_store_dropped_its_chunks(store: FakeStore, replies: ReplyFetcher) -> None:
     store.lost |= store.announce("letter", make_records("half")).keys()
     failure = replies.collect(["letter"])["letter"]
     assert "incomplete" in str(failure)
 
 
-def test_no_more_is_read_of_an_answer_than_it_may_have(store: FakeStore, replies: ReplyFetcher) -> None:
+def test_reply_is_not_read_beyond_the_size_limit(store: FakeStore, replies: ReplyFetcher) -> None:
     many = RecordDict({str(number): ConfigRecord({"x": bytes([number]) * 30_000}) for number in range(50)})
     store.chunks |= store.announce("letter", many)
     failure = replies.collect(["letter"])["letter"]
@@ -104,14 +104,14 @@ def test_no_more_is_read_of_an_answer_than_it_may_have(store: FakeStore, replies
     assert store.given_bytes < MAX_MESSAGE_BYTES + 30_100
 
 
-def test_an_array_is_not_put_together(store: FakeStore, replies: ReplyFetcher) -> None:
-    """It could name one piece ten thousand times."""
+def test_arrays_are_not_reassembled(store: FakeStore, replies: ReplyFetcher) -> None:
+    """An array could reference one chunk ten thousand times."""
     record = ArrayRecord({"file": Array(np.zeros(5, np.uint8))})
     store.chunks |= store.announce("letter", RecordDict({"adapter": record}))
     assert "Array" in str(replies.collect(["letter"])["letter"])
 
 
-def test_what_flower_cannot_read_is_a_failed_answer(store: FakeStore, replies: ReplyFetcher) -> None:
+def test_undecodable_reply_is_a_failure(store: FakeStore, replies: ReplyFetcher) -> None:
     for number, nonsense in enumerate(
         [b"", b"no head", b"Message  5\x00\xff\xff\xff\xff\xff", b"Nothing  0\x00"]
     ):

@@ -1,4 +1,4 @@
-"""What the SuperLink keeps of what nodes announce, and what its log repeats of them."""
+"""Tests for what the hardened SuperLink stores and logs of nodes' announcements."""
 
 import logging
 import math
@@ -37,7 +37,7 @@ def store() -> HardenedObjectStore:
 def find_announcement_error(
     store: HardenedObjectStore, tree: ObjectTree, seconds: float = 1.0, **metadata: object
 ) -> str | None:
-    """What is wrong with the announcement of an answer that has these pieces."""
+    """Return the validation error for announcing a reply with these chunks, if any."""
     fields = {"message_id": tree.object_id, "src_node_id": NODE, "reply_to_message_id": "question"} | metadata
     message = Message(metadata=Metadata(**fields))  # type: ignore[arg-type]
     request = PushMessagesRequest(
@@ -50,7 +50,7 @@ def find_announcement_error(
 
 
 @pytest.mark.parametrize("seconds", [math.inf, math.nan, 1e308])
-def test_an_answer_took_a_time_that_can_be_shown(store: HardenedObjectStore, seconds: float) -> None:
+def test_reply_runtime_must_be_representable(store: HardenedObjectStore, seconds: float) -> None:
     assert "clientapp_runtime_list" in str(find_announcement_error(store, tree(ROOT), seconds=seconds))
     assert find_announcement_error(store, tree(ROOT), seconds=-2e9) is None, "its clock was set meanwhile"
 
@@ -59,14 +59,14 @@ def tree(name: str, *below: ObjectTree) -> ObjectTree:
     return ObjectTree(object_id=name, children=below)
 
 
-def test_an_answer_is_announced_again_as_it_was(store: HardenedObjectStore) -> None:
+def test_reply_can_be_announced_again_unchanged(store: HardenedObjectStore) -> None:
     reply = tree(ROOT, tree(LEFT, tree(LEAF)), tree(RIGHT))
     for _ in range(2):
         announce(store, reply)
     assert names(store.get_object_tree(ROOT)) == names(reply)
 
 
-def test_a_node_speaks_for_itself_and_when_it_was_asked(store: HardenedObjectStore) -> None:
+def test_node_can_send_only_its_own_replies_to_requests(store: HardenedObjectStore) -> None:
     assert "src_node_id" in str(find_announcement_error(store, tree(ROOT), reply_to_message_id=""))
     assert "src_node_id" in str(find_announcement_error(store, tree(ROOT), src_node_id=1))
     assert "PushMessagesRequest" in str(validate_announcement(b"\xff", store))
@@ -74,7 +74,7 @@ def test_a_node_speaks_for_itself_and_when_it_was_asked(store: HardenedObjectSto
 
 
 def announce(store: HardenedObjectStore, reply: ObjectTree) -> None:
-    """A node's answer that nothing is wrong with."""
+    """Announce a valid reply from a node."""
     assert find_announcement_error(store, reply) is None
     with store.node_announcement():
         store.preregister(RUN, reply)
@@ -84,17 +84,17 @@ def names(announced: ObjectTree) -> list[str]:
     return sorted(chunk.object_id for chunk in iterate_object_tree(announced))
 
 
-def test_pieces_of_answers_do_not_double(store: HardenedObjectStore) -> None:
+def test_nested_replies_do_not_multiply_chunks(store: HardenedObjectStore) -> None:
     levels = [digit * 64 for digit in "0123456789"]
     for above, below in pairwise(reversed(levels)):
         announce(store, tree(above, tree(below), tree(ROOT, tree(below))))
     assert names(store.get_object_tree(levels[-1])) == sorted([ROOT, *levels[-2:]])
 
 
-def test_what_a_node_said_of_anothers_pieces_counts_for_its_own_answer_only(
+def test_node_claims_about_foreign_chunks_affect_only_its_own_reply(
     store: HardenedObjectStore,
 ) -> None:
-    """A refusal can be known before it is sent, and so can a part of an adapter that is all zeros."""
+    """Some chunks are predictable before they are sent: a refusal, or an all-zero part of an adapter."""
     lies = tree(ROOT, tree(LEFT, tree(LEAF))), tree(RIGHT, tree("1" * 64))
     honest = tree("e" * 64, tree("f" * 64, tree(LEFT), tree(RIGHT)))
     for reply in (*lies, honest):
@@ -103,15 +103,15 @@ def test_what_a_node_said_of_anothers_pieces_counts_for_its_own_answer_only(
     for lie in lies:
         store.delete(lie.object_id)
     assert sorted(store.store) == names(honest)
-    # Said once more: now it is known as a piece.
+    # Announced again, now that it is known as a chunk.
     announce(store, lies[1])
     assert names(store.get_object_tree(honest.object_id)) == names(honest)
     store.delete(honest.object_id)
     assert len(store) == 0
 
 
-def test_what_a_node_said_of_the_hubs_pieces_counts_no_more(store: HardenedObjectStore) -> None:
-    """Each piece of the hub's letters can be known before it is sent: the round's questions, the parent."""
+def test_node_claims_about_hub_chunks_are_overridden(store: HardenedObjectStore) -> None:
+    """Every chunk of the hub's messages is predictable: the round's requests, the parent."""
     junk = tree(ROOT, tree(LEFT, tree(LEAF)))
     announce(store, junk)
     message = tree("e" * 64, tree(LEFT, tree(RIGHT, tree("f" * 64))))
@@ -126,12 +126,12 @@ def test_what_a_node_said_of_the_hubs_pieces_counts_no_more(store: HardenedObjec
 
 
 def serialize_chunk(body: bytes) -> tuple[str, bytes]:
-    """A piece as Flower writes it, under its name."""
+    """Return a chunk as Flower serialises it, with its object ID."""
     content = ArrayChunk(memoryview(body)).deflate()
     return get_object_id(content), content
 
 
-def test_an_answer_is_bounded_whatever_the_hub_sent(store: HardenedObjectStore) -> None:
+def test_reply_size_is_limited_whatever_the_hub_sent(store: HardenedObjectStore) -> None:
     half = MAX_MESSAGE_BYTES // 2 - 100
     message, message_bytes = serialize_chunk(bytes(10 * half))
     store.preregister(RUN, tree(message))
@@ -141,7 +141,7 @@ def test_an_answer_is_bounded_whatever_the_hub_sent(store: HardenedObjectStore) 
     first, *others, last = chunks
     reply = tree(first, *map(tree, others), tree(last))
     for _ in range(2):
-        # The second time gives no new room.
+        # Repeating it does not raise the quota.
         with store.node_announcement():
             store.preregister(RUN, reply)
         for name in (first, *others)[:2]:
@@ -150,8 +150,8 @@ def test_an_answer_is_bounded_whatever_the_hub_sent(store: HardenedObjectStore) 
         store.put(last, chunks[last])
 
 
-def test_only_a_whole_letter_of_the_hub_can_be_received(store: HardenedObjectStore) -> None:
-    """Flower removes what somebody has received; the hub would send the rest of its letter in vain."""
+def test_only_a_complete_hub_message_can_be_confirmed(store: HardenedObjectStore) -> None:
+    """Flower deletes confirmed messages, so the rest of the hub's upload would be lost."""
     below, child_bytes = serialize_chunk(b"below")
     message, message_bytes = serialize_chunk(b"letter")
     store.preregister(RUN, tree(message, tree(below)))
@@ -167,7 +167,7 @@ def test_only_a_whole_letter_of_the_hub_can_be_received(store: HardenedObjectSto
     assert store.is_complete_hub_message(ROOT), "the first word about it got through, and its answer was lost"
 
 
-def test_the_log_repeats_little_of_what_others_send() -> None:
+def test_log_truncates_untrusted_input() -> None:
     log_filter, line = LogRateLimitFilter(), "[Fleet.GetRun] Requesting `Run`"
 
     def entry(message: str, place: int = 1) -> logging.LogRecord:
@@ -184,19 +184,19 @@ def test_the_log_repeats_little_of_what_others_send() -> None:
     assert log_filter.filter(entry("a run began", place=2))
 
 
-def test_it_listens_on_the_loopback_interface_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_superlink_listens_on_loopback_only(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "argv", ["superlink", "--host", "0.0.0.0", "--insecure"])
     with pytest.raises(SystemExit, match="--host"):
         main()
 
 
-def test_it_keeps_no_database(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_superlink_uses_no_database(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "argv", ["superlink", "--database", "state.sqlite3", "--insecure"])
     with pytest.raises(SystemExit, match="--database"):
         main()
 
 
-def test_its_store_believes_the_hub(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_superlink_store_trusts_the_hub(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "argv", ["superlink", "--insecure"])
     monkeypatch.setattr(object_store_factory, "InMemoryObjectStore", None)
     monkeypatch.setattr(linkstate_factory, "InMemoryLinkState", None)

@@ -1,4 +1,4 @@
-"""The node's record: the first answer stays, whatever comes after it."""
+"""Tests for the node's database: the first stored reply wins."""
 
 import stat
 from pathlib import Path
@@ -38,7 +38,7 @@ def make_vote(node: SimNode, salt: int, context: str = CONTEXT, loss_nats: float
     )
 
 
-def test_the_first_answer_stays(node: SimNode, tmp_path: Path) -> None:
+def test_first_reply_is_kept(node: SimNode, tmp_path: Path) -> None:
     first, second = make_vote(node, 1), make_vote(node, 2)
     with NodeDatabase(tmp_path / "node.sqlite") as record:
         assert record.find(StoredVote, 1, 1, CONTEXT) is None
@@ -49,13 +49,13 @@ def test_the_first_answer_stays(node: SimNode, tmp_path: Path) -> None:
         assert record.find(StoredVote, 1, 1, CONTEXT) == first
 
 
-def test_two_processes_agree_on_the_first(node: SimNode, tmp_path: Path) -> None:
+def test_two_processes_agree_on_the_first_reply(node: SimNode, tmp_path: Path) -> None:
     with NodeDatabase(tmp_path / "node.sqlite") as one, NodeDatabase(tmp_path / "node.sqlite") as other:
         first = one.store(make_vote(node, 1), 1, 1, CONTEXT)
         assert other.store(make_vote(node, 2), 1, 1, CONTEXT) == first
 
 
-def test_another_round_and_another_context_are_other_questions(node: SimNode, tmp_path: Path) -> None:
+def test_replies_are_keyed_by_round_and_context(node: SimNode, tmp_path: Path) -> None:
     with NodeDatabase(tmp_path / "node.sqlite") as record:
         record.store(make_vote(node, 1), 1, 1, CONTEXT)
         assert record.find(StoredVote, 1, 2, CONTEXT) is None

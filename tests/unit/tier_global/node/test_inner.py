@@ -1,4 +1,4 @@
-"""The inner process: results, exit codes, deadlines, and nothing left behind."""
+"""Tests for the inner process: results, exit codes, deadlines and clean-up."""
 
 import json
 import math
@@ -57,7 +57,7 @@ def soon(seconds: float = FAR_S) -> float:
     return time.time() + seconds
 
 
-def test_train_gives_the_files_of_the_job(tmp_path: Path, job: InnerJob) -> None:
+def test_train_returns_the_job_output_files(tmp_path: Path, job: InnerJob) -> None:
     trained = inner(tmp_path, WRITES.format(report="{}")).train(job)
 
     assert (trained.adapter, trained.report) == (b"adapter", b"{}")
@@ -110,9 +110,7 @@ def test_exit_codes(tmp_path: Path, job: InnerJob, code: int, error: type[InnerJ
         (None, "unknown"),
     ],
 )
-def test_a_refusal_says_the_rule_and_nothing_else(
-    tmp_path: Path, job: InnerJob, failure: str | None, rule: str
-) -> None:
+def test_refusal_exposes_only_the_rule(tmp_path: Path, job: InnerJob, failure: str | None, rule: str) -> None:
     job.out.mkdir()
     if failure is not None:
         (job.out / "failure.json").write_text(failure)
@@ -121,7 +119,7 @@ def test_a_refusal_says_the_rule_and_nothing_else(
     assert str(caught.value) == f"policy rule {rule}"
 
 
-def test_the_networks_policy_is_what_the_inner_tier_writes(tmp_path: Path) -> None:
+def test_network_policy_comes_from_the_inner_tier(tmp_path: Path) -> None:
     policy = NetworkPolicy(sites={"hospital-1": POLICY_DIGEST, "hospital-2": ZERO_DIGEST})
     script = f"""
 import pathlib, sys
@@ -132,12 +130,12 @@ out = pathlib.Path(sys.argv[sys.argv.index("--out") + 1])
 
 
 @pytest.mark.parametrize("script", ["raise SystemExit(1)", "", "raise SystemExit(3)"])
-def test_without_a_policy_of_the_network_there_is_none_to_approve(tmp_path: Path, script: str) -> None:
+def test_missing_network_policy_cannot_be_approved(tmp_path: Path, script: str) -> None:
     with pytest.raises(SetupError, match=r"inner\.log"):
         inner(tmp_path, script).network_policy()
 
 
-def test_what_the_job_says_stays_in_the_network(tmp_path: Path, job: InnerJob) -> None:
+def test_job_output_stays_inside_the_network(tmp_path: Path, job: InnerJob) -> None:
     output = '{"message": "site hospital-1: the disk is full"}'
     script = "import sys; sys.stderr.write('hospital-1: 17 records\\n'); raise SystemExit(1)"
     job.out.mkdir()
@@ -155,13 +153,13 @@ def test_success_without_files_is_a_failure(tmp_path: Path, job: InnerJob) -> No
         inner(tmp_path, "").train(job)
 
 
-def test_a_command_that_is_not_there(tmp_path: Path, job: InnerJob) -> None:
+def test_missing_command_is_a_failure(tmp_path: Path, job: InnerJob) -> None:
     missing = InnerProcess(["/nonexistent"], tmp_path / "n.json", tmp_path / "inner.log", SystemClock())
     with pytest.raises(InnerJobError, match="cannot be started"):
         missing.train(job)
 
 
-def test_at_the_deadline_the_whole_group_is_killed(
+def test_process_group_is_killed_at_the_deadline(
     tmp_path: Path, job: InnerJob, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tier_global.node.inner._TERMINATE_TIMEOUT_S", 0.5)

@@ -1,4 +1,4 @@
-"""The node: what it refuses, what it signs, and that it answers again from its record."""
+"""Tests for the node: what it rejects, what it signs, and how it replays stored replies."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -78,7 +78,7 @@ def refusal_code(reply: Reply) -> str:
 
 
 def propose_others(sim: Sim, adapters: dict[str, bytes]) -> None:
-    """Put these adapters on chain as proposals and go on to the vote."""
+    """Put these adapters on chain as proposals and advance to voting."""
     for node, data in adapters.items():
         sim.chain.artifacts[adapter_digest(data)] = data
         sim.chain.openings[node] = Opening(
@@ -108,13 +108,13 @@ def test_a_node_signs_the_challenge(sim: Sim) -> None:
 # Training
 
 
-def test_the_inner_tier_is_told_the_policy_that_the_chain_says_was_approved(sim: Sim) -> None:
+def test_inner_tier_gets_the_policy_digest_approved_on_chain(sim: Sim) -> None:
     send(sim, train_request())
 
     assert [job.policy_digest for job in first_proposer(sim).inner.received] == [POLICY_DIGEST]
 
 
-def test_aborted_rounds_do_not_move_the_schedule_on(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_aborted_rounds_do_not_advance_the_schedule(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(global_sim, "ROUND", 12)
     sim.chain.rounds_played = 3
 
@@ -122,7 +122,7 @@ def test_aborted_rounds_do_not_move_the_schedule_on(sim: Sim, monkeypatch: pytes
     assert [job.round_number for job in first_proposer(sim).inner.received] == [4]
 
 
-def test_a_hospitals_refusal_tells_the_hub_the_rule_alone(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hospital_refusal_reports_only_the_rule_to_the_hub(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     detail = "site hospital-1: policy rule hours: the policy permits no work at this time"
 
     def refuse(job: InnerJob) -> TrainingResult:
@@ -137,12 +137,12 @@ def test_a_hospitals_refusal_tells_the_hub_the_rule_alone(sim: Sim, monkeypatch:
     with NodeDatabase(first_proposer(sim).folder / "node.sqlite") as record:
         (failure,) = record.failures()
         assert (failure.stage, failure.code, failure.reason) == ("train", "policy_refused", detail)
-        # It permits it now, and nothing is left to say.
+        # The policy now permits the work, so there is nothing left to report.
         assert isinstance(send(sim, train_request()), TrainReply)
         assert record.failures() == []
 
 
-def test_what_is_wrong_with_a_question_is_no_failure_of_the_node(sim: Sim) -> None:
+def test_invalid_request_is_not_a_node_failure(sim: Sim) -> None:
     assert refusal_code(send(sim, RevealRequest(task=1, round=1))) == "too_early"
     with NodeDatabase(first_proposer(sim).folder / "node.sqlite") as record:
         assert record.failures() == []
@@ -158,7 +158,7 @@ def test_a_proposal_is_signed_for_what_was_trained(sim: Sim) -> None:
     reply.proposal.require_signer(DOMAIN, reply.signature, first_proposer(sim).address)
 
 
-def test_a_node_whose_key_was_replaced_does_not_work(sim: Sim) -> None:
+def test_node_with_a_rotated_out_key_refuses_work(sim: Sim) -> None:
     node = first_proposer(sim)
     sim.chain.nodes[node.address] = next(other for other in sim.nodes if other != node.address)
 
@@ -166,7 +166,7 @@ def test_a_node_whose_key_was_replaced_does_not_work(sim: Sim) -> None:
     assert node.inner.jobs["train"] == 0
 
 
-def test_with_a_new_key_a_node_signs_what_it_had_answered_anew(sim: Sim) -> None:
+def test_stored_reply_is_signed_again_with_a_new_key(sim: Sim) -> None:
     before = send(sim, train_request())
     node = first_proposer(sim)
     node.key = SigningKey("0x" + "77" * 32)
@@ -182,14 +182,14 @@ def test_with_a_new_key_a_node_signs_what_it_had_answered_anew(sim: Sim) -> None
 
 
 def comparable(reply: Reply) -> dict[str, Any]:
-    """What a reply says, whatever was moved for it."""
+    """Return the reply's content without its transfer statistics."""
     return reply.model_dump(exclude={"fetched_bytes", "stored_bytes"})
 
 
-def test_asked_again_a_node_does_not_train_again(sim: Sim) -> None:
+def test_repeated_request_does_not_retrain(sim: Sim) -> None:
     reply = send(sim, train_request())
     assert isinstance(reply, TrainReply)
-    # Not even when the hub has lost everything; it gets the proposal's files again.
+    # Not even if the hub has lost everything: the node uploads the proposal's files again.
     sim.chain.artifacts.clear()
 
     assert comparable(send(sim, train_request())) == comparable(reply)
@@ -197,9 +197,7 @@ def test_asked_again_a_node_does_not_train_again(sim: Sim) -> None:
     assert first_proposer(sim).inner.jobs["train"] == 1
 
 
-def test_an_adapter_that_the_hub_does_not_take_now_is_not_trained_again(
-    sim: Sim, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_upload_does_not_cause_retraining(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     def unavailable(*_: object) -> None:
         raise HubUnavailableError("the orchestrator answered 507")
 
@@ -213,7 +211,9 @@ def test_an_adapter_that_the_hub_does_not_take_now_is_not_trained_again(
 
 @pytest.mark.parametrize("digest", [SPEC.digest, PARENT])
 @pytest.mark.parametrize("given", [None, make_adapter(9)])
-def test_bytes_that_are_not_those_on_chain_are_refused(sim: Sim, digest: str, given: bytes | None) -> None:
+def test_artifact_that_does_not_match_the_on_chain_digest_is_rejected(
+    sim: Sim, digest: str, given: bytes | None
+) -> None:
     del sim.chain.artifacts[digest]
     sim.chain.artifacts |= {digest: given} if given else {}
 
@@ -270,7 +270,7 @@ def test_an_early_request_is_held_until_the_phase_begins(sim: Sim) -> None:
     assert isinstance(send(sim, train_request()), TrainReply)
 
 
-def test_an_early_request_is_not_held_for_ever(sim: Sim) -> None:
+def test_early_request_is_held_for_a_limited_time(sim: Sim) -> None:
     sim.chain.phase = Phase.REQUESTED
     before_unix_s = sim.clock.now_unix_s()
 
@@ -298,9 +298,7 @@ def test_the_work_ends_before_the_deadline(sim: Sim, monkeypatch: pytest.MonkeyP
     assert sim.clock.now_unix_s() < seen[0] < sim.chain.deadline_unix_s
 
 
-def test_an_adapter_of_the_own_network_is_checked_before_it_is_signed(
-    sim: Sim, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_own_adapter_is_validated_before_signing(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         first_proposer(sim).inner, "train", lambda *_: TrainingResult(adapter=b"rubbish", report=b"{}")
     )
@@ -308,7 +306,7 @@ def test_an_adapter_of_the_own_network_is_checked_before_it_is_signed(
     assert refusal_code(send(sim, train_request())) == "inner_failed"
 
 
-def test_a_chain_that_does_not_answer_is_said_so(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_chain_is_reported(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     def down(task: int, round_number: int) -> RoundView:
         raise ChainUnavailableError("eth_call failed: http://node.internal:8545 refused")
 
@@ -320,7 +318,7 @@ def test_a_chain_that_does_not_answer_is_said_so(sim: Sim, monkeypatch: pytest.M
     assert "internal" not in reply.reason
 
 
-def test_a_seal_is_opened_from_the_record(sim: Sim) -> None:
+def test_seal_is_opened_from_the_database(sim: Sim) -> None:
     sealed, request = send(sim, train_request()), OpenRequest(task=1, round=1, grant=GRANT)
     assert refusal_code(send(sim, request)) == "too_early"
     sim.chain._enter(Phase.OPENING)
@@ -350,11 +348,11 @@ def test_each_kind_of_proposal_gets_its_score(sim: Sim) -> None:
     assert scores[other] == 0  # its own
     assert scores[third] == BROKEN_SCORE
     assert abs(scores[one]) <= 8_000_000
-    # Its own proposal is in the aggregates, but not scored; the broken one is in none.
+    # Its own proposal is in the aggregates but is not scored; the broken one is in none.
     assert voter.inner.evaluated == ["all", f"without-{order.index(one)}"]
 
 
-def test_missing_and_exchanged_bytes_are_unavailable(sim: Sim) -> None:
+def test_missing_or_substituted_adapters_are_scored_unavailable(sim: Sim) -> None:
     voter = sim.nodes[sim.chain.voters[3]]
     one, other, third = sorted(sim.chain.proposers, key=lambda node: int(node, 16))
     propose_others(sim, {one: make_adapter(1), other: make_adapter(2), third: make_adapter(3)})
@@ -379,8 +377,8 @@ def test_a_voter_scores_only_if_it_has_most_drawn_proposals(sim: Sim, withheld: 
     assert sum(score != UNAVAILABLE_SCORE for score in voter.stored_scores()) == scored
 
 
-def test_a_hub_that_does_not_let_a_voter_in_makes_no_proposal_unavailable(sim: Sim) -> None:
-    """The voter has spec and parent from its training, and lacks the proposal alone."""
+def test_hub_denying_access_does_not_mark_proposals_unavailable(sim: Sim) -> None:
+    """The voter has the spec and parent from training, and lacks only the proposal."""
     send(sim, train_request())
     propose_others(sim, {sim.chain.proposers[1]: make_adapter(1)})
 
@@ -389,7 +387,7 @@ def test_a_hub_that_does_not_let_a_voter_in_makes_no_proposal_unavailable(sim: S
     assert UNAVAILABLE_SCORE not in first_proposer(sim).stored_scores()
 
 
-def test_the_aggregates_of_a_vote_do_not_stay(sim: Sim) -> None:
+def test_temporary_aggregates_are_deleted_after_the_vote(sim: Sim) -> None:
     adapters = dict(zip(sim.chain.proposers, map(make_adapter, (1, 2, 3)), strict=True))
     propose_others(sim, adapters)
     send(sim, COMMIT)
@@ -398,7 +396,7 @@ def test_the_aggregates_of_a_vote_do_not_stay(sim: Sim) -> None:
     assert kept == {SPEC.digest, PARENT, *map(adapter_digest, adapters.values())}
 
 
-def test_asked_again_a_voter_commits_to_the_same(sim: Sim) -> None:
+def test_repeated_request_gets_the_same_commitment(sim: Sim) -> None:
     voter = sim.nodes[sim.chain.voters[3]]
     propose_others(sim, {sim.chain.proposers[0]: make_adapter(1)})
 
@@ -422,7 +420,7 @@ def test_a_reveal_waits_for_the_chain(sim: Sim) -> None:
     commit = send(sim, COMMIT, voter)
     assert isinstance(commit, CommitReply)
 
-    # Whatever the coordinator says, the scores stay here while others can still commit.
+    # Whatever the coordinator claims, scores stay secret while others can still commit.
     assert refusal_code(send(sim, RevealRequest(task=1, round=1), voter)) == "too_early"
 
     sim.chain.commits[voter.address] = commit.commit
@@ -457,7 +455,7 @@ def attesting(sim: Sim) -> SimNode:
     return voter
 
 
-def test_an_attestation_reuses_the_measured_losses(sim: Sim) -> None:
+def test_attestation_reuses_the_evaluated_losses(sim: Sim) -> None:
     voter = attesting(sim)
 
     reply = send(sim, ATTEST, voter)
@@ -467,7 +465,7 @@ def test_an_attestation_reuses_the_measured_losses(sim: Sim) -> None:
     reply.attestation.require_signer(DOMAIN, reply.signature, voter.address)
 
 
-def test_an_attestation_after_a_refusal_reuses_the_leave_one_out_loss(sim: Sim) -> None:
+def test_attestation_after_a_rejection_reuses_the_leave_one_out_loss(sim: Sim) -> None:
     voter = attesting(sim)
     sim.chain.refused = frozenset({sim.chain.proposers[0]})
 
@@ -487,7 +485,7 @@ def test_a_voter_that_did_not_score_fetches_what_it_attests(sim: Sim) -> None:
     assert newcomer.inner.evaluated == ["accepted"]
 
 
-def test_an_attestation_is_not_made_of_exchanged_adapters(sim: Sim) -> None:
+def test_substituted_adapters_are_not_attested(sim: Sim) -> None:
     attesting(sim)
     sim.chain.artifacts[adapter_digest(make_adapter(2))] = make_adapter(8)
 
@@ -509,7 +507,7 @@ def test_what_a_voter_attested_is_its_parent_in_the_next_round(
     assert voter.fetched == []
 
 
-def test_a_reorganised_round_is_another_question(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reorganised_round_is_a_new_request(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     before = send(sim, train_request())
     facts = sim.chain.round(1, 1)
     monkeypatch.setattr(sim.chain, "round", lambda *_: replace(facts, context="0x" + "ee" * 16))

@@ -1,4 +1,4 @@
-"""The node's folder of a round, its lock, its configuration, and the pauses of the coordinator."""
+"""Tests for the node's round folder, lock and configuration, and the coordinator's cache and backoff."""
 
 from pathlib import Path
 from typing import Any
@@ -38,7 +38,7 @@ def make_round_folder(state_folder: Path, task: int = 1, round_number: int = 1) 
     return RoundFolder(state_folder, task, round_number, SimStore({PARENT: INITIAL_ADAPTER}))
 
 
-def test_a_file_is_fetched_once_and_again_when_its_bytes_went_bad(tmp_path: Path) -> None:
+def test_file_is_fetched_once_and_again_if_corrupted(tmp_path: Path) -> None:
     fetched_bytes = []
     for spoils in (False, True, False):
         files = make_round_folder(tmp_path).files
@@ -49,14 +49,14 @@ def test_a_file_is_fetched_once_and_again_when_its_bytes_went_bad(tmp_path: Path
     assert fetched_bytes == [len(INITIAL_ADAPTER), 0, len(INITIAL_ADAPTER)]
 
 
-def test_nobody_else_can_read_the_files_of_a_round(tmp_path: Path) -> None:
-    """An adapter that was never proposed shows more of the records than the network has agreed to."""
+def test_round_files_are_private(tmp_path: Path) -> None:
+    """An adapter that was never proposed reveals more about the records than the network agreed to."""
     files = make_round_folder(tmp_path).files
     file = files.path(files.write_bytes(b"an adapter"))
     assert file.stat().st_mode & 0o077 == file.parent.stat().st_mode & 0o077 == 0
 
 
-def test_only_earlier_rounds_of_the_task_are_forgotten(tmp_path: Path) -> None:
+def test_only_earlier_rounds_of_the_task_are_deleted(tmp_path: Path) -> None:
     folders = {
         key: make_round_folder(tmp_path, *key).path for key in ((1, 1), (1, 2), (1, 10), (11, 1), (2, 1))
     }
@@ -95,7 +95,7 @@ def test_one_worker_at_a_time(tmp_path: Path) -> None:
         ):
             raise AssertionError("two workers at once")
         assert clock.now_unix_s() >= deadline_unix_s
-        # Other stages and other rounds are not held up.
+        # Other stages and other rounds are not blocked.
         with other.stage_lock(Stage.COMMIT, deadline_unix_s, clock):
             pass
     with other.stage_lock(Stage.TRAIN, deadline_unix_s, clock):
@@ -105,7 +105,7 @@ def test_one_worker_at_a_time(tmp_path: Path) -> None:
 # The configuration
 
 
-def test_paths_start_at_the_file(tmp_path: Path) -> None:
+def test_paths_are_relative_to_the_config_file(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     set_settings(file, **CONFIG)
 
@@ -139,10 +139,10 @@ def test_a_missing_configuration_is_named(tmp_path: Path) -> None:
         NodeConfig.load(tmp_path / "node.toml")
 
 
-# Known connections
+# Node ID cache
 
 
-def test_the_book_is_read_as_it_was_written(tmp_path: Path) -> None:
+def test_node_id_cache_round_trips(tmp_path: Path) -> None:
     cache = FileNodeIdCache(tmp_path / "connections.json")
     assert cache.read() == {}
     cache.write({1 << 63: CONFIG["address"]})
@@ -151,19 +151,19 @@ def test_the_book_is_read_as_it_was_written(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "{", "[]", '{"x": "0x"}', "null"])
-def test_a_broken_book_is_no_book(tmp_path: Path, text: str) -> None:
+def test_corrupt_node_id_cache_is_treated_as_empty(tmp_path: Path, text: str) -> None:
     (tmp_path / "connections.json").write_text(text)
     assert FileNodeIdCache(tmp_path / "connections.json").read() == {}
 
 
-def test_a_book_that_cannot_be_written_does_no_harm(tmp_path: Path) -> None:
+def test_unwritable_node_id_cache_is_ignored(tmp_path: Path) -> None:
     FileNodeIdCache(tmp_path / "missing" / "connections.json").write({1: "0x"})
 
 
-# Pauses
+# Backoff
 
 
-def test_pauses_double_and_end() -> None:
+def test_backoff_doubles_up_to_a_limit() -> None:
     clock = SimClock()
     backoff = Backoff[str](clock)
     assert backoff.is_ready("a")

@@ -1,4 +1,4 @@
-"""The policy that a node approved a task with, as it is read from the chain's events."""
+"""Tests for reading a node's approved policy digest from chain events."""
 
 import json
 from collections.abc import Callable
@@ -58,7 +58,7 @@ def make_view(
 
 
 def read_approved_policy(result: object, request_log: list[dict[str, Any]] | None = None) -> str:
-    """What the view reads from an endpoint that answers with ``result``."""
+    """Return the policy digest that the view reads from an endpoint that returns ``result``."""
 
     def respond(body: dict[str, Any]) -> httpx.Response:
         if body["method"] == "eth_blockNumber":
@@ -70,12 +70,12 @@ def read_approved_policy(result: object, request_log: list[dict[str, Any]] | Non
     return make_view(respond).approved_policy_digest(3, ADDRESS)
 
 
-def test_the_newest_approval_counts_in_whatever_order_they_come() -> None:
+def test_newest_approval_wins_in_any_log_order() -> None:
     logs = [log(9, 2, NEW), log(9, 1, OLD), log(8, 5, OLD)]
     assert read_approved_policy(logs) == read_approved_policy(list(reversed(logs))) == NEW
 
 
-def test_the_event_is_asked_for_by_its_topics() -> None:
+def test_event_is_filtered_by_its_topics() -> None:
     request_log: list[dict[str, Any]] = []
     read_approved_policy([log(9, 0, NEW)], request_log)
     (event,) = (
@@ -100,10 +100,8 @@ def test_the_event_is_asked_for_by_its_topics() -> None:
 
 @pytest.mark.parametrize("max_blocks", [500, 2_000, 10_000])
 @pytest.mark.parametrize("approved_in", [7, 61_000, 100_000, None])
-def test_an_endpoint_may_give_events_of_few_blocks_at_a_time(
-    max_blocks: int, approved_in: int | None
-) -> None:
-    """As providers do: a chain that grows would keep all nodes out otherwise."""
+def test_endpoint_may_limit_the_block_range(max_blocks: int, approved_in: int | None) -> None:
+    """RPC providers do this; otherwise a growing chain would eventually lock all nodes out."""
     head = 100_000
 
     def respond(request_log: dict[str, Any]) -> httpx.Response:
@@ -141,12 +139,12 @@ def test_without_an_approval_there_is_no_policy() -> None:
         [3],
     ],
 )
-def test_an_answer_that_is_none_is_said_so(result: object) -> None:
+def test_malformed_response_is_reported(result: object) -> None:
     with pytest.raises((ChainUnavailableError, NodeRefusalError)):
         read_approved_policy(result)
 
 
-def test_an_endpoint_that_is_away_for_a_moment_is_asked_again() -> None:
+def test_briefly_unavailable_endpoint_is_retried() -> None:
     endpoint = FakeEndpoint([httpx.ConnectError("refused"), response(429, {}), rpc(error={"code": -32005})])
     assert endpoint.view(retry_timeout_s=30).rpc.request_int("eth_blockNumber") == 1
     assert endpoint.questions == 4
@@ -157,7 +155,7 @@ def test_an_endpoint_that_is_away_for_a_moment_is_asked_again() -> None:
     assert away.questions == 1
 
 
-def test_what_a_contract_refuses_is_not_asked_again() -> None:
+def test_revert_is_not_retried() -> None:
     endpoint = FakeEndpoint([rpc(error={"code": 3, "data": "0x12345678"})])
     with pytest.raises(ContractRevertError):
         endpoint.view(retry_timeout_s=30).rpc.call(ADDRESS, b"")
@@ -173,7 +171,7 @@ def rpc(**body: object) -> httpx.Response:
 
 
 class FakeEndpoint:
-    """Answers with these, one after the other, and then as a sound one."""
+    """Returns the given responses in order, and valid ones after that."""
 
     def __init__(self, responses: list[httpx.Response | Exception]) -> None:
         self.responses = responses

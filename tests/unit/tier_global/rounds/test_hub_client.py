@@ -1,4 +1,4 @@
-"""The orchestrator's client: what it sends, what it checks, and how refusals and outages differ."""
+"""Tests for the node's hub client: requests, validation, and rejections versus outages."""
 
 import json
 from itertools import count
@@ -21,7 +21,7 @@ ROUND = A_ROUND | {"phase": "training", "of_a_later_version": 1}
 
 
 class FakeServer:
-    """Answers with what it is told, and remembers the requests."""
+    """Returns the given responses and records the requests."""
 
     def __init__(self, *responses: httpx.Response) -> None:
         self.responses = list(responses)
@@ -35,7 +35,7 @@ class FakeServer:
         return self.responses.pop(0)
 
 
-def test_a_round_is_read_and_more_fields_do_not_disturb() -> None:
+def test_round_is_parsed_and_unknown_fields_are_ignored() -> None:
     server = FakeServer(httpx.Response(200, json=ROUND))
 
     view = server.hub().round(1, 2)
@@ -73,7 +73,7 @@ def test_signers_by_node() -> None:
 DATA = b"an artifact"
 
 
-def test_an_artifact_is_checked() -> None:
+def test_artifact_is_verified() -> None:
     hub = FakeServer(httpx.Response(200, content=DATA), httpx.Response(200, content=DATA + b"!")).hub()
 
     assert hub.spec_bytes(sha256_digest(DATA)) == DATA
@@ -90,7 +90,7 @@ def test_an_artifact_larger_than_any_adapter_is_not_kept(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("status", [200, 404])
-def test_no_answer_is_unpacked_and_no_refusal_read_to_its_end(
+def test_responses_are_not_decompressed_and_error_bodies_are_truncated(
     status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("collegium.client.artifacts._BACKOFF_STEP_S", 0)
@@ -101,14 +101,14 @@ def test_no_answer_is_unpacked_and_no_refusal_read_to_its_end(
         hub.spec_bytes(DIGEST)
 
 
-def test_whether_the_store_has_an_artifact() -> None:
+def test_artifact_existence_check() -> None:
     hub = FakeServer(httpx.Response(200), httpx.Response(404), httpx.Response(401)).hub()
     assert [hub.has_artifact(DIGEST), hub.has_artifact(DIGEST)] == [True, False]
     with pytest.raises(HubRejectedError):
         hub.has_artifact(DIGEST)
 
 
-def test_a_reveal_goes_without_a_signature() -> None:
+def test_reveal_is_sent_without_a_signature() -> None:
     server = FakeServer(httpx.Response(202, json={"intent": 1, "status": "queued"}))
     reveal = Reveal(
         node=NODE, task=1, round=2, context="0x" + "33" * 16, scores_micronats=(1, -2), salt="0x" + "44" * 32
@@ -129,7 +129,7 @@ def test_a_reveal_goes_without_a_signature() -> None:
         (Rotation(**HEADER, signer=NODE), f"/v1/nodes/{NODE}/rotations"),
     ],
 )
-def test_what_a_node_says_outside_rounds_has_its_place(message: NodeMessage, path: str) -> None:
+def test_messages_outside_rounds_go_to_their_endpoints(message: NodeMessage, path: str) -> None:
     server = FakeServer(httpx.Response(202, json={"intent": 1}))
 
     server.hub().submit(message, "0x" + "11" * 65)
@@ -152,7 +152,7 @@ def test_a_refusal_is_not_an_outage(status: int) -> None:
         FakeServer(httpx.Response(status, text="<html>")).hub().round(1, 2)
 
 
-def test_the_token_is_in_no_error() -> None:
+def test_token_never_appears_in_errors() -> None:
     def refuse(request: httpx.Request) -> httpx.Response:
         raise httpx.ConnectError("refused", request=request)
 

@@ -1,4 +1,4 @@
-"""Scores: which candidates are evaluated, what an improvement is, and the sentinels."""
+"""Tests for scoring: evaluated candidates, improvements and sentinel scores."""
 
 import math
 from collections.abc import Callable, Sequence
@@ -50,13 +50,13 @@ def _files(tmp_path: Path) -> None:
 
 
 def entry(node: str, digest: str, data: bytes | None) -> ProposalEntry:
-    """A proposal, and what the hub has under its digest."""
+    """Return a proposal, and store the bytes that the hub serves for its digest."""
     STORED.update({} if data is None else {digest: data})
     return load_proposal_entry(FILES[0], MANIFEST, node, digest)
 
 
 def at_levels(*levels: float) -> list[ProposalEntry]:
-    """Proposals whose loss is 1 − level, where that ruins nothing."""
+    """Return proposals whose loss is 1 − level, unless the level breaks the model."""
     files = [
         MANIFEST.encode({**PARENT.adapter, "layer.a": np.full((2, 3), level, np.float32)}) for level in levels
     ]
@@ -64,7 +64,7 @@ def at_levels(*levels: float) -> list[ProposalEntry]:
 
 
 class FakeVoter:
-    """Has one way to measure for each job that it may run; the next job is late."""
+    """A voter with one loss function per permitted job; any further job times out."""
 
     def __init__(self, *losses: Callable[[bytes], float], node: str = "") -> None:
         self._losses = losses or (loss_nats,) * 4
@@ -79,13 +79,13 @@ class FakeVoter:
             raise InnerJobTimeoutError("late")
         loss = self._losses[len(self.jobs)]
         self.jobs.append([each.name for each in candidates])
-        # Refuses what a hospital refuses.
+        # Applies the same limits as a hospital.
         offered = dict.fromkeys(["parent", *self.jobs[-1]], FileReference(owner_cell="", reference=""))
         Assignment(kind="evaluate", spec="", parent_digest=PARENT.digest, round_number=1, adapters=offered)
         return {each.digest: loss(FILES[0].path(each.digest).read_bytes()) for each in (PARENT, *candidates)}
 
 
-def test_an_ordinary_vote_is_one_job_of_the_whole_and_each_leave_one_out() -> None:
+def test_normal_vote_evaluates_full_and_leave_one_out_aggregates_in_one_job() -> None:
     voter = FakeVoter()
     assert voter.scores(at_levels(0.1, 0.2, 0.6)) == (-100_000, -50_000, 150_000)
     assert voter.jobs == [["parent", "all", "without-0", "without-1", "without-2"]]
@@ -101,13 +101,13 @@ def test_equal_adapters_count_once_and_add_nothing() -> None:
     assert FakeVoter().scores(at_levels(0.5, 0.5, 0.1)) == (0, 0, -200_000)
 
 
-def test_the_voters_own_is_not_evaluated_and_scores_nothing() -> None:
+def test_own_proposal_is_not_evaluated_or_scored() -> None:
     voter = FakeVoter(node=NODES[0])
     assert voter.scores(at_levels(0.1, 0.5)) == (0, 200_000)
     assert voter.jobs == [["parent", "all", "without-1"]]
 
 
-def test_what_cannot_be_used_is_left_out_of_the_aggregates() -> None:
+def test_unusable_proposals_are_excluded_from_the_aggregates() -> None:
     broken = b"these bytes have a digest, and they are no adapter"
     unusable = [
         entry(NODES[1], sha256_digest(broken), broken),
@@ -136,7 +136,7 @@ def test_a_loss_never_makes_a_proposal_broken() -> None:
     assert voter.scores(at_levels(0.1, 0.2, -0.9, -1)) == (-50_000, 50_000, -8_000_000, -8_000_000)
 
 
-def test_a_file_beyond_the_magnitude_bound_is_broken_without_being_evaluated() -> None:
+def test_file_above_the_magnitude_limit_is_broken_without_evaluation() -> None:
     voter = FakeVoter(lambda _: math.nan)
     assert voter.scores(at_levels(0.5, 1e9)) == (UNAVAILABLE_SCORE, BROKEN_SCORE)
     assert voter.jobs == [["parent", "all"]]
@@ -159,11 +159,11 @@ def test_a_finite_poison_changes_no_honest_score_and_is_not_broken(poisons: tupl
     assert len(voter.jobs) <= 1 + len(poisons)
 
 
-def test_specialists_that_are_good_only_together_are_not_taken_for_poisons() -> None:
+def test_complementary_specialists_are_not_mistaken_for_poison() -> None:
     assert FakeVoter().scores(at_levels(-1, 3, 100, 200)) == (2_000_000, 2_000_000, -8_000_000, -8_000_000)
 
 
-def test_a_poison_that_costs_time_does_not_silence_the_voter() -> None:
+def test_slow_poison_does_not_prevent_the_vote() -> None:
     assert FakeVoter(loss_nats).scores(at_levels(0.1, 0.5, 100))[2] == -8_000_000
 
 
@@ -171,14 +171,14 @@ FIFTEEN = tuple(place / 32 for place in range(15))
 
 
 @pytest.mark.parametrize(("last", "node", "jobs"), [(0.9, NODES[0], 1), (0.9, "", 2), (1.01, NODES[0], 1)])
-def test_more_adapters_than_a_hospital_takes_are_split(last: float, node: str, jobs: int) -> None:
+def test_candidates_above_the_hospital_limit_are_split_into_jobs(last: float, node: str, jobs: int) -> None:
     voter, levels = FakeVoter(node=node), (*FIFTEEN, last)
     added = [1e6 * (level - sum(levels) / 16) / 15 for level in levels]
     assert voter.scores(at_levels(*levels))[1:] == pytest.approx(added[1:], abs=1)
     assert len(voter.jobs) == jobs
 
 
-def test_a_proposer_causes_no_split_that_silences_a_voter_without_time() -> None:
+def test_proposer_cannot_force_extra_jobs_that_make_a_voter_time_out() -> None:
     entries = at_levels(*FIFTEEN, 1.01)
     assert FakeVoter(loss_nats, node=NODES[0]).scores(entries) == FakeVoter(node=NODES[0]).scores(entries)
     assert FakeVoter(lambda _: math.nan).scores(entries) == (UNAVAILABLE_SCORE,) * 16
@@ -186,7 +186,9 @@ def test_a_proposer_causes_no_split_that_silences_a_voter_without_time() -> None
         FakeVoter(loss_nats).scores(entries)  # Its 17 aggregates are two jobs, whatever is proposed.
 
 
-def test_nor_does_a_poison_that_overflows_the_aggregation(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_poison_that_overflows_the_aggregation_does_not_prevent_the_vote(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     aggregate = scoring.iter_aggregate
 
     def overflowing(rule: Any, contributions: Any, parent: Any) -> Any:
@@ -198,7 +200,7 @@ def test_nor_does_a_poison_that_overflows_the_aggregation(monkeypatch: pytest.Mo
     assert FakeVoter().scores(at_levels(0.1, 0.5, 1e4)) == (-200_000, 200_000, -8_000_000)
 
 
-def test_a_voter_that_cannot_measure_the_parent_calls_nothing_broken() -> None:
+def test_voter_that_cannot_evaluate_the_parent_marks_nothing_broken() -> None:
     assert FakeVoter(lambda _: math.nan).scores(at_levels(0.5, 2)) == (UNAVAILABLE_SCORE,) * 2
     assert BROKEN_SCORE not in FakeVoter(loss_nats, lambda _: math.nan).scores(at_levels(0.1, 0.5, 100))
 

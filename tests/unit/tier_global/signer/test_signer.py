@@ -1,4 +1,4 @@
-"""The signer: it signs one message of a round that it sees on chain, and refuses everything else."""
+"""The signer signs one message per kind for a round that it sees on chain, and nothing else."""
 
 import json
 import socket
@@ -30,7 +30,7 @@ CHALLENGE = "0x" + "42" * 32
 
 @dataclass
 class SignerRig:
-    """A signer over a simulated round, and what it is asked to sign."""
+    """A signer for a simulated round, and the messages to sign."""
 
     sim: Sim
     folder: Path
@@ -42,7 +42,7 @@ class SignerRig:
 
     @contextmanager
     def signer(self) -> Iterator[ValidatingSigner]:
-        """One process of the signer."""
+        """Start a new signer on the same database."""
         with SignatureLog(self.folder / "signed.sqlite") as record:
             key = KeySigner(self.key.address, self.key, DOMAIN)
             yield ValidatingSigner(key, DOMAIN, self.chain, self.sim.clock, record)
@@ -57,7 +57,7 @@ class SignerRig:
         return refused.value.code
 
     def message(self, phase: Phase, **changes: Any) -> RoundMessage:
-        """What an honest node would have signed in a phase."""
+        """Return the message that an honest node would sign in the phase."""
         fields: dict[str, Any] = {
             "node": self.key.address,
             "task": TASK,
@@ -89,7 +89,7 @@ def rig(tmp_path: Path) -> SignerRig:
     return SignerRig(sim, tmp_path, sim.nodes[sim.chain.proposers[0]].key)
 
 
-# What it signs
+# Accepted requests
 
 
 @pytest.mark.parametrize("phase", PHASES)
@@ -101,20 +101,18 @@ def test_a_message_of_the_round_is_signed_by_the_key(rig: SignerRig, phase: Phas
 
 
 @pytest.mark.parametrize("phase", PHASES)
-def test_the_same_message_is_signed_again_and_another_never(rig: SignerRig, phase: Phase) -> None:
+def test_same_message_is_signed_again_but_a_conflicting_one_never(rig: SignerRig, phase: Phase) -> None:
     rig.enter(phase)
     message = rig.message(phase)
     signature = rig.sign(message)
 
-    # Each is a new process with the same record.
+    # Each call uses a new signer with the same database.
     assert rig.sign(message) == signature
     assert rig.refusal(rig.message(phase, **{VARIED[phase]: "0x" + "cd" * 32})) == "signed_another"
     assert rig.sign(message) == signature
 
 
-def test_after_a_reorganisation_the_round_is_another_question(
-    rig: SignerRig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_reorganised_round_is_signed_anew(rig: SignerRig, monkeypatch: pytest.MonkeyPatch) -> None:
     rig.enter(Phase.TRAINING)
     rig.sign(rig.message(Phase.TRAINING))
 
@@ -123,7 +121,7 @@ def test_after_a_reorganisation_the_round_is_another_question(
     rig.sign(rig.message(Phase.TRAINING, seal="0x" + "cd" * 32))
 
 
-def test_it_says_who_the_node_is_while_the_round_is_open(rig: SignerRig) -> None:
+def test_identity_is_signed_only_while_the_round_is_open(rig: SignerRig) -> None:
     with rig.signer() as signer:
         signature = signer.identify(TASK, ROUND, CHALLENGE)
         text = build_identity_text(DOMAIN.chain_id, rig.key.address, TASK, ROUND, CHALLENGE)
@@ -135,7 +133,7 @@ def test_it_says_who_the_node_is_while_the_round_is_open(rig: SignerRig) -> None
                 signer.identify(TASK, ROUND, CHALLENGE)
 
 
-# What it refuses
+# Rejected requests
 
 
 @pytest.mark.parametrize("phase", PHASES)
@@ -151,13 +149,13 @@ def test_no_message_is_signed_outside_its_phase(rig: SignerRig, phase: Phase, no
 
 
 @pytest.mark.parametrize("phase", PHASES)
-def test_what_the_chain_does_not_have_is_not_signed(rig: SignerRig, phase: Phase) -> None:
+def test_message_that_contradicts_the_chain_is_not_signed(rig: SignerRig, phase: Phase) -> None:
     rig.enter(phase)
     other = rig.chain.voters[-1]
 
     assert rig.refusal(rig.message(phase, context="0x" + "99" * 16)) == "wrong_context"
     assert rig.refusal(rig.message(phase, node=other)) == "foreign_node"
-    # None of these kept the right one from being signed.
+    # None of these prevents signing the valid message.
     rig.sign(rig.message(phase))
 
 
@@ -196,7 +194,7 @@ def test_nothing_is_signed_after_the_deadline(rig: SignerRig) -> None:
     assert rig.refusal(message) == "too_late"
 
 
-def test_nothing_is_signed_that_cannot_be_written_down(rig: SignerRig) -> None:
+def test_nothing_is_signed_if_it_cannot_be_persisted(rig: SignerRig) -> None:
     rig.enter(Phase.TRAINING)
     with rig.signer() as signer:
         with sqlite3.connect(rig.folder / "signed.sqlite") as connection:
@@ -211,7 +209,7 @@ def test_nothing_is_signed_that_cannot_be_written_down(rig: SignerRig) -> None:
 
 @contextmanager
 def serving(rig: SignerRig, path: Path) -> Iterator[None]:
-    """A signer that serves in a thread; the server's end closes it."""
+    """Run a signer server in a thread, and close the signer when the server stops."""
 
     def work() -> None:
         with rig.signer() as signer:
@@ -235,7 +233,7 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "signer" / "socket"
 
 
-def test_over_the_socket_it_is_the_same_signer(rig: SignerRig, path: Path) -> None:
+def test_socket_signer_behaves_like_the_local_one(rig: SignerRig, path: Path) -> None:
     rig.enter(Phase.TRAINING)
     client = SocketSigner(rig.key.address, path)
     message = rig.message(Phase.TRAINING)
@@ -252,7 +250,7 @@ def test_over_the_socket_it_is_the_same_signer(rig: SignerRig, path: Path) -> No
     assert refused.value.code == "signer_unavailable"
 
 
-def test_a_socket_may_lie_deeper_than_the_kernel_takes(rig: SignerRig, tmp_path: Path) -> None:
+def test_socket_path_may_exceed_the_kernel_limit(rig: SignerRig, tmp_path: Path) -> None:
     path = tmp_path / ("deep" * 30) / "socket"
     with serving(rig, path):
         assert SocketSigner(rig.key.address, path).address() == rig.key.address
@@ -261,7 +259,7 @@ def test_a_socket_may_lie_deeper_than_the_kernel_takes(rig: SignerRig, tmp_path:
         SocketSigner(rig.key.address, tmp_path / "none" / "socket").address()
 
 
-def test_a_signer_that_is_started_again_is_waited_for(rig: SignerRig, path: Path) -> None:
+def test_client_waits_for_a_restarting_signer(rig: SignerRig, path: Path) -> None:
     with ThreadPoolExecutor(1) as pool:
         response = pool.submit(SocketSigner(rig.key.address, path, retry_timeout_s=30).address)
         with pytest.raises(TimeoutError):
@@ -271,7 +269,7 @@ def test_a_signer_that_is_started_again_is_waited_for(rig: SignerRig, path: Path
 
 
 def send_raw(path: Path, request: bytes) -> bytes:
-    """What comes back for these bytes; nothing, where the signer hangs up."""
+    """Send the bytes and return the response, which is empty if the signer disconnects."""
     with socket.socket(socket.AF_UNIX) as client:
         client.connect(str(path))
         try:
@@ -282,7 +280,7 @@ def send_raw(path: Path, request: bytes) -> bytes:
             return b""
 
 
-def test_rubbish_is_refused_in_a_sentence(rig: SignerRig, path: Path) -> None:
+def test_malformed_request_gets_a_short_error(rig: SignerRig, path: Path) -> None:
     with serving(rig, path):
         for rubbish in (b"", b"\x00", b"[]", b'{"kind":"digest","digest":"0x00"}', b'{"kind":"proposal"}'):
             reply = json.loads(send_raw(path, rubbish))
@@ -290,7 +288,7 @@ def test_rubbish_is_refused_in_a_sentence(rig: SignerRig, path: Path) -> None:
             assert reply["reason"]
 
 
-def test_a_peer_of_another_user_is_turned_away(
+def test_peer_of_another_user_is_rejected(
     rig: SignerRig, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = SocketSigner(rig.key.address, path)
@@ -304,13 +302,13 @@ def test_a_peer_of_another_user_is_turned_away(
         client.address()
 
 
-def test_too_long_a_question_ends_the_connection_only(rig: SignerRig, path: Path) -> None:
+def test_oversized_request_closes_only_its_connection(rig: SignerRig, path: Path) -> None:
     with serving(rig, path):
         assert send_raw(path, b" " * 20_000) == b""
         SocketSigner(rig.key.address, path).address()
 
 
-def test_a_socket_of_a_dead_signer_is_replaced_and_of_a_living_one_not(rig: SignerRig, path: Path) -> None:
+def test_stale_socket_is_replaced_but_a_live_one_is_not(rig: SignerRig, path: Path) -> None:
     path.parent.mkdir(mode=0o700)
     with socket.socket(socket.AF_UNIX) as dead:
         dead.bind(str(path))
@@ -328,7 +326,7 @@ def test_a_folder_that_others_can_enter_is_refused(path: Path) -> None:
         pass
 
 
-def test_a_chain_that_gives_no_answer_is_a_refusal(rig: SignerRig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_chain_causes_a_refusal(rig: SignerRig, monkeypatch: pytest.MonkeyPatch) -> None:
     def unavailable(*_: object) -> None:
         raise ChainUnavailableError("gone")
 

@@ -1,4 +1,4 @@
-"""The coordinator's mailbox on Flower: no answer is waited for in vain, and no node holds up another."""
+"""Tests for the coordinator's Flower mailbox: lost messages are detected, and no node blocks another."""
 
 from collections.abc import Collection, Iterable
 from itertools import count
@@ -18,7 +18,7 @@ ONE, TWO = 1, 2
 
 
 class GridDouble:
-    """A ``Grid`` and its ``Answers``, whose nodes answer when the test says so."""
+    """A fake ``Grid`` and reply fetcher whose nodes reply when the test tells them to."""
 
     def __init__(self) -> None:
         self.sent: dict[str, Message] = {}
@@ -45,13 +45,13 @@ class GridDouble:
         return request_id in self.coming
 
     def fail(self, message_id: str) -> None:
-        """The node answers a letter with an error."""
+        """Make the node reply to a message with an error."""
         self.replies[message_id] = Message(Error(0, "failed"), reply_to=self.sent[message_id])
 
 
 @pytest.fixture(autouse=True)
 def _task(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Messages are made within a run."""
+    """Set up the run context that Flower needs to create messages."""
     for name in ("_run_id", "_task_id", "_node_id"):
         monkeypatch.setattr(TaskIdentity, name, 1)
 
@@ -62,7 +62,7 @@ def mailbox() -> tuple[GridDouble, FlowerMailbox, SimClock]:
     return grid, FlowerMailbox(unlike, grid, clock), clock
 
 
-def test_a_letter_that_a_later_answer_passed_over_has_failed() -> None:
+def test_message_is_lost_if_a_later_one_gets_its_reply_first() -> None:
     grid, box, _ = mailbox()
     first, second, other = (box.send(REQUEST, node) for node in (ONE, ONE, TWO))
     grid.fail(second)
@@ -76,7 +76,7 @@ def test_a_letter_that_a_later_answer_passed_over_has_failed() -> None:
     assert [delivery.message_id for delivery in box.collect()] == [other]
 
 
-def test_an_answer_on_its_way_is_not_passed_over() -> None:
+def test_reply_in_transit_is_not_reported_lost() -> None:
     grid, box, _ = mailbox()
     first, second = (box.send(REQUEST, ONE) for _ in range(2))
     grid.coming.add(first)
@@ -86,7 +86,7 @@ def test_an_answer_on_its_way_is_not_passed_over() -> None:
     assert [delivery.message_id for delivery in box.collect()] == [first]
 
 
-def test_a_short_letter_follows_the_one_to_a_silent_node_and_tells_whether_that_was_lost() -> None:
+def test_probe_to_a_silent_node_detects_a_lost_message() -> None:
     grid, box, clock = mailbox()
     lost = box.send(REQUEST, ONE)
     assert box.collect() == []
@@ -100,7 +100,7 @@ def test_a_short_letter_follows_the_one_to_a_silent_node_and_tells_whether_that_
     assert [delivery.message_id for delivery in box.collect()] == [lost]
 
 
-def test_what_is_no_answer_is_a_failure_of_its_letter() -> None:
+def test_invalid_reply_fails_its_message() -> None:
     grid, box, _ = mailbox()
     message_id = box.send(REQUEST, ONE)
     nonsense = RecordDict({"message": ConfigRecord({"header": "{"})})
@@ -110,7 +110,7 @@ def test_what_is_no_answer_is_a_failure_of_its_letter() -> None:
     assert "ConfigRecord" in delivery.failure
 
 
-def test_an_error_of_a_node_is_one_short_line() -> None:
+def test_node_error_is_truncated_to_one_line() -> None:
     grid, box, _ = mailbox()
     message_id = box.send(REQUEST, ONE)
     grid.replies[message_id] = Message(

@@ -1,4 +1,4 @@
-"""The ClientApp: what goes wrong inside the network is not told outside."""
+"""The ClientApp does not leak details of internal failures."""
 
 import time
 from pathlib import Path
@@ -29,9 +29,7 @@ def call_app(records: RecordDict) -> Message:
     return app(Message(metadata=metadata, content=records), CONTEXT)
 
 
-def test_a_node_that_cannot_work_does_not_say_where_its_files_are(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_node_failure_does_not_reveal_file_paths(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(CONFIG_VARIABLE, str(tmp_path / "secret-folder" / "node.toml"))
 
     reply = call_app(encode(IdentifyRequest(task=1, round=1, challenge="0x" + "42" * 32)))
@@ -40,7 +38,7 @@ def test_a_node_that_cannot_work_does_not_say_where_its_files_are(
     assert reply.error.reason == "the node failed; see its log for details"
 
 
-def test_what_is_no_request_is_named() -> None:
+def test_invalid_request_is_reported() -> None:
     reply = call_app(RecordDict({"message": ConfigRecord({"json": "{"})}))
 
     assert reply.has_error()

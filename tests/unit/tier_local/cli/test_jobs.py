@@ -1,4 +1,4 @@
-"""Bad input on the command line: exit code 2 and one clear line, before anything heavy starts."""
+"""Invalid command-line input exits with code 2 and one error line, before any heavy import."""
 
 import json
 import subprocess
@@ -32,7 +32,7 @@ def spec_file(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def run_invalid(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
-    """Runs the command, expects bad input, gives the one line."""
+    """Return a function that runs the command, expects bad input, and returns the error line."""
 
     def run(*arguments: object) -> str:
         assert run_job_command([str(argument) for argument in arguments]) == 2
@@ -63,7 +63,9 @@ def run_invalid(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
         (json.dumps(draft(more=1)), "more"),
     ],
 )
-def test_a_wrong_draft(run_invalid: Callable[..., str], tmp_path: Path, content: str, reason: str) -> None:
+def test_invalid_draft_is_rejected(
+    run_invalid: Callable[..., str], tmp_path: Path, content: str, reason: str
+) -> None:
     file = tmp_path / "draft.json"
     file.write_text(content)
     error = run_invalid(
@@ -83,7 +85,7 @@ def test_a_missing_file_is_named(run_invalid: Callable[..., str], spec_file: Pat
     "candidates",
     [["all"], ["all="], ["=x"], ["a b=x"], ["parent=x"], ["all=x", "all=y"], ["../all=x"]],
 )
-def test_wrong_candidate_names(
+def test_invalid_candidate_names_are_rejected(
     run_invalid: Callable[..., str], spec_file: Path, tmp_path: Path, candidates: list[str]
 ) -> None:
     options = [option for candidate in candidates for option in ("--candidate", candidate)]
@@ -91,13 +93,13 @@ def test_wrong_candidate_names(
     assert repr(candidates[-1]) in run_invalid("evaluate", *files, *options)
 
 
-def test_the_commands_own_process_loads_no_torch() -> None:
+def test_command_process_does_not_import_torch() -> None:
     script = "import sys, tier_local.cli.jobs; print(*{'torch', 'nvflare'} & set(sys.modules))"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert done.stdout.strip() == ""
 
 
-def test_the_federations_server_loads_no_torch() -> None:
+def test_federation_server_does_not_import_torch() -> None:
     script = "import sys, tier_local.job.controller; print('torch' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert done.stdout.strip() == "False"

@@ -1,4 +1,4 @@
-"""``collegium local policy`` and ``collegium local egress``: what they say, and their exit codes."""
+"""Tests for the output and exit codes of ``collegium local policy`` and ``collegium local egress``."""
 
 import json
 from pathlib import Path
@@ -32,7 +32,7 @@ def hospital(tmp_path: Path) -> Hospital:
 
 @pytest.fixture
 def trained_hospital(hospital: Hospital) -> Hospital:
-    """A hospital that has trained once under a floor."""
+    """A hospital that has trained once with differential privacy."""
     hospital.permit(privacy=FLOOR)
     enforcer = hospital.enforcer()
     enforcer.admit(hospital.spec)
@@ -45,14 +45,14 @@ def trained_hospital(hospital: Hospital) -> Hospital:
 
 
 @pytest.mark.parametrize("command", ["check", "explain"])
-def test_a_policy_that_permits_the_task_is_fine(hospital: Hospital, command: str) -> None:
+def test_policy_that_permits_the_task_passes(hospital: Hospital, command: str) -> None:
     done = run("policy", command, hospital.policy_file, "--spec", hospital.folder / "task.json")
     assert done.exit_code == 0, done.output
     assert read_policy(hospital.policy_file).digest in done.stdout
 
 
 @pytest.mark.parametrize("command", ["check", "explain"])
-def test_what_refuses_a_task_is_named_all_of_it(hospital: Hospital, command: str) -> None:
+def test_every_violated_rule_is_listed(hospital: Hospital, command: str) -> None:
     hospital.permit(tasks=[PARENT_DIGEST], base_models=[PARENT_DIGEST])
     (hospital.folder / "STOP").touch()
     done = run("policy", command, hospital.policy_file, "--spec", hospital.folder / "task.json", "--json")
@@ -71,12 +71,12 @@ def test_an_unusable_policy_is_bad_input(hospital: Hospital) -> None:
     assert "unheard_of" in done.stderr
 
 
-def test_a_spec_that_is_none_is_bad_input(hospital: Hospital) -> None:
+def test_invalid_spec_is_bad_input(hospital: Hospital) -> None:
     assert run("policy", "check", hospital.policy_file, "--spec", hospital.policy_file).exit_code == 2
     assert run("policy", "check", hospital.policy_file, "--spec", hospital.folder / "no").exit_code == 2
 
 
-def test_every_limit_is_said_in_words(hospital: Hospital) -> None:
+def test_explain_describes_every_limit(hospital: Hospital) -> None:
     open_output = run("policy", "explain", hospital.policy_file).stdout
     assert "no limit" in open_output
     assert "without noise" in open_output
@@ -87,7 +87,7 @@ def test_every_limit_is_said_in_words(hospital: Hospital) -> None:
         assert expected in output
 
 
-def test_the_departures_of_a_year_are_as_many_as_the_budget_bears() -> None:
+def test_max_updates_per_year_is_the_most_that_the_budget_allows() -> None:
     for noise_multiplier in (0.5, 2.0, 30.0):
         floor = PrivacySettings.model_validate(FLOOR | {"noise_multiplier": noise_multiplier})
         max_updates = max_updates_per_year(floor)
@@ -101,7 +101,7 @@ def test_the_departures_of_a_year_are_as_many_as_the_budget_bears() -> None:
 # egress
 
 
-def test_what_left_is_listed_and_verified(trained_hospital: Hospital) -> None:
+def test_egress_events_are_listed_and_verified(trained_hospital: Hospital) -> None:
     shown = run("egress", "show", trained_hospital.state)
     assert shown.exit_code == 0
     for expected in ("10 training steps", "to the server of aurora: adapter of", "ε 4.89", "2 rows"):
@@ -129,7 +129,7 @@ def test_a_dropped_row_and_a_broken_line_are_found(trained_hospital: Hospital) -
     assert run("egress", "verify", trained_hospital.state).exit_code == 1
 
 
-def test_no_log_is_bad_input(hospital: Hospital) -> None:
+def test_missing_log_is_bad_input(hospital: Hospital) -> None:
     for command in ("show", "verify"):
         assert run("egress", command, hospital.state).exit_code == 2
 
@@ -154,7 +154,7 @@ def test_the_networks_policy_names_each_sites_digest(hospital: Hospital) -> None
     }
 
 
-def test_without_policies_the_networks_policy_is_none(hospital: Hospital) -> None:
+def test_network_policy_is_empty_without_site_policies(hospital: Hospital) -> None:
     out = hospital.folder / "out"
     assert (
         run_job_command(["network-policy", "--network", str(network_file(hospital)), "--out", str(out)]) == 0
@@ -173,7 +173,7 @@ def test_a_policy_without_a_state_folder_is_bad_input(
     assert "together" in capsys.readouterr().err
 
 
-def test_work_under_another_policy_than_the_approved_one_is_refused(
+def test_work_under_an_unapproved_policy_is_refused(
     hospital: Hospital, capsys: pytest.CaptureFixture[str]
 ) -> None:
     network = network_file(hospital, policy_file="policy.json", state_folder="state")

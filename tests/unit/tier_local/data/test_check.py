@@ -1,4 +1,4 @@
-"""The check and the trainer give the same answer to every record, and none of its words get out."""
+"""The data check and the trainer agree on every record, and reports never quote record text."""
 
 import json
 from pathlib import Path
@@ -72,7 +72,7 @@ ODD = [
 
 
 def trainer_accepts(file: Path, data: Any, tokenizer: Any) -> bool:
-    """Whether a trainer takes the file's only record."""
+    """Return whether the trainer accepts the file's only record."""
     try:
         Encoder(tokenizer, data).encode(read_records(file, data))
     except InvalidInputError:
@@ -90,7 +90,7 @@ def check(file: Path, data: Any, tokenizer: Any) -> CheckResult:
     facts = build_check_report(layouts, data, checked, None)
     output = format_check_report(facts)
     assert "Smith" not in output + json.dumps(facts)
-    # Nothing is said of the lengths of no records.
+    # Lengths are not reported if there are no records.
     assert ("median" in output) == bool(checked.lengths)
     return checked
 
@@ -114,7 +114,7 @@ def test_check_and_trainer_agree_on_odd_records(tmp_path: Path, data: Any, templ
     assert 1 <= taken < len(ODD)
 
 
-def test_what_is_written_is_what_a_trainer_reads(tmp_path: Path) -> None:
+def test_written_records_are_readable_by_the_trainer(tmp_path: Path) -> None:
     raw = tmp_path / "raw"
     raw.write_text("\n".join([*ODD, *(qa_line(f"{number} {'why ' * number}?") for number in range(50))]))
     tokenizer = make_tokenizer()
@@ -138,7 +138,7 @@ def test_records_that_are_all_the_same_cannot_be_split(tmp_path: Path) -> None:
     assert not (tmp_path / "out").exists()
 
 
-def test_lengths_say_what_is_cut_and_what_is_left_out(tmp_path: Path) -> None:
+def test_length_report_counts_truncated_and_skipped_records(tmp_path: Path) -> None:
     raw = tmp_path / "raw"
     lengths = (10, 20, 500)
     raw.write_text("\n".join(qa_line("Why?", "x" * length, stratum="skin") for length in lengths))
@@ -146,11 +146,11 @@ def test_lengths_say_what_is_cut_and_what_is_left_out(tmp_path: Path) -> None:
     for data, cut, usable in ((CHAT, 0, 2), (IN_WARDS, 1, 3)):
         checked = check(raw, data, tokenizer)
         assert (checked.truncated, len(checked.lines)) == (cut, usable)
-        # Between the answer and its record stand the same tokens in all.
+        # The same number of template tokens separates the completion from the rest in every record.
         assert np.diff(checked.lengths).tolist() == [10, 480]
 
 
-def test_a_record_is_shown_with_what_is_learnt(tmp_path: Path) -> None:
+def test_preview_marks_the_target_tokens(tmp_path: Path) -> None:
     raw = tmp_path / "raw"
     raw.write_text("\n".join([qa_line("Why?", "So.\n\x1b[2J"), qa_line("", "Smith")]))
     file, layout = RowFile.detect(raw), Layout({"messages": ("messages",)})

@@ -1,4 +1,4 @@
-"""A draft fits its model and its data, and names nothing that only one record has."""
+"""Generated drafts fit the model and the data, and never quote a value unique to one record."""
 
 import json
 from pathlib import Path
@@ -29,7 +29,7 @@ SYSTEM = 'Be "brief".\nAnd right.'
 
 
 def make_draft(folder: Path, rows: list[Any], template: str | None = None, positions: int = 512) -> TaskSpec:
-    """The draft for the tiny Llama, read as genesis reads it."""
+    """Return the draft for the tiny Llama, parsed as ``init-adapter`` parses it."""
     random_llama.write(folder / "model")
     config = folder / "model" / "config.json"
     config.write_text(json.dumps(json.loads(config.read_text()) | {"max_position_embeddings": positions}))
@@ -45,7 +45,7 @@ def make_draft(folder: Path, rows: list[Any], template: str | None = None, posit
     return read_draft(folder / "task.toml")
 
 
-def test_a_few_short_answers_are_labels_and_rare_ones_are_not_named(tmp_path: Path) -> None:
+def test_few_short_completions_become_labels_and_rare_ones_are_omitted(tmp_path: Path) -> None:
     answers = ["yes", 'no "\x7f'] * 20 + ["Smith"]
     rows = [
         {"system": SYSTEM, "question": f"{number}?", "answer": each} for number, each in enumerate(answers)
@@ -53,19 +53,19 @@ def test_a_few_short_answers_are_labels_and_rare_ones_are_not_named(tmp_path: Pa
     spec = make_draft(tmp_path, rows)
     assert isinstance(spec.data, ChoicesData)
     assert (spec.data.labels, spec.data.system) == (('no "\x7f', "yes"), SYSTEM)
-    # The longest prompt by far has its place.
+    # Even the longest prompt fits.
     assert spec.data.max_tokens % 64 == 0
     assert 128 <= spec.data.max_tokens <= 256
 
 
-def test_a_label_can_be_what_stands_for_the_text(tmp_path: Path) -> None:
+def test_label_may_look_like_the_text_placeholder(tmp_path: Path) -> None:
     rows = [{"text": f"{number}?", "label": ("{text}", "{}")[number % 2]} for number in range(20)]
     data = make_draft(tmp_path, rows).data
     assert isinstance(data, ChoicesData)
     assert (data.labels, data.prompt) == (("{text}", "{}"), "{text}")
 
 
-def test_many_labels_are_chosen_from_if_they_come_again(tmp_path: Path) -> None:
+def test_many_labels_become_choices_if_they_recur(tmp_path: Path) -> None:
     for times, kind in ((5, "choices"), (2, "chat")):
         folder = tmp_path / kind
         folder.mkdir()
@@ -74,7 +74,7 @@ def test_many_labels_are_chosen_from_if_they_come_again(tmp_path: Path) -> None:
         assert make_draft(folder, rows).data.kind == kind
 
 
-def test_rare_spellings_of_a_label_are_no_labels_and_common_ones_are(tmp_path: Path) -> None:
+def test_common_spellings_become_labels_and_rare_ones_do_not(tmp_path: Path) -> None:
     answers = ["yes"] * 60 + ["Yes."] * 4 + ["Aa", "aa"] * 30
     spec = make_draft(
         tmp_path, [{"text": f"{number}?", "label": each} for number, each in enumerate(answers)]
@@ -84,7 +84,7 @@ def test_rare_spellings_of_a_label_are_no_labels_and_common_ones_are(tmp_path: P
     assert "differ only in case" in (tmp_path / "task.toml").read_text()
 
 
-def test_long_answers_are_conversations_in_strata(tmp_path: Path) -> None:
+def test_long_completions_give_a_stratified_chat_task(tmp_path: Path) -> None:
     rows = [
         {"question": "Why?", "answer": f"{number} " * 600, "stratum": ("heart", "skin")[number % 2]}
         for number in range(10)
@@ -92,23 +92,23 @@ def test_long_answers_are_conversations_in_strata(tmp_path: Path) -> None:
     spec = make_draft(tmp_path, rows)
     assert isinstance(spec.data, ChatData)
     assert (spec.data.strata, spec.data.template, spec.data.too_long) == (("heart", "skin"), "model", "cut")
-    assert spec.data.max_tokens == 512  # all that the model was made for
+    assert spec.data.max_tokens == 512  # the model's full context length
 
 
-def test_long_questions_leave_room_for_their_answers(tmp_path: Path) -> None:
+def test_long_prompts_leave_room_for_completions(tmp_path: Path) -> None:
     rows = [{"question": "A long letter. " * 200, "answer": f"{number} " * 900} for number in range(9)]
     data = make_draft(tmp_path, rows, positions=8192).data
     assert (data.kind, data.too_long) == ("chat", "cut")
     assert 3000 + 1024 <= data.max_tokens <= 3000 + 1024 + 128
 
 
-def test_texts_that_the_model_cannot_read_whole_are_cut(tmp_path: Path) -> None:
+def test_texts_longer_than_the_context_are_truncated(tmp_path: Path) -> None:
     rows = [{"text": f"{number} " * 600, "label": "ab"[number % 2]} for number in range(9)]
     data = make_draft(tmp_path, rows).data
     assert (data.kind, data.too_long, data.max_tokens) == ("choices", "cut", 512)
 
 
-def test_strata_that_few_records_have_are_left_alone(tmp_path: Path) -> None:
+def test_rare_strata_are_not_listed(tmp_path: Path) -> None:
     wards = ["heart", "skin"] * 3 + [f"Smith {number}" for number in range(20)]
     rows = [{"question": "Why?", "answer": f"{ward}!", "stratum": ward} for ward in wards]
     data = make_draft(tmp_path, rows).data
@@ -116,20 +116,20 @@ def test_strata_that_few_records_have_are_left_alone(tmp_path: Path) -> None:
     assert data.strata is None
 
 
-def test_a_model_without_a_template_for_the_records_is_asked_plainly(tmp_path: Path) -> None:
+def test_model_without_a_usable_chat_template_gets_the_plain_one(tmp_path: Path) -> None:
     for template in ("", ANSWER_FIRST):
         folder = tmp_path / str(len(template))
         folder.mkdir()
         assert make_draft(folder, [{"text": "Why?", "label": "So."}], template).data.template == "plain"
 
 
-def test_records_that_nobody_can_use_make_no_draft(tmp_path: Path) -> None:
+def test_unusable_records_give_no_draft(tmp_path: Path) -> None:
     rows = [{"question": "Smith\ud800", "answer": "So."}, {"question": "", "answer": "So."}, {"messages": []}]
     with pytest.raises(InvalidInputError, match="no record"):
         make_draft(tmp_path, rows)
 
 
-def test_why_no_record_can_be_used_is_said(tmp_path: Path) -> None:
+def test_error_explains_why_no_record_is_usable(tmp_path: Path) -> None:
     row = {"question": "Smith?", "options": ["a", "b"], "answer": "C"}
     with pytest.raises(InvalidInputError, match="reason: completion: matches none"):
         make_draft(tmp_path, [row])
@@ -139,7 +139,7 @@ def test_why_no_record_can_be_used_is_said(tmp_path: Path) -> None:
     assert "Smith" not in str(refusal.value)
 
 
-def test_a_mask_beside_the_weights_makes_a_model_no_larger(tmp_path: Path) -> None:
+def test_mask_buffer_does_not_count_towards_model_size(tmp_path: Path) -> None:
     random_llama.write(tmp_path)
     parameters = count_parameters(tmp_path)
     weights = load_file(tmp_path / "model.safetensors")
@@ -147,18 +147,18 @@ def test_a_mask_beside_the_weights_makes_a_model_no_larger(tmp_path: Path) -> No
     assert count_parameters(tmp_path) == parameters
 
 
-def test_larger_models_learn_with_smaller_rates() -> None:
+def test_larger_models_get_lower_learning_rates() -> None:
     rates = [select_preset(int(parameters)).learning_rate for parameters in (1e8, 1e9, 8e9, 7e10)]
     assert rates == sorted(set(rates), reverse=True)
 
 
-def test_long_records_are_computed_one_by_one(tmp_path: Path) -> None:
+def test_long_records_get_a_micro_batch_size_of_one(tmp_path: Path) -> None:
     assert [suggest_micro_batch_size(tokens) for tokens in (64, 256, 512, 1024, 8192)] == [4, 4, 2, 1, 1]
     spec = make_draft(tmp_path, [{"question": "Why?", "answer": f"{number} " * 600} for number in range(10)])
     assert (spec.data.max_tokens, spec.training.micro_batch_size) == (512, 2)
 
 
-def test_what_a_step_takes_is_known_before_it(tmp_path: Path) -> None:
+def test_step_memory_is_estimated_in_advance(tmp_path: Path) -> None:
     spec = make_draft(tmp_path, [{"question": "Why?", "answer": f"{number} " * 600} for number in range(10)])
 
     def estimate_memory(**training: Any) -> tuple[int, float]:

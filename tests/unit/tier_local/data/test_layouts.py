@@ -1,4 +1,4 @@
-"""Records of every usual form become the lines that a trainer reads."""
+"""Tests for converting common dataset layouts into the trainer's record format."""
 
 import json
 from pathlib import Path
@@ -21,7 +21,7 @@ BRIEF = [{"role": "system", "content": "Be brief."}]
 
 
 def convert_row(folder: Path, row: Any, data: Any, *columns: str, beside: Any = None) -> Any:
-    """What a trainer for ``data`` reads of the row; it must find no fault in it."""
+    """Convert the row for a task with ``data``, and check that the trainer accepts the result."""
     file = folder / "records"
     file.write_text("\n".join(json.dumps(each) for each in (row, beside) if each is not None))
     examined = RowFile.detect(file)
@@ -57,11 +57,11 @@ def convert_row(folder: Path, row: Any, data: Any, *columns: str, beside: Any = 
         {"messages": [{"speaker": "Patient", "text": "Why?"}, {"speaker": "Doctor", "text": "So."}]},
     ],
 )
-def test_the_usual_forms_are_known_by_their_names(tmp_path: Path, row: Any) -> None:
+def test_common_layouts_are_detected_by_column_names(tmp_path: Path, row: Any) -> None:
     assert convert_row(tmp_path, row, CHAT) == {"messages": MESSAGES}
 
 
-def test_all_that_belongs_to_a_question_is_in_it(tmp_path: Path) -> None:
+def test_all_prompt_fields_are_included(tmp_path: Path) -> None:
     alpaca = {"instruction": "Sum up.", "input": "A note.", "output": "So.", "system": "Be brief."}
     asked = {"instruction": "Be brief.", "question": "Why?", "answer": "So."}
     assert convert_row(tmp_path, asked, CHAT)["messages"][0]["content"] == "Be brief.\nWhy?"
@@ -76,14 +76,14 @@ def test_all_that_belongs_to_a_question_is_in_it(tmp_path: Path) -> None:
         assert convert_row(tmp_path, read, CHAT)["messages"][0]["content"] == "One.\nTwo.\nWhy?"
 
 
-def test_texts_can_be_in_parts(tmp_path: Path) -> None:
-    """As Bedrock wants them for training."""
+def test_content_may_be_a_list_of_parts(tmp_path: Path) -> None:
+    """This is Bedrock's training format."""
     turns = [{"role": turn["role"], "content": [{"text": turn["content"]}]} for turn in MESSAGES]
     row = {"system": [{"text": "Be brief."}], "messages": turns}
     assert convert_row(tmp_path, row, CHAT)["messages"] == [*BRIEF, *MESSAGES]
 
 
-def test_columns_are_taken_by_the_names_that_people_give(tmp_path: Path) -> None:
+def test_explicit_column_mapping_is_used(tmp_path: Path) -> None:
     row = {"Frage": "Why?", "Antwort": "So.", "Station": "skin", "prompt": "other", "messages": "other"}
     in_wards = ChatData(kind="chat", max_tokens=8, strata=("heart", "skin"))
     found = convert_row(tmp_path, row, in_wards, "prompt=Frage", "answer=Antwort", "stratum=Station")
@@ -105,7 +105,7 @@ def test_columns_are_taken_by_the_names_that_people_give(tmp_path: Path) -> None
         ('["so", "not so"]', "B"),
     ],
 )
-def test_an_answer_names_one_of_the_options(tmp_path: Path, options: Any, answer: Any) -> None:
+def test_label_selects_one_of_the_options(tmp_path: Path, options: Any, answer: Any) -> None:
     row = {"question": "Why?", "options": options, "answer": answer}
     beside = {"question": "Why?", "options": ["so", "not so"], "answer": 0}
     asked = "Question: Why?\nOptions:\nA. so\nB. not so"
@@ -113,7 +113,7 @@ def test_an_answer_names_one_of_the_options(tmp_path: Path, options: Any, answer
     assert convert_row(tmp_path, row, CHAT, beside=beside)["messages"][1]["content"] == "B. not so"
 
 
-def test_words_that_begin_with_a_letter_name_their_own_option(tmp_path: Path) -> None:
+def test_label_text_starting_with_an_option_letter_selects_its_own_option(tmp_path: Path) -> None:
     row = {"question": "Which?", "options": ["B. subtilis", "A. baumannii"], "answer": "A. baumannii"}
     assert convert_row(tmp_path, row, LETTER_CHOICES)["label"] == "B"
 
@@ -121,13 +121,13 @@ def test_words_that_begin_with_a_letter_name_their_own_option(tmp_path: Path) ->
 @pytest.mark.parametrize(
     ("options", "answer", "beside", "label"),
     [
-        # Numbers among the options, and answers that count them from 0.
+        # Numeric options, with labels that are zero-based indices.
         (["1", "2", "3"], 1, 0, "B"),
-        # Blood groups, and answers that say the option's words.
+        # Blood groups, with labels that repeat the option's text.
         (["B", "A"], "A", "not so", "B"),
     ],
 )
-def test_what_an_answer_is_all_answers_of_the_file_show(
+def test_label_convention_is_inferred_from_the_whole_file(
     tmp_path: Path, options: Any, answer: Any, beside: Any, label: str
 ) -> None:
     row = {"question": "Which?", "options": options, "answer": answer}
@@ -138,13 +138,13 @@ def test_what_an_answer_is_all_answers_of_the_file_show(
     assert found.choice == (label, str(options["AB".index(label)]))
 
 
-def test_numbers_that_could_count_from_0_or_from_1_are_refused(tmp_path: Path) -> None:
+def test_ambiguous_zero_or_one_based_labels_are_rejected(tmp_path: Path) -> None:
     row = {"question": "Why?", "options": ["so", "not so", "Smith"], "answer": 1}
     with pytest.raises(InvalidInputError, match="0 or 1"):
         convert_row(tmp_path, row, CHAT)
 
 
-def test_options_can_be_columns_and_their_numbers_can_begin_with_one(tmp_path: Path) -> None:
+def test_options_may_be_columns_with_one_based_labels(tmp_path: Path) -> None:
     row = {"question": "Why?", "opa": "so", "opb": "not so", "opc": "", "cop": 2}
     assert convert_row(tmp_path, row, LETTER_CHOICES, "options=opa,opb,opc", "answer=cop")["label"] == "B"
 
@@ -163,14 +163,14 @@ def test_keys_of_options_can_be_numbers(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("written", "label"), [("yes.", "Yes"), (" NO", "no"), ("aa", "aa"), ("Aa", "Aa")])
-def test_a_label_counts_whatever_its_capitals(tmp_path: Path, written: str, label: str) -> None:
+def test_labels_are_case_insensitive(tmp_path: Path, written: str, label: str) -> None:
     data = ChoicesData(kind="choices", max_tokens=100, labels=("Yes", "no", "Aa", "aa"))
     assert convert_row(tmp_path, {"text": "Why?", "label": written}, data)["label"] == label
     with pytest.raises(InvalidRecordError, match="label"):
         convert_row(tmp_path, {"text": "Why?", "label": "AA"}, data)
 
 
-def test_options_in_columns_of_their_letters_are_found(tmp_path: Path) -> None:
+def test_options_in_lettered_columns_are_detected(tmp_path: Path) -> None:
     row = {"question": "Why?", "B": "not so", "A": "so", "answer": "B"}
     assert convert_row(tmp_path, row, LETTER_CHOICES) == {
         "text": "Question: Why?\nOptions:\nA. so\nB. not so",
@@ -178,13 +178,13 @@ def test_options_in_columns_of_their_letters_are_found(tmp_path: Path) -> None:
     }
 
 
-def test_columns_of_which_nothing_is_learnt_are_named(tmp_path: Path) -> None:
+def test_unused_columns_are_reported(tmp_path: Path) -> None:
     file = tmp_path / "records"
     file.write_text(json.dumps({"": 0, "text": "A note.", "question": "Why?", "answer": "So.", "id": 1}))
     assert str(Layout.detect(RowFile.detect(file), {})).endswith("not used: text, id")
 
 
-def test_a_task_of_choices_has_one_system_message_for_all(tmp_path: Path) -> None:
+def test_choices_task_has_one_system_message_for_all_records(tmp_path: Path) -> None:
     asked = {
         "messages": [BRIEF[0] | {"role": "developer"}, MESSAGES[0], {"role": "assistant", "content": "yes"}]
     }
@@ -213,28 +213,26 @@ def test_a_task_of_choices_has_one_system_message_for_all(tmp_path: Path) -> Non
         ({"instruction": "x", "output": "y", "history": ["Smith"]}, "pairs"),
     ],
 )
-def test_what_is_no_question_and_answer_is_refused_and_not_quoted(
-    tmp_path: Path, row: Any, reason: str
-) -> None:
+def test_invalid_row_is_rejected_without_quoting_it(tmp_path: Path, row: Any, reason: str) -> None:
     with pytest.raises(InvalidRecordError, match=reason) as refusal:
         convert_row(tmp_path, row, CHAT)
     assert "Smith" not in str(refusal.value)
 
 
-def test_a_name_is_first_what_was_written(tmp_path: Path) -> None:
+def test_exact_column_name_wins_over_a_case_insensitive_match(tmp_path: Path) -> None:
     row = {"question": "Why?", "answer": "So.", "Answer": "other"}
     assert convert_row(tmp_path, row, CHAT) == {"messages": MESSAGES}
     assert convert_row(tmp_path, row, CHAT, "answer=Answer")["messages"][1]["content"] == "other"
 
 
-def test_a_field_can_be_inside_others(tmp_path: Path) -> None:
+def test_fields_may_be_nested(tmp_path: Path) -> None:
     row = {"id": 1, "note": {"asked": {"Text": "Why?"}, "said": "So."}}
     assert convert_row(tmp_path, row, CHAT, "prompt=note.asked.text", "answer=note.said") == {
         "messages": MESSAGES
     }
 
 
-def test_files_of_several_forms_in_one_are_read_whole(tmp_path: Path) -> None:
+def test_file_with_mixed_layouts_is_read_completely(tmp_path: Path) -> None:
     rows: list[dict[str, Any]] = [
         {"messages": MESSAGES, "text": "other"},
         {"prompt": "Why?", "completion": "So."},
@@ -245,7 +243,7 @@ def test_files_of_several_forms_in_one_are_read_whole(tmp_path: Path) -> None:
         {"text": "Why?", "response": "So."},
     ]
     names = dict.fromkeys(name for row in rows for name in row)
-    # As they are, and as pandas writes them: each with the fields of all.
+    # Both as they are and as pandas writes them, with every column in every row.
     for written in (rows, [dict.fromkeys(names) | row for row in rows]):
         (tmp_path / "records").write_text("\n".join(map(json.dumps, written * 200)))
         file = RowFile.detect(tmp_path / "records")
@@ -253,12 +251,12 @@ def test_files_of_several_forms_in_one_are_read_whole(tmp_path: Path) -> None:
         assert str(layout).startswith("mixed formats")
         for row in written:
             assert json.loads(layout.parse_row(row).to_json_line(CHAT)) == {"messages": MESSAGES}
-        # What stands beside an answer elsewhere is no answer where that is missing.
+        # A column that accompanies the completion in other rows does not replace a missing one.
         with pytest.raises(InvalidRecordError, match="completion: empty"):
             layout.parse_row({"question": "Why?", "label": "why"})
 
 
-def test_a_column_is_said_by_any_name_that_it_could_have(tmp_path: Path) -> None:
+def test_column_mapping_accepts_aliases(tmp_path: Path) -> None:
     assert convert_row(tmp_path, {"a": "Why?", "b": "So."}, CHAT, "text=a", "label=b") == {
         "messages": MESSAGES
     }
@@ -267,26 +265,26 @@ def test_a_column_is_said_by_any_name_that_it_could_have(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     "row", [{"data": [{"text": "Smith"}]}, {"text": {"0": "Smith"}, "label": {"0": "x"}}]
 )
-def test_a_whole_table_in_one_object_is_no_record(tmp_path: Path, row: Any) -> None:
+def test_table_in_a_single_object_is_not_a_record(tmp_path: Path, row: Any) -> None:
     with pytest.raises(InvalidInputError, match="one JSON object") as refusal:
         convert_row(tmp_path, row, CHAT)
     assert "Smith" not in str(refusal.value)
 
 
-def test_why_a_table_has_no_record_is_said(tmp_path: Path) -> None:
+def test_error_explains_why_a_table_has_no_records(tmp_path: Path) -> None:
     for text, reason in (("a,b\n1,2,Smith\n", "number of fields"), ("a,b\n", "only a header")):
         (tmp_path / "records").write_text(text)
         with pytest.raises(InvalidInputError, match=reason):
             Layout.detect(RowFile.detect(tmp_path / "records"), {})
 
 
-def test_where_a_file_has_no_record_of_the_task_is_said(tmp_path: Path) -> None:
+def test_error_locates_a_file_without_records_for_the_task(tmp_path: Path) -> None:
     (tmp_path / "records").write_text("text,label\nWhy?,yes\nSmith?,perhaps\n")
     with pytest.raises(InvalidInputError, match="line 3: label: not one of the task's labels"):
         load_records(tmp_path / "records", (), WORD_CHOICES)
 
 
-def test_columns_that_are_not_known_must_be_said(tmp_path: Path) -> None:
+def test_unknown_columns_need_an_explicit_mapping(tmp_path: Path) -> None:
     row = {"Smith": "x", "note": "y"}
     with pytest.raises(InvalidInputError, match="--column prompt=NAME") as refusal:
         convert_row(tmp_path, row, CHAT, beside=row)

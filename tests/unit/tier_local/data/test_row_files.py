@@ -1,4 +1,4 @@
-"""The same rows come out of a file, whatever it is written and packed in."""
+"""Row files give the same rows in every format, encoding and compression."""
 
 import bz2
 import csv
@@ -55,7 +55,7 @@ def zstd(data: bytes) -> bytes:
 
 
 def read_fields(folder: Path, data: bytes) -> list[Any]:
-    """The fields of the rows, or their faults, from a file whose name says nothing."""
+    """Return each row's fields or error, from a file without a telling extension."""
     (folder / "records").write_bytes(data)
     return [row.fields for row in RowFile.detect(folder / "records").rows()]
 
@@ -76,7 +76,7 @@ def read_fields(folder: Path, data: bytes) -> list[Any]:
     ],
 )
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "cp1252"])
-def test_every_form_in_every_encoding(tmp_path: Path, text: str, encoding: str) -> None:
+def test_every_format_in_every_encoding(tmp_path: Path, text: str, encoding: str) -> None:
     assert read_fields(tmp_path, text.encode(encoding)) == ROWS
 
 
@@ -95,13 +95,13 @@ def test_every_form_in_every_encoding(tmp_path: Path, text: str, encoding: str) 
         ("cp1252", "Größe"),
     ],
 )
-def test_letters_of_other_countries_stay_what_they_are(tmp_path: Path, encoding: str, words: str) -> None:
+def test_non_ascii_characters_are_preserved(tmp_path: Path, encoding: str, words: str) -> None:
     text = "".join(f'"{words}";{number}\r\n' for number in range(9))
     assert read_fields(tmp_path, f"text;label\r\n{text}".encode(encoding))[8] == {"text": words, "label": "8"}
 
 
 @pytest.mark.parametrize("pack", [gzip.compress, bz2.compress, lzma.compress, zstd, zipped])
-def test_packed_files_are_read_as_they_are(tmp_path: Path, pack: Callable[[bytes], bytes]) -> None:
+def test_compressed_files_are_read_transparently(tmp_path: Path, pack: Callable[[bytes], bytes]) -> None:
     assert read_fields(tmp_path, pack(table(";").encode("cp1252"))) == ROWS
     with pytest.raises(InvalidInputError, match="damaged"):
         read_fields(tmp_path, pack(json_lines().encode())[:-12])
@@ -132,7 +132,7 @@ def test_feather(tmp_path: Path) -> None:
     assert [row.fields for row in RowFile.detect(file).rows()] == ROWS
 
 
-def test_what_the_library_datasets_saves(tmp_path: Path) -> None:
+def test_files_saved_by_the_datasets_library(tmp_path: Path) -> None:
     stream = io.BytesIO()
     table = pyarrow.Table.from_pylist(ROWS)
     with pyarrow.ipc.new_stream(stream, table.schema) as writer:
@@ -146,14 +146,14 @@ def test_what_the_library_datasets_saves(tmp_path: Path) -> None:
         read_fields(tmp_path, stream.getvalue().replace(ends, ends[:-4] + b"\xff\xff\xff\x7f"))
 
 
-def test_a_time_that_python_does_not_have_is_named(tmp_path: Path) -> None:
+def test_unrepresentable_timestamp_is_reported(tmp_path: Path) -> None:
     never = pyarrow.array([(1 << 63) - 1], pyarrow.timestamp("us"))
     pyarrow.parquet.write_table(pyarrow.table({"a": ["b"], "until": never}), tmp_path / "records")
     with pytest.raises(InvalidInputError, match="timestamp"):
         list(RowFile.detect(tmp_path / "records").rows())
 
 
-def test_a_broken_row_costs_only_itself(tmp_path: Path) -> None:
+def test_malformed_row_does_not_affect_other_rows(tmp_path: Path) -> None:
     lines = ['{"a": 1}', '{"a": ', "[1]", "[" * 100_000, '{"a": 2}']
     first, *broken, last = read_fields(tmp_path, "\n".join(lines).encode())
     assert (first, last) == ({"a": 1}, {"a": 2})
@@ -167,35 +167,35 @@ def test_a_broken_row_costs_only_itself(tmp_path: Path) -> None:
     assert len(found) == 5
 
 
-def test_what_stands_for_nothing_in_a_table_is_nothing(tmp_path: Path) -> None:
+def test_null_markers_in_a_table_are_missing_values(tmp_path: Path) -> None:
     assert read_fields(tmp_path, b"a;b\nNULL;None\nnan;N/A\n") == [
         {"a": None, "b": "None"},
         {"a": None, "b": "N/A"},
     ]
 
 
-def test_empty_fields_behind_the_last_column_are_none(tmp_path: Path) -> None:
+def test_trailing_empty_fields_are_ignored(tmp_path: Path) -> None:
     assert read_fields(tmp_path, b"a;b\n1;2;;\n") == [{"a": "1", "b": "2"}]
 
 
-def test_each_line_that_an_open_quotation_mark_takes_in_is_counted(tmp_path: Path) -> None:
+def test_every_line_swallowed_by_an_unclosed_quote_is_counted(tmp_path: Path) -> None:
     found = read_fields(tmp_path, b'a,b\n"1,2\n3,4\n5,"6"\n7,8\n')
     assert [type(fields) for fields in found] == [InvalidRecordError] * 3 + [dict]
 
 
-def test_bytes_that_are_no_characters_cost_their_row(tmp_path: Path) -> None:
+def test_undecodable_bytes_invalidate_only_their_row(tmp_path: Path) -> None:
     text = "\n".join(json.dumps({"a": word}, ensure_ascii=False) for word in ("größer", "für", "x"))
     found = read_fields(tmp_path, text.encode().replace(b'"x"', b'"\xff"'))
     assert found[:2] == [{"a": "größer"}, {"a": "für"}]
     assert found[2] == {"a": "\udcff"}
 
 
-def test_a_nul_in_a_table_is_no_part_of_its_text(tmp_path: Path) -> None:
+def test_nul_in_a_table_is_not_part_of_its_text(tmp_path: Path) -> None:
     found = read_fields(tmp_path, b"text,label\n" + b"Does tea help?,no\n" * 9 + b"Does rest?,yes\0\0\n")
     assert found[8:] == [{"text": "Does tea help?", "label": "no"}, {"text": "Does rest?", "label": "yes"}]
 
 
-def test_places_are_those_that_an_editor_shows(tmp_path: Path) -> None:
+def test_row_numbers_are_line_numbers(tmp_path: Path) -> None:
     (tmp_path / "records").write_text('a,b\n"1\n1",2\n\n3,4\n')
     assert [row.number for row in RowFile.detect(tmp_path / "records").rows()] == [2, 5]
 
@@ -216,11 +216,11 @@ def test_places_are_those_that_an_editor_shows(tmp_path: Path) -> None:
         (b"a,b,b,,\n1,2,3,,", "same name"),
     ],
 )
-def test_what_is_no_file_of_rows_is_refused(tmp_path: Path, data: bytes, reason: str) -> None:
+def test_unsupported_file_is_rejected(tmp_path: Path, data: bytes, reason: str) -> None:
     with pytest.raises(InvalidInputError, match=reason):
         read_fields(tmp_path, data)
 
 
-def test_a_large_array_is_read_a_piece_at_a_time(tmp_path: Path) -> None:
+def test_large_json_array_is_read_in_chunks(tmp_path: Path) -> None:
     rows = [{"text": "x" * 50_000, "number": number} for number in range(60)]
     assert read_fields(tmp_path, json.dumps(rows, indent=1).encode()) == rows

@@ -1,4 +1,4 @@
-"""Records stay on their side, near copies together, and every stratum is on both."""
+"""The train/held-out split is stable, keeps near-duplicates together, and covers every stratum."""
 
 import random
 from datetime import date, timedelta
@@ -23,12 +23,12 @@ def make_texts(count: int, seed: int = 1, words: int = 30) -> list[str]:
 
 
 def held_out_indices(records: list[str], strata: list[int] | None = None) -> set[str]:
-    """The records that are held out."""
+    """Return the held-out records."""
     is_out = split_records(records, np.array(strata or [0] * len(records))).is_held_out
     return {record for record, each in zip(records, is_out.tolist(), strict=True) if each}
 
 
-def test_a_record_stays_on_its_side_in_any_order_and_company() -> None:
+def test_split_is_stable_under_reordering_and_added_records() -> None:
     records = make_texts(1000)
     before = held_out_indices(records)
     assert 60 <= len(before) <= 140
@@ -37,7 +37,7 @@ def test_a_record_stays_on_its_side_in_any_order_and_company() -> None:
     assert held_out_indices(more) & set(records) == before
 
 
-def test_near_copies_are_on_one_side() -> None:
+def test_near_duplicates_are_on_the_same_side() -> None:
     records = make_texts(500)
     copies = [record.replace(record.split()[7], "changed", 1).upper() + "." for record in records]
     held = held_out_indices([*records, *copies])
@@ -45,23 +45,23 @@ def test_near_copies_are_on_one_side() -> None:
     assert [record in held for record in records] == [copy in held for copy in copies]
 
 
-def test_copies_that_keep_records_in_training_are_counted() -> None:
+def test_duplicates_that_keep_records_in_training_are_counted() -> None:
     records, one = make_texts(300), np.zeros(600, dtype=np.int64)
     assert split_records(records, one[:300]).kept_in_training == 0
     parted = split_records([*records, *(f"{record} x" for record in records)], one)
-    # One copy in ten would be held out, and nine in ten of those have the other one to train.
+    # One duplicate in ten would be held out, and nine in ten of those have their twin in training.
     assert 25 <= parted.kept_in_training <= 85
     assert parted.is_held_out.sum() < 20
 
 
-def test_an_added_copy_never_brings_a_record_from_training_to_the_held_out_ones() -> None:
+def test_adding_a_duplicate_never_moves_a_record_to_the_held_out_set() -> None:
     records = make_texts(500)
     added = [f"{record} {word}" for record, word in zip(records, WORDS, strict=False)]
     assert held_out_indices([*records, *added]) & set(records) <= held_out_indices(records)
 
 
 @pytest.mark.parametrize("others", [0, 100])
-def test_letters_that_differ_in_name_and_date_are_copies_though_most_records_are_such(others: int) -> None:
+def test_form_letters_are_near_duplicates_even_if_they_are_the_majority(others: int) -> None:
     letter = " ".join(WORDS[:100])
     letters = [f"Dear {WORDS[day]}, we saw you on day {day}. {letter}" for day in range(300)]
     groups = group_near_duplicates([*letters, *make_texts(others)]).tolist()
@@ -70,20 +70,20 @@ def test_letters_that_differ_in_name_and_date_are_copies_though_most_records_are
 
 
 @pytest.mark.parametrize("form", ["%Y-%m-%d", "%d.%m.%Y %H:%M", "%m/%d/%y", "%d %B %Y", "%B %d, %Y"])
-def test_one_letter_with_many_dates_at_its_end_is_no_instruction(form: str) -> None:
+def test_repeated_letter_with_varying_dates_is_not_an_instruction(form: str) -> None:
     letter = " ".join(["my", *WORDS[:100]])
     letters = [f"{letter} Seen on {date(2026, 1, 1) + timedelta(day):{form}}." for day in range(300)]
     groups = group_near_duplicates([*letters, *make_texts(60)]).tolist()
     assert (len(set(groups[:300])), len(set(groups))) == (1, 61)
 
 
-def test_measurements_behind_an_instruction_are_no_dates() -> None:
+def test_measurements_after_an_instruction_are_not_dates() -> None:
     instruction = " ".join(WORDS[:100])
     records = [f"{instruction} {100 + step}/{60 + step}, {36 + step / 10}" for step in range(40)]
     assert len(set(group_near_duplicates(records).tolist())) == 40
 
 
-def test_a_near_copy_of_what_most_records_are_is_found() -> None:
+def test_near_duplicate_of_the_majority_text_is_detected() -> None:
     letter = " ".join(WORDS[:100])
     assert (
         len(set(group_near_duplicates([*[letter] * 95, letter.replace(WORDS[3], "changed", 1)]).tolist()))
@@ -92,7 +92,7 @@ def test_a_near_copy_of_what_most_records_are_is_found() -> None:
 
 
 @pytest.mark.parametrize("count", [30, 300])
-def test_an_instruction_that_nearly_all_begin_with_makes_no_copies(count: int) -> None:
+def test_shared_instruction_prefix_does_not_make_near_duplicates(count: int) -> None:
     instruction = " ".join(WORDS[:300])
     records = [f"{instruction} {text}" for text in make_texts(count, words=12)]
     assert len(set(group_near_duplicates([*records, *make_texts(2, seed=2)]).tolist())) == count + 2
@@ -101,12 +101,12 @@ def test_an_instruction_that_nearly_all_begin_with_makes_no_copies(count: int) -
 @pytest.mark.parametrize(
     "language", ["患者は頭痛と発熱を訴えて来院した。既往歴に高血圧があり、内服治療中である。", "x"]
 )
-def test_groups_need_no_words(language: str) -> None:
+def test_grouping_does_not_need_word_boundaries(language: str) -> None:
     first, second, other = group_near_duplicates([language, language, "something else altogether"]).tolist()
     assert first == second != other
 
 
-def test_every_stratum_with_two_unlike_records_is_on_both_sides() -> None:
+def test_every_stratum_with_two_distinct_records_is_on_both_sides() -> None:
     records, strata = make_texts(200), [number // 2 for number in range(200)]
     is_out = split_records(records, np.array(strata)).is_held_out.reshape(100, 2)
     assert (is_out.sum(axis=1) == 1).all()
@@ -114,13 +114,13 @@ def test_every_stratum_with_two_unlike_records_is_on_both_sides() -> None:
     assert alone[:2].sum() == 1
 
 
-def test_without_records_there_is_nothing_to_part() -> None:
+def test_empty_input_gives_an_empty_split() -> None:
     parted = split_records([], np.array([], dtype=np.int64))
     assert (len(parted.is_held_out), parted.kept_in_training) == (0, 0)
 
 
 @pytest.mark.parametrize(("shared", "own", "is_reported"), [(100, 2, True), (30, 30, False), (0, 30, False)])
-def test_the_check_says_when_what_it_took_for_an_instruction_may_be_a_letter(
+def test_report_warns_if_the_shared_prefix_may_be_a_repeated_document(
     shared: int, own: int, is_reported: bool
 ) -> None:
     records = [" ".join([*WORDS[:shared], text]) for text in make_texts(200, words=own)]

@@ -1,4 +1,4 @@
-"""The published forms of the four medical sets, and the board's way to ask and to read."""
+"""Tests for the published formats of the four medical benchmarks, their prompts and their parsing."""
 
 import json
 from pathlib import Path
@@ -48,7 +48,7 @@ PUBMEDQA: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("form", MCQ)
-def test_every_published_form_is_the_same_question(form: str, tmp_path: Path) -> None:
+def test_every_published_format_gives_the_same_prompt(form: str, tmp_path: Path) -> None:
     which, fields = MCQ[form]
     (tmp_path / "set.jsonl").write_text(json.dumps(QUESTION | fields) + "\n")
     found = load_benchmark(tmp_path / "set.jsonl", which)
@@ -60,7 +60,7 @@ def test_every_published_form_is_the_same_question(form: str, tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("form", PUBMEDQA)
-def test_pubmedqa_is_asked_with_its_contexts(form: str, tmp_path: Path) -> None:
+def test_pubmedqa_prompt_includes_its_contexts(form: str, tmp_path: Path) -> None:
     (tmp_path / "set.json").write_text(json.dumps([PUBMEDQA[form]]))
     (question,) = load_benchmark(tmp_path / "set.json", MedicalSet.PUBMEDQA).questions
     assert question.prompt.endswith("\nOne.\nTwo.\nIs it so?\nThe answer is:\n")
@@ -69,14 +69,14 @@ def test_pubmedqa_is_asked_with_its_contexts(form: str, tmp_path: Path) -> None:
     assert format_leaderboard_prompt(question).endswith("The answer is:\n<|im_end|>\n<|im_start|>answer\n")
 
 
-def test_pubmedqas_own_file_has_its_questions_by_number(tmp_path: Path) -> None:
+def test_original_pubmedqa_file_is_keyed_by_id(tmp_path: Path) -> None:
     rows = {"123": PUBMEDQA["BigBio's"], "456": PUBMEDQA["BigBio's"]}
     (tmp_path / "ori_pqal.json").write_text(json.dumps(rows, indent=2))
     assert len(load_benchmark(tmp_path / "ori_pqal.json", MedicalSet.PUBMEDQA).questions) == 2
 
 
 @pytest.mark.parametrize("fields", [{"options": OPTIONS, "answer": "E"}, {"options": OPTIONS}, {}])
-def test_another_form_is_refused_by_its_line(fields: dict[str, Any], tmp_path: Path) -> None:
+def test_unknown_format_is_rejected_with_its_line_number(fields: dict[str, Any], tmp_path: Path) -> None:
     lines = [QUESTION | MCQ["ours"][1], QUESTION | fields]
     (tmp_path / "set.jsonl").write_text("\n".join(map(json.dumps, lines)))
     with pytest.raises(InvalidInputError, match=r"line 2: .*medqa"):
@@ -94,7 +94,7 @@ def test_another_form_is_refused_by_its_line(fields: dict[str, Any], tmp_path: P
         ("", None, None),
     ],
 )
-def test_the_board_reads_a_letter_or_a_whole_word(
+def test_completion_is_parsed_as_an_option_letter_or_a_whole_word(
     completion: str, letter: str | None, verdict: str | None
 ) -> None:
     assert parse_leaderboard_completion(completion, ("A", "B", "C", "D")) == letter

@@ -1,4 +1,4 @@
-"""Which answers the network's server folds, and how a job ends for which there are too few."""
+"""Tests for which replies the network's server aggregates, and how a job fails with too few."""
 
 import errno
 import os
@@ -40,13 +40,13 @@ def make_job(min_sites: int) -> JobFile:
     )
 
 
-def test_a_site_that_refuses_is_left_out_when_enough_others_answer() -> None:
+def test_refusing_site_is_excluded_if_enough_others_reply() -> None:
     usable = _select_replies(make_job(1), {"one": REPLY, "two": REFUSAL})
     assert usable.replies == {"one": REPLY}
     assert usable.left_out == {"two": "failed", "three": "no reply"}
 
 
-def test_with_too_few_answers_the_refusal_is_the_reason() -> None:
+def test_refusal_is_the_failure_reason_if_too_few_reply() -> None:
     with pytest.raises(SiteRefusalError) as caught:
         _select_replies(make_job(2), {"one": REPLY, "two": REFUSAL})
     assert (caught.value.site, caught.value.rule) == ("two", Rule.HOURS)
@@ -54,7 +54,7 @@ def test_with_too_few_answers_the_refusal_is_the_reason() -> None:
 
 
 @pytest.mark.parametrize("error", [InvalidInputError("line 3"), JobFailedError("no memory")])
-def test_the_first_site_by_name_says_why(error: InnerRoundError) -> None:
+def test_first_site_by_name_gives_the_failure_reason(error: InnerRoundError) -> None:
     with pytest.raises(type(error), match=f"site one: {error}"):
         _select_replies(
             make_job(3), {"one": FetchedReply(encode_failure(error)), "two": REFUSAL, "three": REPLY}
@@ -62,7 +62,7 @@ def test_the_first_site_by_name_says_why(error: InnerRoundError) -> None:
 
 
 @pytest.mark.parametrize(("reply_deadline_unix_s", "is_reported"), [(None, True), (1e11, True), (1.0, False)])
-def test_a_site_that_falls_silent_before_time_is_up_was_mostly_killed_for_memory(
+def test_site_that_disappears_early_is_reported_as_probably_out_of_memory(
     reply_deadline_unix_s: float | None, is_reported: bool
 ) -> None:
     job = make_job(3).model_copy(update={"reply_deadline_unix_s": reply_deadline_unix_s})
@@ -77,15 +77,15 @@ REFUSES, AGREES, FAILS = REFUSAL.meta, encode_reply(Reply()), encode_failure(Job
 @pytest.mark.parametrize(
     ("site_replies", "worked"),
     [
-        # Two of three are needed. As soon as there are too few, nobody is waited for.
+        # Two of three are needed. The job stops waiting as soon as too few remain.
         ([[("one", REFUSES), ("two", REFUSES)]], []),
         ([[("one", REFUSES), ("two", AGREES)], []], []),
         ([[("one", AGREES), ("two", AGREES)], [("one", FAILS), ("three", FAILS)]], ["one", "two", "three"]),
-        # Who refused is not asked to work.
+        # A site that refused gets no work.
         ([[("one", REFUSES), ("two", AGREES), ("three", AGREES)], [("three", FAILS)]], ["two", "three"]),
     ],
 )
-def test_nobody_works_before_enough_would(
+def test_no_site_starts_before_enough_have_accepted(
     site_replies: list[list[tuple[str, Meta]]],
     worked: list[str],
     tmp_path: Path,
@@ -116,10 +116,8 @@ def test_nobody_works_before_enough_would(
         _select_replies(make_job(2), replies)
 
 
-def test_figures_of_one_hospital_alone_are_in_no_report(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Others that could not answer must not lay them open."""
+def test_metrics_of_a_single_site_are_not_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Other sites dropping out must not expose one hospital's metrics."""
     (tmp_path / "spec.json").write_bytes(SPEC.canonical_bytes())
     (tmp_path / "parent").touch()
     job = make_job(1).model_copy(update={"adapters": {"parent": ("parent",)}})
@@ -133,10 +131,8 @@ def test_figures_of_one_hospital_alone_are_in_no_report(
     assert outcome.losses_nats == {"first": None, "last": None}
 
 
-def test_a_server_without_room_ends_the_job_with_a_reason(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Not without an outcome, for which the node would ask again."""
+def test_full_server_disk_ends_the_job_with_a_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without an outcome, the node would submit the job again."""
     folders = SimpleNamespace(get_app_dir=lambda _: tmp_path, get_run_dir=lambda _: tmp_path)
     controller = InnerRoundController()
     controller.engine = SimpleNamespace(get_workspace=lambda: folders)

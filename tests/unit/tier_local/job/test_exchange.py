@@ -1,4 +1,4 @@
-"""What goes over the wire in an inner job."""
+"""Tests for the messages of an inner job."""
 
 from contextlib import nullcontext
 
@@ -25,7 +25,7 @@ from tier_local.training.scoring import StratumSums
 SUMS = StratumSums(np.array([1.5, np.inf, np.nan]), np.array([2, 0, 1]), 7.5, 5)
 
 
-def test_a_reply_survives_the_way() -> None:
+def test_reply_round_trips() -> None:
     file = FileReference(owner_cell="site-1.job", reference="R1")
     sent = Reply(
         adapter=file,
@@ -60,13 +60,13 @@ def test_sums_of_other_strata_are_refused() -> None:
         {"reply": {"more": 1}},
     ],
 )
-def test_what_is_no_reply_is_refused(wrong: dict[str, object]) -> None:
+def test_malformed_reply_is_rejected(wrong: dict[str, object]) -> None:
     with pytest.raises(JobFailedError, match="malformed"):
         decode_reply(wrong)
 
 
-def test_a_hospital_measures_as_many_adapters_as_a_round_has() -> None:
-    """Each takes room on its disk, and time."""
+def test_adapters_per_evaluation_are_limited_to_what_a_round_needs() -> None:
+    """Each adapter costs the hospital disk space and time."""
     file = FileReference(owner_cell="server.job", reference="R1")
     task = {"kind": "evaluate", "spec": "{}", "parent_digest": ZERO_DIGEST, "round_number": 1}
     for adapters, is_taken in ((MAX_PROPOSERS + 1, True), (MAX_PROPOSERS + 2, False)):
@@ -75,6 +75,6 @@ def test_a_hospital_measures_as_many_adapters_as_a_round_has() -> None:
             decode_assignment({"assignment": task | {"adapters": offered}})
 
 
-def test_an_error_survives_the_way() -> None:
+def test_error_round_trips() -> None:
     assert decode_failure(encode_failure(InvalidInputError("line 3"))) == (ExitCode.BAD_INPUT, "line 3")
     assert decode_failure({}) is None

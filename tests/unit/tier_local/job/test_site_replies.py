@@ -1,4 +1,4 @@
-"""Answers on the network's server: fetched into a file, checked, read back as they came, folded."""
+"""Tests for how the network's server fetches, validates, stores and aggregates site replies."""
 
 import io
 import tempfile
@@ -80,7 +80,7 @@ def test_a_fetched_adapter_has_the_bytes_that_the_site_sent(tmp_path: Path) -> N
     assert fetched_reply.adapter is not None
     assert MANIFEST.encode(fetched_reply.adapter) == MANIFEST.encode(tensors)
     assert (fetched_reply.reply.records, len(fetched_reply.adapter)) == (7, len(tensors))
-    # Of a server that is killed nothing stays.
+    # A killed server leaves no file behind.
     assert list(tmp_path.iterdir()) == []
 
 
@@ -91,7 +91,7 @@ def test_the_mean_of_stored_adapters_is_that_of_those_in_memory(tmp_path: Path) 
     assert into.getvalue() == MANIFEST.encode(mean(adapters))
 
 
-def test_hospitals_are_folded_in_the_space_of_the_task(tmp_path: Path) -> None:
+def test_sites_are_aggregated_in_the_space_set_by_the_task(tmp_path: Path) -> None:
     initial_adapter, *adapters = (lora_adapter(seed) for seed in range(4))
     manifest = Manifest.from_tensors(initial_adapter)
     spec = task_spec(manifest, aggregation={"rule": "krum", "byzantine": 1, "space": "updates"})
@@ -123,9 +123,7 @@ def corrupt(data: bytes, which: str) -> bytes:
         ("not finite", "NaN"),
     ],
 )
-def test_an_adapter_that_breaks_the_manifest_is_a_failed_answer(
-    which: str, expected: str, tmp_path: Path
-) -> None:
+def test_adapter_that_violates_the_manifest_is_a_failure(which: str, expected: str, tmp_path: Path) -> None:
     transport = TransportDouble()
     reply = Reply(adapter=publish(transport, corrupt(MANIFEST.encode(make_tensors(1)), which)))
     assert expected in failure_message(fetched(reply, transport, tmp_path))
@@ -149,18 +147,18 @@ def test_a_site_that_stops_sending_has_failed(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_an_answer_to_another_question_is_a_failed_one(kind: JobKind, reply: Reply, tmp_path: Path) -> None:
+def test_reply_to_another_request_is_a_failure(kind: JobKind, reply: Reply, tmp_path: Path) -> None:
     assert failure_message(fetched(reply, TransportDouble(), tmp_path, kind))
 
 
-def test_sums_of_all_adapters_are_an_answer(tmp_path: Path) -> None:
+def test_sums_for_all_adapters_are_a_valid_reply(tmp_path: Path) -> None:
     reply = Reply(sums={"parent": SUMS, "without-0": SUMS})
     fetched_reply = fetched(reply, TransportDouble(), tmp_path, "evaluate")
     assert decode_failure(fetched_reply.meta) is None
     assert fetched_reply.sums.keys() == reply.sums.keys()
 
 
-def test_a_failure_is_an_answer_as_it_is(tmp_path: Path) -> None:
+def test_failure_reply_is_passed_through(tmp_path: Path) -> None:
     meta = encode_failure(InvalidInputError("line 3"))
     fetched_reply = fetch_reply(meta, make_job("train"), SPEC, tmp_path, TransportDouble())
     assert decode_failure(fetched_reply.meta) == (ExitCode.BAD_INPUT, "line 3")
@@ -175,12 +173,12 @@ def test_a_failure_is_an_answer_as_it_is(tmp_path: Path) -> None:
         {"failure": {"exit_code": 1, "message": "x", "rule": "none that is known"}},
     ],
 )
-def test_a_failure_that_makes_no_sense_is_a_failed_answer(wrong: dict[str, Any], tmp_path: Path) -> None:
+def test_malformed_failure_reply_is_a_failure(wrong: dict[str, Any], tmp_path: Path) -> None:
     fetched_reply = fetch_reply(wrong, make_job("train"), SPEC, tmp_path, TransportDouble())
     assert "version" in failure_message(fetched_reply)
 
 
-def test_a_message_without_a_reply_is_a_failed_answer(tmp_path: Path) -> None:
+def test_message_without_a_reply_is_a_failure(tmp_path: Path) -> None:
     assert "malformed" in failure_message(
         fetch_reply({}, make_job("train"), SPEC, tmp_path, TransportDouble())
     )

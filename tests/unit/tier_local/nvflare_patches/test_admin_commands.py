@@ -1,4 +1,4 @@
-"""What a site takes of a job, before NVFlare unpacks anything."""
+"""Tests for a site's validation of a job before NVFlare unpacks it."""
 
 import io
 import uuid
@@ -34,7 +34,7 @@ def pack_job(files: dict[str, bytes], compression: int = zipfile.ZIP_STORED) -> 
     return data.getvalue()
 
 
-def test_the_job_that_is_written_here_passes(tmp_path: Path) -> None:
+def test_job_written_by_this_package_is_accepted(tmp_path: Path) -> None:
     job = JobFile(
         kind="train",
         spec_file="spec.json",
@@ -55,9 +55,9 @@ def test_the_job_that_is_written_here_passes(tmp_path: Path) -> None:
 
 
 BRINGS = {
-    # Python imports it at the start of each process whose path has the folder, while NVFlare looks at it.
+    # Python imports this at start-up in any process with the folder on its path.
     "code": pack_job({CONFIG: SITE_CONFIG, "custom/sitecustomize.py": b"print()"}),
-    # NVFlare would read the file, or the address, and the words of its error would bring it to the server.
+    # NVFlare would read the file or URL, and its error message would leak the content to the server.
     "the name of a file": pack_job(
         {"config/config_fed_client.conf": b'a { include "/srv/one.json" }\nb = [1] ${a}'}
     ),
@@ -72,20 +72,20 @@ BRINGS = {
 
 
 @pytest.mark.parametrize("what", BRINGS)
-def test_a_job_that_brings_anything_else_is_not_unpacked(what: str) -> None:
+def test_job_with_any_other_content_is_not_unpacked(what: str) -> None:
     with pytest.raises(MessageRefusedError):
         check_admin_command(make_deploy_command(BRINGS[what]))
 
 
 @pytest.mark.parametrize("name", ["local", "startup", "../state", JOB.upper(), f"{JOB}\n", 7])
 @pytest.mark.parametrize("topic", ["train.deploy", "train.start_job", "train.abort"])
-def test_a_job_is_named_by_a_number(topic: str, name: Any) -> None:
-    """NVFlare empties the folder of that name, and the site's own have names too."""
+def test_job_id_must_be_a_uuid(topic: str, name: Any) -> None:
+    """NVFlare empties the folder with that name, which could be one of the site's own."""
     with pytest.raises(MessageRefusedError):
         check_admin_command(make_deploy_command(pack_job({CONFIG: SITE_CONFIG}), topic, name))
 
 
-def test_a_job_has_one_name() -> None:
+def test_job_ids_in_a_command_must_agree() -> None:
     for about in ({"job_id": str(uuid.uuid4())}, {"job_id": None}):
         with pytest.raises(MessageRefusedError):
             check_admin_command(make_deploy_command(None, "train.start_job", **about))

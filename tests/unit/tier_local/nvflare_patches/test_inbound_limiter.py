@@ -1,6 +1,6 @@
-"""What a hostile hospital can leave at its federation's server, and a hostile server at a hospital.
+"""Tests for limits on what a hostile peer can make a server or site keep in memory.
 
-Real cells of NVFlare's, no network.
+Uses real NVFlare cells without a network.
 """
 
 import threading
@@ -40,7 +40,7 @@ _DOWNLOAD_TOPIC = "download_service__:download_service__download"
 
 
 class CellRig:
-    """The server's process of a job, and what hospitals send it; or the other way round."""
+    """A job's cell on the server or at a site, to which tests deliver messages."""
 
     def __init__(self, name: str = "server.J") -> None:
         self.read = SimpleQueue[Message]()
@@ -65,7 +65,7 @@ def abort_open_streams(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(StatsPoolManager, "pools", {})
     yield
     for task in list(RxTask.rx_task_map.values()):
-        # Its thread would wait for the rest, and this process for the thread.
+        # A stream's thread would wait for the remaining chunks, and this process for the thread.
         task.stop(StreamError("the test is over"), notify=False)
 
 
@@ -94,7 +94,7 @@ def make_chunk(
 
 
 def single_chunk_message(site: str, number: int) -> Message:
-    """A message in one piece, that is read and not answered."""
+    """Return a single-chunk message that is read but gets no reply."""
     found = make_chunk(site, number, kind=_LAST)
     channel, topic = _DOWNLOAD_TOPIC.split(":")
     found.add_headers({"sm__ch": channel, "sm__tp": topic})
@@ -102,9 +102,7 @@ def single_chunk_message(site: str, number: int) -> Message:
 
 
 @pytest.mark.parametrize("sequence", [0, 1])
-def test_a_hospital_that_ends_no_message_has_a_few_and_others_are_heard(
-    server: CellRig, sequence: int
-) -> None:
+def test_unfinished_messages_are_limited_per_site(server: CellRig, sequence: int) -> None:
     for number in range(3 * MAX_MESSAGES):
         server.take(make_chunk("one", number, sequence))
     assert server.waits_for("one") == MAX_MESSAGES
@@ -112,7 +110,7 @@ def test_a_hospital_that_ends_no_message_has_a_few_and_others_are_heard(
     assert server.waits_for("two") == 1
 
 
-def test_messages_that_come_whole_are_never_too_many(server: CellRig) -> None:
+def test_complete_messages_do_not_count_against_the_limit(server: CellRig) -> None:
     for number in range(3 * MAX_MESSAGES):
         server.take(single_chunk_message("one", number))
         server.read.get(timeout=10)
@@ -120,7 +118,7 @@ def test_messages_that_come_whole_are_never_too_many(server: CellRig) -> None:
     assert server.waits_for("one") == 1
 
 
-def test_a_message_without_end_is_not_kept(server: CellRig) -> None:
+def test_endless_message_is_dropped(server: CellRig) -> None:
     half = bytes(MAX_MESSAGE_BYTES // 2)
     for sequence in range(5):
         server.take(make_chunk("one", 1, sequence, payload=half))
@@ -128,14 +126,14 @@ def test_a_message_without_end_is_not_kept(server: CellRig) -> None:
     assert task.received_offset == MAX_MESSAGE_BYTES
 
 
-def test_the_server_takes_no_memory_for_what_a_hospital_only_announces(server: CellRig) -> None:
+def test_announced_size_allocates_no_memory(server: CellRig) -> None:
     server.take(make_chunk("one", 1, sm__sz=MAX_MESSAGE_BYTES + 1))
     assert server.waits_for("one") == 0
     assert socket_conn.MAX_FRAME_SIZE == MAX_FRAME_BYTES
 
 
-def test_a_site_keeps_no_task_without_end_and_fetches_no_arrays(site: CellRig) -> None:
-    """Its server could use up the hospital's memory."""
+def test_site_drops_endless_tasks_and_fetches_no_arrays(site: CellRig) -> None:
+    """Otherwise the server could exhaust the hospital's memory."""
     site.cell.requests_dict["Q"] = cell_module.SimpleWaiter("Q", "server.J", None)
     half = bytes(MAX_MESSAGE_BYTES // 2)
     for sequence in range(5):
@@ -151,7 +149,7 @@ def test_a_site_keeps_no_task_without_end_and_fetches_no_arrays(site: CellRig) -
     assert "server_command" in site.cell.decode_pass_through_channels
 
 
-def test_answers_that_nobody_waits_for_are_not_kept(server: CellRig) -> None:
+def test_unexpected_replies_are_dropped(server: CellRig) -> None:
     def send_reply(number: int) -> Message:
         found = streamed_message(
             "one.J", "server.J", "return_only", _DOWNLOAD_TOPIC, sm__ri="Q", sm__id=number, sm__rs=True
@@ -168,10 +166,10 @@ def test_answers_that_nobody_waits_for_are_not_kept(server: CellRig) -> None:
     assert server.waits_for("one") == 1
 
 
-def test_who_never_says_that_an_answer_came_gets_few(
+def test_unacknowledged_replies_are_limited_per_site(
     server: CellRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """NVFlare keeps each answer for a minute: a hospital that asks on would fill the server's memory."""
+    """NVFlare keeps each reply for a minute, so repeated requests could fill the server's memory."""
     requested: list[str] = []
     monkeypatch.setattr(
         CoreCell,
@@ -194,8 +192,8 @@ def test_who_never_says_that_an_answer_came_gets_few(
     assert requested[MAX_PENDING_REQUESTS:] == ["Q0", "Q100", "Q101", "Q102"]
 
 
-def test_who_sends_faster_than_it_is_read_waits(server: CellRig, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whether or not it wants answers, and whatever numbers it gives its messages."""
+def test_fast_sender_gets_backpressure(server: CellRig, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Holds whether or not it expects replies, and for any message IDs."""
     go_on = threading.Event()
     monkeypatch.setattr(cell_module, "decode_payload", lambda *_message, **_more: go_on.wait(10))
     for number in range(2 * MAX_PENDING_REQUESTS):
@@ -207,8 +205,8 @@ def test_who_sends_faster_than_it_is_read_waits(server: CellRig, monkeypatch: py
     assert server.read.get(timeout=10).get_header("cn__origin") == "two.J"
 
 
-def test_what_does_not_come_in_pieces_is_short(server: CellRig, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Four megabytes can become a quarter of a gigabyte when they are read."""
+def test_unchunked_messages_have_a_size_limit(server: CellRig, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Four megabytes can expand to a quarter of a gigabyte when decoded."""
     came: list[int] = []
     monkeypatch.setattr(
         CoreCell, "process_message", lambda _cell, _end, _by, _id, taken: came.append(len(taken.payload))
@@ -220,14 +218,14 @@ def test_what_does_not_come_in_pieces_is_short(server: CellRig, monkeypatch: pyt
     assert came == [MAX_UNCHUNKED_BYTES]
 
 
-def test_who_sends_fast_waits_for_its_own_and_nobody_waits_behind_it(server: CellRig) -> None:
+def test_backpressure_on_one_sender_does_not_block_others(server: CellRig) -> None:
     waiting, done = list[Callable[[], None]](), list[int]()
     manager: Any = SimpleNamespace(
         stopped=False,
         frame_mgr_executor=SimpleNamespace(submit=waiting.append),
         process_frame_task=lambda _connection, frame: done.append(frame),
     )
-    # The fast one has several connections.
+    # The fast sender has several connections.
     *fast, other = (
         SimpleNamespace(sfm_endpoint=SimpleNamespace(endpoint=SimpleNamespace(name=name)))
         for name in ("one", "one.J", "two")

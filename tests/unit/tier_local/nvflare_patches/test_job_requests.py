@@ -1,4 +1,4 @@
-"""What the server's process of a job takes of a site's process, before NVFlare has it."""
+"""Tests for how the server's job process filters a site's requests before NVFlare sees them."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from tier_local.nvflare_patches.message_filter import MessageRefusedError
 
 
 def make_reply(site: str = "one", **headers: Any) -> Shareable:
-    """As NVFlare sends it, and by both ways in which it says who sends."""
+    """Return a reply as NVFlare sends it, with both of its sender fields set."""
     context = FLContext()
     context.set_public_props({"__identity_name__": site})
     shareable = Shareable()
@@ -23,7 +23,7 @@ def make_reply(site: str = "one", **headers: Any) -> Shareable:
 
 
 @pytest.mark.parametrize("channel", ["server_command", "aux_communication"])
-def test_a_site_speaks_for_itself(channel: str) -> None:
+def test_site_cannot_impersonate_another(channel: str) -> None:
     check_job_request("one", channel, make_reply(cookie_jar={"__task_id__": "T"}, audit_event_id="E"))
     with pytest.raises(MessageRefusedError, match="identity"):
         check_job_request("one", channel, make_reply("two"))
@@ -43,8 +43,8 @@ def test_no_site_writes_into_the_servers_audit_log(headers: dict[str, Any]) -> N
 
 
 @pytest.mark.parametrize("code", ["UNSAFE_JOB", "TASK_UNKNOWN", "RUN_MISMATCH"])
-def test_no_sites_return_code_ends_the_job(code: str) -> None:
-    """NVFlare would end it, for all sites."""
+def test_site_return_code_cannot_abort_the_job(code: str) -> None:
+    """NVFlare would abort it for all sites."""
     failed = make_reply(rc=code)
     check_job_request("one", "server_command", failed)
     assert failed.get_return_code() == "EXECUTION_EXCEPTION"

@@ -1,4 +1,4 @@
-"""How many jobs a server can start at a site."""
+"""Tests for the limit on concurrent jobs at a site."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -9,8 +9,8 @@ from nvflare.app_common.job_launcher.client_process_launcher import ClientProces
 from tier_local.nvflare_patches.launchers import MAX_JOBS, SiteJobLauncher
 
 
-def test_a_site_runs_few_jobs_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each may have as much memory as the hospital's policy permits."""
+def test_concurrent_jobs_per_site_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each job may use as much memory as the hospital's policy permits."""
     monkeypatch.setattr(ClientProcessJobLauncher, "launch_job", lambda *_job: "started")
     jobs = [str(number) for number in range(MAX_JOBS)]
     context: Any = SimpleNamespace(get_engine=lambda: SimpleNamespace(get_all_job_ids=lambda: jobs))

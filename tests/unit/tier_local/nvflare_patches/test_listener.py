@@ -1,4 +1,4 @@
-"""The port on which a federation's process listens, with real sockets and TLS."""
+"""Tests for a federation's listening port, with real sockets and TLS."""
 
 import socket
 import ssl
@@ -21,7 +21,7 @@ TIMEOUT_S = 30.0
 
 
 class ListenerRig:
-    """A port as a process of a federation opens it, and a member's way to it."""
+    """A listener as a federation process opens it, and clients that connect to it."""
 
     def __init__(self, certificate: Path, key: Path) -> None:
         self.served = SimpleQueue[Any]()
@@ -33,15 +33,15 @@ class ListenerRig:
         self._trust.load_cert_chain(certificate, key)
 
     def connect_idle(self) -> socket.socket:
-        """A connection on which nothing is said."""
+        """Open an unauthenticated connection that sends nothing."""
         return socket.create_connection(self.server.server_address, TIMEOUT_S)
 
     def connect_member(self) -> ssl.SSLSocket:
-        """A connection with a certificate; it is being served when this returns."""
+        """Open a connection with a client certificate, and wait until it is served."""
         return self.both_ends()[0]
 
     def both_ends(self) -> tuple[ssl.SSLSocket, Any]:
-        """A member's connection, and the server's end of it."""
+        """Return the client's and the server's end of an authenticated connection."""
         connection = self._trust.wrap_socket(self.connect_idle(), server_hostname="localhost")
         return connection, self.served.get(timeout=TIMEOUT_S)
 
@@ -58,12 +58,14 @@ def port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ListenerRi
     opened.server.server_close()
 
 
-def test_who_connects_and_says_nothing_keeps_no_hospital_out(port: ListenerRig) -> None:
+def test_idle_connections_do_not_lock_hospitals_out(port: ListenerRig) -> None:
     with port.connect_idle(), port.connect_member() as member:
         assert member.version()
 
 
-def test_strangers_without_end_are_ended(port: ListenerRig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_excess_unauthenticated_connections_are_evicted(
+    port: ListenerRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(listener, "MAX_HANDSHAKES", 2)
     idle_clients = [port.connect_idle() for _ in range(3)]
     assert idle_clients[0].recv(1) == b""
@@ -71,7 +73,7 @@ def test_strangers_without_end_are_ended(port: ListenerRig, monkeypatch: pytest.
         idle_client.close()
 
 
-def test_a_handshake_ends_in_time(port: ListenerRig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_handshake_times_out(port: ListenerRig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listener, "HANDSHAKE_SECONDS", 0.1)
     with port.connect_idle() as idle_client:
         assert idle_client.recv(1) == b""
@@ -85,17 +87,17 @@ def test_a_hospital_with_too_many_connections_loses_its_oldest(
         assert oldest.recv(1) == b""
 
 
-def test_nobody_waits_for_a_hospital_that_reads_nothing(
+def test_hospital_that_stops_reading_blocks_nobody(
     port: ListenerRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    frame = bytes(8 << 20)  # more than a socket holds
+    frame = bytes(8 << 20)  # more than the socket buffer
     monkeypatch.setattr(listener, "MAX_QUEUED_BYTES", len(frame))
     silent, to_silent = port.both_ends()
     with silent:
         to_silent.send_frame(frame)
         with pytest.raises(CommError, match="not reading"):
             to_silent.send_frame(frame)
-    # What it left unread counts no more once its connection has ended.
+    # Unread bytes no longer count once the connection is closed.
     reader, to_reader = port.both_ends()
     with reader:
         wait_until(lambda: not to_reader._queued_bytes.total(), "nothing waits")
@@ -103,10 +105,10 @@ def test_nobody_waits_for_a_hospital_that_reads_nothing(
         assert reader.makefile("rb").read(len(frame)) == frame
 
 
-def test_what_one_job_of_the_server_has_not_read_ends_no_other(
+def test_unread_data_of_one_server_job_does_not_disconnect_another(
     port: ListenerRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    frame = bytes(8 << 20)  # more than a socket holds
+    frame = bytes(8 << 20)  # more than the socket buffer
     monkeypatch.setattr(listener, "MAX_QUEUED_BYTES", len(frame))
     monkeypatch.setattr(listener.QueuedConnection, "server", "localhost")
     (busy, to_busy), (reader, to_reader) = port.both_ends(), port.both_ends()

@@ -1,4 +1,4 @@
-"""What others say in an entry of a log begins no line of it, and does not fill it."""
+"""Untrusted text cannot forge log lines or flood the log."""
 
 import io
 import logging
@@ -11,7 +11,7 @@ from tier_local.nvflare_patches.log_escaping import MAX_CHARACTERS, escape_log_r
 
 @pytest.fixture
 def logged() -> Iterator[tuple[logging.Logger, io.StringIO]]:
-    """A log with its time in front, as NVFlare's."""
+    """A log with a timestamp prefix, like NVFlare's."""
     before, stream = logging.getLogRecordFactory(), io.StringIO()
     handler = logging.StreamHandler(stream)
     handler.setFormatter(logging.Formatter("TIME %(message)s"))
@@ -23,7 +23,7 @@ def logged() -> Iterator[tuple[logging.Logger, io.StringIO]]:
 
 
 @pytest.mark.parametrize("end", ["\n", "\r", "\r\n", "\x85", "\u2028"])
-def test_no_words_of_others_begin_a_line(logged: tuple[logging.Logger, io.StringIO], end: str) -> None:
+def test_untrusted_text_cannot_start_a_log_line(logged: tuple[logging.Logger, io.StringIO], end: str) -> None:
     log, stream = logged
     try:
         raise ValueError(f"x{end}TIME forged")
@@ -34,7 +34,7 @@ def test_no_words_of_others_begin_a_line(logged: tuple[logging.Logger, io.String
     assert [line for line in lines[1:] if line.startswith("TIME")] == []
 
 
-def test_an_entry_has_a_length(logged: tuple[logging.Logger, io.StringIO]) -> None:
+def test_entry_length_is_limited(logged: tuple[logging.Logger, io.StringIO]) -> None:
     log, stream = logged
     log.warning("x" * 1_000_000)
     assert len(stream.getvalue()) < MAX_CHARACTERS + 100

@@ -1,4 +1,4 @@
-"""What a cell of a federation lets in: by the sender's certificate, not by what a message says."""
+"""Tests for the message filter, which trusts the sender's certificate and not message headers."""
 
 import logging
 from collections.abc import Iterator
@@ -29,7 +29,7 @@ SITE = FederationNames(own="two", server="flare.example")
 
 
 def message(origin: str, destination: str, channel: str, topic: str, **more: Any) -> Message:
-    """With NVFlare's headers, which lie in ``cn__…`` and, for what is carried in pieces, in ``sm__…``."""
+    """Return a message with NVFlare's headers: ``cn__…``, and ``sm__…`` for streamed messages."""
     headers = {"origin": origin, "destination": destination, "channel": channel, "topic": topic}
     return Message({f"cn__{name}": value for name, value in headers.items()} | {"cn__msg_type": "req"} | more)
 
@@ -40,7 +40,7 @@ def streamed_message(origin: str, destination: str, channel: str, topic: str, **
 
 
 def bounce(origin: str, sent: Message) -> Message:
-    """As NVFlare tells the sender of a message that it could not be delivered."""
+    """Return NVFlare's notification that a message could not be delivered."""
     sender = sent.get_header("cn__origin")
     back = {"origin": origin, "destination": sender, "msg_type": "return", "original_headers": sent.headers}
     return Message({f"cn__{name}": value for name, value in back.items()})
@@ -109,7 +109,7 @@ PASS = {
 
 
 @pytest.mark.parametrize("case", PASS)
-def test_what_a_round_needs_passes(case: str) -> None:
+def test_messages_needed_for_a_round_pass(case: str) -> None:
     check_message(*PASS[case])
 
 
@@ -187,13 +187,13 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_what_is_refused(case: str) -> None:
+def test_forbidden_messages_are_rejected(case: str) -> None:
     with pytest.raises(MessageRefusedError):
         check_message(*REFUSED[case])
 
 
-def test_a_site_cannot_end_what_the_server_sends_to_another(monkeypatch: pytest.MonkeyPatch) -> None:
-    """NVFlare numbers what it sends one by one, so that a site can guess the others' numbers."""
+def test_site_cannot_abort_a_stream_to_another_site(monkeypatch: pytest.MonkeyPatch) -> None:
+    """NVFlare's stream IDs are sequential, so a site can guess those of other sites."""
     monkeypatch.setattr(ByteStreamer, "tx_task_map", {7: SimpleNamespace(target="two.J")})
     ends = {"sm__id": 7, "sm__em": "too large"}
     own = message("two.J", "server.J", "sm__STREAM", "sm__ACK", **ends)
@@ -206,7 +206,7 @@ def test_a_site_cannot_end_what_the_server_sends_to_another(monkeypatch: pytest.
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CoreCell]:
-    """A site's cell behind the gate, connected to nobody."""
+    """A site's unconnected cell with the message filter installed."""
     with pytest.MonkeyPatch.context() as patch:
         restore_nvflare(patch)
         patch.setattr(Kit, "server_name", SITE.server)
@@ -216,8 +216,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[CoreCell]:
 
 
 @pytest.mark.usefixtures("site")
-def test_what_a_job_says_to_its_own_site_never_goes_round_by_the_server() -> None:
-    """A job's process may be connected to the server first; NVFlare says it again until the site hears it."""
+def test_job_messages_to_their_own_site_are_not_routed_via_the_server() -> None:
+    """A job process may connect to the server first; NVFlare retries until the site receives it."""
     notice = message("three.J", "three", "admin", "train.notify_job_status")
     job = cell_module.CoreCell("three.J", "tcp://localhost:1", secure=False, credentials={})
     try:
@@ -234,12 +234,12 @@ def test_what_a_job_says_to_its_own_site_never_goes_round_by_the_server() -> Non
     ("command", "taken"),
     [
         *(("train.check_status", True), ("sys.shell", False), ("train.shutdown", False)),
-        # A job that is not this package's does not come to NVFlare.
+        # A foreign job never reaches NVFlare.
         *(("sys.new_order", False), ("train.deploy", False)),
     ],
 )
-def test_a_site_takes_few_orders_from_its_own_server(site: Any, command: str, taken: bool) -> None:
-    """Whatever the headers say: the order stands in the message."""
+def test_site_accepts_only_allowlisted_admin_commands(site: Any, command: str, taken: bool) -> None:
+    """The command is read from the message body, whatever the headers say."""
     site.register_request_cb("admin", "*", lambda _request: "done")
     request = message("server", SITE.own, "admin", "train.start_job")
     request.payload = admin_defs.Message(topic=command, body="")
@@ -247,10 +247,8 @@ def test_a_site_takes_few_orders_from_its_own_server(site: Any, command: str, ta
     assert (reply == "done") is taken
 
 
-def test_what_goes_wrong_with_an_order_stands_in_the_sites_log_only(
-    site: Any, caplog: pytest.LogCaptureFixture
-) -> None:
-    """By orders that cross each other, a server could learn the names of a hospital's folders."""
+def test_admin_command_errors_stay_in_the_site_log(site: Any, caplog: pytest.LogCaptureFixture) -> None:
+    """By racing commands, a server could learn the names of a hospital's folders."""
     replies = [
         admin_defs.Message("reply", "NVFLARE_ERROR: /srv/oncology/kit/run/1/meta.json is missing"),
         admin_defs.error_reply("exception_occurred: /srv/oncology"),
@@ -266,8 +264,8 @@ def test_what_goes_wrong_with_an_order_stands_in_the_sites_log_only(
 
 
 @pytest.mark.usefixtures("site")
-def test_an_event_is_a_short_line_of_the_audit_log(tmp_path: Path) -> None:
-    """A server says for whom it gives an order, and under which number it noted a task."""
+def test_audit_event_is_one_short_line(tmp_path: Path) -> None:
+    """The server controls the user name of a command and the event ID of a task."""
     file = tmp_path / "audit.log"
     auditor = Auditor(str(file))
     forged = "server]\n[E:1][U:admin][A:nothing happened" + "x" * 100_000
@@ -280,8 +278,8 @@ def test_an_event_is_a_short_line_of_the_audit_log(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("origin", "is_heard"), [("server", True), ("server.J", False)])
-def test_only_who_was_asked_answers(site: Any, origin: str, is_heard: bool) -> None:
-    """Whoever knows the question's number could answer otherwise."""
+def test_only_the_addressee_of_a_request_can_reply(site: Any, origin: str, is_heard: bool) -> None:
+    """Otherwise anyone who knows the request ID could reply."""
     heard: list[Message] = []
     site.update_fobs_context({"cell": SimpleNamespace(requests_dict={"Q": SimpleNamespace(target="server")})})
     site.register_request_cb("sm__STREAM", "sm__DATA", heard.append)
@@ -292,7 +290,7 @@ def test_only_who_was_asked_answers(site: Any, origin: str, is_heard: bool) -> N
 
 
 def test_a_site_that_cannot_take_part_does_not_end_the_job(site: Any) -> None:
-    """NVFlare gives up a job when one site's answer is an error, or no answer at all in its sense."""
+    """NVFlare aborts a job if one site's reply is an error or malformed."""
     reply = message("one", "server", "admin", "admin")
     without_headers, without_body = admin_defs.ok_reply(), admin_defs.ok_reply()
     without_headers.headers = None
@@ -310,7 +308,7 @@ def test_a_site_that_cannot_take_part_does_not_end_the_job(site: Any) -> None:
         assert len(str(reply.payload.body)) <= 1000
 
 
-def test_what_nobody_has_judged_is_said(site: Any, caplog: pytest.LogCaptureFixture) -> None:
+def test_unlisted_handler_logs_a_warning(site: Any, caplog: pytest.LogCaptureFixture) -> None:
     site.register_request_cb("admin", "*", print)
     assert caplog.messages == []
     site.register_request_cb("new_channel", "new_topic", print)
@@ -318,11 +316,11 @@ def test_what_nobody_has_judged_is_said(site: Any, caplog: pytest.LogCaptureFixt
         assert ["new_channel:new_topic" in line for line in caplog.messages] == [True]
 
 
-def test_all_that_the_installed_nvflare_has_a_word_for_is_judged() -> None:
+def test_every_message_kind_of_the_installed_nvflare_is_listed() -> None:
     assert {kind for kind in known_messages() if not is_listed(*kind)} == set()
 
 
-def test_the_document_shows_the_table() -> None:
+def test_reference_page_is_current() -> None:
     assert Path("docs/reference/nvflare-messages.md").read_text() == render_markdown(), (
         "`make tables` writes it again"
     )

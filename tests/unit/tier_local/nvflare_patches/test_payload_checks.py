@@ -1,4 +1,4 @@
-"""What a hostile message can have its receiver do or keep before anybody has judged it."""
+"""Tests for what a hostile payload can cause while it is decoded, before any filter sees it."""
 
 import time
 from collections.abc import Iterator
@@ -52,8 +52,8 @@ def no_files(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("no_files")
-def test_a_message_that_names_a_file_of_its_receiver_is_not_read(tmp_path: Path) -> None:
-    """Whoever read it would send the file back with its answer."""
+def test_message_that_references_a_local_file_is_rejected(tmp_path: Path) -> None:
+    """The receiver would send the file back in its reply."""
     secret = tmp_path / "server.key"
     secret.write_text("secret")
     with pytest.raises(FileInMessageError):
@@ -65,7 +65,7 @@ def test_a_message_that_names_a_file_of_its_receiver_is_not_read(tmp_path: Path)
 
 
 @pytest.mark.usefixtures("no_files")
-def test_a_value_apart_stands_in_one_place_of_its_message() -> None:
+def test_externalised_value_may_be_referenced_only_once() -> None:
     resolve_datums_once()
     assert fobs.loads(repeated_cookie(b"x" * 9, 1)).get_cookie("many") == [b"x" * 9]
     with pytest.raises(KeyError):
@@ -78,8 +78,8 @@ def test_a_value_apart_stands_in_one_place_of_its_message() -> None:
 
 
 @pytest.mark.usefixtures("no_files")
-def test_what_is_read_is_not_looked_through_again_for_each_value_around_it() -> None:
-    """A message of a few megabytes kept the server busy for minutes."""
+def test_nested_values_are_not_scanned_repeatedly() -> None:
+    """Otherwise a message of a few megabytes keeps the server busy for minutes."""
     resolve_datums_once()
     deep: Any = [0] * 20_000
     for _ in range(100):
@@ -90,8 +90,8 @@ def test_what_is_read_is_not_looked_through_again_for_each_value_around_it() -> 
     assert time.process_time() - begun < 0.4
 
 
-def test_no_message_says_how_values_of_a_type_are_written(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever was first could keep the server from writing a task, for all sites."""
+def test_message_cannot_register_a_serializer(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the first sender could stop the server from serialising tasks for all sites."""
     fobs_initialize()
     restore_nvflare(monkeypatch)
     monkeypatch.delitem(fobs_module._decomposers, get_class_name(DataKind), raising=False)
@@ -126,7 +126,7 @@ def connection(manager: ConnManager, number: int) -> Any:
     return manager.sfm_conns[end.name]
 
 
-def test_of_a_connection_the_server_keeps_one_name_until_it_ends(manager: ConnManager) -> None:
+def test_connection_keeps_one_endpoint_name_until_it_closes(manager: ConnManager) -> None:
     first = connection(manager, 1)
     manager.update_endpoint(first, {"endpoint_name": "one", "more": bytes(1000)})
     assert manager.find_endpoint("one").properties == {}
@@ -141,8 +141,8 @@ def test_of_a_connection_the_server_keeps_one_name_until_it_ends(manager: ConnMa
     assert manager.sfm_endpoints == {}
 
 
-def test_a_connection_greets_shortly(manager: ConnManager) -> None:
-    """What it says is read before it is judged, and can become seventy times as large."""
+def test_connection_greeting_has_a_size_limit(manager: ConnManager) -> None:
+    """It is decoded before it is checked, and can expand seventyfold."""
     for size_bytes, is_read in ((100, True), (MAX_HANDSHAKE_BYTES, False)):
         greeting = msgpack.packb({"endpoint_name": "one", "more": bytes(size_bytes)})
         prefix = Prefix(length=PREFIX_LEN + len(greeting))
@@ -150,7 +150,7 @@ def test_a_connection_greets_shortly(manager: ConnManager) -> None:
             manager.get_dict_payload(prefix, bytes(PREFIX_LEN) + greeting)
 
 
-def test_nothing_is_counted_by_words_of_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_statistics_keyed_by_untrusted_strings_are_disabled(monkeypatch: pytest.MonkeyPatch) -> None:
     restore_nvflare(monkeypatch)
     disable_statistics()
     times, counts = HistPool("times", "", [1, 2], "s"), CounterPool("counts", "", ["n"])
@@ -159,8 +159,8 @@ def test_nothing_is_counted_by_words_of_others(monkeypatch: pytest.MonkeyPatch) 
     assert (times.cat_bins, counts.cat_counters) == ({}, {})
 
 
-def test_a_site_has_no_other_place_than_its_own() -> None:
-    """NVFlare's processes of a job end when two have the same, at all sites."""
+def test_site_cannot_choose_its_place_in_the_hierarchy() -> None:
+    """NVFlare's job processes exit at all sites if two sites claim the same place."""
     peer_context, context = FLContext(), FLContext()
     peer_context.set_public_props({"__fqsn__": "two", "__is_leaf__": False})
     context.set_peer_context(peer_context)

@@ -1,4 +1,4 @@
-"""What the network's server makes of a site's answer to the question whether it can take part."""
+"""Tests for how the scheduler handles a site's reply to the resource check."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -16,7 +16,7 @@ from tier_local.nvflare_patches.scheduler import (
 
 
 def check_resources(reply: object) -> Any:
-    """What the scheduler makes of the one site's answer."""
+    """Return the scheduler's result for a single site's reply."""
     site = SimpleNamespace(token="T")
     admin_server = SimpleNamespace(
         timeout=1.0,
@@ -34,7 +34,7 @@ def check_resources(reply: object) -> Any:
     return replies["one"]
 
 
-def test_a_site_that_can_is_asked_to() -> None:
+def test_available_site_is_scheduled() -> None:
     ready = Shareable()
     ready.set_header("_is_resource_enough", True)
     ready.set_header("_resource_reserve_token", "R")
@@ -45,13 +45,13 @@ def test_a_site_that_can_is_asked_to() -> None:
     "reply",
     [None, Message("reply", "yes"), Message("reply", None), Message("reply", Shareable({"__headers__": 7}))],
 )
-def test_nonsense_is_a_no(reply: object) -> None:
-    """NVFlare would never schedule a job again after an error here."""
+def test_malformed_reply_counts_as_unavailable(reply: object) -> None:
+    """After an error here, NVFlare would never schedule another job."""
     assert check_resources(reply)[0] is False
 
 
 def test_a_site_that_signs_out_while_a_job_starts_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """NVFlare would give up the job, for all."""
+    """NVFlare would abort the job for all sites."""
     monkeypatch.setattr(job_runner, "check_client_replies", None)
     engine = SimpleNamespace(validate_targets=lambda _sites: (["one"], ["two"]))
     _tolerate_missing_sites_at_start(engine)
@@ -60,7 +60,7 @@ def test_a_site_that_signs_out_while_a_job_starts_is_left_out(monkeypatch: pytes
     assert replies == []
 
 
-def test_of_a_site_that_signs_in_again_one_session_is_kept() -> None:
+def test_site_that_signs_in_again_keeps_one_session() -> None:
     tokens, clients = {"old": {}, "new": {}}, {"older": "one", "new": "one"}
     _remove_stale_sessions(
         SimpleNamespace(

@@ -1,4 +1,4 @@
-"""What keeps a server's memory small: how its processes are started, and how they collect."""
+"""Tests for the allocator and garbage collector settings that limit the server's memory."""
 
 import json
 import subprocess
@@ -20,7 +20,7 @@ class Message:
         self.future = [self]
         self.parts = [{} for _ in range(20)]
 
-held = [{} for _ in range(200_000)]  # what is imported
+held = [{} for _ in range(200_000)]  # stands for imported modules
 OFTEN
 most, alive = 0, set()
 on_their_way = collections.deque(maxlen=100)
@@ -40,14 +40,14 @@ def peak_uncollected_messages(often: str) -> int:
     return int(json.loads(done.stdout))
 
 
-def test_messages_that_refer_to_themselves_do_not_stay_for_long() -> None:
-    """A hundred are on their way at any time, and so have outlived the first look of the collector."""
+def test_messages_with_reference_cycles_are_collected_promptly() -> None:
+    """A hundred are in flight at any time, so they survive the youngest generation's collection."""
     assert (
         peak_uncollected_messages("_tune_garbage_collector()") < 400 < 1_000 < peak_uncollected_messages("")
     )
 
 
-def test_a_server_gives_freed_memory_back_and_a_site_keeps_it(tmp_path: Path) -> None:
+def test_server_returns_freed_memory_to_the_os_and_a_site_keeps_it(tmp_path: Path) -> None:
     server, site = make_kit(tmp_path / "server", Role.SERVER), make_kit(tmp_path / "site", Role.SITE)
     site.site_files_folder.mkdir(parents=True, exist_ok=True)
     SiteFile(

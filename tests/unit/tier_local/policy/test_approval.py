@@ -135,7 +135,9 @@ def test_a_digest_can_be_given_as_sha256sum_prints_it(hospital: HospitalSettings
 @pytest.mark.parametrize(
     ("typed", "is_approved"), [("yes\n", True), ("no\n", False), ("\n", False), ("", False)]
 )
-def test_approving_shows_the_task_and_asks(hospital: HospitalSettings, typed: str, is_approved: bool) -> None:
+def test_approve_shows_the_task_and_asks_for_confirmation(
+    hospital: HospitalSettings, typed: str, is_approved: bool
+) -> None:
     send(hospital, SPEC)
     done = run("approve", typed=typed)
     assert SPEC.digest in done.stderr
@@ -169,7 +171,9 @@ def test_approving_changes_nothing_else_of_the_policy(hospital: HospitalSettings
     assert read_policy(hospital.policy_file).digest != before.digest
 
 
-def test_any_task_is_an_opt_in_that_the_doctor_points_out(hospital: HospitalSettings, tmp_path: Path) -> None:
+def test_approving_any_task_is_opt_in_and_flagged_by_the_doctor(
+    hospital: HospitalSettings, tmp_path: Path
+) -> None:
     def state() -> str:
         checks = hospital_checks(hospital, tmp_path / "hospital.toml", None)
         return next(check.state for check in checks if check.name == "approved tasks")
@@ -189,7 +193,7 @@ def test_an_unapproved_task_gets_no_summary_and_no_download(hospital: HospitalSe
     assert run("fetch-model").exit_code == ExitCode.REFUSED
 
 
-def test_offers_are_bounded(hospital: HospitalSettings) -> None:
+def test_stored_offered_tasks_are_limited(hospital: HospitalSettings) -> None:
     store_offered_task(hospital.state_folder, SPEC)
     partial_path(hospital.state_folder / OFFERED_TASKS_FOLDER / "killed").touch()
     for seed in range(2 * MAX_OFFERED_TASKS):
@@ -198,7 +202,7 @@ def test_offers_are_bounded(hospital: HospitalSettings) -> None:
     assert last in list_offered_tasks(hospital.state_folder)
 
 
-def test_a_round_number_that_no_task_has_is_refused(hospital: HospitalSettings) -> None:
+def test_impossible_round_number_is_rejected(hospital: HospitalSettings) -> None:
     set_policy(hospital, tasks=[SPEC.digest])
     meta = encode_assignment(make_assignment(SPEC))
     meta["assignment"]["round_number"] = MAX_ROUNDS + 1

@@ -1,4 +1,4 @@
-"""A hospital's book of records: where they went, and that withdrawn ones are never used again."""
+"""Tests for the record ledger: where records were used, and that withdrawn ones are never used again."""
 
 import json
 from pathlib import Path
@@ -48,7 +48,7 @@ def withdraw(hospital: Hospital, *options: str) -> Any:
     return CliRunner().invoke(app, ["withdraw", "--config", config, *options])
 
 
-def test_a_withdrawal_names_the_rounds_and_what_to_tell_the_network(hospital: Hospital) -> None:
+def test_withdrawal_lists_the_affected_rounds_and_the_notice_for_the_network(hospital: Hospital) -> None:
     admitted(hospital).log_record_use(RECORDS[2:], 1)
     admitted(hospital, "evaluate").log_record_use(RECORDS[:1], 1)
     for _ in range(2):
@@ -68,7 +68,7 @@ def test_a_withdrawal_names_the_rounds_and_what_to_tell_the_network(hospital: Ho
     assert b"Zyxwvut" not in (hospital.state / LEDGER_FILE).read_bytes()
 
 
-def test_a_record_is_the_same_with_another_label_and_spacing(hospital: Hospital) -> None:
+def test_record_identity_ignores_label_and_whitespace(hospital: Hospital) -> None:
     file = hospital.folder / "withdrawn.jsonl"
     file.write_text(json.dumps({"label": "B", "text": " a  broken arm"}))
     assert "1 were not used" in withdraw(hospital, "--records", str(file), "--dry-run").stdout
@@ -78,12 +78,12 @@ def test_a_record_is_the_same_with_another_label_and_spacing(hospital: Hospital)
 
 
 @pytest.mark.parametrize("options", [(), ("--line", "1", "--line", "2"), ("--heldout-line", "1")])
-def test_what_names_no_record_withdraws_none(hospital: Hospital, options: tuple[str, ...]) -> None:
+def test_invalid_selector_withdraws_nothing(hospital: Hospital, options: tuple[str, ...]) -> None:
     assert withdraw(hospital, *options).exit_code == 2
     assert admitted(hospital).drop_withdrawn(RECORDS) == RECORDS
 
 
-def test_work_that_a_withdrawal_overtakes_is_refused(hospital: Hospital) -> None:
+def test_withdrawal_during_a_job_blocks_its_result(hospital: Hospital) -> None:
     enforcer = admitted(hospital)
     records = enforcer.drop_withdrawn(RECORDS)
     withdraw(hospital, "--line", "5")
@@ -93,7 +93,7 @@ def test_work_that_a_withdrawal_overtakes_is_refused(hospital: Hospital) -> None
     assert enforcer.drop_withdrawn(RECORDS[2:]) == []
 
 
-def test_without_its_key_the_book_permits_nothing(hospital: Hospital) -> None:
+def test_missing_ledger_key_permits_nothing(hospital: Hospital) -> None:
     withdraw(hospital, "--line", "1")
     (hospital.state / KEY_FILE).write_bytes(bytes(32))
     with pytest.raises(PolicyRefusalError, match="consent"):

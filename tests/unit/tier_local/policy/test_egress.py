@@ -1,4 +1,4 @@
-"""The egress log: what is found when somebody was at it, and what a death at any write leaves."""
+"""Tests for the egress log: tamper detection, crash safety and budgets."""
 
 import json
 import os
@@ -97,10 +97,10 @@ def assert_refused(folder: Path) -> None:
     assert caught.value.rule is Rule.EGRESS_LOG
 
 
-# As it was written
+# Normal operation
 
 
-def test_rows_are_read_as_they_were_written(folder: Path) -> None:
+def test_rows_round_trip(folder: Path) -> None:
     assert verify_findings(folder) == []
     rows = read_rows(folder)
     assert [row.number for row in rows] == [1, 2, 3, 4, 5, 6]
@@ -114,7 +114,7 @@ def test_only_the_owner_reads_the_log(folder: Path) -> None:
     assert [path.stat().st_mode & 0o077 for path in (folder, folder / LOG_FILE)] == [0, 0]
 
 
-def test_two_processes_take_turns(tmp_path: Path) -> None:
+def test_two_processes_append_under_a_lock(tmp_path: Path) -> None:
     script = f"""
 import sys
 from pathlib import Path
@@ -134,14 +134,14 @@ for number in range(20):
 # Tampering
 
 
-def test_an_edited_row_is_found(folder: Path) -> None:
+def test_edited_row_is_detected(folder: Path) -> None:
     kept = lines(folder)
     write_lines(folder, [*kept[:3], kept[3].replace("aurora", "nobody"), *kept[4:]])
     assert verify_findings(folder) == [("edited", 4, 4)]
     assert_refused(folder)
 
 
-def test_a_row_edited_with_its_hash_is_found(folder: Path) -> None:
+def test_edited_row_with_a_recomputed_hash_is_detected(folder: Path) -> None:
     rows = list(read_rows(folder))
     forged = rows[3].model_copy(update={"entry": egress_event(9, mu_squared=0.0)})
     rows[3] = forged.model_copy(update={"hash": forged.computed_hash()})
@@ -151,33 +151,33 @@ def test_a_row_edited_with_its_hash_is_found(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("dropped", [1, 2, 5, 6])
-def test_a_dropped_row_is_found_the_last_one_too(folder: Path, dropped: int) -> None:
+def test_dropped_row_is_detected_even_the_last(folder: Path, dropped: int) -> None:
     kept = lines(folder)
     write_lines(folder, kept[: dropped - 1] + kept[dropped:])
     assert ("dropped", dropped, dropped) in verify_findings(folder)
     assert_refused(folder)
 
 
-def test_a_log_that_is_gone_is_found(folder: Path) -> None:
+def test_deleted_log_is_detected(folder: Path) -> None:
     (folder / LOG_FILE).unlink()
     assert_refused(folder)
 
 
-def test_reordered_rows_are_found(folder: Path) -> None:
+def test_reordered_rows_are_detected(folder: Path) -> None:
     kept = lines(folder)
     write_lines(folder, [kept[0], kept[2], kept[1], *kept[3:]])
     assert ("reordered", 2, 3) in verify_findings(folder)
     assert_refused(folder)
 
 
-def test_a_row_that_was_copied_in_is_found(folder: Path) -> None:
+def test_inserted_copy_of_a_row_is_detected(folder: Path) -> None:
     kept = lines(folder)
     write_lines(folder, [*kept, kept[0]])
     assert ("inserted", 1, 1) in verify_findings(folder)
     assert_refused(folder)
 
 
-def test_a_rewritten_end_is_found_by_the_head(folder: Path) -> None:
+def test_rewritten_tail_is_detected_by_the_head_file(folder: Path) -> None:
     rows = list(read_rows(folder))
     forged = rows[5].model_copy(update={"entry": egress_event(9, mu_squared=0.0)})
     rows[5] = forged.model_copy(update={"hash": forged.computed_hash()})
@@ -187,7 +187,7 @@ def test_a_rewritten_end_is_found_by_the_head(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [None, "", "{}", '{"number": 0, "hash": "0x"}'])
-def test_a_head_that_is_gone_or_broken_is_found(folder: Path, content: str | None) -> None:
+def test_missing_or_corrupt_head_file_is_detected(folder: Path, content: str | None) -> None:
     if content is None:
         (folder / HEAD_FILE).unlink()
         assert verify_findings(folder) == [("dropped", 7, 7)]
@@ -197,14 +197,14 @@ def test_a_head_that_is_gone_or_broken_is_found(folder: Path, content: str | Non
 
 
 @pytest.mark.parametrize("line", ["", "null", "{", '{"number": 7}', "\x00\x00"])
-def test_a_whole_line_that_is_no_row_is_found(folder: Path, line: str) -> None:
+def test_complete_but_malformed_line_is_detected(folder: Path, line: str) -> None:
     write_lines(folder, [*lines(folder), line + "\n"])
     with pytest.raises(ValueError, match="line 7 "):
         read_rows(folder)
     assert_refused(folder)
 
 
-def test_a_link_in_the_place_of_the_log_is_refused(tmp_path: Path, folder: Path) -> None:
+def test_symlinked_log_is_rejected(tmp_path: Path, folder: Path) -> None:
     (folder / LOG_FILE).rename(tmp_path / "elsewhere")
     (folder / LOG_FILE).symlink_to(tmp_path / "elsewhere")
     assert_refused(folder)
@@ -215,11 +215,11 @@ def test_a_folder_that_cannot_be_made_is_refused(tmp_path: Path) -> None:
     assert_refused(tmp_path / "file" / "state")
 
 
-# Death at any write
+# Crashes
 
 
 class Killed(BaseException):
-    """The process is killed here."""
+    """Simulates the process being killed."""
 
 
 CALLS = ("write", "fsync", "ftruncate", "replace")
@@ -227,7 +227,7 @@ CALLS = ("write", "fsync", "ftruncate", "replace")
 
 @pytest.fixture
 def kill_at_call(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[int, bool], list[str]]]:
-    """Kills before or after the nth of the calls that change the disk; a write may be torn in the middle."""
+    """Simulate a kill before or after the nth call that changes the disk; a write may be torn."""
 
     def arm(deadly: int, after: bool) -> list[str]:
         calls_made: list[str] = []
@@ -263,7 +263,7 @@ _REAL_REPLACE = Path.replace
 @pytest.mark.parametrize("after", [False, True])
 @pytest.mark.parametrize("deadly", range(5))
 @pytest.mark.parametrize("rows_before", [0, 1, 2])
-def test_a_death_at_any_write_never_counts_too_little(
+def test_crash_at_any_write_never_undercounts(
     tmp_path: Path,
     kill_at_call: Callable[[int, bool], list[str]],
     monkeypatch: pytest.MonkeyPatch,
@@ -279,7 +279,7 @@ def test_a_death_at_any_write_never_counts_too_little(
     try:
         with lock_egress_log(tmp_path) as log:
             log.append(egress_event(rows_before))
-            left = 1  # the bytes leave when the row is written
+            left = 1  # the bytes are released once the row is written
     except Killed:
         pass
     monkeypatch.undo()
@@ -292,7 +292,7 @@ def test_a_death_at_any_write_never_counts_too_little(
     assert [row.number for row in read_rows(tmp_path)] == list(range(1, len(read_rows(tmp_path)) + 1))
 
 
-def test_the_killer_reaches_every_write(
+def test_crash_injection_covers_every_write(
     tmp_path: Path, kill_at_call: Callable[[int, bool], list[str]], folder: Path
 ) -> None:
     with (folder / LOG_FILE).open("a") as log_file:
@@ -314,7 +314,7 @@ def test_a_row_is_on_the_disk_before_append_returns(
 
 
 @pytest.mark.parametrize("torn", ['{"', '{"number": 7}', "\x00\x00\x00", "x" * 5000])
-def test_a_torn_last_line_goes_before_the_next_row(folder: Path, torn: str) -> None:
+def test_torn_last_line_is_removed_before_the_next_append(folder: Path, torn: str) -> None:
     with (folder / LOG_FILE).open("a") as log_file:
         log_file.write(torn)
     assert verify_findings(folder) == []
@@ -324,7 +324,7 @@ def test_a_torn_last_line_goes_before_the_next_row(folder: Path, torn: str) -> N
     assert (len(read_rows(folder)), verify_findings(folder)) == (7, [])
 
 
-def test_a_killed_process_leaves_all_that_it_said_it_wrote(tmp_path: Path) -> None:
+def test_acknowledged_rows_survive_a_kill(tmp_path: Path) -> None:
     script = f"""
 import sys
 from pathlib import Path
@@ -359,7 +359,7 @@ def make_rows(*entries: TrainingEvent | EgressEvent) -> list[EgressRow]:
     ]
 
 
-def test_steps_are_counted_in_any_24_hours_and_per_task() -> None:
+def test_steps_are_counted_per_rolling_day_and_per_task() -> None:
     day = 86_400
     rows = make_rows(
         training_event(day, 5),
@@ -376,7 +376,7 @@ def test_steps_are_counted_in_any_24_hours_and_per_task() -> None:
     assert [count_task_steps(rows, task) for task in (TASK, PARENT_DIGEST)] == [12, 11]
 
 
-def test_privacy_is_counted_in_any_365_days() -> None:
+def test_privacy_cost_is_counted_per_rolling_year() -> None:
     year = 365 * 86_400
     new_year = 1_767_225_600
     rows = make_rows(egress_event(1, new_year - 1), egress_event(2, new_year), training_event(new_year))
@@ -385,7 +385,7 @@ def test_privacy_is_counted_in_any_365_days() -> None:
     assert sum_mu_squared_in_year(rows, new_year + year) == 0.0
 
 
-def test_only_the_very_same_bytes_have_left_before() -> None:
+def test_only_identical_bytes_count_as_already_released() -> None:
     rows = make_rows(egress_event(1), egress_event(2).model_copy(update={"privacy_cost": None}))
     assert [was_charged(rows, make_payload(number)) for number in (1, 2, 3)] == [True, False, False]
 

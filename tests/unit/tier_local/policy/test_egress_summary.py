@@ -1,4 +1,4 @@
-"""What a hospital says of itself: a summary only if its policy shares one, and then in its log."""
+"""A hospital sends an egress summary only if its policy allows it, and logs that it did."""
 
 from pathlib import Path
 from typing import Any
@@ -24,7 +24,7 @@ def train(hospital: Hospital, seed: int) -> None:
     enforcer.release_result(make_tensors(0), SiteResult(adapter=make_tensors(seed)))
 
 
-def test_no_summary_leaves_unless_the_policy_says_so_and_is_not_stopped(tmp_path: Path) -> None:
+def test_summary_needs_policy_permission_and_no_kill_switch(tmp_path: Path) -> None:
     hospital = Hospital(tmp_path).permit()
     train(hospital, 1)
     rows = read_rows(hospital.state)
@@ -36,7 +36,7 @@ def test_no_summary_leaves_unless_the_policy_says_so_and_is_not_stopped(tmp_path
     assert read_rows(hospital.state) == rows
 
 
-def test_a_summary_counts_what_left_and_is_a_departure_itself(tmp_path: Path) -> None:
+def test_summary_counts_egress_and_is_itself_an_egress_event(tmp_path: Path) -> None:
     hospital = Hospital(tmp_path).permit(share_egress_summary=True, privacy=FLOOR)
     train(hospital, 1)
     hospital.now_unix_s += 60
@@ -70,12 +70,12 @@ def test_a_summary_counts_what_left_and_is_a_departure_itself(tmp_path: Path) ->
         (InvalidInputError("line 3"), "failed"),
     ],
 )
-def test_a_failure_tells_what_ails_a_site(error: InnerRoundError, problem: str) -> None:
+def test_failure_reply_gives_the_site_problem(error: InnerRoundError, problem: str) -> None:
     assert decode_heartbeat("one", encode_failure(error)).problem == problem
 
 
 @pytest.mark.parametrize(
     "meta", [{}, {"heartbeat": 7}, {"heartbeat": "{"}, encode_heartbeat(SiteHeartbeat(name="another"))]
 )
-def test_a_site_speaks_for_itself_and_nonsense_is_not_heard(meta: dict[str, Any]) -> None:
+def test_site_reports_only_for_itself_and_malformed_reports_are_ignored(meta: dict[str, Any]) -> None:
     assert decode_heartbeat("one", meta) == SiteHeartbeat(name="one")

@@ -1,4 +1,4 @@
-"""The guard of a site's process: when it asks the policy, what it writes, what it lets out."""
+"""Tests for a site's policy enforcer: when it checks the policy, what it logs, what it releases."""
 
 import json
 import os
@@ -69,7 +69,7 @@ def evaluation_result() -> SiteResult:
 
 
 def train(hospital: Hospital, seed: int = 2, records: int = 24, round_number: int = 1) -> SiteResult:
-    """A whole job; what left."""
+    """Run a complete training job and return the released result."""
     enforcer = hospital.enforcer(round_number=round_number)
     enforcer.admit(hospital.spec)
     enforcer.begin_work(records)
@@ -97,10 +97,10 @@ def egress_rows(hospital: Hospital) -> tuple[EgressRow, ...]:
     return found
 
 
-# The way of a job that is permitted
+# Permitted jobs
 
 
-def test_without_a_floor_what_was_trained_leaves_as_it_is_and_is_written_down(hospital: Hospital) -> None:
+def test_without_privacy_settings_the_adapter_is_released_unchanged_and_logged(hospital: Hospital) -> None:
     left = train(hospital)
     assert MANIFEST.encode(left.adapter or {}) == MANIFEST.encode(make_tensors(2))
     assert left.metrics == training_result().metrics
@@ -114,14 +114,14 @@ def test_without_a_floor_what_was_trained_leaves_as_it_is_and_is_written_down(ho
     assert (egress.recipient, egress.privacy_cost) == ("the server of aurora", None)
 
 
-def test_an_evaluation_is_written_down_too(hospital: Hospital) -> None:
+def test_evaluation_is_logged(hospital: Hospital) -> None:
     evaluate(hospital)
     (egress,) = (row.entry for row in egress_rows(hospital))
     assert isinstance(egress, EgressEvent)
     assert [part.kind for part in egress.payloads] == ["loss_sums"]
 
 
-def test_the_row_comes_before_the_bytes(hospital: Hospital, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_egress_is_logged_before_the_release(hospital: Hospital, monkeypatch: pytest.MonkeyPatch) -> None:
     enforcer = hospital.enforcer()
     enforcer.admit(hospital.spec)
     enforcer.begin_work(24)
@@ -129,7 +129,7 @@ def test_the_row_comes_before_the_bytes(hospital: Hospital, monkeypatch: pytest.
     assert refused_rule(enforcer.release_result, PARENT, training_result()) is Rule.EGRESS_LOG
 
 
-def test_a_site_without_a_policy_has_no_guard_and_one_with_it_does(hospital: Hospital) -> None:
+def test_enforcer_is_used_only_if_the_site_has_a_policy(hospital: Hospital) -> None:
     job_context = hospital.job_context()
     for is_simulated in (False, True):
         enforcer = create_enforcer(
@@ -148,7 +148,7 @@ def test_a_deployed_site_without_a_policy_refuses_everything(hospital: Hospital)
     assert refused_rule(hospital.enforcer().admit, hospital.spec) is Rule.POLICY_FILE
 
 
-# Every rule, where it applies
+# Each rule at its checkpoint
 
 
 def work_limits(**limits: Any) -> dict[str, Any]:
@@ -178,7 +178,9 @@ def work_limits(**limits: Any) -> dict[str, Any]:
         ({"unheard_of": 1}, Rule.POLICY_FILE),
     ],
 )
-def test_before_records_are_opened(hospital: Hospital, changes: dict[str, Any], rule: Rule) -> None:
+def test_rules_checked_before_records_are_opened(
+    hospital: Hospital, changes: dict[str, Any], rule: Rule
+) -> None:
     hospital.permit(**changes)
     assert refused_rule(hospital.enforcer().admit, hospital.spec) is rule
 
@@ -190,7 +192,9 @@ def test_before_records_are_opened(hospital: Hospital, changes: dict[str, Any], 
         (work_limits(max_epochs_per_round=1.66), Rule.EPOCHS_PER_ROUND),
     ],
 )
-def test_with_the_records_counted(hospital: Hospital, changes: dict[str, Any], rule: Rule) -> None:
+def test_rules_checked_after_records_are_counted(
+    hospital: Hospital, changes: dict[str, Any], rule: Rule
+) -> None:
     hospital.permit(**changes)
     enforcer = hospital.enforcer()
     enforcer.admit(hospital.spec)
@@ -198,7 +202,7 @@ def test_with_the_records_counted(hospital: Hospital, changes: dict[str, Any], r
     assert not (hospital.state / LOG_FILE).read_bytes(), "no step was begun"
 
 
-def test_only_answers_of_the_permitted_length_are_learnt(hospital: Hospital) -> None:
+def test_completion_length_limit_is_enforced(hospital: Hospital) -> None:
     hospital.permit(max_completion_tokens=20)
     enforcer = hospital.enforcer()
     enforcer.admit(hospital.spec)
@@ -208,7 +212,7 @@ def test_only_answers_of_the_permitted_length_are_learnt(hospital: Hospital) -> 
     assert enforcer.trainable_mask([21, 400]) == [True, True]
 
 
-def test_epochs_count_what_a_step_really_takes(hospital: Hospital) -> None:
+def test_epochs_use_the_effective_batch_size(hospital: Hospital) -> None:
     hospital.permit(**work_limits(max_epochs_per_round=10))
     enforcer = hospital.enforcer()
     enforcer.admit(hospital.spec)
@@ -219,9 +223,7 @@ def test_epochs_count_what_a_step_really_takes(hospital: Hospital) -> None:
     "changes",
     [{"tasks": ["0x" + "ee" * 32]}, {"min_records": 25}, {"site": "hospital-2"}, {"unheard_of": 1}],
 )
-def test_a_policy_that_was_tightened_meanwhile_holds_the_answer_back(
-    hospital: Hospital, changes: dict[str, Any]
-) -> None:
+def test_policy_tightened_during_a_job_blocks_the_result(hospital: Hospital, changes: dict[str, Any]) -> None:
     enforcer = hospital.enforcer()
     enforcer.admit(hospital.spec)
     enforcer.begin_work(24)
@@ -247,7 +249,7 @@ def test_the_kill_switch_works_at_every_moment(hospital: Hospital, moment: str) 
         step()
 
 
-def test_hours_that_end_stop_the_work(hospital: Hospital) -> None:
+def test_work_stops_when_the_permitted_hours_end(hospital: Hospital) -> None:
     window = {"days": ["monday"], "start": "08:00", "end": "10:00"}
     hospital.permit(hours={"time_zone": "UTC", "windows": [window]})
     hospital.now_unix_s = unix_s("2026-06-01 09:59")
@@ -276,7 +278,7 @@ def test_a_policy_that_is_not_the_approved_one_is_refused(hospital: Hospital) ->
 # Budgets
 
 
-def test_steps_of_a_day_are_counted_from_what_was_begun(hospital: Hospital) -> None:
+def test_daily_steps_are_charged_when_training_starts(hospital: Hospital) -> None:
     hospital.permit(**work_limits(max_steps_per_day=25))
     for _ in range(2):
         enforcer = hospital.enforcer()
@@ -287,7 +289,7 @@ def test_steps_of_a_day_are_counted_from_what_was_begun(hospital: Hospital) -> N
     hospital.enforcer().admit(hospital.spec)
 
 
-def test_steps_of_a_task_are_counted_for_ever_and_of_others_not_at_all(hospital: Hospital) -> None:
+def test_task_steps_never_expire_and_exclude_other_tasks(hospital: Hospital) -> None:
     hospital.permit(**work_limits(max_steps_per_task=25))
     train(hospital)
     train(hospital)
@@ -323,7 +325,7 @@ def test_a_clock_that_goes_back_stops_the_work(hospital: Hospital) -> None:
 # Privacy
 
 
-def test_a_floor_is_applied_before_anything_leaves(hospital: Hospital) -> None:
+def test_clipping_and_noise_are_applied_before_release(hospital: Hospital) -> None:
     hospital.permit(privacy=FLOOR)
     left = train(hospital)
     assert left.metrics == {}
@@ -339,23 +341,26 @@ def test_a_floor_is_applied_before_anything_leaves(hospital: Hospital) -> None:
     assert egress.privacy_cost.annual_epsilon == pytest.approx(4.89, abs=0.01)
 
 
-def test_exact_figures_leave_as_they_are(hospital: Hospital) -> None:
+def test_exact_metrics_are_released_unchanged(hospital: Hospital) -> None:
     hospital.permit(privacy=FLOOR | {"metrics": "exact"})
     assert train(hospital).metrics == training_result().metrics
     assert evaluate(hospital).sums
 
 
-def test_withheld_figures_refuse_an_evaluation(hospital: Hospital) -> None:
+def test_evaluation_is_refused_if_metrics_are_withheld(hospital: Hospital) -> None:
     hospital.permit(privacy=FLOOR)
     assert refused_rule(hospital.enforcer("evaluate").admit, hospital.spec) is Rule.METRICS
 
 
-def test_the_budget_of_the_year_ends(hospital: Hospital) -> None:
-    hospital.permit(privacy=FLOOR)  # ε of 10 departures is 19.4
+def test_yearly_privacy_budget_runs_out(hospital: Hospital) -> None:
+    hospital.permit(privacy=FLOOR)  # ε of 10 released updates is 19.4
     for seed in range(10):
         train(hospital, seed, round_number=seed + 1)
     next_round = "0x" + "33" * 32
-    for moment in (hospital.now_unix_s, unix_s("2027-01-01 00:00")):  # a New Year brings nothing
+    for moment in (
+        hospital.now_unix_s,
+        unix_s("2027-01-01 00:00"),
+    ):  # a new calendar year does not reset the budget
         hospital.now_unix_s = moment
         enforcer = hospital.enforcer(parent_digest=next_round)
         assert refused_rule(enforcer.admit, hospital.spec) is Rule.PRIVACY_BUDGET
@@ -381,7 +386,7 @@ def test_the_same_bytes_again_cost_nothing(hospital: Hospital) -> None:
     assert spent == [1.0, 0.0]
 
 
-def test_a_process_that_dies_at_the_door_has_paid_and_pays_once(
+def test_crash_during_release_is_charged_exactly_once(
     hospital: Hospital, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Killed(BaseException):
@@ -408,7 +413,7 @@ def test_a_process_that_dies_at_the_door_has_paid_and_pays_once(
     assert spent == [1.0, 0.0]
 
 
-def test_a_tightened_budget_holds_back_what_was_trained_under_a_looser_one(hospital: Hospital) -> None:
+def test_budget_tightened_during_training_blocks_the_release(hospital: Hospital) -> None:
     hospital.permit(privacy=FLOOR)
     enforcer = hospital.enforcer()
     enforcer.admit(hospital.spec)
@@ -417,7 +422,7 @@ def test_a_tightened_budget_holds_back_what_was_trained_under_a_looser_one(hospi
     assert refused_rule(enforcer.release_result, PARENT, training_result()) is Rule.PRIVACY_BUDGET
 
 
-def test_a_floor_that_came_meanwhile_is_applied(hospital: Hospital) -> None:
+def test_privacy_settings_added_during_training_are_applied(hospital: Hospital) -> None:
     enforcer = hospital.enforcer()
     enforcer.admit(hospital.spec)
     enforcer.begin_work(24)
@@ -427,10 +432,10 @@ def test_a_floor_that_came_meanwhile_is_applied(hospital: Hospital) -> None:
     assert (left.adapter["layer.a"] != training_result().adapter["layer.a"]).any()  # type: ignore[index]
 
 
-# What is said of a failure
+# Error redaction
 
 
-def test_a_refusal_says_the_rule_and_is_a_departure(hospital: Hospital) -> None:
+def test_refusal_names_the_rule_and_is_an_egress_event(hospital: Hospital) -> None:
     hospital.permit(min_records=1000, share_error_messages=False)
     enforcer = hospital.enforcer()
     enforcer.admit(hospital.spec)
@@ -455,7 +460,7 @@ def test_a_refusal_says_the_rule_and_is_a_departure(hospital: Hospital) -> None:
         (JobFailedError("x"), JobFailedError),
     ],
 )
-def test_words_leave_only_where_logs_may(
+def test_error_text_is_released_only_if_logs_may_leave(
     hospital: Hospital, error: InnerRoundError, kind: type[InnerRoundError]
 ) -> None:
     enforcer = hospital.enforcer()
@@ -467,13 +472,13 @@ def test_words_leave_only_where_logs_may(
     assert str(error) in (hospital.state / "site.log").read_text()
 
 
-def test_without_a_policy_no_words_leave(hospital: Hospital) -> None:
+def test_error_text_is_redacted_without_a_policy(hospital: Hospital) -> None:
     hospital.policy_file.unlink()
     redacted = hospital.enforcer().redact_error(InvalidInputError("/srv/records line 7"))
     assert "/srv" not in str(redacted)
 
 
-def test_without_an_egress_log_only_that_is_said(hospital: Hospital) -> None:
+def test_corrupt_egress_log_is_the_only_error_reported(hospital: Hospital) -> None:
     train(hospital)
     (hospital.state / LOG_FILE).write_text("{}\n")
     redacted = hospital.enforcer().redact_error(InvalidInputError("/srv/records line 7"))
@@ -481,22 +486,22 @@ def test_without_an_egress_log_only_that_is_said(hospital: Hospital) -> None:
     assert redacted.rule is Rule.EGRESS_LOG
 
 
-def test_every_rule_has_one_sentence_without_figures() -> None:
+def test_every_rule_has_a_fixed_message_without_numbers() -> None:
     for rule in Rule:
         assert rule.public_message
         assert not any(character.isdigit() for character in rule.public_message.replace("24 hours", ""))
 
 
-# A job that tries to loosen it
+# Jobs that try to bypass the policy
 
 
-def test_what_a_job_brings_cannot_name_another_policy(hospital: Hospital) -> None:
+def test_job_cannot_select_another_policy(hospital: Hospital) -> None:
     fields = make_spec().model_dump(mode="json", by_alias=True) | {"policy": {"tasks": "any"}}
     with pytest.raises(InvalidTaskSpecError):
         TaskSpec.parse(json.dumps(fields).encode())
 
 
-def test_a_spec_that_was_swapped_after_the_admission_is_not_worked_on(hospital: Hospital) -> None:
+def test_spec_swapped_after_admission_is_refused(hospital: Hospital) -> None:
     enforcer = hospital.enforcer()
     assert refused_rule(enforcer.begin_work, 24) is Rule.TASKS
     assert refused_rule(enforcer.release_result, PARENT, training_result()) is Rule.TASKS
@@ -520,13 +525,13 @@ except (MemoryError, RuntimeError) as error:
 """
 
 
-def test_torch_meets_the_memory_limit() -> None:
+def test_memory_limit_applies_to_torch() -> None:
     script = LIMITED.format(repository=str(REPOSITORY), most=1 << 31)
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=False)
     assert (done.stdout, done.returncode) == ("memory\n", 0), done.stderr
 
 
-def test_numpy_meets_the_memory_limit_and_gpus_are_hidden() -> None:
+def test_memory_limit_applies_to_numpy_and_gpus_are_hidden() -> None:
     script = (
         f"import sys, os; sys.path.insert(0, {str(REPOSITORY)!r})\n"
         "from tier_local.policy.schema import ResourceLimits\n"
@@ -541,7 +546,7 @@ def test_numpy_meets_the_memory_limit_and_gpus_are_hidden() -> None:
     assert (done.stdout, done.returncode) == ("memory ''\n", 0), done.stderr
 
 
-def test_more_than_the_machine_has_is_refused_before_the_kernel_kills() -> None:
+def test_allocation_beyond_physical_memory_is_refused_before_the_oom_killer() -> None:
     script = (
         f"import sys; sys.path.insert(0, {str(REPOSITORY)!r})\n"
         "from tier_local.policy import resources\n"
@@ -566,9 +571,7 @@ def test_without_a_limit_nothing_is_limited(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.parametrize("available", [False, True])
-def test_the_gpus_share_is_told_to_torch_where_there_is_one(
-    monkeypatch: pytest.MonkeyPatch, available: bool
-) -> None:
+def test_gpu_memory_fraction_is_passed_to_torch(monkeypatch: pytest.MonkeyPatch, available: bool) -> None:
     import torch
 
     fractions: list[float] = []
@@ -579,7 +582,7 @@ def test_the_gpus_share_is_told_to_torch_where_there_is_one(
     assert fractions == ([0.25] if available else [])
 
 
-def test_other_errors_are_no_refusals() -> None:
+def test_other_errors_are_not_policy_refusals() -> None:
     import torch
 
     assert resources.to_memory_refusal(RuntimeError("shapes do not fit")) is None

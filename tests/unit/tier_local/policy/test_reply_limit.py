@@ -16,7 +16,7 @@ from tier_local.training.scoring import StratumSums
 
 
 def open_enforcer(hospital: Hospital) -> PolicyEnforcer:
-    """A new process's guard, after it has counted the records."""
+    """Return the enforcer of a new process, after it has counted the records."""
     enforcer = hospital.enforcer("evaluate")
     enforcer.admit(hospital.spec)
     enforcer.begin_work(24)
@@ -62,7 +62,7 @@ def test_jobs_at_the_same_time_do_not_exceed_the_limit(tmp_path: Path) -> None:
     assert (redacted.rule, counted_kinds(hospital)) == (Rule.REPLIES_PER_DAY, ["loss_sums"])
 
 
-def test_errors_in_the_work_on_records_are_all_the_same_outside(tmp_path: Path) -> None:
+def test_errors_while_processing_records_are_indistinguishable_outside(tmp_path: Path) -> None:
     hospital = Hospital(tmp_path).permit(share_error_messages=True)
     one, other = (
         open_enforcer(hospital).redact_error(each)

@@ -1,4 +1,4 @@
-"""A hospital's policy file: what is read, what is refused to be read, and what it permits when."""
+"""Tests for a hospital's policy file: parsing, file permissions, rules and permitted hours."""
 
 import json
 import os
@@ -42,7 +42,7 @@ def write(file: Path, fields: dict[str, Any] | str) -> Path:
 
 
 def policy_error(file: Path) -> str:
-    """Why the policy cannot be used."""
+    """Return the reason why the policy cannot be used."""
     with pytest.raises(PolicyRefusalError) as caught:
         read_policy(file)
     assert caught.value.rule is Rule.POLICY_FILE
@@ -75,7 +75,7 @@ def violated_rules(policy: Policy, request: WorkRequest, now_unix_s: float = MON
 # Reading
 
 
-def test_the_documents_example_is_a_policy(tmp_path: Path) -> None:
+def test_documented_example_is_valid(tmp_path: Path) -> None:
     (example,) = re.findall(r"```json\n(.*?)```", DOCUMENT.read_text(), re.DOTALL)
     policy = read_policy(write(tmp_path / "policy.json", example))
     assert policy.model_dump(mode="json", by_alias=True) == json.loads(example)
@@ -87,7 +87,7 @@ def test_the_document_names_every_field_and_rule() -> None:
     assert [rule.value for rule in Rule if f"`{rule.value}`" not in text] == []
 
 
-def test_the_digest_is_of_what_it_says_and_not_of_how_it_is_written(tmp_path: Path) -> None:
+def test_digest_depends_on_content_not_formatting(tmp_path: Path) -> None:
     fields = policy_fields(tmp_path)
     one = read_policy(write(tmp_path / "one.json", json.dumps(fields)))
     other = read_policy(write(tmp_path / "other.json", json.dumps(dict(reversed(fields.items())), indent=4)))
@@ -133,12 +133,12 @@ def test_a_missing_field_permits_nothing(tmp_path: Path, name: str) -> None:
         ({"resources": {"max_memory_bytes": None, "gpu_memory_fraction": 1.1}}, "gpu_memory_fraction"),
     ],
 )
-def test_what_is_not_the_schema_permits_nothing(tmp_path: Path, changes: dict[str, Any], field: str) -> None:
+def test_schema_violation_permits_nothing(tmp_path: Path, changes: dict[str, Any], field: str) -> None:
     assert field in policy_error(write(tmp_path / "policy.json", policy_fields(tmp_path, **changes)))
 
 
 @pytest.mark.parametrize("number", ["NaN", "Infinity", "-Infinity", "1e400", "0", "-1", "1" + "0" * 5000])
-def test_no_number_loosens_the_floor(tmp_path: Path, number: str) -> None:
+def test_invalid_numbers_in_privacy_settings_are_rejected(tmp_path: Path, number: str) -> None:
     for name in ("clip_norm", "noise_multiplier", "delta", "max_epsilon_per_year"):
         floor = {
             "clip_norm": 1,
@@ -154,11 +154,11 @@ def test_no_number_loosens_the_floor(tmp_path: Path, number: str) -> None:
 @pytest.mark.parametrize(
     "text", ["", "null", "[]", "{", '"any"', "[" * 100_000, "\ufeff{}", '{"schema": "\\ud800"}']
 )
-def test_what_is_no_json_object_permits_nothing(tmp_path: Path, text: str) -> None:
+def test_non_object_json_permits_nothing(tmp_path: Path, text: str) -> None:
     policy_error(write(tmp_path / "policy.json", text))
 
 
-def test_bytes_that_are_no_text_permit_nothing(file: Path) -> None:
+def test_undecodable_bytes_permit_nothing(file: Path) -> None:
     file.write_bytes(b"\xff\xfe\x00")
     policy_error(file)
 
@@ -168,17 +168,17 @@ def test_a_field_that_appears_twice_permits_nothing(file: Path) -> None:
     assert "twice" in policy_error(file)
 
 
-def test_a_policy_has_a_largest_size(file: Path) -> None:
+def test_policy_size_is_limited(file: Path) -> None:
     file.write_text(file.read_text() + " " * MAX_POLICY_BYTES)
     assert str(MAX_POLICY_BYTES) in policy_error(file)
 
 
-def test_no_policy_permits_nothing(tmp_path: Path) -> None:
+def test_missing_policy_permits_nothing(tmp_path: Path) -> None:
     policy_error(tmp_path / "policy.json")
     policy_error(tmp_path / "no folder" / "policy.json")
 
 
-def test_a_link_permits_nothing(tmp_path: Path, file: Path) -> None:
+def test_symlink_permits_nothing(tmp_path: Path, file: Path) -> None:
     link = tmp_path / "link.json"
     link.symlink_to(file)
     policy_error(link)
@@ -214,7 +214,7 @@ def test_another_users_file_permits_nothing(file: Path) -> None:
 # The kill switch
 
 
-def test_the_kill_switch_is_looked_for_each_time(tmp_path: Path, file: Path) -> None:
+def test_kill_switch_is_checked_every_time(tmp_path: Path, file: Path) -> None:
     policy = read_policy(file)
     require_kill_switch_off(file, policy)
     (tmp_path / "STOP").touch()
@@ -231,7 +231,7 @@ def test_a_dangling_link_is_a_kill_switch_too(tmp_path: Path, file: Path) -> Non
         require_kill_switch_off(file, read_policy(file))
 
 
-# The rules of the text
+# Rules
 
 
 def test_an_open_policy_refuses_nothing(tmp_path: Path) -> None:
@@ -254,7 +254,7 @@ def test_each_rule_refuses_by_itself(tmp_path: Path) -> None:
         ) == [rule]
 
 
-def test_what_is_listed_is_permitted(tmp_path: Path) -> None:
+def test_listed_values_are_permitted(tmp_path: Path) -> None:
     policy = make_policy(tmp_path, tasks=[OTHER_DIGEST, ZERO_DIGEST], base_models=[ZERO_DIGEST])
     assert violated_rules(policy, make_request()) == []
 
@@ -272,14 +272,14 @@ def test_a_use_that_is_not_listed_is_refused(tmp_path: Path) -> None:
     assert violated_rules(policy, make_request(use="evaluate")) == [Rule.DATASETS]
 
 
-def test_a_link_to_another_folder_is_another_folder(tmp_path: Path) -> None:
+def test_symlink_to_an_unlisted_folder_is_refused(tmp_path: Path) -> None:
     (tmp_path / "secret").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "secret")
     policy = make_policy(tmp_path)
     assert violated_rules(policy, make_request(data_folder=tmp_path / "link")) == [Rule.DATASETS]
 
 
-def test_withheld_figures_leave_nothing_to_evaluate(tmp_path: Path) -> None:
+def test_evaluation_is_refused_if_metrics_are_withheld(tmp_path: Path) -> None:
     floor = {"clip_norm": 1.0, "noise_multiplier": 1.0, "delta": 1e-6, "max_epsilon_per_year": 1.0}
     assert violated_rules(
         make_policy(tmp_path, privacy=floor | {"metrics": "withheld"}), make_request(use="evaluate")
@@ -317,17 +317,17 @@ def permitted(hours: dict[str, Any], *moment: int) -> bool:
         ((2025, 12, 29, 23, 30), True),  # from Monday into the last Tuesday of a year
     ],
 )
-def test_a_night_belongs_to_the_day_on_which_it_begins(moment: tuple[int, ...], open_: bool) -> None:
+def test_overnight_window_belongs_to_its_start_day(moment: tuple[int, ...], open_: bool) -> None:
     assert permitted(night(), *moment) is open_
 
 
-def test_equal_times_are_a_whole_day() -> None:
+def test_equal_start_and_end_mean_a_whole_day() -> None:
     day = {"time_zone": "UTC", "windows": [{"days": ["sunday"], "start": "00:00", "end": "00:00"}]}
     assert [permitted(day, 2026, 6, 6, 23, 59), permitted(day, 2026, 6, 7, 0, 0)] == [False, True]
     assert [permitted(day, 2026, 6, 7, 23, 59), permitted(day, 2026, 6, 8, 0, 0)] == [True, False]
 
 
-def test_the_hour_that_does_not_exist_and_the_one_that_comes_twice() -> None:
+def test_daylight_saving_transitions() -> None:
     hours = {
         "time_zone": "Europe/Berlin",
         "windows": [{"days": ["sunday"], "start": "02:00", "end": "03:00"}],

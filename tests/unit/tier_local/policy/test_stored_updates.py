@@ -30,7 +30,7 @@ def hospital(tmp_path: Path) -> Hospital:
 def reply(
     hospital: Hospital, trained: Tensors = PARENT, parent: Tensors = PARENT, **job_context: Any
 ) -> bytes:
-    """Return the adapter that leaves when a new process has trained `trained`."""
+    """Return the adapter that a new process releases after training `trained`."""
     enforcer = hospital.enforcer(**job_context)
     enforcer.admit(hospital.spec)
     enforcer.drop_withdrawn(read_records(hospital.folder / "train.jsonl", hospital.spec.data))
@@ -109,7 +109,7 @@ def test_an_update_that_was_stored_but_not_logged_is_charged_at_the_retry(
     assert charges(hospital) == [1.0]
 
 
-def test_stored_updates_are_bounded_and_a_forgotten_one_is_charged_again(hospital: Hospital) -> None:
+def test_stored_updates_are_limited_and_an_evicted_one_is_charged_again(hospital: Hospital) -> None:
     first = reply(hospital)
     folder = hospital.state / UPDATES_FOLDER
     partial_path(folder / "killed").touch()
@@ -120,7 +120,7 @@ def test_stored_updates_are_bounded_and_a_forgotten_one_is_charged_again(hospita
     assert set(charges(hospital)) == {1.0}
 
 
-def test_a_damaged_update_does_not_leave(hospital: Hospital) -> None:
+def test_corrupt_stored_update_is_not_released(hospital: Hospital) -> None:
     reply(hospital)
     (stored,) = (hospital.state / UPDATES_FOLDER).iterdir()
     stored.write_bytes(stored.read_bytes()[:-1])

@@ -1,4 +1,4 @@
-"""Votes describe secret groups of records, and no change of the records gives a smaller difference."""
+"""Votes cover secret groups of records; no change of records exposes less than a whole group."""
 
 import random
 from itertools import combinations
@@ -25,7 +25,7 @@ def make_records(*counts: int) -> list[Record]:
 
 
 def vote_cells(folder: Path, records: list[Record]) -> dict[int, set[Record]]:
-    """The records behind each sum of a vote. Opens the book anew, as a restarted site does."""
+    """Return the records behind each sum of a vote. Reopens the ledger, as a restarted site does."""
     with consent.open_ledger(folder) as ledger:
         selected = select_records(ledger, records, DATA, MIN_RECORDS)
     found: dict[int, set[Record]] = {}
@@ -48,14 +48,14 @@ def test_small_strata_are_pooled(tmp_path: Path, counts: tuple[int, ...], sizes:
     assert {cell: len(each) for cell, each in vote_cells(tmp_path, make_records(*counts)).items()} == sizes
 
 
-def test_a_missing_record_takes_one_group_with_it_until_it_is_back(tmp_path: Path) -> None:
+def test_missing_record_excludes_its_group_until_it_returns(tmp_path: Path) -> None:
     records = make_records(20)
     before = vote_cells(tmp_path, records)
     assert len(vote_cells(tmp_path, records[1:])[0]) == 15
     assert vote_cells(tmp_path, records[::-1]) == before
 
 
-def test_new_records_wait_for_a_group_and_copies_count_once(tmp_path: Path) -> None:
+def test_new_records_wait_for_a_full_group_and_duplicates_count_once(tmp_path: Path) -> None:
     before = vote_cells(tmp_path, make_records(10))
     assert vote_cells(tmp_path, make_records(14) * 2) == before
     assert len(vote_cells(tmp_path, make_records(15))[0]) == 15

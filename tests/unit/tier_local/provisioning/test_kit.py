@@ -1,4 +1,4 @@
-"""Startup kits: whose they are, what they allow, and what their checks find. Certificates made here."""
+"""Tests for startup kits: identity, permissions and health checks, with locally made certificates."""
 
 import json
 from datetime import UTC, datetime, timedelta
@@ -41,7 +41,7 @@ RESOURCES = {
 
 
 def make_kit(folder: Path, role: Role, port: int = 8102, days: int = 100, host: str = "localhost") -> Kit:
-    """A kit as NVFlare packages it, with a certificate that signs itself."""
+    """Return a kit as NVFlare packages it, with a self-signed certificate."""
     startup_file, credential = FILES[role]
     startup = folder / "startup"
     startup.mkdir(parents=True)
@@ -103,7 +103,7 @@ def failed_checks(hospital: HospitalSettings) -> dict[str, str]:
     return {check.name: check.detail for check in found if check.state == "failed"}
 
 
-def test_a_kits_holder_is_the_one_in_its_certificate(site: Kit, tmp_path: Path) -> None:
+def test_kit_identity_comes_from_its_certificate(site: Kit, tmp_path: Path) -> None:
     assert (site.name, site.role, site.server_address()) == ("hospital-1", Role.SITE, ("localhost", 8102))
     assert site.certificate().organization == "aurora"
     with pytest.raises(InvalidInputError, match="startup kit"):
@@ -123,7 +123,7 @@ def test_nobody_may_bring_code_or_run_commands(tmp_path: Path, role: Role) -> No
         }
 
 
-def test_a_site_runs_our_executor_alone_and_keeps_its_logs(site: Kit) -> None:
+def test_site_runs_only_our_executor_and_keeps_its_logs(site: Kit) -> None:
     site.write_local_config()
     resources = json.loads((site.folder / "local" / "resources.json").read_bytes())
     assert resources["class_allow_list"] == ["tier_local.job.executor.HospitalExecutor"]
@@ -133,7 +133,7 @@ def test_a_site_runs_our_executor_alone_and_keeps_its_logs(site: Kit) -> None:
     assert paths["process_launcher"] == "tier_local.nvflare_patches.launchers.SiteJobLauncher"
 
 
-def test_a_server_runs_our_controller_alone_and_keeps_its_jobs(tmp_path: Path) -> None:
+def test_server_runs_only_our_controller_and_keeps_its_jobs(tmp_path: Path) -> None:
     kit = make_kit(tmp_path / "kit", Role.SERVER)
     kit.write_local_config()
     resources = json.loads((kit.folder / "local" / "resources.json").read_bytes())
@@ -155,7 +155,7 @@ def test_a_hospitals_doctor_names_what_is_missing(hospital: HospitalSettings) ->
     assert "Miller" not in str(found)
 
 
-def test_a_hospitals_doctor_looks_at_the_policy(hospital: HospitalSettings, tmp_path: Path) -> None:
+def test_hospital_doctor_checks_the_policy(hospital: HospitalSettings, tmp_path: Path) -> None:
     file = hospital.policy_file
     first = json.loads(file.read_bytes())
     file.with_name("STOP").touch()
@@ -172,7 +172,7 @@ def test_a_hospitals_doctor_looks_at_the_policy(hospital: HospitalSettings, tmp_
 
 
 @pytest.mark.parametrize("name", ["Hospital 1", "server", "a/b"])
-def test_a_hospital_cannot_have_any_name(name: str) -> None:
+def test_invalid_hospital_name_is_rejected(name: str) -> None:
     with pytest.raises(InvalidInputError, match=f"a site cannot be named {name!r}"):
         render_settings({"name": name})
 
@@ -186,21 +186,19 @@ def test_a_hospital_cannot_have_any_name(name: str) -> None:
         (101, "failed", "expired on 2026-09-09"),
     ],
 )
-def test_a_certificate_is_looked_at_from_begin_to_end(
-    site: Kit, days: int, state: str, expected: str
-) -> None:
+def test_certificate_validity_period_is_checked(site: Kit, days: int, state: str, expected: str) -> None:
     found = check_certificate(site, NOW + timedelta(days=days))
     assert (found.state, expected in found.detail) == (state, True), found
 
 
-def test_a_certificate_that_does_not_fit_is_named(site: Kit) -> None:
+def test_mismatched_certificate_is_reported(site: Kit) -> None:
     site.key_file.write_bytes(_pem(ec.generate_private_key(ec.SECP256R1())))
     assert "does not match" in check_certificate(site, NOW).detail
     site.certificate_file.unlink()
     assert "cannot read the certificate" in check_certificate(site, NOW).detail
 
 
-def test_a_server_is_not_started_with_a_certificate_that_ended(tmp_path: Path) -> None:
+def test_server_does_not_start_with_an_expired_certificate(tmp_path: Path) -> None:
     with pytest.raises(InvalidInputError, match=r"expired on .*collegium node renew"):
         serve(make_kit(tmp_path, Role.SERVER, days=-200))
 
@@ -210,8 +208,8 @@ def test_a_server_needs_its_name(tmp_path: Path) -> None:
     assert (found.state, "DNS" in found.detail) == ("failed", True)
 
 
-def test_the_log_of_a_kit_has_a_bound(site: Kit, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who writes it goes on, and the last part stays."""
+def test_kit_log_size_is_limited(site: Kit, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The writer continues, and the most recent part is kept."""
     monkeypatch.setattr(participant, "MAX_LOG_BYTES", 10)
     log = site.folder / LOG_FILE
     rotate_log(site)

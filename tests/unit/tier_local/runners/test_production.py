@@ -1,4 +1,4 @@
-"""The process that asks for a round, with a double of the federation's server."""
+"""Tests for the production runner, with a fake federation server."""
 
 import contextlib
 import json
@@ -20,7 +20,7 @@ from tier_local.runners import commands, production
 
 
 class FakeSession:
-    """Ends every job at once, with this file as its adapter."""
+    """Finishes every job immediately, with this file as its adapter."""
 
     def __init__(self, result: Path) -> None:
         self._result = result
@@ -82,7 +82,7 @@ def test_neither_parent_nor_result_is_in_memory(options: commands.JobOptions) ->
         },
     ],
 )
-def test_the_report_says_how_it_was_trained(
+def test_report_records_the_training_settings(
     options: commands.JobOptions, expected: dict[str, object]
 ) -> None:
     task = json.loads(options.spec_file.read_bytes())
@@ -100,7 +100,7 @@ def test_the_report_says_how_it_was_trained(
     assert {name: report[name] for name in wanted} == wanted
 
 
-def test_nvflare_need_not_pack_a_job_again(
+def test_job_is_packed_so_that_nvflare_need_not_repack_it(
     options: commands.JobOptions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     packed = []

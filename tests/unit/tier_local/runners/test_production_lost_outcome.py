@@ -1,4 +1,4 @@
-"""A job that the federation finished and can give no outcome of: another one takes its place."""
+"""A finished job whose outcome was lost is submitted again."""
 
 import time
 from pathlib import Path
@@ -14,7 +14,7 @@ from tier_local.runners import commands, production
 
 
 class FakeServer:
-    """A federation's server; its store had no room for what came of the jobs in ``lost``."""
+    """A federation server whose store had no space for the outcomes of the jobs in ``lost``."""
 
     def __init__(self) -> None:
         self.jobs: list[str] = []
@@ -44,7 +44,7 @@ class FakeServer:
     def close(self) -> None: ...
 
 
-def test_a_job_whose_outcome_is_lost_is_not_asked_for_without_end(
+def test_job_with_a_lost_outcome_is_not_polled_forever(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = FakeServer()
@@ -76,7 +76,7 @@ def test_a_job_whose_outcome_is_lost_is_not_asked_for_without_end(
     assert server.jobs == ["round-1.1", "round-1.2"]
 
 
-def test_the_caller_reads_that_the_disk_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_is_reported_to_the_caller(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
 

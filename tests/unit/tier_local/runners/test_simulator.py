@@ -1,4 +1,4 @@
-"""When an inner job gives up, and when it tries again. Without NVFlare."""
+"""Tests for when a simulated inner job fails or retries. They do not start NVFlare."""
 
 import os
 import time
@@ -20,13 +20,13 @@ MakeWatch = Callable[[int], ProcessMonitor]
 
 
 class ProcessTreeStub:
-    """As much of a process tree as the watch looks at."""
+    """The part of a process tree that the watchdog uses."""
 
     has_watchdog = True
 
 
 class SimulatorStub:
-    """As much of the simulator's process as the watch looks at."""
+    """The part of the simulator's process that the watchdog uses."""
 
     def poll(self) -> None:
         return None
@@ -60,9 +60,7 @@ def start_site(folder: Path, site: str, process: int) -> None:
     (folder / f"process-{site}").write_text(str(process))
 
 
-def test_all_is_well_before_the_sites_start_and_while_they_live(
-    make_watch: MakeWatch, tmp_path: Path
-) -> None:
+def test_no_failure_before_sites_start_or_while_they_run(make_watch: MakeWatch, tmp_path: Path) -> None:
     watch = make_watch(2)
     assert watch.failure() is None
     start_site(tmp_path, "one", os.getpid())
@@ -80,7 +78,7 @@ def test_a_dead_site_ends_the_job_that_needs_it(make_watch: MakeWatch, tmp_path:
     assert make_watch(1).failure() is None
 
 
-def test_a_site_that_does_not_come_is_another_kind_of_failure(
+def test_site_that_never_starts_is_a_distinct_failure(
     make_watch: MakeWatch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(simulator, "_SITE_START_TIMEOUT_S", 0.0)
@@ -112,7 +110,7 @@ def test_a_site_that_did_not_start_is_tried_again(
         run_job(request_)
 
 
-def test_the_time_for_answers_counts_from_the_asking(request_: JobRequest) -> None:
+def test_reply_timeout_counts_from_the_request(request_: JobRequest) -> None:
     assert request_.reply_deadline_unix_s is None
     with_timeout = request_.network.model_copy(update={"min_sites": 1, "reply_timeout_seconds": 40.0})
     timed_request = replace(request_, network=with_timeout, asked_unix_s=1000.0)

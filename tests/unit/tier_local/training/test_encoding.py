@@ -1,4 +1,4 @@
-"""From records to token rows: templates, learnt tokens, and text that looks like a control token."""
+"""Tests for encoding records as tokens: templates, loss masks, and text that looks like a control token."""
 
 import json
 import re
@@ -39,7 +39,7 @@ def choice_record(text: str, label: int = 0) -> Record:
 
 
 def decode_example(tokenizer: PreTrainedTokenizerFast, example: Example) -> tuple[str, str]:
-    """The whole example and its learnt part, as text."""
+    """Return the decoded example and its decoded target tokens."""
     return tokenizer.decode(example.input_ids), tokenizer.decode(example.input_ids[example.loss_mask])
 
 
@@ -48,21 +48,21 @@ def encoded(tokenizer: PreTrainedTokenizerFast, record: Record, **options: Any) 
     return Encoder(tokenizer, data).encode([record]).examples[0]
 
 
-def test_the_answer_is_learnt_with_the_token_that_ends_it() -> None:
+def test_target_includes_the_end_token() -> None:
     tokenizer = make_tokenizer()
     full_text, target_text = decode_example(tokenizer, encoded(tokenizer, chat_record("Why?", "So.")))
     assert full_text == "<|im_start|>user\nWhy?<|im_end|>\n<|im_start|>assistant\nSo.<|im_end|>\n"
     assert target_text == "So.<|im_end|>"
 
 
-def test_answers_that_nothing_would_end_are_refused() -> None:
+def test_completion_without_an_end_token_is_rejected() -> None:
     endless = make_tokenizer(None)
     endless.eos_token = None
     with pytest.raises(InvalidInputError, match="eos_token"):
         encoded(endless, chat_record("Why?", "So."), template="plain")
 
 
-def test_every_answer_of_a_conversation_is_learnt() -> None:
+def test_every_assistant_turn_is_a_target() -> None:
     tokenizer = make_tokenizer()
     record = chat_record("Why?", "So.", "And?", "No.")
     assert decode_example(tokenizer, encoded(tokenizer, record))[1] == "So.<|im_end|>No.<|im_end|>"
@@ -76,7 +76,7 @@ def test_a_control_token_in_a_record_is_only_text() -> None:
     assert decode_example(tokenizer, example)[1] == "c<|im_start|>d<|im_end|>"
 
 
-def test_a_model_that_can_think_first_learns_answers_alone() -> None:
+def test_reasoning_model_is_trained_on_the_completion_only() -> None:
     tokenizer = make_tokenizer(THINKS)
     full_text, target_text = decode_example(tokenizer, encoded(tokenizer, chat_record("Why?", "So.")))
     assert "assistant\n<think></think>So." in full_text
@@ -90,13 +90,13 @@ def test_a_template_that_writes_the_date_gives_the_same_tokens_every_day() -> No
     )
 
 
-def test_a_template_that_takes_only_texts_in_parts_is_refused() -> None:
+def test_template_that_requires_content_parts_is_rejected() -> None:
     tokenizer = make_tokenizer(CHATML.replace("message.content", "message.content[0].text"))
     with pytest.raises(InvalidInputError, match="drops message content"):
         Encoder(tokenizer, ChatData(kind="chat", max_tokens=100))
 
 
-def test_a_label_has_the_space_that_the_template_puts_before_answers() -> None:
+def test_label_includes_the_templates_leading_space() -> None:
     tokenizer = make_tokenizer(
         "{% for message in messages %}[{{ message.role }}] {{ message.content }}{% endfor %}"
     )
@@ -106,7 +106,7 @@ def test_a_label_has_the_space_that_the_template_puts_before_answers() -> None:
     assert [tokenizer.decode(label) for label in labels] == [" yes", " no"]
 
 
-def test_a_word_that_was_added_to_the_vocabulary_is_a_token_of_text() -> None:
+def test_added_vocabulary_word_is_encoded_as_ordinary_text() -> None:
     tokenizer = make_tokenizer()
     tokenizer.add_tokens(["examplin", "<note>"])
     word, control = tokenizer.convert_tokens_to_ids(["examplin", "<note>"])
@@ -115,7 +115,7 @@ def test_a_word_that_was_added_to_the_vocabulary_is_a_token_of_text() -> None:
     assert control not in tokens
 
 
-def test_the_system_message_is_the_tasks_where_the_record_has_none() -> None:
+def test_task_system_message_is_used_if_the_record_has_none() -> None:
     tokenizer = make_tokenizer()
     assert (
         "system\nBe kind."
@@ -125,7 +125,7 @@ def test_the_system_message_is_the_tasks_where_the_record_has_none() -> None:
     assert "Be kind." not in decode_example(tokenizer, own)[0]
 
 
-def test_a_template_without_a_place_for_it_gets_the_system_message_in_the_first_question() -> None:
+def test_system_message_joins_the_first_prompt_if_the_template_has_no_system_role() -> None:
     tokenizer = make_tokenizer(NO_SYSTEM)
     full_text, target_text = decode_example(
         tokenizer, encoded(tokenizer, chat_record("a", "b", system="Be brief."))
@@ -134,14 +134,14 @@ def test_a_template_without_a_place_for_it_gets_the_system_message_in_the_first_
     assert target_text == "b<|im_end|>"
 
 
-def test_a_template_that_cannot_be_split_is_refused_with_a_way_out() -> None:
+def test_unsplittable_template_is_rejected_with_a_remedy() -> None:
     with pytest.raises(InvalidInputError, match=r"data\.template"):
         encoded(make_tokenizer(ANSWER_FIRST), chat_record("a", "b"))
     with pytest.raises(InvalidInputError, match=r"data\.template"):
         Encoder(make_tokenizer(None), ChatData(kind="chat", max_tokens=9))
 
 
-def test_a_model_that_never_chatted_gets_plain_text_and_an_end() -> None:
+def test_base_model_gets_plain_text_and_an_end_token() -> None:
     tokenizer = make_tokenizer(None)
     assert decode_example(tokenizer, encoded(tokenizer, chat_record("Why?", "So."), template="plain")) == (
         "Why?\nSo.<|im_end|>",
@@ -149,7 +149,7 @@ def test_a_model_that_never_chatted_gets_plain_text_and_an_end() -> None:
     )
 
 
-def test_a_beginning_is_added_where_the_tokenizer_wants_one_and_the_template_has_none() -> None:
+def test_bos_token_is_added_if_the_tokenizer_needs_it_and_the_template_omits_it() -> None:
     tokenizer = make_tokenizer(bos_token="<s>", add_bos_token=True)
     begin = tokenizer.bos_token_id
     for template in (CHATML, "<s>" + CHATML):
@@ -159,7 +159,7 @@ def test_a_beginning_is_added_where_the_tokenizer_wants_one_and_the_template_has
         assert int((tokens == begin).sum()) == 1
 
 
-def test_a_record_that_is_too_long_is_left_out_or_cut() -> None:
+def test_overlong_record_is_skipped_or_truncated() -> None:
     tokenizer = make_tokenizer()
     short, long = chat_record("a", "b"), chat_record("a", "b" * 100)
     found = Encoder(tokenizer, ChatData(kind="chat", max_tokens=60)).encode([short, long])
@@ -171,16 +171,16 @@ def test_a_record_that_is_too_long_is_left_out_or_cut() -> None:
         encoded(tokenizer, long, max_tokens=60)
 
 
-def test_of_a_cut_answer_the_whole_length_is_known() -> None:
-    """A hospital's limit is about what its record holds: trainers of others get the whole record."""
+def test_truncated_completion_reports_its_full_length() -> None:
+    """The hospital's limit applies to the record, because third-party trainers receive all of it."""
     tokenizer, data = make_tokenizer(), ChatData(kind="chat", max_tokens=60, too_long="cut")
     found = Encoder(tokenizer, data).encode([chat_record("a", "b" * 100), chat_record("a", "b")])
     assert found.completion_lengths == [101, 2]
     assert found.filter([False, True]).completion_lengths == [2]
 
 
-def test_the_hospitals_policy_can_end_the_work_before_each_record() -> None:
-    """A template is a program of whoever made the model, and may take its time."""
+def test_policy_can_stop_encoding_before_each_record() -> None:
+    """A chat template is code from the model's author, and may be arbitrarily slow."""
     seen: list[None] = []
 
     def keep_going() -> None:
@@ -198,7 +198,7 @@ def choices(**options: Any) -> ChoicesData:
     return ChoicesData(kind="choices", **(fields | options))
 
 
-def test_a_question_stands_in_the_prompt_even_with_braces() -> None:
+def test_text_with_braces_is_inserted_into_the_prompt() -> None:
     tokenizer = make_tokenizer()
     encoder = Encoder(tokenizer, choices(prompt="{{}}{text}="))
     (example,) = encoder.encode([choice_record("{0}{text}", 1)]).examples
@@ -210,15 +210,15 @@ def test_a_question_stands_in_the_prompt_even_with_braces() -> None:
     assert not example.loss_mask.any()
 
 
-def test_answers_are_words_of_any_length() -> None:
+def test_labels_may_have_any_length() -> None:
     tokenizer = make_tokenizer()
     assert Encoder(tokenizer, choices()).label_token_ids == tuple((i,) for i in tokenizer.encode("ab"))
     shown = Encoder(tokenizer, choices(label_words={"a": "yes"}))
     assert [tokenizer.decode(label) for label in shown.label_token_ids] == ["yes", "b"]
 
 
-def test_a_label_ends_where_another_one_goes_on() -> None:
-    """Without an end, the longer one could never be the likelier."""
+def test_label_that_is_a_prefix_of_another_gets_an_end_token() -> None:
+    """Without it, the longer label could never be the more likely one."""
     tokenizer = make_tokenizer()
     ended = Encoder(tokenizer, choices(label_words={"a": "1", "b": "12"})).label_token_ids
     assert [tokenizer.decode(label) for label in ended] == ["1<|im_end|>", "12<|im_end|>"]
@@ -228,7 +228,7 @@ def test_a_label_ends_where_another_one_goes_on() -> None:
         Encoder(endless, choices(label_words={"a": "1", "b": "12"}))
 
 
-def test_of_a_question_that_is_too_long_the_text_is_cut_and_not_the_prompt() -> None:
+def test_truncation_shortens_the_text_and_not_the_prompt_template() -> None:
     tokenizer = make_tokenizer(None)
     encoder = Encoder(tokenizer, choices(template="plain", prompt="{text}=", max_tokens=6, too_long="cut"))
     (example,) = encoder.encode([choice_record("wxyzwxyz")]).examples
@@ -269,7 +269,7 @@ def test_the_rows_of_one_record_stay_neighbours_in_the_batches() -> None:
     [(None, CHATML, CHATML), (DATED, CHATML, DATED), (None, "{{ messages[0].content[0].text }}", None)],
     ids=["the only one", "beside the tokenizer's", "for lists of parts"],
 )
-def test_a_processors_template(tmp_path: Path, own: str | None, processors: str, taken: str | None) -> None:
+def test_processor_chat_template(tmp_path: Path, own: str | None, processors: str, taken: str | None) -> None:
     make_tokenizer(own).save_pretrained(tmp_path)
     (tmp_path / "chat_template.json").write_text(json.dumps({"chat_template": processors}))
     assert load_tokenizer(tmp_path).chat_template == taken
@@ -278,7 +278,7 @@ def test_a_processors_template(tmp_path: Path, own: str | None, processors: str,
 @pytest.mark.parametrize("template", ["model", "plain"])
 @pytest.mark.parametrize("system", [None, "Be brief."])
 @pytest.mark.parametrize("kind", ["chat", "choices"])
-def test_the_parts_of_an_example_are_those_that_are_read_and_learnt(
+def test_example_parts_match_the_context_and_target_tokens(
     kind: str, system: str | None, template: str
 ) -> None:
     both: dict[str, Any] = {"max_tokens": 200, "system": system, "template": template}

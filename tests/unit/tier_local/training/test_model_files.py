@@ -52,7 +52,7 @@ def test_nothing_can_be_added_to_a_cached_model(source: Path, name: str) -> None
     (folder / name).write_text("{}")
     with pytest.raises(InvalidInputError):
         model_cache.find(wanted, folder.parent)
-    # Drafts know a model by its source.
+    # Drafts identify a model by its source.
     with pytest.raises(InvalidInputError):
         model_cache.resolve_digest(SOURCE, folder.parent)
     with pytest.raises(InvalidInputError):
@@ -69,7 +69,7 @@ def test_other_files_of_the_source_stay_out_of_the_cache(source: Path) -> None:
     assert not (folder / "adapter_config.json").exists()
 
 
-def test_a_file_that_passes_for_a_licence_is_in_the_digest(source: Path) -> None:
+def test_file_named_like_a_licence_is_in_the_digest(source: Path) -> None:
     (source / "LICENSE.safetensors").write_bytes(b"one")
     before, _ = add(source, "first")
     (source / "LICENSE.safetensors").write_bytes(b"two")

@@ -1,4 +1,4 @@
-"""What a hub refuses is told with what to do about it."""
+"""Errors from the model hub are reported with a remedy."""
 
 from pathlib import Path
 from types import SimpleNamespace
@@ -17,7 +17,7 @@ RESPONSE = SimpleNamespace(status_code=401, headers={}, request=None)
 @pytest.mark.parametrize(
     ("kind", "expected"), [(GatedRepoError, "accept its terms"), (RepositoryNotFoundError, "no such model")]
 )
-def test_a_model_that_is_not_for_everybody(
+def test_gated_model_error_gives_a_remedy(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: Any, expected: str
 ) -> None:
     def refuse(*_: object, **__: object) -> None:

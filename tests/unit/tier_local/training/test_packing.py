@@ -1,4 +1,4 @@
-"""How rows that begin alike are put together, and when they are better read alone."""
+"""Tests for packing rows with a shared prefix, and for when packing is skipped."""
 
 import pytest
 import torch
@@ -15,7 +15,7 @@ def packed(max_tokens: int) -> PackedBatch:
     return packing
 
 
-def test_a_token_stands_once_for_all_rows_that_are_alike_up_to_it() -> None:
+def test_shared_prefix_tokens_appear_once() -> None:
     inputs = packed(max_tokens=2048).inputs(torch.float32)
     assert inputs["input_ids"].tolist() == [[5, 6, 7, 1, 2, 9, 4, 8, 3, 3]]
     assert inputs["position_ids"].tolist() == [[0, 1, 2, 3, 3, 2, 3, 1, 2, 3]]
@@ -27,14 +27,14 @@ def test_a_token_stands_once_for_all_rows_that_are_alike_up_to_it() -> None:
 
 
 @pytest.mark.parametrize("max_tokens", [2048, 7])
-def test_the_states_come_back_row_by_row(max_tokens: int) -> None:
+def test_hidden_states_are_unpacked_per_row(max_tokens: int) -> None:
     packing = packed(max_tokens)
     assert len(packing.tokens) == (1 if max_tokens == 2048 else 2)
     for part, rows in ((packing.tokens, TOKENS_BT), (packing.position_ids, torch.arange(4).expand(4, -1))):
         assert torch.equal(packing.unpack(part.unsqueeze(-1)).squeeze(-1), rows)
 
 
-def test_nothing_is_computed_behind_the_end_of_a_row() -> None:
+def test_nothing_is_computed_past_the_end_of_a_row() -> None:
     tokens_BT = torch.tensor([[5, 6, 7, 1], [5, 6, -1, -1], [5, 6, 7, -1], [5, 8, -1, -1]])
     packing = PackedBatch.build(tokens_BT, hidden_size=576, max_tokens=2048)
     assert packing is not None
@@ -43,7 +43,7 @@ def test_nothing_is_computed_behind_the_end_of_a_row() -> None:
     assert torch.equal(states_BT[tokens_BT >= 0], tokens_BT[tokens_BT >= 0])
 
 
-def test_rows_are_packed_only_where_that_is_less_work() -> None:
+def test_rows_are_packed_only_if_that_saves_work() -> None:
     def packs(tokens_BT: torch.Tensor, max_tokens: int = 2048) -> tuple[int, ...] | None:
         packing = PackedBatch.build(tokens_BT, hidden_size=576, max_tokens=max_tokens)
         return None if packing is None else tuple(packing.tokens.shape)
@@ -57,7 +57,7 @@ def test_rows_are_packed_only_where_that_is_less_work() -> None:
     assert packs(torch.ones(4, 5).long()) == (1, 5)
 
 
-def test_a_model_that_does_not_heed_the_mask_is_found_out() -> None:
+def test_model_that_ignores_the_attention_mask_is_detected() -> None:
     def respects_mask(
         input_ids: torch.Tensor, attention_mask: torch.Tensor | None = None, **_: object
     ) -> torch.Tensor:

@@ -1,4 +1,4 @@
-"""A hospital's records: what is read, and what is refused without quoting it."""
+"""Tests for reading a hospital's records. Errors never quote record text."""
 
 import json
 from pathlib import Path
@@ -34,13 +34,13 @@ def test_records_keep_the_order_of_the_file_and_empty_lines_are_skipped(tmp_path
     assert read_records(file, CHOICES) == (Record(user_turn("one"), 1), Record(user_turn("zwei ü"), 0))
 
 
-def test_windows_files_are_files_too(tmp_path: Path) -> None:
+def test_windows_files_are_accepted(tmp_path: Path) -> None:
     file = tmp_path / "train.jsonl"
     file.write_bytes(b'\xef\xbb\xbf{"text": "one", "label": "b"}\r\n\r\n{"text": "two", "label": "a"}\r\n')
     assert [record.stratum for record in read_records(file, CHOICES)] == [1, 0]
 
 
-def test_conversations_know_their_stratum_where_the_task_has_some(tmp_path: Path) -> None:
+def test_conversations_get_their_stratum_if_the_task_has_strata(tmp_path: Path) -> None:
     file = write(tmp_path, chat_line("system", "user", "assistant", stratum="skin"))
     assert read_records(file, IN_WARDS)[0].stratum == 1
     assert read_records(file, CHAT)[0].stratum == 0
@@ -60,7 +60,7 @@ def test_conversations_know_their_stratum_where_the_task_has_some(tmp_path: Path
         (json.dumps({"text": "x" * (1 << 20), "label": "a"}), "1048576 bytes"),
     ],
 )
-def test_a_wrong_line_is_named_and_not_quoted(tmp_path: Path, line: str, reason: str) -> None:
+def test_invalid_line_is_reported_without_quoting_it(tmp_path: Path, line: str, reason: str) -> None:
     file = write(tmp_path, '{"text": "fine", "label": "a"}', line)
     with pytest.raises(InvalidInputError, match="line 2") as refusal:
         read_records(file, CHOICES)
@@ -81,7 +81,7 @@ def test_a_wrong_line_is_named_and_not_quoted(tmp_path: Path, line: str, reason:
         (chat_line("user", "assistant", stratum=PATIENT), "stratum: not one of"),
     ],
 )
-def test_a_wrong_conversation_is_named_and_not_quoted(tmp_path: Path, line: str, reason: str) -> None:
+def test_invalid_conversation_is_reported_without_quoting_it(tmp_path: Path, line: str, reason: str) -> None:
     with pytest.raises(InvalidInputError, match="line 1") as refusal:
         read_records(write(tmp_path, line), IN_WARDS)
     assert reason in str(refusal.value)

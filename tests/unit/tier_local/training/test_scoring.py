@@ -14,7 +14,7 @@ def sums(losses: list[float], records: list[int]) -> StratumSums:
     )
 
 
-def test_every_stratum_weighs_the_same_however_many_records_it_holds() -> None:
+def test_strata_have_equal_weight_whatever_their_size() -> None:
     # 100 records of loss 1 and 2 of loss 3: the mean over records would be near 1.
     assert sums([100.0, 6.0], [100, 2]).loss_nats(1) == 2.0
 
