@@ -20,23 +20,22 @@ if TYPE_CHECKING:
     from tests.support.postgresql_pool import DatabasePool
     from tests.support.s3 import S3Server
 
-# No test looks at a clock: on a busy machine any example can take its time.
+# Disable Hypothesis's time limits: on a busy machine any example can be slow.
 settings.register_profile("collegium", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("collegium")
 
 KINDS = ("sqlite", "postgresql")
 
-# Tests run side by side on few cores, where threads of torch and BLAS spin while they wait for each other.
+# Tests run in parallel on few cores, where torch and BLAS threads would busy-wait for each other.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 os.environ.setdefault("OMP_WAIT_POLICY", "passive")
 
-# What is imported and collected stays to the end. Looking through it again and again was a quarter of the
-# time that collecting took.
+# Objects created during collection live until the end; scanning them took a quarter of the collection time.
 gc.disable()
 
 
 def pytest_collection_finish() -> None:
-    """From here on there is garbage, and it alone is looked for."""
+    """Re-enable garbage collection, excluding the objects created so far."""
     gc.freeze()
     gc.set_threshold(20_000)
     gc.enable()
@@ -44,7 +43,7 @@ def pytest_collection_finish() -> None:
 
 @pytest.fixture(scope="session", autouse=True)
 def _cached_ssl_contexts() -> Iterator[None]:
-    """httpx reads all certificate authorities for each client, which takes 50 ms; tests make thousands."""
+    """Cache httpx's SSL contexts: loading the CAs takes 50 ms, and tests create thousands of clients."""
 
     @cache
     def context_for(*_environment: str | None, **options: Any) -> ssl.SSLContext:
@@ -76,7 +75,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave each case above the records one database, in turns; ``make check-deep`` runs it on each."""
+    """Run each database test on one backend, chosen by hash; ``make check-deep`` runs both."""
     if os.environ.get("COLLEGIUM_DEEP") == "1":
         return
     cases = {item.nodeid for item in items}
@@ -89,7 +88,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def _is_repetition(item: pytest.Item, cases: Collection[str]) -> bool:
     kinds = getattr(item, "callspec", None)
     if kinds is not None and "initial" in kinds.params:
-        # A fault takes minutes. Those of one kind of database only have no other case.
+        # Fault tests take minutes. Those that exist for one backend only are always kept.
         kind = kinds.params["initial"]
         (other,) = set(KINDS) - {kind}
         is_on_both = item.nodeid.replace(kind, other) in cases
@@ -98,7 +97,7 @@ def _is_repetition(item: pytest.Item, cases: Collection[str]) -> bool:
     if item.get_closest_marker("both_databases") or kinds is None:
         return False
     if "module_databases" in kinds.params:
-        # What a module's tests share, they find in one place.
+        # All tests of a module must use the same backend, because they share its state.
         return _is_other_kind(kinds.params["module_databases"], item.path.stem)
     kind = kinds.params.get("databases")
     return kind is not None and _is_other_kind(kind, item.name.replace(kind, ""))
@@ -110,7 +109,7 @@ def _is_other_kind(kind: str, case: str) -> bool:
 
 @pytest.fixture(scope="session")
 def postgresql() -> Iterator["PostgresqlServer"]:
-    """A PostgreSQL server for the session. Without one the test is skipped, or fails where nothing may be."""
+    """A PostgreSQL server for the session. Skips the test if PostgreSQL is not installed."""
     from tests.support.postgresql import PostgresqlMissingError, running_postgresql
 
     try:
@@ -124,7 +123,7 @@ def postgresql() -> Iterator["PostgresqlServer"]:
 
 @pytest.fixture(scope="session")
 def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator["S3Server"]:
-    """An S3 server for the session. Without one the test is skipped, or fails where nothing may be."""
+    """An S3 server for the session. Skips the test if MinIO is not installed."""
     from tests.support.s3 import PROGRAM, running_s3
 
     if PROGRAM is None:
@@ -135,7 +134,7 @@ def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator["S3Server"]:
 
 @pytest.fixture(scope="session")
 def postgresql_pool(postgresql: "PostgresqlServer") -> "DatabasePool":
-    """Migrated databases on that server."""
+    """A pool of migrated PostgreSQL databases."""
     from tests.support.databases import migrated_template
     from tests.support.postgresql_pool import DatabasePool
 
@@ -144,13 +143,13 @@ def postgresql_pool(postgresql: "PostgresqlServer") -> "DatabasePool":
 
 @pytest.fixture(params=KINDS)
 def databases(request: pytest.FixtureRequest) -> Iterator["Databases"]:
-    """Where a test's databases come from: it runs once on each kind."""
+    """A database factory, parametrised over SQLite and PostgreSQL."""
     yield from _databases(request)
 
 
 @pytest.fixture(scope="module", params=KINDS)
 def module_databases(request: pytest.FixtureRequest) -> Iterator["Databases"]:
-    """The same for what a module's tests share."""
+    """Like ``databases``, but shared by the tests of a module."""
     yield from _databases(request)
 
 
@@ -166,7 +165,7 @@ def _databases(request: pytest.FixtureRequest) -> Iterator["Databases"]:
 
 @pytest.fixture(scope="session")
 def namespaces() -> None:
-    """For tests that need network namespaces. Without them they are skipped, or fail where nothing may be."""
+    """Skip the test unless network namespaces can be created."""
     from tests.support.network_hosts import unavailable_reason
 
     if (reason := unavailable_reason()) is not None:

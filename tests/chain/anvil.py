@@ -1,4 +1,4 @@
-"""A real Anvil on a free port, stopped by its own process id."""
+"""Runs a real Anvil node on a free port."""
 
 import re
 import shutil
@@ -20,36 +20,36 @@ RICH_KEYS = (
     "0xac0974bec39a17e36ba4a6b4d238ff944bacb478cbed5efcae784d7bf4f2ff80",
     "0x59c6995e998f97a5a0044966f0945389dc9e86dae88c7a8412f4603b6b78690d",
 )
-"""Anvil's first development accounts, which hold the chain's own currency."""
+"""Private keys of Anvil's first two prefunded development accounts."""
 
 
 @dataclass(frozen=True)
 class Anvil:
-    """A running chain. A transaction is a block of its own unless it runs with a block time."""
+    """A running Anvil node. It mines one block per transaction unless started with a block time."""
 
     rpc_url: str
     pid: int
 
     def rpc(self, method: str, *parameters: object) -> Any:
-        """One JSON-RPC call."""
+        """Make a JSON-RPC call and return its result."""
         body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": list(parameters)}
-        # Plain http: loading certificates would take longer than the call.
+        # The URL is plain HTTP, and loading CA certificates would take longer than the call.
         response = httpx.post(self.rpc_url, json=body, timeout=10, verify=False).json()
         assert "error" not in response, response
         return response["result"]
 
     def mine(self, blocks: int = 1) -> None:
-        """Seal empty blocks."""
+        """Mine blocks."""
         self.rpc("anvil_mine", hex(blocks))
 
     def pass_time(self, seconds: int) -> None:
-        """Let chain time pass, and seal a block at the new time."""
+        """Advance the chain's time and mine a block."""
         self.rpc("evm_increaseTime", seconds)
         self.mine()
 
     @contextmanager
     def rolled_back(self) -> Iterator[None]:
-        """After the block, the chain is as before it: much quicker than deploying again."""
+        """Restore the chain's state on exit, which is much faster than redeploying."""
         snapshot = self.rpc("evm_snapshot")
         try:
             yield
@@ -57,11 +57,11 @@ class Anvil:
             self.rpc("anvil_dropAllTransactions")
             self.rpc("evm_revert", snapshot)
             self.rpc("evm_setAutomine", True)
-            # The next base fee is not undone: a block shows it.
+            # Reverting does not reset the next base fee; mining a block exposes it.
             self.mine()
 
     def give_gas(self, address: str) -> None:
-        """Let an account pay for its transactions."""
+        """Fund an account so that it can pay for gas."""
         self.rpc("anvil_setBalance", address, hex(10**21))
 
 
@@ -94,7 +94,7 @@ def start_anvil(log: Path, *arguments: str, port: int = 0) -> tuple["subprocess.
 
 
 def _states(log: Path) -> Path:
-    """Where it puts states it has no room for; a killed Anvil leaves them, in the home folder unless told."""
+    """Return Anvil's state cache folder. By default a killed Anvil would leave it in the home folder."""
     return log.with_name(f"{log.stem}-states")
 
 

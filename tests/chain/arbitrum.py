@@ -47,7 +47,7 @@ def _translate(value: Any, offset_blocks: int) -> Any:
     return (
         value
         | {name: _shift(value[name], offset_blocks) for name in _NUMBER_FIELDS if value.get(name)}
-        # Its own inverse, so it serves both directions.
+        # XOR is its own inverse, so this works in both directions.
         | {name: f"0x{int(value[name], 16) ^ 0xA4B1:064x}" for name in hashes if value.get(name)}
     )
 

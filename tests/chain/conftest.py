@@ -1,4 +1,4 @@
-"""One Anvil for the session; worlds on it are cheap, because each deploys its own contracts."""
+"""Fixtures for the chain tests: one Anvil per session, on which each test deploys its own contracts."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -14,14 +14,14 @@ from tests.chain.world import Script, World
 
 @pytest.fixture(scope="session")
 def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
-    """A chain that mines every transaction at once."""
+    """A chain that mines every transaction immediately."""
     with running_anvil(tmp_path_factory.mktemp("anvil") / "anvil.log") as running:
         yield running
 
 
 @pytest.fixture
 def make_world(anvil: Anvil, tmp_path: Path) -> Callable[..., World]:
-    """Makes a world on the session's chain; takes the keyword arguments of ``World.build``."""
+    """A factory of worlds on the session's chain; takes the keyword arguments of ``World.build``."""
 
     def make(**arguments: Any) -> World:
         return World.build(anvil, tmp_path, **arguments)
@@ -31,7 +31,7 @@ def make_world(anvil: Anvil, tmp_path: Path) -> Callable[..., World]:
 
 @pytest.fixture(scope="session")
 def played(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
-    """A world whose task 1 has three rounds played: final, rejected, aborted. Only to be read."""
+    """A read-only world whose task 1 has three closed rounds: final, rejected and aborted."""
     world = World.build(anvil, tmp_path_factory.mktemp("played"))
     task = world.create_task()
     world.play_round(task)
@@ -43,7 +43,7 @@ def played(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
 
 @pytest.fixture(scope="session")
 def history(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ChainHistory]:
-    """A chain of its own on which the story was told. Only to be read."""
+    """A read-only chain with the history of ``build_history``."""
     folder = tmp_path_factory.mktemp("history")
     with running_anvil(folder / "anvil.log") as running:
         yield build_history(running, folder / "artifacts")
@@ -51,5 +51,5 @@ def history(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ChainHistory]:
 
 @pytest.fixture
 def make_driver(anvil: Anvil, tmp_path: Path) -> Callable[..., ChainDriver]:
-    """Makes a stage on the session's chain."""
+    """A factory of ``ChainDriver`` instances on the session's chain."""
     return lambda **more: ChainDriver(anvil, tmp_path / "artifacts", **more)

@@ -1,4 +1,4 @@
-"""One consortium on the EVM and the same one in Python: every call goes to both, and they must agree."""
+"""Sends every call to both the EVM contracts and the Python reference, and asserts that they agree."""
 
 from collections import Counter
 from collections.abc import Callable, Sequence
@@ -16,13 +16,13 @@ from contracts.protocol.settlement import sort_addresses
 from tests.chain.evm import FUNDERS, EvmChain, RevertError, error_selectors
 from tests.chain.reference import Reference, Task
 
-# Most views are asked the same, and answer the same, again and again.
+# Most view calls repeat with the same arguments and results.
 _calldata = lru_cache(maxsize=1024)(views.calldata)
 _decoded = lru_cache(maxsize=1024)(views.decode_result)
 
 
 class DifferentialHarness:
-    """``reached`` counts the events and errors that came up. A call returns whether it was taken."""
+    """Both implementations. ``reached`` counts the events and errors seen; calls return success."""
 
     def __init__(self, members: Sequence[str], threshold: int, collateral: int) -> None:
         self.chain = EvmChain(members, threshold, collateral)
@@ -54,7 +54,7 @@ class DifferentialHarness:
         return self._compare("Council", data, lambda: self.reference.execute(action, signers, signatures))
 
     def relay(self, calls: Sequence[tuple[object, ...]]) -> None:
-        """Each call is a function's name and its arguments."""
+        """Relay a batch; each call is a function name followed by its arguments."""
         items = [views.calldata("Rounds", *call) for call in calls]
 
         def one_by_one() -> None:
@@ -70,7 +70,7 @@ class DifferentialHarness:
         self._compare("Rounds", views.calldata("Rounds", "relay", items), one_by_one)
 
     def assert_reverts(self, contract: ContractName, data: bytes, error: str) -> None:
-        """A call that no state allows."""
+        """Assert that a call which is invalid in every state reverts with ``error``."""
         assert _outcome(lambda: self.chain.send(self._addresses[contract], data, FUNDERS[0])) == error
         self.reached[error] += 1
 

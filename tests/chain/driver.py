@@ -1,6 +1,6 @@
-"""A consortium on Anvil whose council and nodes sign with real keys; adapters are a few numbers.
+"""Drives a consortium on Anvil, with real signatures and tiny adapters.
 
-Nothing of the orchestrator is used: what is played here needs the contracts and Anvil only.
+Unlike ``world``, it uses no orchestrator code: only the contracts and Anvil.
 """
 
 import time
@@ -59,9 +59,9 @@ RELAYER = "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
 """Anvil's first development account."""
 FUNDER = to_checksum_address("0x" + "c0ffee" + "00" * 16 + "01")
 FOUNDERS = tuple(keccak(text=f"member {number}") for number in range(3))
-"""The keys of the first council; two have to sign."""
+"""The keys of the founding council, whose threshold is two."""
 COUNCIL_LINE = f"council 2 {' '.join(map(derive_address, FOUNDERS))}"
-"""What a validator pins."""
+"""The line of a signers file that pins the founding council."""
 APPEAL_S = 2_000
 PHASE_S = 1_000
 NO_EXPIRY_UNIX_S = 1 << 40
@@ -76,7 +76,7 @@ MANIFEST = Manifest(
 
 
 def adapter_file(*seed: int) -> bytes:
-    """Some adapter: the same numbers for the same seed."""
+    """Return a random adapter that is deterministic in the seed."""
     random = np.random.default_rng(list(seed))
     tensors: dict[str, FloatArray] = {
         "layer.a": random.normal(size=(2, 3)).astype(np.float32),
@@ -97,17 +97,17 @@ class RoundScript:
     """Voters that commit and never reveal."""
     silent_attesters: frozenset[str] = frozenset()
     broken: frozenset[str] = frozenset()
-    """Proposers whose adapter is none, and of which every voter says so."""
+    """Proposers that submit an invalid adapter, which every voter scores as broken."""
     harmful: frozenset[str] = frozenset()
     """Proposers whose adapter every voter finds harmful."""
     objecting: frozenset[str] = frozenset()
     """Voters that attest that the aggregate is worse than the parent."""
     attested: Mapping[str, str] = field(default_factory=dict)
-    """Voter → the digest it attests, where it is not the aggregate's."""
+    """The digest that a voter attests, if it differs from the aggregate's."""
 
 
 class ChainDriver:
-    """A deployment with admitted nodes on which rounds are played; with ``collateral``, a treasury."""
+    """A deployment with admitted nodes that can play rounds. ``collateral`` adds a treasury."""
 
     def __init__(
         self,
@@ -123,11 +123,11 @@ class ChainDriver:
         self.artifacts = artifacts
         artifacts.mkdir(exist_ok=True)
         self.specs: dict[int, TaskSpec] = {}
-        # A connection of its own: a story is thousands of calls.
+        # A persistent connection, because a history takes thousands of calls.
         self._client = httpx.Client(timeout=10)
         self.rpc("anvil_autoImpersonateAccount", True)
         self.council = {derive_address(key): key for key in founders[:2]}
-        """The members that sign orders, and their keys."""
+        """The members that sign governance actions, and their keys."""
         self.deployment = deployment or self._deploy([derive_address(key) for key in founders], collateral)
         self.views = Views(self.deployment, self._call)
         self.account_keys: dict[str, bytes] = {}
@@ -139,14 +139,14 @@ class ChainDriver:
     # --- the chain
 
     def rpc(self, method: str, *parameters: object) -> Any:
-        """One JSON-RPC call."""
+        """Make a JSON-RPC call and return its result."""
         body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": list(parameters)}
         response = self._client.post(self.anvil.rpc_url, json=body).json()
         assert "error" not in response, response
         return response["result"]
 
     def block(self) -> int:
-        """The newest block's number."""
+        """Return the latest block number."""
         return int(self.rpc("eth_blockNumber"), 16)
 
     def send(
@@ -160,12 +160,12 @@ class ChainDriver:
         self.send("Rounds", function, *arguments, sender=sender)
 
     def send_as_council(self, call: GovernanceCall) -> None:
-        """Act in the council's name with no order, as only the owner of a false chain can."""
+        """Impersonate the council without a signed action, as only the owner of a fake chain can."""
         self.rpc("anvil_setBalance", self.deployment.council, hex(10**21))
         self.transact(self.deployment.council, self.deployment.addresses[call.CONTRACT], call.calldata)
 
     def execute_action(self, call: GovernanceCall) -> None:
-        """The council signs an order, and it is executed."""
+        """Sign a governance action with the council's keys and execute it."""
         now_unix_s = int(self.rpc("eth_getBlockByNumber", "latest", False)["timestamp"], 16)
         action = GovernanceAction.draft(call, self.deployment, expiry_unix_s=now_unix_s + DAY_S)
         signatures = {
@@ -199,7 +199,7 @@ class ChainDriver:
         self.send("Registry", function, message, signature)
 
     def rotate(self, node: str, signer: str | None = None) -> None:
-        """A node takes a new key, or names a wallet for which its key signs."""
+        """Rotate a node to a new key, or to the wallet ``signer`` for which its key signs."""
         if signer is None:
             self.signing_keys[node] = keccak(self.signing_keys[node])
         rotation = Rotation(
@@ -213,7 +213,7 @@ class ChainDriver:
         )
 
     def create_task(self, *, rounds: int, spec: Mapping[str, object] | None = None, **changes: object) -> int:
-        """Create a task that all nodes approve; ``spec`` and ``changes`` are parts of its spec and terms."""
+        """Create a task that all nodes approve. ``spec`` and ``changes`` override spec and terms."""
         number = self.views.read(int, "Tasks", "taskCount") + 1
         initial_adapter_digest = self.store(adapter_file(0))
         parts = {"name": f"story-{number}", "initial_adapter_digest": initial_adapter_digest, **(spec or {})}
@@ -241,7 +241,7 @@ class ChainDriver:
         return number
 
     def approve(self, task: int, node: str) -> None:
-        """A node approves a task."""
+        """Send a node's approval of a task."""
         digest = self.views.task(task).terms.digest
         message = Approval(
             task=task, terms_digest=digest, policy_digest=ZERO_DIGEST, **self._next("Tasks", node)
@@ -251,7 +251,7 @@ class ChainDriver:
         )
 
     def revoke(self, task: int, node: str) -> None:
-        """A node takes its approval back."""
+        """Revoke a node's approval of a task."""
         message = Revocation(task=task, **self._next("Tasks", node))
         self.send(
             "Tasks", "revoke", message, message.sign(self.deployment.tasks_domain, self.signing_keys[node])
@@ -260,7 +260,7 @@ class ChainDriver:
     # --- rounds
 
     def view(self, task: int, number: int) -> RoundView:
-        """The round as the lens shows it."""
+        """Return a round from the Lens contract."""
         return self.views.round(task, number)
 
     def open_round(self, task: int) -> int:
@@ -285,7 +285,7 @@ class ChainDriver:
         return number
 
     def submit_phase(self, task: int, number: int, script: RoundScript) -> None:
-        """Relay, in one batch, all that nodes say in the round's phase."""
+        """Relay all node messages of the round's current phase in one batch."""
         view = self.view(task, number)
         match view.phase:
             case Phase.TRAINING:
@@ -308,12 +308,12 @@ class ChainDriver:
         self.rounds("relay", calls)
 
     def signed(self, function: str, message: Proposal | Commit | Attestation) -> bytes:
-        """The call that brings a message with its node's signature."""
+        """Return the calldata that submits a message with its node's signature."""
         signature = message.sign(self.deployment.rounds_domain, self.signing_keys[message.node])
         return calldata("Rounds", function, message, signature)
 
     def openings(self, task: int, number: int, script: RoundScript) -> list[Opening]:
-        """What every proposer that takes part will open; the files are stored."""
+        """Return the participating proposers' openings, and store their artifacts."""
         view = self.view(task, number)
         return [
             Opening(
@@ -333,7 +333,7 @@ class ChainDriver:
         ]
 
     def reveals(self, task: int, number: int, script: RoundScript) -> list[Reveal]:
-        """What every voter that takes part will reveal."""
+        """Return the participating voters' reveals."""
         view = self.view(task, number)
         bad = dict.fromkeys(script.broken, BROKEN_SCORE) | dict.fromkeys(script.harmful, -5_000_000)
         return [
@@ -371,7 +371,7 @@ class ChainDriver:
     def aggregate_of_accepted(
         self, task: int, number: int, instead: Mapping[str, str] | None = None
     ) -> bytes:
-        """The aggregate's file, from the stored adapters that the chain accepted, or others ``instead``."""
+        """Return the aggregate of the accepted adapters; ``instead`` substitutes digests."""
         view = self.view(task, number)
         spec = self.specs[task]
         accepted = [p for p in view.proposals if p.standing is Standing.ACCEPTED]
@@ -452,7 +452,7 @@ class ChainDriver:
         return str(to_checksum_address(receipt["contractAddress"]))
 
     def transact(self, sender: str, to: str | None, data: bytes) -> Any:
-        """The receipt of a transaction, which must succeed."""
+        """Send a transaction that must succeed, and return its receipt."""
         transaction = {"from": sender, "gas": hex(_GAS), "data": "0x" + data.hex()}
         if to is not None:
             transaction["to"] = to

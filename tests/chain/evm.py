@@ -1,4 +1,4 @@
-"""The contracts inside this process (pyrevm): no blocks to wait for, so thousands of calls a second."""
+"""The contracts on an in-process EVM (pyrevm), which handles thousands of calls per second."""
 
 import re
 from collections.abc import Sequence
@@ -16,10 +16,10 @@ from contracts.protocol.views import calldata
 
 FUNDERS = ("0x" + "71" * 20, "0x" + "72" * 20)
 MINTED = 10**27 // 2
-"""What each funder has, and allows the treasury to take."""
+"""Each funder's token balance, and its allowance for the treasury."""
 HELPER = "0x" + "73" * 20
 YES_WALLET = "0x" + "74" * 20
-"""A contract that takes any signature for its own (ERC-1271)."""
+"""An ERC-1271 wallet that accepts every signature."""
 MIN_PHASE_S = 60
 _DEPLOYER = "0x" + "70" * 20
 # Returns the four bytes of isValidSignature, left-aligned in a word.
@@ -27,11 +27,11 @@ _YES_CODE = bytes.fromhex("7f1626ba7e" + "00" * 28 + "60005260206000f3")
 
 
 class RevertError(Exception):
-    """A call was refused; the message is the name of the contract's error."""
+    """A call reverted; the message is the name of the contract's error."""
 
 
 class EvmChain:
-    """A new deployment with a treasury, on a chain of its own."""
+    """A new deployment with a treasury, on its own in-process chain."""
 
     def __init__(self, members: Sequence[str], threshold: int, collateral: int) -> None:
         self._pyrevm = pytest.importorskip("pyrevm", reason="pyrevm needs Python 3.11 or 3.12")
@@ -67,17 +67,17 @@ class EvmChain:
             self.call(self.token, calldata("TestToken", "approve", self.deployment.treasury, MINTED), funder)
 
     def mine(self, blocks: int = 1, *, seconds: int = 1) -> None:
-        """Move on by some blocks, and in time."""
+        """Advance the block number and the time."""
         self.block += blocks
         self.now_unix_s += seconds
         self._evm.set_block_env(self._pyrevm.BlockEnv(number=self.block, timestamp=self.now_unix_s))
 
     def block_hash(self, number: int) -> str:
-        """The hash that this chain gives for a height."""
+        """Return the hash of a block."""
         return "0x" + bytes(self._evm.block_hash(number)).hex()
 
     def call(self, to: str, data: bytes, sender: str = _DEPLOYER) -> bytes:
-        """The answer of a transaction in the current block. Raises Refused."""
+        """Execute a transaction in the current block and return its output. Raises RevertError."""
         try:
             return bytes(self._evm.message_call(caller=sender, to=to, calldata=data, gas=30_000_000))
         except RuntimeError as error:
@@ -88,7 +88,7 @@ class EvmChain:
             self._evm.reset_transient_storage()
 
     def send(self, to: str, data: bytes, sender: str) -> list[Event]:
-        """The events of a transaction in the current block. Raises Refused."""
+        """Execute a transaction in the current block and return its events. Raises RevertError."""
         self.call(to, data, sender)
         events = (self._decoder.decode(log.address, *log.data) for log in self._evm.result.logs)
         return [event for event in events if event is not None]
@@ -105,7 +105,7 @@ class EvmChain:
 
 @cache
 def error_selectors() -> dict[str, str]:
-    """Of all contracts' errors, by name."""
+    """Return the selectors of all contract errors, by error name."""
     return {
         entry["name"]: "0x" + keccak(text=format_signature(entry))[:4].hex()
         for name in get_args(abi.ContractName)

@@ -1,7 +1,8 @@
-"""What the verifier says to each lie of ``lies``: the first fact that it finds wrong.
+"""The first wrong fact that the verifier must report for each mutation in ``mutations``.
 
-A field that follows from earlier events is named itself. The others are here: a pattern of the lie, and one
-of the fact. The first that fits counts. Where there are two facts, the draw decides.
+A field that follows from earlier events is reported under its own name. For the others, the table maps a
+pattern of the mutation's label to a pattern of the fact; the first match counts. Where two facts are listed,
+the draw decides between them.
 """
 
 import re
@@ -58,11 +59,11 @@ _EXPECTED_FINDINGS = {
     f".*{_HIDDEN}": "the next event",
 }
 HARMLESS = {"HelperNamed.helper", "ActionExecuted.signers longer", "ActionExecuted.signatures longer"}
-"""The first helper follows from nothing, and has been replaced. Enough signatures stay enough."""
+"""Undetectable mutations: the first helper is arbitrary and was replaced; extra signatures do no harm."""
 
 
 def is_expected_finding(lie: str, fact: str) -> bool:
-    """Whether ``fact`` is what the verifier has to say to that lie."""
+    """Return whether ``fact`` is the finding expected for the mutation labelled ``lie``."""
     for pattern, expected in _EXPECTED_FINDINGS.items():
         if re.fullmatch(pattern, lie):
             return re.fullmatch(expected, fact) is not None

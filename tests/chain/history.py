@@ -1,4 +1,4 @@
-"""One story on the chain that has a bit of everything the verifier reads."""
+"""A scripted chain history that contains every kind of event that the verifier reads."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -28,16 +28,16 @@ from tests.chain.driver import APPEAL_S, FUNDER, PHASE_S, TOKEN, ChainDriver, Ro
 
 @dataclass(frozen=True)
 class ChainHistory:
-    """What was played: two tasks, and the first one's rounds by what happened in them."""
+    """Two played tasks, and the first task's round numbers by outcome."""
 
     driver: ChainDriver
     task: int
-    """With money."""
+    """The task with a treasury."""
     other_task: int
-    """Without. Paused by a lost seed, then by four aborted rounds, and expired with a round open."""
+    """An unfunded task: paused by a lost seed, then by four aborts, and expired with a round open."""
     final: int
     faulty: int
-    """Final and voided, with every kind of fault, and a voter that attests otherwise."""
+    """Final and voided, with every kind of fault and a dissenting attestation."""
     refused: int
     """Rejected: nothing was accepted."""
     aborted: int
@@ -49,7 +49,7 @@ class ChainHistory:
 
 
 def build_history(anvil: Anvil, artifacts: Path) -> ChainHistory:
-    """Play the story."""
+    """Deploy the contracts and play the history."""
     driver = ChainDriver(anvil, artifacts, (1, 2, 3, 4, 5, 5, 6), collateral=100 * TOKEN)
     task = driver.create_task(rounds=7, gate=driver.deployment.treasury)
     other_task = driver.create_task(rounds=1)

@@ -1,4 +1,4 @@
-"""The hub's API and worker in one process, over the real contracts on a chain of its own."""
+"""The hub's API and worker in one process, against the real contracts on Anvil."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -29,7 +29,7 @@ from tests.support.orchestrator_double_rig import NO_LIMITS, ClockDouble
 
 
 class Hub:
-    """The worker works only when a test says so."""
+    """An in-process hub whose worker runs only when the test steps it."""
 
     def __init__(self, world: World, folder: Path, public_url: str = AppOptions.public_url) -> None:
         self.world, reader, deployment = world, world.reader, world.deployment
@@ -55,42 +55,42 @@ class Hub:
         self.worker.indexer.run_once()
 
     def request(self, method: str, path: str, body: Any = None, role: str = "admin") -> httpx.Response:
-        """One request."""
+        """Send an API request with the token of ``role``."""
         return self.client.request(
             method, path, json=body, headers={"Authorization": f"Bearer {self.tokens[role]}"}
         )
 
     def submit(self, file: GovernanceActionFile, role: str = "auditor") -> str:
-        """Hand in an order; its status, or the code of the refusal."""
+        """Submit a governance action and return its status, or the error code."""
         response = self.request("POST", "/v1/governance-actions", file.model_dump(mode="json"), role)
         return str(response.json()["status" if response.is_success else "code"])
 
     def get_action(self, file: GovernanceActionFile) -> GovernanceActionResponse:
-        """An order as the hub has it."""
+        """Return the hub's record of a governance action."""
         return GovernanceActionResponse.model_validate(
             self.request("GET", f"/v1/governance-actions/{file.action.digest}").json()
         )
 
     def step(self) -> None:
-        """Some seconds pass, a block is made, and the worker works."""
+        """Advance the clock by ten seconds, mine a block, and run one worker iteration."""
         self.clock.unix_s += 10
         self.world.anvil.mine()
         self.worker.run_once()
 
     def until(self, file: GovernanceActionFile, status: str) -> GovernanceActionResponse:
-        """Work until an order has a status."""
+        """Step until a governance action has the given status."""
 
         def has_it() -> bool:
             self.step()
             return self.get_action(file).status == status
 
-        wait_until(has_it, f"the order to be {status}")
+        wait_until(has_it, f"the action to be {status}")
         return self.get_action(file)
 
 
 @contextmanager
 def hub_on(world: World, folder: Path) -> Iterator[Hub]:
-    """A new hub; afterwards the chain is as it was before."""
+    """Yield a new hub, and roll the chain back afterwards."""
     with world.anvil.rolled_back():
         hub = Hub(world, folder)
         with hub.client:

@@ -1,4 +1,4 @@
-"""Alterations of honest facts: what a lying endpoint could say instead."""
+"""Mutations of honest chain facts, as a lying RPC endpoint could report them."""
 
 from collections.abc import Iterator
 from dataclasses import is_dataclass, replace
@@ -12,7 +12,7 @@ from contracts.protocol.events import Event
 
 
 def mutations(name: str, value: Any) -> Iterator[tuple[str, Any]]:
-    """By name: the value with each of its parts changed in turn, and each list longer and shorter."""
+    """Yield (label, mutant) with each field changed in turn, and each tuple lengthened and shortened."""
     if isinstance(value, bool):
         yield name, not value
     elif isinstance(value, IntEnum):
@@ -40,7 +40,7 @@ def mutations(name: str, value: Any) -> Iterator[tuple[str, Any]]:
 
 
 def find_event(facts: TaskFacts, kind: type[Event]) -> int:
-    """Where the task's first event of a kind is."""
+    """Return the index of the task's first event of a type."""
     events = (logged.event for logged in facts.events)
     return next(
         i for i, event in enumerate(events) if isinstance(event, kind) and concerns(event, facts.task)
@@ -48,13 +48,13 @@ def find_event(facts: TaskFacts, kind: type[Event]) -> int:
 
 
 def with_events(facts: TaskFacts, place: int, *events: Event) -> TaskFacts:
-    """These events instead of one."""
+    """Return the facts with the event at index ``place`` replaced by ``events``."""
     new = (replace(facts.events[place], event=event) for event in events)
     return replace(facts, events=(*facts.events[:place], *new, *facts.events[place + 1 :]))
 
 
 def mutate_event(facts: TaskFacts, kind: type[Event]) -> Iterator[tuple[str, TaskFacts]]:
-    """The first event of a kind: changed in each field, left out, and twice."""
+    """Yield mutants of the first event of a type: each field changed, dropped, and doubled."""
     place = find_event(facts, kind)
     event, name = facts.events[place].event, kind.__name__
     yield from ((label, with_events(facts, place, other)) for label, other in mutations(name, event))
@@ -63,13 +63,13 @@ def mutate_event(facts: TaskFacts, kind: type[Event]) -> Iterator[tuple[str, Tas
 
 
 def mutate_views(facts: TaskFacts, *numbers: int) -> Iterator[tuple[str, TaskFacts]]:
-    """The task, these rounds, and one answer of every other view, changed in each field."""
+    """Yield mutants of each field of the task, the given rounds, and one result of every other view."""
     yield from ((label, replace(facts, view=other)) for label, other in mutations("Lens.taskOf", facts.view))
     for number in numbers:
         for label, other in mutations("Lens.roundOf", facts.rounds[number]):
             yield label, replace(facts, rounds={**facts.rounds, number: other})
     for call in {call.function: call for call in facts.view_results}.values():
-        # Burnt fines stay in the treasury, so a little less is no lie.
+        # Burnt fines stay in the treasury, so a slightly lower balance would be plausible.
         changed = (
             [(str(call), 1)]
             if call.function == "balanceOf"

@@ -1,4 +1,4 @@
-"""A JSON-RPC provider in front of a chain's node: with the habits of real ones, with faults, or with lies."""
+"""A JSON-RPC proxy that simulates the quirks of real providers, injects faults, or alters results."""
 
 import json
 import math
@@ -25,24 +25,24 @@ Alter = Callable[[Json, Any], Any]
 
 
 class InjectedRpcError(Exception):
-    """Raised by an alteration: the provider answers with a JSON-RPC error of that message."""
+    """Raised by an ``Alter`` function to make the provider return a JSON-RPC error with this message."""
 
 
 @dataclass(frozen=True)
 class Quirks:
-    """What a provider always does."""
+    """Permanent limits and deviations of a provider."""
 
     max_log_blocks: float = math.inf
     max_batch_size: float = math.inf
     batch_rejection: Literal["one error", "the first", "each", "status"] = "one error"
     lacks: tuple[str, ...] = ()
-    """Methods."""
+    """Unsupported RPC methods."""
     supports_pending: bool = True
     block_hash_filter: Literal["known", "refused", "ignored"] = "known"
     logs_require_address: bool = False
     long_extra_data: bool = False
     system_log: Literal["none", "last", "first", "first, not counted"] = "none"
-    """Where a log is that the block's bloom filter lacks."""
+    """The position of an extra log that the block's bloom filter does not cover."""
     requests_per_second: float = math.inf
     retry_after: str | None = "1"
     reverts_as: Literal["geth", "besu", "nethermind", "hardhat", "without data"] = "geth"
@@ -64,28 +64,28 @@ MANY_QUIRKS = Quirks(
     reverts_as="nethermind",
     requires_key=True,
 )
-"""Many at once."""
+"""A provider with many quirks at once."""
 
 
 class Fault(StrEnum):
-    """What happens to a request the first time that it is asked at one height of the chain."""
+    """A failure injected the first time that a request is made at a given chain height."""
 
-    SILENCE = "no answer until the client gives up"
-    LOST_REQUEST = "connection closed before the chain heard it"
-    LOST_RESPONSE = "connection closed after the chain did it"
+    SILENCE = "no response until the client gives up"
+    LOST_REQUEST = "connection closed before the chain received the request"
+    LOST_RESPONSE = "connection closed after the chain executed the request"
     UNAVAILABLE = "HTTP 503"
     TOO_MANY = "HTTP 429"
     ERROR = "JSON-RPC error"
     NULL = "null as the result"
-    GARBAGE = "an answer that is no JSON"
-    TRUNCATED = "an answer that breaks off"
+    GARBAGE = "a response that is not JSON"
+    TRUNCATED = "a truncated response"
     FOREIGN = "JSON of another kind"
     NO_LOGS = "logs left out"
 
 
 @dataclass(frozen=True)
 class _Reply:
-    """``body`` is bytes or JSON; of ``length`` bytes that are promised, fewer may come."""
+    """An HTTP response. ``body`` is bytes or JSON; ``length`` may announce more bytes than are sent."""
 
     body: Any
     status: int = 200
@@ -95,7 +95,7 @@ class _Reply:
 
 @dataclass
 class Provider:
-    """Where it listens, and what it has counted: by method, what was asked and what it has let fail."""
+    """A running provider, with counts of requests and injected failures by method."""
 
     target: str
     quirks: Quirks
@@ -108,7 +108,7 @@ class Provider:
     requests_by_method: Counter[str] = field(default_factory=Counter)
     failed: Counter[str] = field(default_factory=Counter)
     released: threading.Event = field(default_factory=threading.Event)
-    # Plain http: loading certificates would take longer than most tests.
+    # The URL is plain HTTP, and loading CA certificates would take longer than most tests.
     client: httpx.Client = field(
         default_factory=lambda: httpx.Client(timeout=60, verify=False, trust_env=False)
     )
@@ -117,7 +117,7 @@ class Provider:
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def reply(self, path: str, request: Any) -> _Reply | None:
-        """None: the connection is closed."""
+        """Return the response to a request, or None to close the connection."""
         is_batch = isinstance(request, list)
         requests: list[Json] = request if is_batch else [request]
         quirks = self.quirks
@@ -277,16 +277,16 @@ def running_provider(
     alter: Alter | None = None,
     tls: ssl.SSLContext | None = None,
 ) -> Iterator[Provider]:
-    """A provider in front of the node at ``target``."""
+    """Run a provider in front of the node at ``target``."""
     provider = Provider(target, quirks or Quirks(), fault, alter)
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
-        # An answer is two small writes; the second would wait for the client to confirm the first.
+        # A response is two small writes; with Nagle's algorithm the second would wait for an ACK.
         disable_nagle_algorithm = True
 
         def handle(self) -> None:
-            # Who is answered may have hung up, and the chain may not be there yet.
+            # The client may have disconnected, and the chain may not be up yet.
             with suppress(OSError, httpx.TransportError):
                 super().handle()
 
@@ -326,6 +326,6 @@ def running_provider(
 
 @contextmanager
 def tampering_proxy(rpc_url: str, alter: Alter) -> Iterator[str]:
-    """The address of a provider that lies as ``alter`` says."""
+    """Yield the URL of a provider that passes every result through ``alter``."""
     with running_provider(rpc_url, alter=alter) as provider:
         yield provider.url

@@ -1,7 +1,7 @@
-"""The contracts once more, in Python, with ``contracts.protocol.settlement`` for the arithmetic.
+"""A Python reference implementation of the contracts, using ``contracts.protocol.settlement``.
 
-A method has the name of the contract's function. It refuses with the contract's error before it changes
-anything, and notes the events. Of the chain it reads the clock, block hashes and addresses, nothing else.
+Each method is named after the contract function. It raises the contract's error before changing any state,
+and records the events. From the chain it reads only the clock, block hashes and addresses.
 """
 
 from collections import Counter
@@ -44,7 +44,7 @@ class Round:
     seed_block: int = 0
     deadline_unix_s: int = 0
     balances: dict[str, int] = field(default_factory=dict)
-    """Of the seats, at the request."""
+    """The points of each seated node when the round was requested."""
     aggregate_digest: str | None = None
     seed: str = ZERO_DIGEST
     context: str = settlement.NO_CONTEXT
@@ -134,7 +134,7 @@ class Task:
     booked: int = 0
     fines: dict[tuple[int, str], events.Fined] = field(default_factory=dict)
     paid: set[int | str] = field(default_factory=set)
-    """Groups and funders."""
+    """The groups and funders that have been paid."""
 
     @property
     def latest(self) -> Round:
@@ -182,7 +182,7 @@ class Task:
 
 
 class Reference:
-    """One consortium; set ``sender`` before a call, and find its ``events`` after it."""
+    """The state of one consortium. Set ``sender`` before a call, and read ``events`` after it."""
 
     def __init__(self, chain: EvmChain, members: Collection[str], threshold: int, collateral: int) -> None:
         self._chain, self._at = chain, chain.deployment

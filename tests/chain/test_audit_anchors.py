@@ -1,4 +1,4 @@
-"""Anchoring on a real chain, and the command that holds a log against it."""
+"""Anchoring of the audit log on a real chain, and ``collegium audit verify``."""
 
 import json
 import re
@@ -52,7 +52,7 @@ class Log:
         self.deployment_file.write_bytes(world.deployment.to_json())
 
     def new_outbox(self) -> OutboxProcessor:
-        """The outbox of a worker that has just been started."""
+        """Return the outbox processor of a newly started worker."""
         return OutboxProcessor(
             self.database, self.world.lane, self.world.reader, self.clock, OutboxRules(confirmations=1)
         )
@@ -81,7 +81,7 @@ class Log:
         return intent.call
 
     def verify(self, *arguments: str) -> tuple[int, str]:
-        """What the command says of the database, held against the chain."""
+        """Run ``audit verify`` against the chain; return its exit code and output."""
         done = runner.invoke(
             app,
             ["audit", "verify", *(arguments or ("--from-database",))],
@@ -95,7 +95,7 @@ class Log:
         return done.exit_code, done.output
 
     def tamper(self, *statements: str) -> None:
-        """What somebody with the database's password can do."""
+        """Run SQL directly, as an attacker with database access could."""
         with sqlite3.connect(self.folder / "hub.sqlite3") as connection:
             for statement in statements:
                 connection.execute(statement)
@@ -116,7 +116,7 @@ def log(world: World, tmp_path: Path) -> Iterator[Log]:
 
 @pytest.fixture
 def anchored(log: Log) -> Log:
-    """Ten rows in two epochs, and two rows behind them."""
+    """A log with ten rows anchored in two epochs, and two later rows."""
     for _ in range(2):
         log.write(5)
         assert log.anchor() is not None
@@ -169,7 +169,7 @@ def test_what_strangers_alone_cause_is_anchored_once_a_day(log: Log) -> None:
     assert log.anchor() is not None
     log.write(1, outsider)
     log.write(1)
-    assert log.anchor() is not None, "somebody else's row takes them with it"
+    assert log.anchor() is not None, "an authenticated row anchors the anonymous ones too"
 
 
 def test_two_workers_and_a_crash_between_the_steps_anchor_once(log: Log) -> None:

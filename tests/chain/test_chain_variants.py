@@ -95,7 +95,7 @@ def test_cancun_is_enough_and_a_refused_probe_is_not_called_an_old_evm(tmp_path:
 def run_step(name: str, anvil: Anvil, folder: Path, key: str = OPERATOR_KEY, **variables: str) -> str:
     """Run a command of the page, and return its output."""
     (command,) = re.findall(rf"<!-- step: {name} -->\n```bash\n(.*?)```", PAGE, re.DOTALL)
-    # The programs themselves: npm's launchers end with 0 whatever happens.
+    # Use the binaries directly: npm's launchers always exit with 0.
     tools = [str(each) for each in (PROJECT / "node_modules").glob("@foundry-rs/*-*/bin")]
     environment = {
         "PATH": ":".join([*tools, os.environ["PATH"]]),

@@ -150,7 +150,7 @@ def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.Monk
         digest = run(create)["action"]
         with hub.database.read() as unit:
             assert is_referenced(unit, DEFAULT_TERMS.initial_adapter_digest), (
-                "it is kept while the order waits"
+                "it is kept while the action is pending"
             )
         assert [each["action"] for each in run("council list --status waiting")["items"]] == [digest]
         assert_fails(f"{create} --term round=7", 2, "terms.round")

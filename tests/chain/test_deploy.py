@@ -1,4 +1,4 @@
-"""Deploying: the wiring, a token that is already there, and a chain that makes blocks by itself."""
+"""Contract deployment: the wiring, an existing token, and a chain with interval mining."""
 
 from pathlib import Path
 
@@ -37,7 +37,7 @@ def test_a_dead_endpoint_and_a_poor_deployer_are_chain_errors(anvil: Anvil) -> N
 
 
 def test_it_all_works_on_a_chain_that_makes_blocks_by_itself(tmp_path: Path) -> None:
-    """``is_due`` and the gas estimate look at the next block: what they promise must then hold."""
+    """``is_due`` and gas estimation use the pending block; their results must hold once it is mined."""
     with running_anvil(tmp_path / "anvil.log", "--block-time", "0.1") as chain:
         world = World.build(chain, tmp_path, groups=(1, 2))
         task = world.create_task()

@@ -1,7 +1,7 @@
 """Messages, events and views have the same fields in Python as in the ABI.
 
-They are filled by position, so only their names can show that two fields of one type are swapped. That the
-contracts take what Python signs is the differential test's to show.
+Fields are filled by position, so only their names reveal that two fields of one type are swapped. The
+differential test checks that the contracts accept what Python signs.
 """
 
 import re
@@ -20,7 +20,7 @@ def entries(contract: abi.ContractName, kind: str) -> dict[str, Any]:
 
 
 def stem(name: str) -> str:
-    """A name of either language without its unit."""
+    """Normalise a Python or Solidity name and strip its unit."""
     return re.sub(r"(_unix_s|_s|_micronats|At|Seconds|Micronats)$", "", name).replace("_", "").lower()
 
 

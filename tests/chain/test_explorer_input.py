@@ -61,7 +61,7 @@ def test_it_lists_every_contract_with_the_founding_arguments(history: ChainHisto
     assert index["Rounds"]["libraries"] == {"Settlement": deployment.settlement}
     solc = json.loads((explorer.PROJECT / "package.json").read_text())["dependencies"]["solc"]
     assert index["Rounds"]["compiler"].startswith(f"v{solc}+commit.")
-    # The story has replaced a member since.
+    # The history replaced a member later.
     members, _ = decode(["address[]", "uint8"], bytes.fromhex(index["Council"]["constructor_arguments"]))
     assert set(members) == {derive_address(key).lower() for key in FOUNDERS}
 

@@ -1,4 +1,4 @@
-"""Our launcher of forge ends as forge ends: the package's own says that all is well, whatever forge finds."""
+"""The forge wrapper forwards forge's exit code, unlike npm's launcher, which always exits with 0."""
 
 import subprocess
 from pathlib import Path

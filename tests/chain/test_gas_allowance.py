@@ -1,4 +1,4 @@
-"""What a member can have the relayer pay for has an end, by what a real chain counts."""
+"""The gas that the relayer pays for a node is limited, as measured on a real chain."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -24,7 +24,7 @@ from tests.support.orchestrator_double_rig import NO_LIMITS
 
 ALLOWANCE = 100_000
 MAX_ROTATION_GAS = 60_000
-"""What a rotation may take."""
+"""An upper limit for the gas of one key rotation."""
 
 
 def test_a_node_that_changes_its_key_without_end_is_paid_for_up_to_its_allowance(

@@ -1,4 +1,4 @@
-"""The council's orders at the hub, over the real contracts."""
+"""Governance actions at the hub, against the real contracts."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -32,7 +32,7 @@ ADMIT = Admit(node=NODE, signer=NODE, group=9)
 REQUEST = {"node": NODE, "signer": NODE, "group": 9, "name": "aurora"}
 WALLET = "0x" + "77" * 20
 ACCEPTING_WALLET, REJECTING_WALLET = "0x631626ba7e60e01b60005260206000f3", "0x00"
-"""The code of a wallet (ERC-1271) whose owners have approved an order, and of one whose owners have not."""
+"""The bytecode of an ERC-1271 wallet that accepts every signature, and of one that accepts none."""
 CURVE_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
 A, B, C = COUNCIL_KEYS
 

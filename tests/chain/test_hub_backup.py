@@ -1,4 +1,4 @@
-"""The drill: a backup that is older than the chain goes on, on both databases; and the upgrade."""
+"""Restoring a backup that is older than the chain, on both databases; and upgrades."""
 
 import shutil
 from collections.abc import Iterator
@@ -35,7 +35,7 @@ VERIFY = ("audit", "verify", "--from-database")
 
 @pytest.fixture(scope="module")
 def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
-    """Not the session's: other tests set its clock ahead, which ``init`` refuses."""
+    """A separate chain: other tests move the shared one's clock ahead, which ``init`` rejects."""
     with running_anvil(tmp_path_factory.mktemp("anvil") / "anvil.log") as running:
         yield running
 
@@ -50,7 +50,7 @@ def new_hub(folder: Path, anvil: Anvil, *options: str) -> HubFolder:
 
 @contextmanager
 def running_worker(hub: HubFolder) -> Iterator[Worker]:
-    """One that anchors every row at once."""
+    """Yield a worker that anchors every row immediately."""
     worker = build_worker(hub.settings.model_copy(update={"flower_home": None, "mode": "development"}))
     worker.anchoring = replace(worker.anchoring, epoch_s=0, epoch_rows=1)
     assert worker.lease is not None
@@ -61,7 +61,7 @@ def running_worker(hub: HubFolder) -> Iterator[Worker]:
 
 
 def anchor_all(hub: HubFolder, worker: Worker) -> int:
-    """Work until the whole log is on chain; the number of its last row."""
+    """Run the worker until the whole log is anchored, and return the last row's number."""
 
     def is_anchored() -> bool:
         worker.anchoring.run_once()

@@ -1,4 +1,4 @@
-"""``collegium hub init`` and ``doctor`` on a real chain. As root and behind systemd's units: tests/deploy."""
+"""``collegium hub init`` and ``doctor`` on a real chain. See tests/deploy for root and systemd."""
 
 import os
 import re
@@ -22,7 +22,7 @@ NO_CONTRACT = "0x" + "11" * 20
 
 @pytest.fixture(scope="module")
 def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
-    """Not the session's: other tests set its clock ahead, which ``init`` refuses."""
+    """A separate chain: other tests move the shared one's clock ahead, which ``init`` rejects."""
     with running_anvil(tmp_path_factory.mktemp("anvil") / "anvil.log") as running:
         yield running
 
@@ -67,7 +67,7 @@ def test_it_says_whom_to_pay_goes_on_and_then_changes_nothing(hub: HubFolder) ->
 
 
 class Killed(BaseException):
-    """Nothing catches it."""
+    """Simulates SIGKILL: no ``except Exception`` catches it."""
 
 
 def test_killed_before_each_of_its_files_it_goes_on(hub: HubFolder, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""The sending account: refusals by name, harmless repeats, nonces taken by others."""
+"""The transaction lane: named reverts, idempotent broadcasts, and nonces used by other transactions."""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -32,7 +32,7 @@ def world(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
 
 @pytest.fixture
 def paused_mining(anvil: Anvil) -> Iterator[Callable[[], None]]:
-    """Transactions wait until the returned function seals a block."""
+    """Disable automatic mining, and yield a function that mines one block."""
     anvil.rpc("evm_setAutomine", False)
     yield lambda: anvil.rpc("evm_mine")
     anvil.rpc("evm_setAutomine", True)
@@ -111,7 +111,7 @@ def test_a_reverted_transaction_has_a_receipt_that_says_so(
     world: World, paused_mining: Callable[[], None]
 ) -> None:
     call, nonce = ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), world.lane.next_nonce()
-    # Both pass the estimate; the second finds the order used.
+    # Both pass gas estimation; the second reverts because the action is already executed.
     both = [world.lane.sign(call, nonce + n) for n in range(2)]
     for transaction in both:
         world.lane.broadcast(transaction)

@@ -1,4 +1,4 @@
-"""What the sending account does for the outbox: batches, replacements, limits."""
+"""The transaction lane's batches, replacement transactions and limits."""
 
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -34,7 +34,7 @@ def world(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
 
 @pytest.fixture
 def paused_mining(anvil: Anvil) -> Iterator[Callable[[], None]]:
-    """Transactions wait until the returned function seals a block."""
+    """Disable automatic mining, and yield a function that mines one block."""
     anvil.rpc("evm_setAutomine", False)
     yield lambda: anvil.rpc("evm_mine")
     anvil.rpc("evm_setAutomine", True)
@@ -42,7 +42,7 @@ def paused_mining(anvil: Anvil) -> Iterator[Callable[[], None]]:
 
 
 def signed_commits(world: World) -> list[RelayCommit]:
-    """Those of all voters of a new round, which is in Committing."""
+    """Open a round, advance it to Committing, and return all voters' signed commits."""
     task = world.create_task()
     number = world.open_round(task)
     world.propose_all(task, number, Script())

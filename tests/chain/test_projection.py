@@ -1,4 +1,4 @@
-"""The projection, made of events alone, says of council, nodes, tasks and rounds what the contracts say."""
+"""The projection, built from events alone, agrees with the contracts' views."""
 
 from collections.abc import Callable
 
@@ -22,7 +22,7 @@ from tests.chain.world import NO_EXPIRY_UNIX_S, Script, World
 
 
 def projected(world: World) -> Ledger:
-    """Everything that was ever said, read from the beginning."""
+    """Build the projection from all events since the deployment."""
     ledger, span = Ledger(), (world.deployment.block, world.reader.head().number)
     times = {block.number: block.timestamp_unix_s for block in world.reader.blocks(*span)}
     for indexed in world.reader.events(*span):
@@ -31,7 +31,7 @@ def projected(world: World) -> Ledger:
 
 
 def require_same(state: object, view: object, but: tuple[str, ...] = ()) -> None:
-    """Every field of a view is the state's; where the state has None, the chain has zero."""
+    """Assert that each field of a view equals the state's; None in the state is zero on chain."""
     for name, value in vars(view).items():
         if name not in but:
             ours = getattr(state, name)
@@ -73,7 +73,7 @@ def require_equal(world: World) -> Ledger:
 
 
 def pay(world: World) -> None:
-    """Send what the reconciler finds due, until it finds nothing; the contracts must take all of it."""
+    """Send all payments that the reconciler plans; the contracts must accept each one."""
     now_unix_s = world.reader.head().timestamp_unix_s
     while due := list(plan_payments(projected(world).get(TaskState, 1), None, now_unix_s)):
         for send in due:

@@ -1,4 +1,4 @@
-"""``collegium projection …`` on a real chain: the exit codes, and what the audit log says of it."""
+"""``collegium projection …`` on a real chain: exit codes and audit log entries."""
 
 import json
 import sqlite3
@@ -42,7 +42,7 @@ class Hub:
         Indexer(self.database, world.reader, ClockDouble(), world.deployment.block, 2).run_once()
 
     def run(self, *arguments: str, **environment: str) -> tuple[int, dict[str, Any]]:
-        """The exit code and the envelope of a command."""
+        """Run a command and return its exit code and JSON output."""
         done = runner.invoke(
             app, ["projection", *arguments, "--json"], env={**self.environment, **environment}
         )

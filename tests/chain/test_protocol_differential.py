@@ -1,7 +1,7 @@
-"""The contracts and the Python reference, given the same calls: refusals, events and views agree.
+"""Differential test: the contracts and the Python reference agree on reverts, events and views.
 
-Random sequences of sensible and of senseless calls, with real signatures. A sequence follows from its seed,
-which a failure names: ``play(seed)`` repeats it. ``make check-deep`` (COLLEGIUM_DEEP=1) plays 2,000.
+Plays random sequences of valid and invalid calls with real signatures. A failure names its seed, and
+``play(seed)`` reproduces it. ``make check-deep`` (COLLEGIUM_DEEP=1) plays 2,000 sequences.
 """
 
 import os
@@ -44,11 +44,11 @@ LEFT_TO_SOLIDITY = {
     "InexactTransfer",
     "ZeroGroup",
 }
-"""Errors that only the contracts' own tests come to."""
+"""Errors that only the Solidity tests reach."""
 
 
 class Fuzzer:
-    """Everybody in a consortium. ``error_rate`` is how often each part of a call is wrong."""
+    """Generates the calls of all parties. ``error_rate`` is the chance that a part of a call is wrong."""
 
     def __init__(self, seed: int, *, networks: int | None = None) -> None:
         self.random = Random(seed)
@@ -229,7 +229,7 @@ class Fuzzer:
     # Rounds
 
     def make_progress(self, task: Task) -> None:
-        """The next thing that a task needs: mostly, a phase from its beginning to its end."""
+        """Take the task's next step, which is usually a whole phase."""
         state = task.latest
         if task.is_paused:
             self.execute_action(governance_actions.Unpause(task=task.number))
@@ -245,7 +245,7 @@ class Fuzzer:
                 self.wait_until(state.deadline_unix_s + self.pick(0, 1, 1))
 
     def send_stray_message(self, task: Task) -> None:
-        """Anybody's message, as a rule of the present phase."""
+        """Send messages from random nodes, usually for the current phase."""
         phase = task.latest.phase if task.latest.phase in FUNCTIONS else self.pick(*FUNCTIONS)
         self.submit_phase(task, self.usually(phase, *FUNCTIONS), self.random.choices(self.nodes, k=2))
 
@@ -292,7 +292,7 @@ class Fuzzer:
         return message
 
     def score(self, adapter_digest: str) -> int:
-        """Voters agree by and large, for an adapter's digest decides how good it is. Ties are frequent."""
+        """Return a score that mostly depends on the digest, so that voters agree and ties are frequent."""
         base_score = (BROKEN_SCORE, UNAVAILABLE_SCORE, -50_000, -1, 0, 2, 2, 900, 70_001, 70_001)[
             int(adapter_digest, 16) % 10
         ]
@@ -305,7 +305,7 @@ class Fuzzer:
     # Anybody
 
     def send_unsigned_call(self, task: Task) -> None:
-        """A call that needs no signature, whether its time has come or not."""
+        """Send a call that needs no signature, whether or not it is due."""
         node, number = self.pick(*self.nodes), self.usually(task.number, 99)
         self.harness.send(
             "Rounds", "requestRound", number, sender=self.pick(node, self.sender(self.signer(node)))
@@ -325,7 +325,7 @@ class Fuzzer:
             continue
 
     def wait(self, task: Task) -> None:
-        """Until a second before, at or after the next time at which something changes."""
+        """Advance to one second before, at or after the next deadline."""
         times = [task.latest.deadline_unix_s, task.ended_unix_s + task.terms.appeal_s]
         times += [state.closed_unix_s + task.terms.appeal_s for state in task.rounds]
         times += [fine.appeal_until_unix_s for fine in task.fines.values()]
@@ -336,7 +336,7 @@ class Fuzzer:
         self.appeal(task)
 
     def settle_everything(self) -> None:
-        """From any state, a stranger alone can get everybody their money, except pay that is held."""
+        """Check that anyone can release all funds from any state, except pay that is held."""
         for number, task in self.reference.tasks.items():
             for late_s in (0, 1):
                 self.wait_until(task.lives_until_unix_s + late_s)
@@ -362,7 +362,7 @@ class Fuzzer:
 
 
 def play(seed: int) -> Counter[str]:
-    """One sequence, and what it came to."""
+    """Play one sequence, and return the events, errors and states that it reached."""
     fuzzer = Fuzzer(seed)
     task = fuzzer.begin_task(fuzzer.any_terms())
     fuzzer.error_rate = fuzzer.pick(0.005, 0.02, 0.02, 0.1)
@@ -408,7 +408,7 @@ def play(seed: int) -> Counter[str]:
 
 def test_contracts_and_reference_agree_on_any_sequence_of_calls() -> None:
     errors = re.findall(r"^error (\w+)", (REPOSITORY / "contracts/evm/src/Errors.sol").read_text(), re.M)
-    # Where no sequence comes to, nothing is compared.
+    # Only what a sequence reaches is compared, so require full coverage.
     missing = {
         *errors,
         "two seats",
@@ -426,7 +426,7 @@ def test_contracts_and_reference_agree_on_any_sequence_of_calls() -> None:
             raise
         if seed + 1 >= SEQUENCES and not missing:
             return
-    raise AssertionError(f"no sequence came to {sorted(missing)}")
+    raise AssertionError(f"no sequence reached {sorted(missing)}")
 
 
 def test_they_agree_on_a_round_with_the_most_proposers_and_voters() -> None:

@@ -1,4 +1,4 @@
-"""Providers with habits: hub, node and verifier read through each what they read from the chain itself."""
+"""Hub, node and verifier read the same data through quirky providers as from the chain itself."""
 
 import logging
 import time
@@ -38,7 +38,7 @@ QUIRKS = {
 
 
 def as_read(world: World, url: str) -> dict[str, object]:
-    """What the parties read; not the indices of logs, which a chain's own logs may move."""
+    """Return what each party reads, without log indices, which system logs can shift."""
     at, reader = world.deployment, open_reader(url, world.deployment)
     head, node = reader.head().number, JsonRpcChainView(url, at)
     (endpoint,) = open_monitored_endpoints(EndpointPool([url]), at, timeout_s=60)
@@ -73,7 +73,7 @@ def test_a_revert_is_named_in_every_form(played: World, form: Any) -> None:
 
 
 def test_an_endpoints_own_error_is_no_revert_for_having_data() -> None:
-    """The outbox gives up for good what a contract refuses."""
+    """The distinction matters because the outbox never retries a reverted call."""
     for data in ("try again later", "0x" + "ab" * 32, {"see": "https://status.example"}):
         assert (
             parse_revert_reason("eth_estimateGas", {"code": -32000, "message": "busy", "data": data}) is None

@@ -1,4 +1,4 @@
-"""The chain reader: every event typed and in order, a lagging endpoint never silently empty."""
+"""The chain reader: events are typed and ordered, and a lagging endpoint causes an error."""
 
 from collections.abc import Callable
 from typing import Any
@@ -60,7 +60,7 @@ def test_all_events_of_a_task_are_typed_and_in_order(played: World) -> None:
 
 
 def test_what_anybody_can_cause_without_end_is_not_read(make_driver: Callable[[], ChainDriver]) -> None:
-    """Four thousand gas each: a few blocks full of them held the hub's write lock for half a minute."""
+    """At 4,000 gas each, a few blocks of these events could hold the hub's write lock for 30 s."""
     driver = make_driver()
     nonsense = keccak(text="commit((address,uint64,uint32,bytes16,bytes32),bytes)")[:4]
     before = driver.block()
@@ -94,7 +94,7 @@ def test_a_lagging_node_behind_a_balancer_is_an_error_and_not_empty(played: Worl
     def alter(request: dict[str, Any], result: Any) -> Any:
         if request["method"] != "eth_getLogs":
             return result
-        # Asked for a range, a lagging node would answer with an empty list and no error.
+        # For a block range, a lagging node would return an empty list and no error.
         if "blockHash" in request["params"][0]:
             raise InjectedRpcError("unknown block")
         return []

@@ -1,4 +1,4 @@
-"""Two RPC endpoints: one that fails is replaced by the other, one that lags or lies is named."""
+"""RPC health checks with two endpoints: failover, and detection of lagging or lying endpoints."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -27,18 +27,17 @@ Alter = Callable[[dict[str, Any], Any], Any]
 
 @dataclass
 class Clock:
-    """Time that a test moves."""
+    """A clock that the test sets."""
 
     unix_s: int = 1_000
 
     def now_unix_s(self) -> int:
-        """That time."""
         return self.unix_s
 
 
 @dataclass
 class Watch:
-    """The service over two endpoints, and what came of it."""
+    """The health check service, and the endpoints that it chose to avoid."""
 
     service: RpcHealthCheck
     database: SqlDatabase
@@ -46,7 +45,7 @@ class Watch:
     avoided: list[str] = field(default_factory=list)
 
     def check(self) -> tuple[EndpointHealth, ...]:
-        """What is found when it is time to look again."""
+        """Advance the clock to the next check, run it, and return the results."""
         self.clock.unix_s += CHECK_INTERVAL_S
         self.service.run_once()
         with self.database.read() as unit:
@@ -147,7 +146,7 @@ def test_a_node_that_lags_or_lies_is_named(
     assert second.fault is not None
     assert fragment in second.fault
     assert fragment in caplog.text
-    assert (first.fault is not None) is is_disputed, "who is right in a dispute nobody here can say"
+    assert (first.fault is not None) is is_disputed, "a dispute marks both endpoints, as either may be wrong"
     assert watch.avoided == ([] if is_disputed else ["second RPC endpoint"])
     not_ready, warnings = split_by_severity((first, second))
     assert (len(not_ready), len(warnings)) == ((2, 0) if is_disputed else (0, 1))

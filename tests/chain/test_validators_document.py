@@ -1,4 +1,4 @@
-"""The commands of docs/how-to/validators.md, run as they stand there, say what the document says."""
+"""The commands in docs/how-to/validators.md run unchanged and print what the page says."""
 
 import os
 import re
@@ -18,7 +18,7 @@ FOUNDRY = REPOSITORY / "contracts" / "evm" / "node_modules" / ".bin"
 def test_every_command_of_the_document_works(history: ChainHistory) -> None:
     blocks = re.findall(r"^```sh\n(.*?)^```$", DOCUMENT.read_text(), flags=re.MULTILINE | re.DOTALL)
     at = history.driver.deployment
-    # The program itself: npm's launcher starts Node for every call, and ends with 0 whatever happens.
+    # Use the binary directly: npm's launcher starts Node for every call and always exits with 0.
     (cast,) = FOUNDRY.parent.glob("@foundry-rs/cast-*/bin/cast")
     environment = {
         **os.environ,

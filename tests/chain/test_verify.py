@@ -1,4 +1,4 @@
-"""The verifier on a real chain: an honest story is ok, and every kind of lie about it is named."""
+"""The verifier on a real chain: an honest history passes, and every kind of tampering is reported."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -52,7 +52,7 @@ def read_facts(driver: ChainDriver, task: int) -> TaskFacts:
 
 @pytest.fixture(scope="module")
 def honest(history: ChainHistory) -> TaskFacts:
-    """The facts of the story's first task."""
+    """The facts of the history's first task."""
     return read_facts(history.driver, history.task)
 
 
@@ -64,7 +64,7 @@ def find_wrong_fact(driver: ChainDriver, facts: TaskFacts) -> WrongFact:
 
 @contextmanager
 def changed(path: Path, data: bytes | None) -> Iterator[None]:
-    """Other bytes in a file, or no file, for a while."""
+    """Temporarily replace a file's content, or remove the file if ``data`` is None."""
     before = path.read_bytes()
     # Not in place: an earlier reader may still have the old file mapped.
     path.unlink()
@@ -236,7 +236,7 @@ def test_an_adapter_that_was_not_accepted_is_checked_if_it_is_there(history: Cha
     assert (verdict.facts_unchecked, verdict.notes) == (1, (note,))
 
 
-# What voters can do together
+# Colluding voters
 
 
 def test_a_wrong_aggregate_attested_by_everybody_is_named(make_driver: Callable[[], ChainDriver]) -> None:
@@ -290,7 +290,7 @@ def test_an_accepted_adapter_that_breaks_the_manifest_is_named(
     assert wrong.suspect is Suspect.NODE
 
 
-# Lies about the chain. The contracts refuse wrong facts, so they are put into what was read.
+# False chain data. The contracts would reject it, so it is injected into the facts that were read.
 
 
 def test_every_lie_is_noticed_and_named(history: ChainHistory, honest: TaskFacts) -> None:

@@ -1,4 +1,4 @@
-"""A bundle that the real hub made of a real chain, checked by ``collegium verify``; and hostile ones."""
+"""``collegium verify --bundle`` with a real evidence bundle, and with tampered ones."""
 
 import io
 import json
@@ -43,12 +43,12 @@ class BundleCase:
 
     @property
     def files(self) -> Files:
-        """What is in the bundle."""
+        """The files in the bundle."""
         with zipfile.ZipFile(io.BytesIO(self.bundle)) as opened:
             return {name: opened.read(name) for name in opened.namelist()}
 
     def verify(self, bundle: bytes, *more: str) -> tuple[int, str]:
-        """The command's exit code and words."""
+        """Verify a bundle, and return the command's exit code and output."""
         (self.folder / "bundle.zip").write_bytes(bundle)
         files = {"bundle": "bundle.zip", "deployment": "deployment.json", "signers": "signers"}
         options = [f"--{name}={self.folder / file}" for name, file in files.items()]
@@ -87,7 +87,7 @@ def case(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bun
 
 def zipped(files: Files, *more: tuple[str, bytes], compression: int = zipfile.ZIP_STORED) -> bytes:
     with zipfile.ZipFile(file := io.BytesIO(), "w", compression) as opened, warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # of a name that is there twice
+        warnings.simplefilter("ignore")  # about duplicate names
         for name, data in (*files.items(), *more):
             opened.writestr(name, data)
     return file.getvalue()

@@ -229,7 +229,7 @@ def test_it_needs_no_part_of_the_hub_or_the_tiers(options: Callable[..., list[st
 
 
 def test_deeply_nested_answers_do_not_end_the_process(options: Callable[..., list[str]]) -> None:
-    """Libraries raise Python's recursion limit so far that such an answer used to overflow the stack."""
+    """Some libraries raise the recursion limit so far that such a response could overflow the stack."""
     with endpoint(lambda body: (200, b'{"id": 1, "result": ' + b"[" * 200_000)) as url:
         program = "import sys; sys.setrecursionlimit(10**6); from collegium.verify.cli import app; app()"
         done = run(program, *options(rpc_url=url))

@@ -1,4 +1,4 @@
-"""A pinned council against a forger with a chain of its own: the real contracts at the real addresses."""
+"""A pinned council against a forger who runs the real contracts, at the real addresses, on a fake chain."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -89,7 +89,7 @@ def test_a_forger_cannot_take_over_the_nodes_keys(driver: ChainDriver) -> None:
     assert (
         find_wrong_fact(driver, replace(facts, wallets=frozenset())).fact == "the signature of the rotation"
     )
-    # Nor by calling their accounts wallets, which fools only who has pinned nothing.
+    # Nor by declaring their accounts wallets, which fools only a verifier that pins nothing.
     assert find_wrong_fact(driver, facts).fact == "the number of proven attestations of the model"
     verdict = verify(driver, 1, signers=None)
     assert (verdict.wrong, verdict.facts_unchecked) == (None, 3 * 4)
@@ -101,7 +101,7 @@ def test_a_message_may_come_through_a_contract_that_hides_it(driver: ChainDriver
     call = calldata(
         "Registry", "rotate", rotation, rotation.sign(at.registry_domain, driver.account_keys[node])
     )
-    # Code that calls the registry with the bytes behind its own end.
+    # Bytecode that calls the registry with the calldata appended to it.
     length = f"61{len(call):04x}"
     driver.rpc(
         "anvil_setCode", wrapper, f"0x{length}60265f395f5f{length}5f5f73{at.registry[2:]}5af100{call.hex()}"
@@ -177,7 +177,7 @@ def test_an_old_rotation_does_not_bring_a_stolen_key_back(driver: ChainDriver) -
 
 
 def replay_event(facts: TaskFacts, place: int) -> TaskFacts:
-    """An earlier event once more, with its true signatures, in the newest block."""
+    """Repeat an earlier event, with its valid signatures, in the latest block."""
     return replace(facts, events=(*facts.events, replace(facts.events[place], block=facts.block)))
 
 
@@ -235,7 +235,7 @@ def test_a_made_up_consortium_does_not_pass_for_the_pinned_one(
     assert verify(forged, task, signers=None).ok
     assert find_wrong_fact(forged, read_facts(forged, task)).fact == "the founding council"
 
-    # It gives its members the real ones' names, and then calls these wallets.
+    # The forger reports the real members' addresses as its own, then declares them wallets.
     theirs, ours = (sort_addresses(map(derive_address, keys)) for keys in (FORGERS, FOUNDERS))
     renamed = replacing({old.lower(): new.lower() for old, new in zip(theirs, ours, strict=True)})
 
@@ -252,7 +252,7 @@ def test_a_made_up_consortium_does_not_pass_for_the_pinned_one(
         assert wrong is not None
         assert wrong.fact == "the valid signatures of the governance action Admit"
 
-    # It hands over to the real members, which takes no signature of theirs.
+    # The forger hands the council over to the real members, which needs no signature from them.
     for member in ours:
         forged.execute_action(governance_actions.SetMember(member=member, is_member=True, threshold=1))
     forged.council = {derive_address(FORGERS[-1]): FORGERS[-1]}
@@ -281,7 +281,7 @@ def test_a_model_that_hidden_attestations_may_have_rejected_is_said_to_be_open(
     assert "ok ONLY IF no attestation of round 2 is hidden" in capsys.readouterr().out.splitlines()[-1]
     (note,) = verdict.notes
     assert note.startswith("round 2: whether the endpoint hides attestations")
-    # Where it is the true chain, nodes go on from that model. One alone may be the forger's ally.
+    # On the true chain, nodes continue from that model. A single one may be the forger's ally.
     driver.submit_phase(1, driver.open_round(1), RoundScript(silent_proposers=frozenset(driver.nodes[1:])))
     assert verify(driver, 1).unconfirmed_rounds == (2,)
     driver.submit_phase(1, 3, RoundScript())

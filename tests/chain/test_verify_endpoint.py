@@ -1,4 +1,4 @@
-"""A lying or broken endpoint: it can be named, or there is no verdict; nothing else can happen."""
+"""A lying or broken RPC endpoint leads to a wrong fact or to no verdict, never to a pass."""
 
 import json
 from collections.abc import Callable, Iterator
@@ -47,19 +47,19 @@ def verify(
 
 
 def verify_tampered(history: ChainHistory, alter: Callable[[dict[str, Any], Any], Any]) -> Verdict:
-    """The verdict through an endpoint that alters its answers."""
+    """Verify through an endpoint that alters its responses."""
     with tampering_proxy(history.driver.anvil.rpc_url, alter) as url:
         return verify(history, rpc_url=url)
 
 
 @contextmanager
 def endpoint(respond: Callable[[bytes], tuple[int, bytes]]) -> Iterator[str]:
-    """An HTTP server that answers a POST's body with status and bytes of its own."""
+    """Run an HTTP server that maps each POST body to a status and a response body."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             status, body = respond(self.rfile.read(int(self.headers["Content-Length"])))
-            # Who is answered may have hung up.
+            # The client may have disconnected.
             with suppress(OSError):
                 self.send_response(status)
                 self.send_header("Content-Length", str(len(body)))
@@ -67,7 +67,7 @@ def endpoint(respond: Callable[[bytes], tuple[int, bytes]]) -> Iterator[str]:
                 self.wfile.write(body)
 
         def log_message(self, *arguments: object) -> None:
-            """Say nothing."""
+            """Suppress request logging."""
 
     server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
     thread = Thread(target=server.serve_forever, args=(0.01,))
@@ -84,7 +84,7 @@ def endpoint(respond: Callable[[bytes], tuple[int, bytes]]) -> Iterator[str]:
 
 
 def code_changed(address: str, change: Callable[[bytearray], object]) -> Callable[[dict[str, Any], Any], Any]:
-    """An alteration of the code at one address."""
+    """Return an ``Alter`` function that changes the code at one address."""
 
     def alter(request: dict[str, Any], result: Any) -> Any:
         if request["method"] != "eth_getCode" or request["params"][0].lower() != address.lower():
@@ -205,11 +205,11 @@ def test_a_wrong_wire_is_named(history: ChainHistory, getter: str) -> None:
     assert wrong.found == "0x0000000000000000000000000000000000000007"
 
 
-# Lies that have to be consistent to be believed
+# Tampering that needs consistency checks to detect
 
 
 def log_changed(event: str, contract: abi.ContractName, change: Callable[[list[Any]], Any]) -> Any:
-    """An alteration of the data of the first log of one event."""
+    """Return an ``Alter`` function that changes the data of an event's first log."""
     entry = next(e for e in abi.load(contract).abi if e["type"] == "event" and e["name"] == event)
     signature = f"{event}({','.join(abi_type(each) for each in entry['inputs'])})"
     types = [abi_type(each) for each in entry["inputs"] if not each["indexed"]]
@@ -291,7 +291,7 @@ def test_an_unknown_task_a_wrong_chain_and_a_dead_endpoint_are_no_verdict(histor
 
 
 def is_not_ok(history: ChainHistory, alter: Callable[[dict[str, Any], Any], Any]) -> bool:
-    """Whether there is no verdict, with a sentence that a terminal can show, or a wrong fact."""
+    """Return whether verification finds a wrong fact, or fails with a printable error."""
     try:
         return not verify_tampered(history, alter).ok
     except NO_VERDICT_ERRORS as error:
@@ -362,7 +362,7 @@ def test_doubled_foreign_and_removed_logs_are_no_verdict(history: ChainHistory) 
 
 
 def test_stated_counts_are_not_followed(history: ChainHistory) -> None:
-    """Rounds and blocks are asked for by what was logged, not by what a view states."""
+    """Rounds and blocks are fetched according to the logs, not to counts that a view claims."""
     requests = 0
 
     def many_blocks(request: dict[str, Any], result: Any) -> Any:

@@ -1,4 +1,4 @@
-"""Who signed what: neither an endpoint nor a store can put words into a node's mouth."""
+"""Signature checks: neither an endpoint nor a store can forge a node's messages."""
 
 import json
 from collections.abc import Callable
@@ -22,12 +22,12 @@ from tests.chain.test_verify import PINNED, read_facts, verify
 
 
 def signers_file(driver: ChainDriver) -> str:
-    """A signers' file with the keys that the nodes have now."""
+    """Return a signers file with the nodes' current keys."""
     return "\n".join(f"{node} {derive_address(key)}" for node, key in driver.signing_keys.items())
 
 
 def replacing(replacements: dict[str, str]) -> Alter:
-    """An endpoint that puts other 0x words in place of these, wherever they stand."""
+    """Return an ``Alter`` function that replaces hex values everywhere in a result."""
 
     def alter(request: dict[str, Any], result: Any) -> Any:
         text = json.dumps(result)
@@ -51,9 +51,9 @@ def one_round(driver: ChainDriver) -> tuple[int, int]:
 
 
 def forge_replacements(driver: ChainDriver, task: int, number: int) -> dict[str, str]:
-    """What an endpoint replaces in its answers so that a round's first proposer proposed another adapter.
+    """Return the hex replacements that make a round's first proposer appear to propose another adapter.
 
-    All that follows is recomputed and stored: seal, commitments, contexts, the aggregate. It takes no key.
+    Seal, commitments, contexts and the aggregate are recomputed and stored. This needs no private key.
     """
     view = driver.view(task, number)
     events = [e.event for e in read_facts(driver, task).events]
@@ -181,7 +181,7 @@ def test_one_endpoint_of_several_cannot_hide_the_newest_blocks(
 
 
 def test_an_endpoint_from_before_the_deployment_gives_no_verdict(history: ChainHistory) -> None:
-    """As while it catches up; the others would have no contracts there, and the deployment file no fault."""
+    """A syncing endpoint has no contracts yet; the deployment file must not be blamed for that."""
     honest = history.driver.anvil.rpc_url
 
     def catching_up(request: dict[str, Any], result: Any) -> Any:

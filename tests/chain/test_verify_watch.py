@@ -89,7 +89,7 @@ def watching(driver: ChainDriver, webhook_url: str | None = None, **changes: Any
 
 
 def check(driver: ChainDriver, status: int = 200, **changes: Any) -> list[str]:
-    """Start a watcher for one check; the kinds of the alerts that it posts."""
+    """Run one check of a new watcher, and return the kinds of the alerts that it posts."""
     kinds = []
 
     def take(body: bytes) -> tuple[int, bytes]:
@@ -250,7 +250,7 @@ def test_a_lying_endpoint_takes_no_verdict_away(driver: ChainDriver, monkeypatch
         with tampering_proxy(honest, lie) as url:
             assert check(driver, rpc_urls=[url, *others]) == [kind], lie
         assert (signed(), metric("wrong", "endpoint")) == ([verdict], kind == "wrong")
-    # Alone it can make up reorganisations, but not until the disk is full.
+    # A single endpoint can fake reorganisations, but must not be able to fill the disk that way.
     monkeypatch.setattr(folder, "MAX_WITHDRAWN", 0)
     with tampering_proxy(honest, other_hash) as url:
         assert check(driver, rpc_urls=[url]) == ["outage"]
@@ -264,7 +264,7 @@ def test_a_broken_spec_that_nobody_signed_accuses_no_node(driver: ChainDriver) -
         wrong = find_wrong_fact(driver, facts := read_facts(driver, 2))
         assert (wrong.fact, wrong.suspect) == ("the task spec", suspect)
         driver.approve(2, driver.nodes[0])
-    # An endpoint can make up an approval, if it calls the node's key a wallet.
+    # An endpoint can forge an approval by declaring the node's key a wallet.
     approval = facts.events[-1].event
     assert isinstance(approval, Approved)
     forged = with_events(facts, len(facts.events) - 1, replace(approval, signature="0x"))

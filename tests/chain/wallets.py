@@ -1,4 +1,4 @@
-"""Contract wallets (ERC-1271) of the Solidity tests on a real chain: honest ones, and such as misbehave."""
+"""Deploys the ERC-1271 wallets of the Solidity tests, both honest and misbehaving, on Anvil."""
 
 import json
 import re
@@ -25,7 +25,7 @@ _SIGNATURE_BYTES = 65
 
 
 class WalletBehaviour(IntEnum):
-    """How a wallet answers, as in ``ContractSigner.sol``."""
+    """How a wallet responds to ``isValidSignature``, as in ``ContractSigner.sol``."""
 
     HONEST = 0
     BURN = 1
@@ -39,7 +39,7 @@ HOSTILE = (WalletBehaviour.BURN, WalletBehaviour.REVERT, WalletBehaviour.SHORT, 
 
 
 def deploy_wallet(anvil: Anvil, owner: str, behaviour: WalletBehaviour = WalletBehaviour.HONEST) -> str:
-    """The address of a new wallet, for which its owner's key signs. The chain must make blocks by itself."""
+    """Deploy a wallet for which ``owner`` signs, and return its address. Needs automatic mining."""
     account = anvil.rpc("eth_accounts")[0]
     data = "0x" + _creation_code() + encode(["address", "uint8"], [owner, int(behaviour)]).hex()
     sent = anvil.rpc("eth_sendTransaction", {"from": account, "data": data, "gas": hex(_GAS)})
@@ -52,7 +52,7 @@ def deploy_wallet(anvil: Anvil, owner: str, behaviour: WalletBehaviour = WalletB
 
 
 def recover_account(digest: str, signature: str) -> str | None:
-    """Whose key signed those 32 bytes; None where the signature is no key's."""
+    """Return the address that signed the digest, or None if the signature is not valid ECDSA."""
     raw = bytes.fromhex(signature[2:])
     if len(raw) != _SIGNATURE_BYTES:
         return None
@@ -65,7 +65,7 @@ def recover_account(digest: str, signature: str) -> str | None:
 
 @cache
 def _creation_code() -> str:
-    """Compiled with the pinned compiler: test contracts have no committed artifacts."""
+    """Compile the wallet with the pinned compiler; test contracts have no committed artifacts."""
     request = {
         "language": "Solidity",
         "sources": {name: {"content": text} for name, text in _sources().items()},
@@ -87,7 +87,7 @@ def _creation_code() -> str:
 
 
 def _sources() -> dict[str, str]:
-    """The wallet's source and all that it imports, by the compiler's names for them."""
+    """Return the wallet's source and its transitive imports, by source unit name."""
     found: dict[str, str] = {}
     waiting = [_SOURCE]
     while waiting:

@@ -103,9 +103,9 @@ class Script:
     """What the drawn nodes do in one round; the default is an honest round that becomes final."""
 
     adapters: Mapping[str, bytes] = field(default_factory=dict)
-    """Proposer → its adapter's file, where it is not the usual one."""
+    """Adapter files by proposer, overriding the default."""
     scores: Mapping[tuple[str, str], int] = field(default_factory=dict)
-    """(voter, proposer) → score, where it is not the usual one."""
+    """Scores by (voter, proposer), overriding the default."""
     silent_proposers: frozenset[str] = frozenset()
     unopened: frozenset[str] = frozenset()
     """Proposers whose seals nobody opens."""
@@ -115,12 +115,12 @@ class Script:
     """Voters that commit and never reveal."""
     silent_attesters: frozenset[str] = frozenset()
     attested: Mapping[str, str] = field(default_factory=dict)
-    """Voter → the digest it attests, where it is not the aggregate's."""
+    """The digest that a voter attests, if it differs from the aggregate's."""
     attested_score_micronats: int = 50_000
 
 
 def wait_until(condition: Callable[[], bool], what: str) -> None:
-    """Wait for a condition, but not for ever."""
+    """Wait for a condition, and fail after a timeout."""
     give_up = time.monotonic() + WAIT_TIMEOUT_S
     while not condition():
         assert time.monotonic() < give_up, f"waited {WAIT_TIMEOUT_S} s for {what}"
@@ -128,7 +128,7 @@ def wait_until(condition: Callable[[], bool], what: str) -> None:
 
 
 def default_adapter(node: str, round_number: int) -> bytes:
-    """A proposer's usual adapter: the same numbers for the same node and round."""
+    """Return a random adapter that is deterministic in the node and round."""
     random = np.random.default_rng([int(node, 16), round_number])
     tensors: dict[str, FloatArray] = {
         "layer.a": random.normal(size=(2, 3)).astype(np.float32),
@@ -138,7 +138,7 @@ def default_adapter(node: str, round_number: int) -> bytes:
 
 
 def default_score(voter: str, proposer: str) -> int:
-    """A voter's usual score of a proposal: a small improvement."""
+    """Return a voter's default score for a proposal: a small improvement."""
     return 10_000 + int.from_bytes(keccak(text=voter + proposer)[:2], "big")
 
 
@@ -148,7 +148,7 @@ def make_spec(initial_adapter_digest: str, name: str = "scripted", **changes: ob
 
 
 def write_key(file: Path, key: str) -> Path:
-    """A key file as the commands take it."""
+    """Write a private key file and return its path."""
     file.touch(mode=0o600)
     file.write_text(key)
     return file
@@ -229,7 +229,7 @@ class World:
     def signed(
         self, call: GovernanceCall, keys: Sequence[str] = COUNCIL_KEYS[:THRESHOLD]
     ) -> GovernanceActionFile:
-        """A new order that lasts a day, signed by these keys."""
+        """Return a new governance action that is valid for a day, signed with ``keys``."""
         expiry_unix_s = self.reader.head().timestamp_unix_s + 24 * 3600
         file = GovernanceActionFile(
             action=GovernanceAction.draft(call, self.deployment, expiry_unix_s=expiry_unix_s)
@@ -239,7 +239,7 @@ class World:
         return file
 
     def execute_action(self, call: GovernanceCall) -> Receipt:
-        """Have the council order something; it must succeed."""
+        """Sign and execute a governance action, which must succeed."""
         return self.send(ExecuteAction(self.signed(call)))
 
     def send(self, call: Call) -> Receipt:
@@ -249,14 +249,14 @@ class World:
         return receipt
 
     def broadcast(self, call: Call) -> SignedTransaction:
-        """Sign a call and hand it to the chain."""
+        """Sign a call and broadcast it."""
         lane = self.lane
         transaction = lane.sign(call, lane.next_nonce())
         lane.broadcast(transaction)
         return transaction
 
     def receipt(self, transaction: SignedTransaction) -> Receipt:
-        """The receipt of a transaction; waits until it is mined."""
+        """Wait until a transaction is mined, and return its receipt."""
         lane = self.lane
         wait_until(lambda: lane.receipt(transaction.hash) is not None, "the transaction to be mined")
         receipt = lane.receipt(transaction.hash)
@@ -352,7 +352,7 @@ class World:
         self.send(Advance(task))
 
     def propose_all(self, task: int, number: int, script: Script) -> None:
-        """Every drawn proposer proposes, the silent ones excepted."""
+        """Submit a proposal for every drawn proposer that is not silent."""
         view = self.views.round(task, number)
         for node in view.proposers:
             if node not in script.silent_proposers:
@@ -375,13 +375,13 @@ class World:
         self.send(RelayProposal(proposal, signature, opening.adapter_digest, opening.report_digest))
 
     def open_all(self, task: int, number: int, script: Script) -> None:
-        """Every seal is opened, the unopened ones excepted."""
+        """Open every seal, except those in ``script.unopened``."""
         for seal in self.views.round(task, number).seals:
             if seal.node not in script.unopened:
                 self.send(RelayOpening(self.openings[task, number, seal.node]))
 
     def reveals(self, task: int, number: int, script: Script) -> list[Reveal]:
-        """What every voter that takes part will reveal."""
+        """Return the participating voters' reveals."""
         view = self.views.round(task, number)
         return [
             Reveal(
@@ -399,20 +399,20 @@ class World:
         ]
 
     def commit_all(self, task: int, number: int, script: Script) -> None:
-        """Every drawn voter commits, the silent ones excepted."""
+        """Submit a commitment for every drawn voter that is not silent."""
         for reveal in self.reveals(task, number, script):
             commit = reveal.commit()
             signature = commit.sign(self.deployment.rounds_domain, self.nodes[reveal.node].key)
             self.send(RelayCommit(commit, signature))
 
     def reveal_all(self, task: int, number: int, script: Script) -> None:
-        """Every voter that committed reveals, the hiding ones excepted."""
+        """Reveal every commitment, except those of ``script.hiding_voters``."""
         for reveal in self.reveals(task, number, script):
             if reveal.node not in script.hiding_voters:
                 self.send(RelayReveal(reveal))
 
     def aggregate_of_accepted(self, task: int, number: int) -> bytes:
-        """The aggregate's file, from the stored adapters that the chain accepted."""
+        """Return the aggregate of the stored adapters that the chain accepted."""
         contributions, effects_micronats = [], []
         view = self.views.round(task, number)
         for proposal in view.proposals:
@@ -428,7 +428,7 @@ class World:
         return next_parent(spec, parent, weighted).data
 
     def attest_all(self, task: int, number: int, script: Script) -> None:
-        """Every drawn voter attests, the silent ones excepted; the aggregate is stored."""
+        """Store the aggregate, and submit an attestation for every drawn voter that is not silent."""
         view = self.views.round(task, number)
         data = self.aggregate_of_accepted(task, number)
         self.store(data)

@@ -9,6 +9,6 @@ from tests.faults.snapshot import Snapshot, initial_snapshot
 
 @pytest.fixture(scope="session")
 def initial(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Snapshot]:
-    """Nodes and task are ready; nobody approved the task yet."""
+    """Admitted nodes and a task that nobody has approved yet."""
     with initial_snapshot(tmp_path_factory.mktemp("compatibility"), None) as snapshot:
         yield snapshot

@@ -1,4 +1,4 @@
-"""`collegium demo`, with an awkward RPC provider between the chain and all its clients."""
+"""`collegium demo`, with a quirky RPC provider between the chain and all its clients."""
 
 from contextlib import ExitStack
 from functools import cache

@@ -1,4 +1,4 @@
-"""Hardhat's node in Anvil's place."""
+"""Hardhat's node as a replacement for Anvil."""
 
 import os
 import subprocess
@@ -21,12 +21,12 @@ class _Node(Anvil):
 
 
 class _HardhatChain(Chain):
-    """The same commands in its words."""
+    """Translates Anvil's RPC methods to Hardhat's."""
 
     def rpc(self, method: str, *parameters: Any) -> Any:
         match method:
             case "anvil_mine":
-                # Its own command for many blocks makes some up only when they are asked for, without parents.
+                # `hardhat_mine` creates some blocks lazily, without parent hashes.
                 return [self.rpc("evm_mine") for _ in range(int(parameters[0], 16))]
             case "anvil_dropAllTransactions":
                 return [self.rpc("hardhat_dropTransaction", each["hash"]) for each in self._pool()]
@@ -43,10 +43,10 @@ class _HardhatChain(Chain):
 
 @contextmanager
 def hardhat_chain(folder: Path) -> Iterator[Chain]:
-    """Start it, wait until it listens, and stop it at the end."""
+    """Start Hardhat's node, wait until it listens, and stop it on exit."""
     port, log = free_port(), folder / "hardhat.log"
     command = [FOLDER / "node_modules/.bin/hardhat", "node", "--hostname", "127.0.0.1", "--port", str(port)]
-    # Its own files stay in the test's folder; CI keeps it from asking questions and from reporting home.
+    # Keep Hardhat's files in the test's folder. CI=true disables its prompts and telemetry.
     own = dict.fromkeys(("XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_CACHE_HOME"), str(folder)) | {"CI": "true"}
     with log.open("w") as output:
         process = subprocess.Popen(

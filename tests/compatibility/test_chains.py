@@ -1,4 +1,4 @@
-"""A whole round behind providers with habits, and on Hardhat's node: hub, a node's view, verifier."""
+"""A whole round behind quirky RPC providers and on Hardhat, as seen by hub, node and verifier."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -28,7 +28,7 @@ PROVIDERS = {
 
 
 def play_a_round(snapshot: Snapshot, url: str) -> None:
-    # The chain's node itself is the second endpoint of the verifier, which holds the two against each other.
+    # The verifier uses the chain's node as a second endpoint, and compares the two.
     with snapshot.case("a provider", rpc_url=url) as hub:
         findings = check_provider(url, hub.deployment, for_hub=True)
         assert [each for each in findings if each.status == "failed"] == []

@@ -1,4 +1,4 @@
-"""Clocks that differ: a node keeps to the chain's, the SuperLink allows minutes, who is off is named."""
+"""Clock skew: nodes follow the chain's clock, the SuperLink tolerates minutes, and skew is reported."""
 
 import socket
 import time
@@ -22,7 +22,7 @@ from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.checks import DELIVERY_MARGIN_S, NodeChecks
 
 SLACK_S = 30
-"""For a slow machine, and for blocks that are sealed faster than seconds pass."""
+"""Tolerance for slow machines, and for blocks mined faster than one per second."""
 
 
 @pytest.mark.parametrize("ahead_s", [-3_600, -200, 200, 3_600])

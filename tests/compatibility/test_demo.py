@@ -1,4 +1,4 @@
-"""Everything, tiny: behind a provider with many habits and a dead proxy, with the artifacts in a bucket."""
+"""The tiny demo behind a quirky RPC provider and a dead HTTP proxy, with artifacts in an S3 bucket."""
 
 import json
 import os

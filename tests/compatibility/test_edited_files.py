@@ -1,4 +1,4 @@
-"""Files that went through an editor or a shell of another system are read, or refused with a sentence."""
+"""Files with foreign encodings or line endings are either read or rejected with a clear message."""
 
 import json
 from collections.abc import Callable
@@ -86,7 +86,7 @@ def test_a_wrong_line_of_the_settings_is_named(tmp_path: Path) -> None:
 
 
 def test_a_model_cache_that_cannot_be_written_gives_what_it_has(tmp_path: Path) -> None:
-    # Root writes where no mode lets it; nobody writes to a folder as to a file.
+    # File modes do not stop root, so make the lock file unwritable by making it a folder.
     (tmp_path / ".lock").mkdir()
     (tmp_path / "12").mkdir()
     there, missing = (f"hub:some/{name}@{'0' * 40}" for name in ("model", "other"))

@@ -1,4 +1,4 @@
-"""A node and a hospital by their own commands, at a real hub, in other people's folders and users."""
+"""The node and hospital commands against a real hub, with unusual folders and separate Unix users."""
 
 import json
 import os
@@ -40,14 +40,14 @@ pytestmark = pytest.mark.timeout(2400)
 
 @dataclass
 class Consortium:
-    """Chain, API, SuperLink and proxy; the worker works when it is told to."""
+    """Chain, API, SuperLink and proxy. The worker runs only when it is stepped."""
 
     hub: Hub
     rig: FlowerRig
     url: str
 
     def invite(self, network: str, file: Path) -> Path:
-        """As it may come from a machine with Windows."""
+        """Write an invite as Windows might save it: UTF-16 with CRLF."""
         assert self.rig.tls is not None
         self.hub.clock.unix_s = int(time.time())
         secret = self.hub.request("POST", "/v1/enrolments/invites", {"network": network, "group": 9}).json()[
@@ -70,7 +70,7 @@ class Consortium:
         return done
 
     def admit(self, enrolment: int) -> dict[str, str]:
-        """The statement of the node that is admitted now."""
+        """Admit an enrolled node and return its statement."""
         approval = self.hub.request("POST", f"/v1/enrolments/{enrolment}/approval").json()
         self.execute_action(approval["action"])
         statement: dict[str, str] = approval["enrolment"]["statement"]
@@ -98,7 +98,7 @@ def consortium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]
 
 @dataclass
 class Terminal:
-    """Where somebody types ``collegium …``."""
+    """Runs ``collegium`` commands as subprocesses."""
 
     logs: Path
     prefix: Sequence[str] = ()
@@ -245,7 +245,7 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
     register_node(consortium.rig.client_home, statement["node"], statement["flower_key"])
     running = at_node.start("node", "start")
 
-    # The policy names the folder where the records were, and none are held out.
+    # The policy still names the records' old folder, and there are no held-out records.
     output = at_site.collegium("hospital", "doctor", exit_code=1)
     assert "FAILED policy" in output
     assert "FAILED records for voting" in output
@@ -280,7 +280,7 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
     assert "ok     trial round" in at_site.collegium("hospital", "doctor")
     assert "ok     nord: ready" in at_node.collegium(*approve)
 
-    # What passes, works.
+    # A setup that passes the checks can really train.
     terminal.run(
         *(*COMMAND, "train", "--network", carried / "node" / "node.toml", "--out", carried / "round"),
         *("--spec", tmp_path / "task" / "task.json", "--parent", tmp_path / "task" / "adapter.safetensors"),
@@ -310,9 +310,9 @@ def test_from_an_invite_to_a_round_in_folders_that_were_carried(
 
 @pytest.fixture
 def machine(terminal: Terminal) -> Iterator[Terminal]:
-    """Root's terminal where /etc and /var/lib are copies, and every user can read this Python."""
+    """A root terminal with private /etc and /var/lib, in which every user can read this Python."""
     if os.geteuid() != 0:
-        pytest.skip("only root makes users")
+        pytest.skip("creating users needs root")
     python = Path(sys.base_prefix).resolve()
     closed = next((each for each in reversed(python.parents) if not each.stat().st_mode & 1), None)
     with tempfile.TemporaryDirectory() as scratch:

@@ -1,4 +1,4 @@
-"""The chain of the fault suite: Anvil, sealing blocks when told to, and going back to a moment before."""
+"""The fault suite's chain: Anvil with manual mining, snapshots and reorganisations."""
 
 import gzip
 from collections.abc import Iterator
@@ -19,39 +19,39 @@ _ORDER = ("--order", "fifo")
 
 @dataclass
 class Chain:
-    """Anvil with a lasting connection; with its own sealing off, a block is made when ``seal`` says so."""
+    """Anvil with a persistent connection. With automatic mining off, only ``seal`` mines blocks."""
 
     anvil: Anvil
     _client: httpx.Client = field(default_factory=lambda: httpx.Client(timeout=CHAIN_DEADLINE_S))
     _saved: int = 0
 
     def rpc(self, method: str, *parameters: object) -> Any:
-        """One JSON-RPC call."""
+        """Make a JSON-RPC call and return its result."""
         body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": list(parameters)}
         response = self._client.post(self.anvil.rpc_url, json=body).json()
         assert "error" not in response, response
         return response["result"]
 
     def head(self) -> int:
-        """The newest block's number."""
+        """Return the latest block number."""
         return int(self.rpc("eth_blockNumber"), 16)
 
     def seal(self, blocks: int = 1) -> None:
-        """Make blocks of what is waiting."""
+        """Mine blocks with the pending transactions."""
         self.rpc("anvil_mine", hex(blocks))
 
     def waiting(self) -> int:
-        """How many transactions wait for a block."""
+        """Return the number of transactions in the pool."""
         status = self.rpc("txpool_status")
         return int(status["pending"], 16) + int(status["queued"], 16)
 
     @property
     def outsider(self) -> str:
-        """An account with gas that is not the hub's."""
+        """A funded account that does not belong to the hub."""
         return to_checksum_address(self.rpc("eth_accounts")[0])
 
     def send(self, address: str, data: bytes) -> None:
-        """The outsider calls a contract, past the hub, and the call gets a block."""
+        """Send a transaction from ``outsider``, bypassing the hub, and mine it."""
         sent = self.rpc(
             "eth_sendTransaction", {"from": self.outsider, "to": address, "data": "0x" + data.hex()}
         )
@@ -63,7 +63,7 @@ class Chain:
         self.rpc("anvil_reorg", depth, [])
 
     def call(self, address: str, data: bytes) -> bytes:
-        """What a contract's view answers."""
+        """Return the result of an ``eth_call``."""
         return bytes.fromhex(self.rpc("eth_call", {"to": address, "data": "0x" + data.hex()}, "latest")[2:])
 
     def transactions(self, first_block: int) -> list[tuple[dict[str, Any], dict[str, Any]]]:
@@ -78,21 +78,21 @@ class Chain:
         return found
 
     def save(self, folder: Path) -> Path:
-        """The state as Anvil itself writes it: all but what waits for a block."""
+        """Dump Anvil's state to a file. Pending transactions are not included."""
         self._saved += 1
         state = folder / f"chain-{self._saved}.json"
         state.write_bytes(gzip.decompress(bytes.fromhex(self.rpc("anvil_dumpState")[2:])))
         return state
 
     def mark(self) -> str:
-        """A moment to which ``revert_to`` can go."""
+        """Take a snapshot for ``revert_to``."""
         return str(self.rpc("evm_snapshot"))
 
     def revert_to(self, mark: str) -> str:
-        """Undo what happened since a moment; the mark that takes the place of that one."""
+        """Revert to a snapshot, and return a new mark for the same state."""
         self.rpc("anvil_dropAllTransactions")
         assert self.rpc("evm_revert", mark)
-        # Going back uses a snapshot up.
+        # Reverting consumes the snapshot.
         return self.mark()
 
 
@@ -109,9 +109,9 @@ class KillableChain(Chain):
         return self._folder / "anvil.log"
 
     def kill(self) -> None:
-        """Kill the node; nobody answers at its address."""
+        """Kill the node."""
         if self._process.poll() is not None:
-            return  # a case that failed left it so, and the next ones need not fail with it
+            return  # already killed by a failed case; later cases need not fail too
         # Anvil's command only starts the binary.
         processes = psutil.Process(self._process.pid).children(recursive=True)
         for process in processes:
@@ -126,7 +126,7 @@ class KillableChain(Chain):
         self._process, _ = start_anvil(self._log, *from_state(state), port=port)
 
     def mark(self) -> str:
-        """A saved state."""
+        """Save the state to a file."""
         return str(self.save(self._folder))
 
     def revert_to(self, mark: str) -> str:
@@ -137,13 +137,13 @@ class KillableChain(Chain):
 
 
 def from_state(state: Path) -> tuple[str, ...]:
-    """Anvil's arguments, to go on from a saved state."""
+    """Return Anvil's arguments for resuming from a saved state."""
     return (*_ORDER, "--no-mining", "--load-state", str(state))
 
 
 @contextmanager
 def snapshot_chain(folder: Path) -> Iterator[Chain]:
-    """A chain that goes back by its snapshots, which is quick."""
+    """Yield a chain that reverts through EVM snapshots, which is fast."""
     with running_anvil(folder / "anvil.log", *_ORDER) as anvil:
         yield Chain(anvil)
 

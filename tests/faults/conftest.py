@@ -1,4 +1,4 @@
-"""One chain for each kind of database, and scenes of it at each phase of a round."""
+"""Fixtures for the fault suite: one chain per database backend, and a snapshot at each round phase."""
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -19,7 +19,7 @@ ON_SQLITE = pytest.mark.parametrize("initial", ["sqlite"], indirect=True)
 def initial_for(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Callable[[str], Snapshot]]:
-    """The beginning on a kind of database; each is made once, however the tests take turns with them."""
+    """A factory of initial snapshots by database backend; each is built once per session."""
     with ExitStack() as stack:
 
         @cache
@@ -32,13 +32,13 @@ def initial_for(
 
 @pytest.fixture(scope="session", params=["sqlite", "postgresql"])
 def initial(request: pytest.FixtureRequest, initial_for: Callable[[str], Snapshot]) -> Snapshot:
-    """Nodes and task are ready; nobody approved the task yet."""
+    """Admitted nodes and a task that nobody has approved yet."""
     return initial_for(request.param)
 
 
 @pytest.fixture(scope="session", params=PHASES)
 def snapshot(request: pytest.FixtureRequest, initial: Snapshot) -> Iterator[Snapshot]:
-    """The round is in a phase, and nobody has sent anything in it yet."""
+    """A round at the start of each phase, before any message of that phase."""
     with initial.at(request.param) as snapshot:
         yield snapshot
 
@@ -52,7 +52,7 @@ def two_networks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Snapshot]
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """A test of one case takes seconds, and minutes where others have the processor."""
+    """Mark the tests as ``fault``, with a timeout that allows for a busy machine."""
     for item in items:
         if item.path.parent != Path(__file__).parent:
             continue
@@ -63,7 +63,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Say how many cases were tried; a test tries as many as a round has steps."""
+    """Print how many cases of each fault ran; one test may run a case for every step of a round."""
     if not cases:
         return
     terminalreporter.section("faults")

@@ -1,7 +1,4 @@
-"""A consortium on real Flower daemons: API and worker are processes, the worker starts the coordinators.
-
-The training alone is a double.
-"""
+"""A consortium on real Flower daemons, with API and worker as processes. Only training is faked."""
 
 import json
 import sys
@@ -26,7 +23,7 @@ ROUND_DEADLINE_S = 600.0
 JOB_S = 1.0
 """How long a node trains or evaluates."""
 TICK_S = 0.2
-"""A round here is made of processes that take seconds to start: whoever looks more often slows it down."""
+"""The polling interval. Processes here take seconds to start, and faster polling slows them down."""
 INNER_DOUBLE = REPOSITORY / "tests/support/inner_double.py"
 
 
@@ -42,7 +39,7 @@ class Consortium:
         self.rig.start_node(network.name, self.node_folder(network) / "node.toml")
 
     def node_folder(self, network: Network) -> Path:
-        """What a network's node has on disk."""
+        """Return the folder of a network's node."""
         return self.rig.folder / "nodes" / network.name
 
     def jobs(self, network: Network) -> list[str]:
@@ -51,14 +48,14 @@ class Consortium:
         return [json.loads(line)["job"] for line in file.read_text().splitlines()] if file.exists() else []
 
     def revive(self) -> None:
-        """Start again what has ended, as those who run it would."""
+        """Restart the nodes that have exited, as their operators would."""
         for network in NODES:
             if self.rig.has_ended(network.name):
                 self.rig.kill(network.name)
                 self.start_node(network)
 
     def play(self, until: Callable[[], object]) -> None:
-        """Play until something is so."""
+        """Play the round until a condition holds."""
 
         def poll() -> object:
             self.revive()
@@ -67,22 +64,22 @@ class Consortium:
         self.hub.play(poll, ROUND_DEADLINE_S)
 
     def is_up(self) -> bool:
-        """Whether a coordinator runs, and every node can answer it."""
+        """Return whether a coordinator and every node's message handler are running."""
         return bool(self.rig.coordinator_pids()) and all(
             self.rig.message_handler_pids(each.name) for each in NODES
         )
 
     def wait(self, until: Callable[[], object]) -> None:
-        """Wait until something is so, while the chain stands still."""
+        """Wait for a condition without mining blocks."""
         eventually(lambda: self.revive() or until(), ROUND_DEADLINE_S, TICK_S)
 
 
 @contextmanager
 def consortium(snapshot: Snapshot, name: str) -> Iterator[Consortium]:
-    """A case with everything running."""
+    """Start a fault case with hub, Flower daemons and nodes running."""
     settings = {
         "COLLEGIUM_FLOWER_HOME": str(snapshot.folder / "flower"),
-        # Each look is a command of two seconds of CPU.
+        # Each status poll runs a command that costs two seconds of CPU time.
         "COLLEGIUM_FLOWER_FOLLOW_EVERY_S": "5",
         "COLLEGIUM_POLL_S": str(TICK_S),
     }
@@ -101,7 +98,7 @@ def consortium(snapshot: Snapshot, name: str) -> Iterator[Consortium]:
 
 
 def coordinator_environment(hub: Hub) -> dict[str, str]:
-    """What a coordinator needs to know."""
+    """Issue a coordinator token, and return the coordinator's environment variables."""
     (hub.folder / "rig").mkdir()
     token_file = hub.folder / "coordinator-token"
     token_file.touch(mode=0o600)
@@ -123,7 +120,7 @@ def write_connection(home: Path, rig: FlowerRig) -> None:
 
 
 def write_node(deployed: Consortium, network: Network) -> None:
-    """A node's key and settings."""
+    """Write a node's key and settings."""
     folder = deployed.node_folder(network)
     folder.mkdir(parents=True)
     key_file = folder / "node.key"

@@ -1,7 +1,6 @@
-"""A hub on a real chain whose worker lives and dies as a test wants, and the nodes that play a round with it.
+"""A hub on a real chain whose processes can be killed, and scripted nodes that play a round with it.
 
-The worker is a process; the API is one where a test wants it to die, and answers within the test's process
-otherwise. Blocks are sealed by the test.
+The worker is a subprocess. The API runs in-process unless a test needs to kill it. The test mines the blocks.
 """
 
 import json
@@ -42,18 +41,18 @@ ROUND = f"/v1/tasks/{TASK}/rounds/1"
 PHASES = ("requested", "training", "opening", "committing", "revealing", "attesting")
 CLOSED = ("final", "rejected", "aborted")
 CASE_DEADLINE_S = 240.0
-"""A step takes seconds; another program may have the processor for itself for minutes."""
+"""Generous, because a step that takes seconds can take minutes on a busy machine."""
 DEEPEST_REORGANISATION = 14
-"""Deeper than any in a test, and than what the hub takes for final."""
+"""Deeper than any test's reorganisation, and than the hub's confirmation depth."""
 FOREVER_UNIX_S = 1 << 40
 TICK_S = 0.02
 RESEND_AFTER_S = 1.0
-"""After how long a node asks again, where it may."""
+"""The delay after which a node resends a message, in tests that enable resending."""
 REBROADCAST_S = 5
-"""How long the hub leaves to the chain what it has sent."""
+"""The delay after which the hub rebroadcasts a transaction."""
 _RETRY = (409, 503, 507)
 _PROCESSES = multiprocessing.get_context("forkserver")
-# All that a child would import, pytest too: a child imports its parent's main module.
+# Preload everything a child imports, including pytest: a child imports its parent's main module.
 _PROCESSES.set_forkserver_preload(
     [
         "pytest",
@@ -70,11 +69,11 @@ _PROCESSES.set_forkserver_preload(
 
 
 class RetryLaterError(Exception):
-    """The hub cannot take something now."""
+    """The hub cannot handle the request now."""
 
 
 def eventually(poll: Callable[[], Any], deadline_s: float = CASE_DEADLINE_S, every_s: float = TICK_S) -> Any:
-    """What ``poll`` finds, before a deadline."""
+    """Poll until the result is truthy and return it; fail at the deadline."""
     give_up_s = time.monotonic() + deadline_s
     while not (found := poll()):
         assert time.monotonic() < give_up_s, "it did not happen in time"
@@ -91,7 +90,7 @@ class Hub:
     folder: Path
     token: str
     resend_after_s: float | None = None
-    """After how long a node repeats a message that is not on chain; None: it trusts the hub, and never."""
+    """The delay after which a node resends a message that is not on chain; None for never."""
     clock_offset_s: Any = field(default_factory=lambda: _PROCESSES.Value("q", 0))
     worker: Any = None
     deaths: int = 0
@@ -100,20 +99,20 @@ class Hub:
     """A phase in which the nodes send nothing."""
     networks: Sequence[Network] = NETWORKS
     plays_nodes: bool = True
-    """Whether the test sends what nodes would in a round; otherwise it sends their approvals alone."""
+    """Whether the test sends the nodes' round messages; otherwise it sends only their approvals."""
     nodes_open: bool = False
-    """Whether nodes send their openings; otherwise all depends on those that the hub holds."""
+    """Whether nodes send their own openings, rather than relying on those that the hub holds."""
     next_kill_point: KillPoint | None = None
-    """When the worker that follows a killed one dies."""
+    """The kill point of each replacement worker."""
     tick_s: float = TICK_S
-    """How long the test waits between two looks; each costs a core a hundredth of a second."""
+    """The polling interval; each poll costs about 10 ms of CPU time."""
     rpc_timeout_s: float | None = None
-    """How long the worker waits for an answer of the chain; None: as long as in life."""
+    """The worker's RPC timeout; None for the production default."""
     api_process: Any = None
     api_deaths: int = 0
     """How many processes of the API were killed."""
     next_api_kill_point: Callable[[], KillPoint | None] = lambda: None
-    """When the process of the API that follows a killed one dies."""
+    """Returns the kill point of each replacement API process."""
     _api_clock_offset_s: Any = field(default_factory=lambda: _PROCESSES.Value("q", 0))
     _api: httpx.Client | None = None
     _round_at: Block | None = None
@@ -133,7 +132,7 @@ class Hub:
 
     @property
     def api(self) -> httpx.Client:
-        """The API to ask: within this process, unless ``start_api`` was called before."""
+        """An API client: in-process, unless ``start_api`` was called first."""
         if self._api is None:
             with mock.patch.dict(os.environ, self.environment):
                 app = create_app_from_environment()
@@ -149,8 +148,8 @@ class Hub:
     # --- processes
 
     def start_worker(self, kill_point: KillPoint | None = None) -> None:
-        """Start a worker, which may be told when to die."""
-        # A test may look into it before the process has got so far.
+        """Start a worker, optionally with a kill point."""
+        # A test may read the log before the process has created it.
         (self.folder / "worker.log").touch()
         self.worker = _PROCESSES.Process(
             target=run_worker,
@@ -160,7 +159,7 @@ class Hub:
         self.worker.start()
 
     def worker_died(self) -> bool:
-        """Whether the worker was killed; any other end is an error."""
+        """Return whether the worker was killed. Fails if it crashed in any other way."""
         if self.worker.exitcode in (None, 0):
             return False
         assert self.worker.exitcode == -signal.SIGKILL, (self.folder / "worker.log").read_text()
@@ -172,7 +171,7 @@ class Hub:
         self.worker.join()
 
     def stop_worker(self) -> None:
-        """Stop the worker in order; one that was to die may do so at its last commit."""
+        """Stop the worker gracefully. It may still reach its kill point at its last commit."""
         self.worker.terminate()
         self.worker.join(CASE_DEADLINE_S)
         if self.worker_died():
@@ -185,12 +184,12 @@ class Hub:
         return len(self.journal("commits"))
 
     def journal(self, name: str) -> list[str]:
-        """The steps that processes of this hub made: ``commits``, ``api-commits``, ``api-file``."""
+        """Return the steps in a journal: ``commits``, ``api-commits`` or ``api-files``."""
         journal = self.folder / name
         return journal.read_text().splitlines() if journal.exists() else []
 
     def start_api(self, kill_point: KillPoint | None = None) -> None:
-        """Answer in a process of its own, which may be told when to die; returns when it answers."""
+        """Start the API as a subprocess, optionally with a kill point, and wait until it responds."""
         if self._api is None:
             port = free_port()
             client = httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=CASE_DEADLINE_S)
@@ -206,12 +205,12 @@ class Hub:
         eventually(self._api_responds)
 
     def revive_api(self) -> bool:
-        """Start the API again if it was killed; whether it was."""
+        """Restart the API if it was killed, and return whether it was."""
         if self.api_process is None or self.api_process.is_alive():
             return False
         assert self.api_process.exitcode == -signal.SIGKILL, (self.folder / "api.log").read_text()
         self.api_deaths += 1
-        # The claims that the dead process left behind are not waited for.
+        # Skip ahead to when the dead process's idempotency claims expire.
         self._api_clock_offset_s.value += CLAIM_TIMEOUT_S
         self.start_api(self.next_api_kill_point())
         return True
@@ -229,7 +228,7 @@ class Hub:
             return False
 
     def close(self) -> None:
-        """End everything."""
+        """Kill the processes and release all resources."""
         for process in (self.worker, self.api_process):
             if process is not None and process.exitcode is None:
                 process.kill()
@@ -238,13 +237,13 @@ class Hub:
 
     @property
     def sent(self) -> int:
-        """How many messages of nodes the hub has taken."""
+        """The number of node messages that the hub has accepted."""
         return len(self._sent_s)
 
     # --- the API
 
     def request(self, method: str, path: str, **arguments: Any) -> httpx.Response:
-        """A request. Raises Later when it was not answered, or cannot be now."""
+        """Send a request. Raises RetryLaterError on a transport error or a retryable status."""
         try:
             response = self.api.request(method, path, **arguments)
         except httpx.TransportError as error:
@@ -254,13 +253,13 @@ class Hub:
         return response
 
     def get(self, path: str) -> Any:
-        """A resource."""
+        """GET a resource, which must exist."""
         response = self.api.get(path)
         assert response.is_success, response.text
         return response.json()
 
     def post(self, path: str, body: dict[str, Any]) -> Any:
-        """Post what must be taken; the answer. Repeated under the same key where the API may die."""
+        """POST and return the response, which must be a success. A killable API gets an idempotency key."""
         headers = {}
         if self.api_process is not None:
             headers["Idempotency-Key"] = sha256_digest(json.dumps([path, body]).encode())
@@ -271,21 +270,21 @@ class Hub:
         return response.json()
 
     def try_post(self, path: str, body: dict[str, Any]) -> bool:
-        """Post what may have to wait; whether it was taken."""
+        """POST, and return whether the hub accepted it now."""
         with suppress(RetryLaterError):
             self.post(path, body)
             return True
         return False
 
     def put(self, data: bytes) -> str:
-        """Store an artifact; its digest. Raises Later."""
+        """Upload an artifact and return its digest. Raises RetryLaterError."""
         digest = sha256_digest(data)
         response = self.request("PUT", f"/v1/artifacts/{digest}", content=data)
         assert response.is_success, response.text
         return digest
 
     def artifact(self, digest: str) -> bytes:
-        """A stored artifact, read once. Raises Later."""
+        """Download an artifact, with caching. Raises RetryLaterError."""
         if digest not in self._artifacts:
             response = self.request("GET", f"/v1/artifacts/{digest}")
             assert response.is_success, response.text
@@ -293,7 +292,7 @@ class Hub:
         return self._artifacts[digest]
 
     def round(self) -> dict[str, Any] | None:
-        """The first round, once it is requested; asked for once after each block. Raises Later."""
+        """Return the first round, or None before it is requested; cached per block. Raises RetryLaterError."""
         block = self._last_block()
         if block is not None and block == self._round_at:
             return self._round
@@ -303,7 +302,7 @@ class Hub:
         return self._round
 
     def phase(self) -> str:
-        """The first round's phase; empty when the hub cannot say."""
+        """Return the first round's phase, or "" if the hub is unavailable."""
         try:
             state = self.round()
         except RetryLaterError:
@@ -313,7 +312,7 @@ class Hub:
     # --- the nodes
 
     def act(self) -> None:
-        """Every node sends what it owes now, if the hub can take it."""
+        """Send every node message that is due, if the hub can accept it."""
         with suppress(RetryLaterError):
             self._act()
 
@@ -378,10 +377,10 @@ class Hub:
     # --- a whole round
 
     def tick(self, read: int | None = None) -> None:
-        """The nodes act, and what waits for a block gets one, once the worker has read the one before.
+        """Let the nodes act, and mine pending transactions once the worker has indexed the head.
 
-        A chain that lost blocks gets others: the worker waits until it is as high as it was.
-        ``read`` is the hub's last block when the caller looked at it.
+        If the chain lost blocks, mine replacements: the worker waits until it regains its former height.
+        ``read`` is the hub's last indexed block as the caller saw it.
         """
         self.act()
         head, read = self.chain.head(), self.last_block() if read is None else read
@@ -397,32 +396,32 @@ class Hub:
         return False
 
     def play(self, until: Callable[[], Any], deadline_s: float = CASE_DEADLINE_S) -> None:
-        """Play until something is so; a worker that was killed is followed by another."""
+        """Play until a condition holds, restarting killed processes."""
 
         def poll() -> Any:
             if self.worker_died():
                 self.deaths += 1
                 self.start_worker(self.next_kill_point)
             self.revive_api()
-            # No block is sealed before ``until`` has seen the last: Opening may take only one.
+            # Mine no block before ``until`` has seen the last one: Opening may last only one block.
             read = self.last_block()
             return until() or self.tick(read)
 
         eventually(poll, deadline_s, self.tick_s)
 
     def pass_time(self, seconds: int) -> None:
-        """Let the worker's clock go on by so much."""
+        """Advance the worker's clock."""
         self.clock_offset_s.value += seconds
 
     def play_to_the_end(self) -> None:
-        """Play until the round is closed, all is deep in the chain, and the hub has read it."""
+        """Play until the round is closed and all transactions are confirmed and indexed."""
         self.play(lambda: self.phase() in CLOSED)
         self.chain.seal(DEEPEST_REORGANISATION)
         self.play(lambda: not self.chain.waiting() and self.is_up_to_date() and self.is_outbox_empty())
         self.stop_worker()
 
     def is_outbox_empty(self) -> bool:
-        """Whether everything that was recorded for the chain has come to its end."""
+        """Return whether the outbox has no queued intents and no open slots."""
         with suppress(DatabaseUnavailableError), self.database.read() as unit:
             return not unit[OutboxRepository].has_queued() and not unit[OutboxRepository].open_slots()
         return False
@@ -432,7 +431,7 @@ class Hub:
         return self.last_block() == self.chain.head()
 
     def last_block(self) -> int:
-        """The last block that the hub has read; -1 for none, or when it cannot say."""
+        """Return the hub's last indexed block, or -1 if there is none or the database is unavailable."""
         block = self._last_block()
         return -1 if block is None else block.number
 
@@ -443,7 +442,7 @@ class Hub:
 
 
 def compute_aggregate(hub: Hub, state: dict[str, Any]) -> bytes:
-    """The aggregate's file, computed from the accepted adapters that the hub has."""
+    """Compute the aggregate from the accepted adapters in the hub's store."""
     accepted = [
         Contribution(
             each["node"], each["adapter_digest"], MANIFEST.decode(hub.artifact(each["adapter_digest"]))

@@ -1,7 +1,6 @@
-"""Worker and API in processes of their own that can be killed at any step, and whose clocks a test can move.
+"""Worker and API subprocesses that can be killed at any step, with clocks that a test can move.
 
-They run in children of multiprocessing's fork server: everything is imported already, so that a life costs
-little.
+They are children of multiprocessing's fork server, which has imported everything, so restarts are cheap.
 """
 
 import os
@@ -31,9 +30,9 @@ from orchestrator.worker import loop as worker
 
 _WRITE = re.compile(r"\s*(?:INSERT INTO|UPDATE|DELETE FROM)\s+\"?(\w+)", re.IGNORECASE)
 _NOT_COUNTED = re.compile("lease|rpc_endpoint_health")
-"""A worker renews its lease and looks at the chain's nodes as time passes; those are no steps of a round."""
+"""Tables written on a timer (lease renewals, RPC health checks), which are not steps of a round."""
 MAX_BACKOFF_S = 0.1
-"""Of a worker whose turn failed. In life it is longer; a test has more failures than time."""
+"""The worker's maximum backoff after a failure; much shorter than in production."""
 _READ_ONLY_CALLS = re.compile(
     "[lf]?stat(vfs)?|fspath|scandir|listdir|getpid|urandom|fileno|isatty|tell|seek|read.*"
 )
@@ -44,9 +43,9 @@ Step = Literal["commit", "file"]
 
 @dataclass(frozen=True)
 class KillPoint:
-    """The step at which a process kills itself, counted from its start, and on which side of it.
+    """The step, counted from process start, before or after which a process kills itself.
 
-    A step is a transaction that changes something, or a call of the artifact store to the file system.
+    A step is a database transaction that writes, or a file system call of the artifact store.
     """
 
     number: int
@@ -55,7 +54,7 @@ class KillPoint:
 
 
 class Steps:
-    """Counts the steps of one kind, writes them into a journal, and dies at the one that it was told."""
+    """Counts and journals the steps of one kind, and kills the process at its kill point."""
 
     def __init__(self, step: Step, kill_point: KillPoint | None, journal: Path) -> None:
         self._step = step
@@ -65,7 +64,7 @@ class Steps:
         self._lock = threading.Lock()
 
     def before(self) -> int:
-        """A step begins; its number."""
+        """Begin a step and return its number."""
         with self._lock:
             self._count += 1
             number = self._count
@@ -73,7 +72,7 @@ class Steps:
         return number
 
     def after(self, number: int, what: str) -> None:
-        """A step is done."""
+        """Finish a step."""
         with self._journal.open("a") as journal:
             journal.write(what + "\n")
         self._reach(number, "after")
@@ -84,7 +83,7 @@ class Steps:
 
 
 class _Transaction(threading.local):
-    """What the present transaction of a thread has changed."""
+    """The tables that a thread's current transaction has written."""
 
     def __init__(self) -> None:
         self.tables: set[str] = set()
@@ -93,14 +92,14 @@ class _Transaction(threading.local):
 
 
 class Commits:
-    """Takes every transaction that changes something for a step."""
+    """Counts every writing transaction as a step."""
 
     def __init__(self, steps: Steps) -> None:
         self._steps = steps
         self._transaction = _Transaction()
 
     def watch(self) -> None:
-        """Look at every database that this process opens."""
+        """Hook into every database that this process opens."""
         event.listen(Engine, "before_cursor_execute", self._note)
         event.listen(Engine, "rollback", self._forget)
         event.listen(Engine, "commit", self._before)
@@ -128,13 +127,13 @@ class Commits:
 
 
 class FileCalls:
-    """Takes every call of the artifact store to the file system for a step."""
+    """Counts every file system call of the artifact store as a step."""
 
     def __init__(self, steps: Steps) -> None:
         self._steps = steps
 
     def watch(self) -> None:
-        """Look at every upload."""
+        """Hook into every upload."""
         for name in ("put", "append"):
             setattr(FolderArtifactStore, name, self._watched(getattr(FolderArtifactStore, name)))
 
@@ -160,7 +159,7 @@ class FileCalls:
 def _concerns_files(function: Any) -> bool:
     owner = getattr(function, "__self__", None)
     is_call = getattr(function, "__module__", None) in ("posix", "fcntl") or isinstance(owner, FileIO)
-    # What only asks changes nothing.
+    # Read-only calls are not steps.
     return (is_call or function is open) and not _READ_ONLY_CALLS.fullmatch(function.__name__)
 
 
@@ -171,9 +170,9 @@ def run_worker(
     clock_offset_s: "Synchronized[int]",
     rpc_timeout_s: float | None,
 ) -> None:
-    """Work until SIGTERM or the death; the log and the journal of commits go into the folder.
+    """Run the worker until SIGTERM or the kill point, with its log and journal in ``folder``.
 
-    ``rpc_timeout_s``: how long the chain may take for an answer; None: as long as in life.
+    ``rpc_timeout_s`` overrides the production RPC timeout.
     """
     _redirect_output(folder / "worker.log")
     move_clock(clock_offset_s)
@@ -192,7 +191,7 @@ def serve_api(
     clock_offset_s: "Synchronized[int]",
     port: int,
 ) -> None:
-    """Serve until SIGTERM or the death; the log and the journals go into the folder."""
+    """Serve the API until SIGTERM or the kill point, with its log and journals in ``folder``."""
     _redirect_output(folder / "api.log")
     move_clock(clock_offset_s)
     Commits(Steps("commit", kill_point, folder / "api-commits")).watch()
@@ -217,7 +216,7 @@ def _redirect_output(log_file: Path) -> None:
 
 
 def move_clock(offset_s: "Synchronized[int]") -> None:
-    """Let this process's clock show the machine's time and an offset that others may change."""
+    """Patch this process's ``SystemClock`` to add an offset that other processes can change."""
 
     def now_unix_s(_: SystemClock) -> int:
         return int(time.time()) + offset_s.value

@@ -1,4 +1,4 @@
-"""Scenes: a chain and a database at a certain moment; every case of a fault starts from a copy of one."""
+"""Snapshots of a chain and a hub database. Every fault case starts from a copy of one."""
 
 import shutil
 import sqlite3
@@ -48,7 +48,7 @@ from tests.support.orchestrator_rig import (
 from tests.support.postgresql import PostgresqlServer
 
 PHASE_S = 20_000
-"""Longer than any reorganisation or jump of a clock in a test takes the chain."""
+"""Longer than any reorganisation or clock jump in a test advances the chain's time."""
 PROPOSERS = 3
 THRESHOLD = 2
 _PROJECTION = [table.name for table in PROJECTION_TABLES]
@@ -58,13 +58,13 @@ cases: Counter[str] = Counter()
 
 
 class Databases:
-    """SQLite files or PostgreSQL databases that are copied from one another."""
+    """Creates, copies and drops SQLite files or PostgreSQL databases."""
 
     def __init__(self, server: PostgresqlServer | None) -> None:
         self._server = server
 
     def new(self, folder: Path) -> str:
-        """A migrated database's URL."""
+        """Create a migrated database and return its URL."""
         url = f"sqlite:///{folder}/hub.sqlite3"
         if self._server is not None:
             url = self._server.url(self._server.create_database())
@@ -72,7 +72,7 @@ class Databases:
         return url
 
     def copy(self, url: str, folder: Path) -> str:
-        """A copy, for a database that nobody writes to now."""
+        """Copy a database that nobody is writing to, and return the copy's URL."""
         source = make_url(url).database
         assert source is not None
         if self._server is None:
@@ -107,7 +107,7 @@ class Snapshot:
     token: str
     mark: str
     first_block: int
-    """The block after the one at which the nodes were ready."""
+    """The first block after the setup."""
     phase: str = PHASES[0]
     networks: Sequence[Network] = NETWORKS
     _copies: int = 0
@@ -122,9 +122,9 @@ class Snapshot:
         second_rpc_url: str | None = None,
         **environment: str,
     ) -> Iterator[Hub]:
-        """A hub at that moment, without a worker; counted under the fault's name.
+        """Yield a hub on a copy of this snapshot, without a worker, and count the case under ``name``.
 
-        ``rpc_url`` takes the place of the chain's for the hub; ``environment`` has more of its settings.
+        ``rpc_url`` overrides the hub's RPC endpoint; ``environment`` adds settings.
         """
         cases[name] += 1
         self._copies += 1
@@ -146,11 +146,11 @@ class Snapshot:
         finally:
             hub.close()
             self.databases.drop(url)
-        # Kept when a case fails, for whoever looks into it.
+        # Not reached when a case fails, so that its files remain for debugging.
         shutil.rmtree(folder)
 
     def saved(self, folder: Path) -> Path:
-        """The chain at that moment, as a file for another node."""
+        """Dump the snapshot's chain to a file from which another node can start."""
         self._rewind()
         return self.chain.save(folder)
 
@@ -159,7 +159,7 @@ class Snapshot:
 
     @contextmanager
     def at(self, phase: str) -> Iterator["Snapshot"]:
-        """The same scene when the round has reached a phase."""
+        """Play the round up to a phase, and yield a snapshot of that moment."""
         self._copies += 1
         folder = self.folder / f"{phase}-{self._copies}"
         folder.mkdir()
@@ -190,7 +190,7 @@ class Snapshot:
             self.databases.drop(url)
 
     def assert_consistent(self, hub: Hub) -> None:
-        """After any fault: the round is final, nothing is lost or doubled, the projection is the chain's."""
+        """Assert that the round is final, nothing is lost or duplicated, and the projection is right."""
         state = hub.get(ROUND)
         assert state["phase"] == "final"
         assert len(state["proposals"]) == len(state["proposers"]) == min(PROPOSERS, len(self.networks))
@@ -208,7 +208,7 @@ class Snapshot:
             for transaction, receipt in self.chain.transactions(self.first_block)
             if receipt["status"] == "0x1"
         )
-        # One out of each phase; what else is sent is different each time.
+        # One `advance` per phase; every other transaction is unique.
         assert succeeded.pop(advance) == len(PHASES)
         assert set(succeeded.values()) == {1}
         state, task = hub.get(ROUND), hub.get(f"/v1/tasks/{TASK}")
@@ -216,16 +216,16 @@ class Snapshot:
         for group in range(1, len(self.networks) + 1):
             on_chain = hub.views.read(int, "Rounds", "pointsOf", TASK, group)
             assert task["points"].get(str(group), 0) == earned.get(group, 0) == on_chain
-        # Of two seats each has one score, and that earns nothing.
+        # With two seats each proposal has a single score, which earns no points.
         assert (sum(earned.values()) > 0) == (len(self.networks) > 2)
         assert task["rounds_requested"] == task["rounds_played"] == 1
 
     def assert_projection_rebuilds(self, hub: Hub) -> None:
-        """The projection is that of a hub that reads the chain from its first block, table by table."""
+        """Assert that every projection table equals one rebuilt from the first block."""
         folder = hub.folder / "rebuilt"
         folder.mkdir()
         url = new_database(folder)
-        # From the chain itself, whatever the hub was told.
+        # Read from the chain directly, whichever endpoints the hub uses.
         settings = {"database_url": url, "rpc_url": self.chain.anvil.rpc_url, "second_rpc_url": None}
         _index(hub.settings.model_copy(update=settings))
         found, rebuilt = all_rows(hub.settings.database_url), all_rows(url)
@@ -234,7 +234,7 @@ class Snapshot:
 
 
 def _index(settings: Settings) -> None:
-    """Read the chain into a database, and do nothing else that a worker would."""
+    """Index the chain into a database, without the worker's other jobs."""
     worker = build_worker(settings)
     assert worker.lease is not None
     assert worker.lease.hold()
@@ -243,13 +243,13 @@ def _index(settings: Settings) -> None:
 
 
 def _play_to_opening(hub: Hub) -> None:
-    """No worker may see the phase begin: it would send the openings that it holds at once."""
+    """Reach Opening with no worker running, which would send the held openings immediately."""
     hub.start_worker()
     hub.play(lambda: hub.phase() == "training")
     hub.stop_worker()
     while hub.phase() == "training":
         hub.act()
-        # What the worker before has sent would end the wait at once, before this one can be stopped in order.
+        # A transaction from the previous worker would end the wait before this one can stop gracefully.
         if not hub.chain.waiting():
             hub.start_worker()
             eventually(hub.chain.waiting)
@@ -267,7 +267,7 @@ def initial_snapshot(
     networks: Sequence[Network] = NETWORKS,
     pool: int = 0,
 ) -> Iterator[Snapshot]:
-    """A hub with nodes that are admitted, and a task that nobody approved yet; with a pool it has money."""
+    """Yield a hub with admitted nodes and an unapproved task, which is funded if ``pool`` is set."""
     with running_chain(folder) as chain:
         anvil = chain.anvil
         key = _write_key(folder / "relayer", anvil)
@@ -316,7 +316,7 @@ def _make_ready(hub: Hub, pool: int) -> None:
     if treasury := hub.deployment.treasury:
         chain.send(hub.views.read(str, "Treasury", "token"), calldata("TestToken", "approve", treasury, pool))
         chain.send(treasury, calldata("Treasury", "fund", TASK, pool))
-    # What stands so far is deeper than any reorganisation that follows.
+    # Bury the setup deeper than any later reorganisation.
     chain.seal(DEEPEST_REORGANISATION)
     _index(hub.settings)
 
@@ -337,7 +337,7 @@ def one_round_task(hub: Hub, spec: TaskSpec) -> CreateTask:
 
 
 def execute(hub: Hub, call: GovernanceCall) -> None:
-    """The council signs an order, and it is sent past the hub."""
+    """Sign a governance action and send it directly to the chain, bypassing the hub."""
     file = GovernanceActionFile(
         action=GovernanceAction.draft(call, hub.deployment, expiry_unix_s=SystemClock().now_unix_s() + DAY_S)
     )

@@ -1,4 +1,4 @@
-"""Others have the processors: a round over real Flower daemons gets slower, and nobody misses it."""
+"""Under heavy CPU load, a round over real Flower daemons slows down, but no node misses it."""
 
 import os
 import subprocess
@@ -13,13 +13,13 @@ from tests.faults.snapshot import Snapshot
 
 RUNNABLE_PER_CORE = 20
 TIMEOUT_S = 1200
-"""Of the test. The load ends by itself then, should the test be killed; no sooner, or waiting would do."""
+"""The test's timeout. The load stops then if the test was killed; stopping sooner would let waiting pass."""
 _COMPUTE = f"import time\nend_s = time.monotonic() + {TIMEOUT_S}\nwhile time.monotonic() < end_s: pass"
 
 
 @contextmanager
 def load() -> Iterator[None]:
-    """So many processes for each core that only compute."""
+    """Run ``RUNNABLE_PER_CORE`` busy loops per core."""
     count = RUNNABLE_PER_CORE * len(os.sched_getaffinity(0))
     processes = [subprocess.Popen([sys.executable, "-ISc", _COMPUTE]) for _ in range(count)]
     try:

@@ -1,4 +1,4 @@
-"""Clocks of the hub that jump, at each phase, and stay wrong: deadlines are the chain's."""
+"""The hub's clock jumps in each phase and stays wrong; deadlines follow the chain's clock."""
 
 import pytest
 
@@ -14,7 +14,7 @@ HOUR_S, DAY_S = 3_600, 86_400
 @pytest.mark.parametrize("jump_s", [-3_650 * DAY_S, -HOUR_S, HOUR_S, 60 * DAY_S])
 def test_a_clock_that_jumps(snapshot: Snapshot, jump_s: int, monkeypatch: pytest.MonkeyPatch) -> None:
     with snapshot.case(f"clock that jumps, {snapshot.phase}") as hub:
-        # So that the API's clock, in this process, is put right at the end.
+        # Register the original so that monkeypatch restores the in-process API's clock.
         monkeypatch.setattr(SystemClock, "now_unix_s", SystemClock.now_unix_s)
         move_clock(hub.clock_offset_s)
         hub.start_worker()

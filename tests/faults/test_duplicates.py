@@ -1,4 +1,4 @@
-"""Node messages that are delivered again and again, one after the other and at the same time."""
+"""Duplicate node messages, delivered sequentially and concurrently."""
 
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
@@ -30,7 +30,7 @@ def test_copies_at_the_same_time(snapshot: Snapshot) -> None:
             body = BY_ADDRESS[node].proposal(hub.domain, state)
             deliver = partial(hub.api.post, f"{ROUND}/proposals", json=body)
             responses = [each.result() for each in [threads.submit(deliver) for _ in range(COPIES)]]
-            # Two that find nothing at the same moment: one records it, the other is told to ask again.
+            # In a race, one request records the message and the other is told to retry.
             assert {response.status_code for response in responses} <= {202, 409}
             assert (
                 len({response.json()["intent"] for response in responses if response.status_code == 202}) == 1

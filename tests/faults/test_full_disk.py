@@ -1,4 +1,4 @@
-"""A disk on which nothing can be written any more, and then can: no file may grow, as when it is full."""
+"""A temporarily full disk, simulated with a file size limit."""
 
 import resource
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ NOTHING_BYTES = 1
 
 @contextmanager
 def full_disk(process: int = 0) -> Iterator[None]:
-    """Let a process (0: this one) write no file beyond its first byte; Python then sees an error."""
+    """Make a process (0: this one) fail to write beyond the first byte of any file."""
     before = resource.prlimit(process, resource.RLIMIT_FSIZE)
     resource.prlimit(process, resource.RLIMIT_FSIZE, (NOTHING_BYTES, before[1]))
     try:

@@ -1,6 +1,6 @@
-"""kill -9 of the API: at every transaction that it commits, at every step of an upload, in mid-body.
+"""SIGKILL of the API at every commit, at every step of an upload, and in the middle of a request body.
 
-Whoever got no answer asks again, with the same ``Idempotency-Key``.
+A client that gets no response retries with the same ``Idempotency-Key``.
 """
 
 import itertools
@@ -36,7 +36,7 @@ ON_BOTH_SIDES = pytest.mark.parametrize("side", SIDES)
 
 
 def retry_until_done(hub: Hub, attempt: Callable[[], Any]) -> Any:
-    """What the API answers in the end, however often it dies before."""
+    """Retry a request, restarting the API as needed, and return the result."""
 
     def poll() -> Any:
         hub.revive_api()
@@ -48,7 +48,7 @@ def retry_until_done(hub: Hub, attempt: Callable[[], Any]) -> Any:
 
 
 def play_on(snapshot: Snapshot, hub: Hub) -> None:
-    """The rest of the round."""
+    """Play the rest of the round and check the result."""
     hub.start_worker()
     hub.play_to_the_end()
     assert hub.deaths == 0
@@ -66,7 +66,7 @@ def start(snapshot: Snapshot, hub: Hub, kill_point: KillPoint | None = None) -> 
 
 @pytest.fixture(scope="session")
 def commits(snapshot: Snapshot) -> int:
-    """How many commits the API makes from here to the next phase when nobody disturbs it."""
+    """The number of commits that an undisturbed API makes until the next phase."""
     with snapshot.case("undisturbed") as hub:
         start(snapshot, hub)
         hub.play(lambda: hub.phase() not in ("", snapshot.phase))
@@ -92,7 +92,7 @@ def test_an_api_killed_at_any_commit(snapshot: Snapshot, commits: int, side: Sid
 @pytest.mark.timeout(1200)
 def test_an_api_whose_every_life_ends_early(initial: Snapshot) -> None:
     with initial.case("kill -9 of the API in each life, at its first, second or third commit") as hub:
-        # A request has three: its claim, its effect and its answer. Each life begins with a claim.
+        # A request makes three commits: claim, effect and response. Each restart begins with a claim.
         deaths = itertools.cycle(KillPoint(number, side) for number in (1, 2, 3) for side in SIDES)
         hub.next_api_kill_point = lambda: next(deaths)
         hub.start_api(next(deaths))
@@ -105,7 +105,7 @@ def test_an_api_whose_every_life_ends_early(initial: Snapshot) -> None:
 
 
 def admit(hub: Hub, group: int) -> str:
-    """An admission is drafted, and signed by one member after the other; the order's digest."""
+    """Draft an admission, sign it member by member, and return the action's digest."""
     node = derive_address(keccak(group))
     action = hub.post("/v1/nodes", {"node": node, "signer": node, "group": group, "name": f"new-{group}"})
     for key in COUNCIL_KEYS[:THRESHOLD]:
@@ -127,7 +127,7 @@ def test_an_order_whose_answer_was_lost_is_carried_out_once(initial: Snapshot, s
         commits = len(hub.journal("api-commits"))
         assert commits >= 9
         for number in range(1, commits + 1):
-            cases[f"kill -9 of the API {side} a commit of an order"] += 1
+            cases[f"kill -9 of the API {side} a commit of a governance action"] += 1
             hub.kill_api()
             hub.start_api(KillPoint(number, side))
             attempt = partial(admit, hub, len(NETWORKS) + 1 + number)
@@ -149,7 +149,7 @@ def upload_at_once(hub: Hub, data: bytes) -> None:
 
 
 def upload_in_chunks(hub: Hub, data: bytes) -> None:
-    """Put an artifact in pieces, from where it stands."""
+    """Upload an artifact in chunks, resuming at the server's offset."""
     path = f"/v1/artifacts/{sha256_digest(data)}"
     response = hub.request("PUT", path, headers={"Content-Range": f"bytes */{len(data)}"})
     while not response.json()["complete"]:
@@ -169,7 +169,7 @@ def new_artifact(size_bytes: int = ARTIFACT_BYTES) -> bytes:
 
 
 def assert_complete_or_absent(hub: Hub, data: bytes) -> None:
-    """An artifact is stored with all its bytes, or not at all."""
+    """Assert that an artifact is stored completely or not at all."""
     stored = retry_until_done(hub, lambda: hub.request("GET", f"/v1/artifacts/{sha256_digest(data)}"))
     assert stored.status_code in (200, 404)
     assert stored.status_code == 404 or stored.content == data

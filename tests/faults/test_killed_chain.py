@@ -1,6 +1,6 @@
-"""The chain's node is killed in each phase and started again from what it had saved.
+"""The chain's node is killed in each phase and restarted from a saved state.
 
-What waited for a block is gone then, and what was not saved yet: blocks that the hub has read.
+This loses pending transactions, and unsaved blocks that the hub has already indexed.
 """
 
 from collections.abc import Iterator
@@ -17,14 +17,14 @@ LOST_BLOCKS = (1, 2, 3)
 
 @pytest.fixture(scope="module")
 def initial(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Snapshot]:
-    """Nodes and task are ready, on a chain that can be killed."""
+    """Admitted nodes and a task, on a chain that can be killed."""
     with initial_snapshot(tmp_path_factory.mktemp("faults-chain"), None, killable_chain) as snapshot:
         yield snapshot
 
 
 @pytest.fixture(scope="module", params=PHASES)
 def snapshot(request: pytest.FixtureRequest, initial: Snapshot) -> Iterator[Snapshot]:
-    """The round is in a phase, and nobody has sent anything in it yet."""
+    """A round at the start of each phase, before any message of that phase."""
     with initial.at(request.param) as snapshot:
         yield snapshot
 
@@ -35,7 +35,7 @@ def as_killable(snapshot: Snapshot) -> KillableChain:
 
 
 def finish(snapshot: Snapshot, hub: Hub) -> None:
-    """Play on, after the time in which the hub sends nothing again."""
+    """Skip the rebroadcast delay, finish the round, and check the result."""
     hub.pass_time(REBROADCAST_S)
     hub.play_to_the_end()
     assert hub.deaths == 0

@@ -1,6 +1,4 @@
-"""Coordinator, SuperLink, SuperNode and what answers its messages are killed in each phase of a round over
-real Flower daemons.
-"""
+"""Coordinator, SuperLink, SuperNode and message handler are killed in each phase, on real Flower daemons."""
 
 import os
 import signal
@@ -29,7 +27,7 @@ def kill_supernode(deployed: Consortium) -> None:
 
 
 def kill_message_handler(deployed: Consortium) -> None:
-    # The one that is at a message, if there is one now.
+    # The last process is the one handling a message, if there is any.
     os.kill(deployed.rig.message_handler_pids(NODES[0].name)[-1], signal.SIGKILL)
 
 
@@ -60,7 +58,7 @@ def test_a_daemon_killed_in_each_phase(two_networks: Snapshot, victim: str) -> N
         assert hub.deaths == hub.api_deaths == 0
         two_networks.assert_consistent(hub)
         for network in NODES:
-            # A node whose work was killed with it does it again; nobody does what it has an answer for.
+            # A node repeats work that was killed, but never work whose reply it has stored.
             again = int(victim in AT_THE_NODE and network == NODES[0])
             jobs = deployed.jobs(network)
             assert 1 <= jobs.count("train") <= 1 + again

@@ -13,7 +13,7 @@ from tests.faults.snapshot import PHASE_S, Snapshot, initial_snapshot
 
 CRASH_LOOP_DEADLINE_S = 900.0
 MAX_RUNS = 3
-"""For a commit that a run did not get to."""
+"""Attempts to reach a given commit, since runs differ in their number of commits."""
 
 
 @pytest.mark.timeout(1200)
@@ -59,7 +59,7 @@ def test_workers_that_die_at_their_first_commit_pay_everybody_once(tmp_path: Pat
 
 @pytest.fixture(scope="session")
 def commits(snapshot: Snapshot) -> int:
-    """How many commits a worker makes from here to the next phase when nobody disturbs it."""
+    """The number of commits that an undisturbed worker makes until the next phase."""
     with snapshot.case("undisturbed") as hub:
         hub.start_worker()
         hub.play(lambda: hub.phase() not in ("", snapshot.phase))
@@ -80,9 +80,9 @@ def test_a_worker_killed_at_any_commit(
 
 
 def _dies_at(number: int, side: Literal["before", "after"], snapshot: Snapshot) -> bool:
-    """Kill the worker at this commit; whether a run got so far.
+    """Kill the worker at this commit, and return whether any run reached it.
 
-    What comes together shares a commit, so a run may take fewer of them than the undisturbed one took.
+    Simultaneous changes share a commit, so a run may make fewer commits than the undisturbed one.
     """
     for _ in range(MAX_RUNS):
         with snapshot.case(f"kill -9 {side} a commit, {snapshot.phase}") as hub:

@@ -1,4 +1,4 @@
-"""PostgreSQL that ends its connections, or dies, in each phase of a round; a database from a backup."""
+"""PostgreSQL drops its connections or crashes in each phase; a database is restored from a backup."""
 
 from dataclasses import replace
 from pathlib import Path
@@ -30,7 +30,7 @@ def test_connections_that_end_again_and_again(snapshot: Snapshot, postgresql: Po
 
 
 def test_a_server_that_dies_in_each_phase(postgresql: PostgresqlServer, tmp_path: Path) -> None:
-    """``postgresql`` says whether there is a server to run; the one that dies is another."""
+    """The ``postgresql`` fixture only skips the test if PostgreSQL is missing; a separate server is killed."""
     with (
         running_postgresql() as server,
         initial_snapshot(tmp_path, server) as initial,

@@ -23,7 +23,7 @@ SECOND_TASK = TASK + 1
 @pytest.mark.parametrize("phase", PHASES)
 @pytest.mark.parametrize("depth", range(1, 11))
 def test_a_reorganisation(initial: Snapshot, depth: int, phase: str) -> None:
-    # From the beginning each time: a reorganisation past the moment to which a scene goes back ends it.
+    # Always start from the initial snapshot: a reorganisation past a snapshot invalidates it.
     with initial.case(f"reorganisation, {phase}", resend_after_s=RESEND_AFTER_S) as hub:
         initial.chain.seal(DEEPEST_REORGANISATION)
         hub.start_worker()
@@ -45,7 +45,7 @@ def approvals(hub: Hub) -> list[str] | None:
 
 @ON_SQLITE
 def test_an_approval_comes_back_into_a_block_before_its_task(initial: Snapshot) -> None:
-    """An outsider sends the council's order, the hub relays the approval: nothing holds their order."""
+    """An outsider creates the task and the hub relays the approval, so no nonce orders the two."""
     chain, spec = initial.chain, task_spec("another-task")
     with initial.case("reorganisation, an approval before its task") as hub:
         chain.seal(DEEPEST_REORGANISATION)

@@ -1,7 +1,7 @@
-"""A chain's node that does not answer, answers nonsense, does what it is asked and does not say so, or lags.
+"""RPC endpoints that hang, return garbage, lose responses or lag.
 
-Every request that the hub makes of the chain fails when it is first made, in all of a round. A second node
-takes the place of one that lags, is gone, or belongs to another chain.
+Throughout a round, every RPC request of the hub fails on its first attempt. A second endpoint replaces one
+that lags, is down, or serves another chain.
 """
 
 import json
@@ -23,7 +23,7 @@ from tests.faults.snapshot import Snapshot
 ROUND_DEADLINE_S = 600.0
 FAILING = {"eth_sendRawTransaction", "eth_getTransactionReceipt", "eth_getBlockByNumber"}
 TIMEOUT_S = 0.3
-"""For answers that never come: the hub's own patience is longer than a test's."""
+"""The RPC timeout when responses never arrive; the production value is too long for a test."""
 
 NOWHERE = "http://127.0.0.1:9"
 
@@ -51,19 +51,19 @@ def test_every_request_fails_once(initial: Snapshot, fault: Fault) -> None:
 
 @contextmanager
 def another_node(folder: Path, state: Path | None) -> Iterator[Anvil]:
-    """A node that has the chain as it was saved, or another chain altogether."""
+    """Run a node from a saved state, or with another chain id if ``state`` is None."""
     arguments = ("--chain-id", "1234") if state is None else from_state(state)
     with running_anvil(folder / "another-anvil.log", *arguments) as anvil:
         yield anvil
 
 
 def warnings(hub: Hub) -> str:
-    """What the hub tells its operator about the chain's nodes."""
+    """Return the warnings of ``/readyz`` as JSON text."""
     return json.dumps(hub.api.get("/readyz").json()["warnings"])
 
 
 def finish(snapshot: Snapshot, hub: Hub) -> None:
-    """Play on, after the time in which the hub sends nothing again."""
+    """Skip the rebroadcast delay, finish the round, and check the result."""
     hub.pass_time(REBROADCAST_S)
     hub.play_to_the_end()
     assert hub.deaths == 0
@@ -112,7 +112,7 @@ def test_the_second_node_tells_another_story(snapshot: Snapshot, tmp_path: Path)
         snapshot.case(f"RPC: the second node lies, {snapshot.phase}", second_rpc_url=liar.rpc_url) as hub,
     ):
         hub.start_worker()
-        # Both are deep enough for the block after the present one to be final, and not the same.
+        # Both chains grow until the next block is final, and they disagree about it.
         liar.rpc("evm_increaseTime", 1)
         liar.mine(DEEPEST_REORGANISATION)
         snapshot.chain.seal(DEEPEST_REORGANISATION)

@@ -1,4 +1,4 @@
-"""All attackers at a running copy at the same time."""
+"""Runs several attackers concurrently against a running demo."""
 
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +13,7 @@ ALL_ATTACKERS = (*OVER_HTTP, hospital)
 
 
 def attack(target: Target, attackers: Iterable[ModuleType], times: int) -> AttemptLog:
-    """What they tried, each ``times`` over."""
+    """Run each attacker ``times`` times, and return the log of attempts."""
     log = AttemptLog()
     with ThreadPoolExecutor() as executor:
         for attacking in [executor.submit(each.attack, target, log, times) for each in attackers]:

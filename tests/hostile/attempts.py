@@ -1,4 +1,4 @@
-"""What attackers tried on a running copy, and whether it was refused."""
+"""A log of attack attempts and whether each was refused."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -10,7 +10,7 @@ import httpx
 
 @dataclass(frozen=True)
 class Attempt:
-    """One try: by whom, of what, and what came of it."""
+    """One attack attempt and its outcome."""
 
     attacker: str
     what: str
@@ -20,24 +20,24 @@ class Attempt:
 
 @dataclass
 class AttemptLog:
-    """All that was tried; several attackers may write at the same time."""
+    """All attempts. Several attackers may append concurrently."""
 
     attempts: list[Attempt] = field(default_factory=list)
 
     def record(self, attacker: str, what: str, *, refused: bool, outcome: object) -> None:
-        """Write down one attempt."""
+        """Record an attempt."""
         self.attempts.append(Attempt(attacker, what, refused, str(outcome)[:200]))
 
     def record_response(
         self, attacker: str, what: str, response: httpx.Response, *, allowed: bool = False
     ) -> None:
-        """Write down a request: what is not allowed must be refused, and nothing may break the hub."""
+        """Record a request. It counts as refused if it got a 4xx, or was ``allowed`` and succeeded."""
         refused = response.is_client_error or (allowed and response.is_success)
         self.record(attacker, what, refused=refused, outcome=f"{response.status_code} {response.text}")
 
     @contextmanager
     def closed_connection_counts_as_refusal(self, attacker: str, what: str) -> Iterator[None]:
-        """A connection that the hub closes is a refusal too."""
+        """Record a transport error as a refused attempt."""
         try:
             yield
         except httpx.TransportError as error:
@@ -45,11 +45,11 @@ class AttemptLog:
 
     @property
     def succeeded(self) -> list[Attempt]:
-        """What should have been refused and was not."""
+        """The attempts that should have been refused but were not."""
         return [attempt for attempt in self.attempts if not attempt.refused]
 
     def lines(self) -> list[str]:
-        """For users: a line for each attacker."""
+        """Return one summary line per attacker."""
         total = Counter(attempt.attacker for attempt in self.attempts)
         refused = Counter(attempt.attacker for attempt in self.attempts if attempt.refused)
         return [

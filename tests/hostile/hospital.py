@@ -1,4 +1,4 @@
-"""A hospital with a valid kit of its network's federation that is after its neighbours."""
+"""Attacker: a hospital with a valid startup kit that targets the other hospitals of its network."""
 
 import json
 import subprocess
@@ -21,9 +21,9 @@ _WORK_S = 300.0
 
 
 def attack(target: Target, log: AttemptLog, _times: int) -> None:
-    """All messages that NVFlare knows, to a neighbour, the server and their processes of a running job.
+    """Send every NVFlare message to a neighbour, the server, and their job processes.
 
-    Once: the jobs of one round give no time for more.
+    Runs only once, because the jobs of one round leave no time for more.
     """
     network, job = _running_job(target)
     federation = target.layout.federation(network)
@@ -48,7 +48,7 @@ def attack(target: Target, log: AttemptLog, _times: int) -> None:
 
 
 def _running_job(target: Target) -> tuple[str, str]:
-    """A network that is at work on a round, and the number of its job."""
+    """Wait for a running job, and return its network and id."""
     kits = {name: Kit.load(target.layout.network(name) / ADMIN_KIT) for name in NETWORK_NAMES}
     sessions = {name: new_secure_session(kit.name, str(kit.folder)) for name, kit in kits.items()}
     give_up_s = time.monotonic() + _WORK_S

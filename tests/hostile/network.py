@@ -1,4 +1,4 @@
-"""A network of the consortium that is after the others, with its node's keys and its operator's rights."""
+"""Attacker: a member network that uses its node's keys and operator rights against the others."""
 
 import time
 from collections.abc import Iterator
@@ -15,12 +15,12 @@ from tier_global.keys import SigningKey
 NAME = "hostile network"
 ADDRESS = "127.0.0.68"
 SELF_SERVICE_OPERATIONS = frozenset({"get_current_token", "revoke_current_token", "create_ticket"})
-"""They say nothing about others; the second would end the attack."""
+"""Skipped: they reveal nothing about others, and revoking the token would end the attack."""
 SECRET_SITE = "ward that nobody else may know of"
 
 
 def attack(target: Target, log: AttemptLog, times: int) -> None:
-    """Acts for another network, reads what only that may read, and has the hub pay without end."""
+    """Try to act for another network, read its private data, and waste the relayer's gas."""
     victim = target.node(VICTIM).address
     with target.operator(VICTIM) as operator:
         sites = {"sites": [{"name": SECRET_SITE}]}
@@ -48,7 +48,7 @@ def attack(target: Target, log: AttemptLog, times: int) -> None:
 
 
 def _no_op_messages(target: Target) -> Iterator[tuple[str, dict[str, object]]]:
-    """Its own messages, well signed, which would cost the relayer gas and change nothing."""
+    """Yield validly signed messages that would cost the relayer gas and change nothing."""
     domain = Deployment.parse(target.layout.deployment.read_bytes()).registry_domain
     key, node = target.key(HOSTILE), target.node(HOSTILE).address
     late = {"nonce": 0, "expiry_unix_s": int(time.time()) + 3_600}
@@ -60,7 +60,7 @@ def _signed(message: Approval | Revocation | Rotation, domain: Domain, key: Sign
 
 
 def _forged(target: Target, victim: str) -> Iterator[tuple[str, dict[str, object]]]:
-    """Messages in the victim's name and an order in the council's, signed with the attacker's key."""
+    """Yield messages in the victim's and the council's name, signed with the attacker's key."""
     deployment = Deployment.parse(target.layout.deployment.read_bytes())
     key, other = target.key(HOSTILE), target.node(HOSTILE).address
     late = {"nonce": 0, "expiry_unix_s": int(time.time()) + 3_600}

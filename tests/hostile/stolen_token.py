@@ -1,4 +1,4 @@
-"""A thief who found the token with the fewest rights: an auditor's that may read the metrics alone."""
+"""Attacker: the holder of a stolen least-privilege token, which may only read the metrics."""
 
 from orchestrator.web.access import permissions
 from tests.hostile.attempts import AttemptLog
@@ -10,7 +10,7 @@ ALLOWED_OPERATION = "get_metrics"
 
 
 def attack(target: Target, log: AttemptLog, times: int) -> None:
-    """Every operation, and every right that a token could be talked into."""
+    """Call every operation with the stolen token."""
     token_request = {"name": "scraper", "role": "auditor", "operations": [ALLOWED_OPERATION], "ttl_s": 3_600}
     with target.admin() as admin:
         token = admin.post("/v1/tokens", json=token_request).raise_for_status().json()["secret"]

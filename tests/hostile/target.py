@@ -1,4 +1,4 @@
-"""A running copy of the whole, as its attackers and its members see it."""
+"""The target of the attacks: a running demo, with clients for its members and attackers."""
 
 import json
 import sqlite3
@@ -25,13 +25,13 @@ from tier_global.node.config import NodeConfig
 
 TIMEOUT_S = 60.0
 HOSTILE, VICTIM = NETWORK_NAMES[-1], NETWORK_NAMES[0]
-"""The network that attacks, and the one whose things it is after."""
+"""The attacking network and its victim."""
 _DESCRIPTION = REPOSITORY / "docs/openapi.json"
 
 
 @dataclass(frozen=True)
 class ResourceUsage:
-    """What the hub holds and has paid."""
+    """The hub's memory, database rows and gas spent."""
 
     memory_mb: float
     rows: int
@@ -45,15 +45,15 @@ class ResourceUsage:
 
 @dataclass(frozen=True)
 class Target:
-    """A run of the demo that goes on meanwhile."""
+    """A demo that runs in the background."""
 
     layout: RunLayout
     hub_url: str
     output: str
-    """What the demo had printed by then."""
+    """The demo's output up to the time when the hub was ready."""
 
     def client(self, token: str | None = None, address: str = "127.0.0.1") -> httpx.Client:
-        """Somebody's client, from one of this machine's own addresses."""
+        """Return a client that connects from the given loopback address."""
         return httpx.Client(
             base_url=self.hub_url,
             timeout=TIMEOUT_S,
@@ -79,12 +79,12 @@ class Target:
         return SigningKey((self.layout.network(network) / "node.key").read_text().strip())
 
     def operations(self) -> list[Operation]:
-        """Every operation of the hub, aimed at what belongs to the victim."""
+        """Return every API operation, with path parameters that point at the victim."""
         places = {"node": self.node(VICTIM).address, "digest": "0x" + "00" * 32}
         return operations(json.loads(_DESCRIPTION.read_bytes()), places)
 
     def resource_usage(self) -> ResourceUsage:
-        """What the hub's process holds, what its database keeps, and what it has paid for relaying."""
+        """Measure the hub's memory, database rows and relayed gas."""
         with sqlite3.connect(f"file:{self.layout.database}?mode=ro", uri=True, timeout=TIMEOUT_S) as database:
             tables = [
                 name for (name,) in database.execute("select name from sqlite_master where type='table'")

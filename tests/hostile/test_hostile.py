@@ -1,7 +1,7 @@
-"""A running copy with a stranger, a thief of a token, a hostile network and a hostile hospital at it.
+"""A running demo under attack by an unauthenticated client, a token thief, a network and a hospital.
 
-None reads what is not its own, none keeps a round from ending, nothing that they send breaks the hub. What
-they tried, and what it cost the hub, is printed. ``tests/e2e`` has the short form.
+No attacker may read others' data, stop a round or break the hub. The attempts and their cost to the hub are
+printed. ``tests/e2e`` has a shorter version.
 """
 
 import json
@@ -18,7 +18,7 @@ from tests.hostile.target import running_demo, wait_for_hub
 
 TIMES = 3
 MAX_MEMORY_MB, MAX_ROWS, MAX_GAS = 100, 2_000, 3_000_000
-"""What the hub may spend on them, the round that it plays meanwhile included."""
+"""The hub's resource budget for the attacks, including the round that runs meanwhile."""
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""A stranger: reaches the hub's ports and has no credential at all."""
+"""Attacker: a client that can reach the hub's ports but has no credentials."""
 
 import secrets
 import socket
@@ -19,7 +19,7 @@ JUNK = (
 
 
 def attack(target: Target, log: AttemptLog, times: int) -> None:
-    """Every operation without a token and with a made-up one, and what is no request at all."""
+    """Call every operation with no token and with a random one, and send malformed requests."""
     for _ in range(times):
         for token in (None, secrets.token_urlsafe(32)):
             with target.client(token, ADDRESS) as client:
@@ -32,7 +32,7 @@ def attack(target: Target, log: AttemptLog, times: int) -> None:
 
 
 def _send_junk(target: Target, log: AttemptLog) -> None:
-    """Half-sent requests, all open at once; meanwhile a member is answered."""
+    """Hold many malformed requests open, and check that a member is still served."""
     host, port = target.hub_url.removeprefix("http://").split(":")
     with ExitStack() as stack:
         for junk in JUNK * 50:

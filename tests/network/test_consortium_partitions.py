@@ -1,9 +1,8 @@
-"""The whole of Collegium on hosts of their own, and cables that are cut while a task runs.
+"""Network partitions while a task runs, with the hub, each network and each hospital on its own host.
 
-The hub, every network and every hospital is a host with an address; `collegium demo` starts what
-belongs on each, with federations that are deployed. In the training of a round a hospital is cut off until
-its network has proposed without it; while adapters are scored the hub is cut off until every node has noticed
-it. Nobody starts anything again, and the task ends right.
+`collegium demo` starts the processes on each host, with deployed federations. During training, a hospital is
+cut off until its network has proposed without it. During scoring, the hub is cut off until every node has
+noticed. Nothing is restarted, and the task must still finish correctly.
 """
 
 import json
@@ -38,7 +37,7 @@ pytestmark = [pytest.mark.usefixtures("namespaces"), pytest.mark.timeout(1500)]
 
 HUB = "hub"
 REPLY_TIMEOUT_S = 90
-"""How long a network waits for a hospital that need not answer."""
+"""How long a network waits for an optional hospital."""
 STEP_S = 400.0
 END_S = 1_000.0
 CONNECTION_FAILED = "Connection attempt failed"
@@ -47,7 +46,7 @@ RESTARTED = "; restarting in"
 
 @dataclass(frozen=True)
 class Run:
-    """A run of the demo that goes on meanwhile."""
+    """A demo that runs in the background."""
 
     hosts: NetworkHosts
     job: DemoRun
@@ -55,7 +54,7 @@ class Run:
     ended: "Future[RunReport]"
 
     def until(self, condition: Callable[[], object], what: str) -> None:
-        """Wait for a condition; a run that ends before says why."""
+        """Wait for a condition, and fail early if the run ends first."""
 
         def holds() -> object:
             if self.ended.done() and not condition():
@@ -80,11 +79,11 @@ class Run:
         return self.layout.artifacts / name[:2] / name
 
     def site_file(self, network: str, hospital: str, name: str) -> Path:
-        """What a hospital writes about the job it is at."""
+        """Return the path of a status file of a hospital's current job."""
         return self.layout.federation(network) / hospital / name
 
     def is_evaluating(self) -> bool:
-        """Whether a hospital measures adapters on its records now."""
+        """Return whether any hospital is evaluating adapters."""
         files = (
             self.site_file(network, hospital, "progress.json")
             for network in NETWORK_NAMES
@@ -93,7 +92,7 @@ class Run:
         return any(json.loads(file.read_bytes())["stage"] == "evaluating" for file in files if file.exists())
 
     def network_that_proposes_and_votes(self) -> str:
-        """There is one: five roles for four networks."""
+        """Return a network with both roles; one exists, as four networks share five roles."""
         drawn = self.round()
         both = set(drawn["proposers"]) & set(drawn["voters"])
         return next(name for name in NETWORK_NAMES if self.node_address(name) in both)
@@ -104,12 +103,12 @@ class Run:
         return address
 
     def find_proposal(self, network: str) -> Any:
-        """What a network proposed; None before its seal is opened."""
+        """Return a network's proposal, or None before its seal is opened."""
         address = self.node_address(network)
         return next((each for each in self.round()["proposals"] if each["node"] == address), None)
 
     def collegium(self, *arguments: str) -> Any:
-        """What a command of the hub's answers."""
+        """Run a command on the hub's host and return its ``data``."""
         with self.hosts[HUB].entered():
             done = subprocess.run(
                 [BIN / "collegium", *arguments, "--json"],
@@ -125,7 +124,7 @@ class Run:
         return (self.layout.logs / f"node-{network}.log").read_text(errors="replace")
 
     def allow_missing_sites(self) -> None:
-        """As who runs a network would: a round needs one hospital, and waits a while for the other."""
+        """Configure each network to need one hospital, and to wait a limited time for the other."""
         for name in NETWORK_NAMES:
             file = self.layout.node_settings(name)
             self.until(file.exists, f"the file of {name}")
@@ -135,7 +134,7 @@ class Run:
 
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
-    """Everything is started, each party on its host; nothing of it is left."""
+    """A started demo with each party on its own host."""
     layout = RunLayout(tmp_path / "run")
     layout.make()
     hospitals = {
@@ -183,7 +182,7 @@ def test_a_task_ends_right_though_cables_are_cut(run: Run) -> None:
     assert (report["sites"], report["sites_left_out"]) == (len(HOSPITALS) - 1, {hospital: "no reply"})
     hosts.heal(host)
 
-    run.until(run.is_evaluating, "a hospital to measure")
+    run.until(run.is_evaluating, "a hospital to evaluate")
     assert run.round()["phase"] == "committing"
     complaints = {name: run.node_log(name).count(CONNECTION_FAILED) for name in NETWORK_NAMES}
     hosts.cut(HUB)
@@ -211,7 +210,7 @@ def host_name(network: str, hospital: str) -> str:
 
 
 def _host(host: network_hosts.Host) -> Host:
-    """A host as the demo knows it."""
+    """Convert a namespace host to the demo's ``Host``."""
     return Host(host.address, ("nsenter", f"--net={host.namespace_file}", "--"))
 
 

@@ -1,6 +1,6 @@
-"""A network whose server and hospitals are hosts of their own, and cables that are cut in mid-round.
+"""Network partitions between an NVFlare server and its hospitals in the middle of a round.
 
-Whoever is cut off gets no answer and no error, for as long as it lasts; nobody is started again.
+A host that is cut off gets neither responses nor errors, and no process is restarted.
 """
 
 import json
@@ -22,7 +22,7 @@ pytestmark = [pytest.mark.usefixtures("namespaces"), pytest.mark.timeout(600)]
 
 NETWORK = "network"
 STEPS = 300
-"""So many that a training which has begun is not over when its cable is cut."""
+"""Enough steps that training is still running when the host is cut off."""
 REPLY_TIMEOUT_S = 60
 DEADLINE_S = 200.0
 
@@ -36,7 +36,7 @@ class SplitNetwork:
     folder: Path
 
     def begin_round(self, name: str) -> "Round":
-        """Ask for a round, at the network's host; it needs one hospital, and waits a while for the other."""
+        """Start a round that needs one hospital, and waits a limited time for the other."""
         network = self.federation.network_file(
             f"{name}.json", min_sites=1, reply_timeout_seconds=REPLY_TIMEOUT_S
         )
@@ -49,13 +49,13 @@ class SplitNetwork:
 
 @dataclass(frozen=True)
 class Round:
-    """An inner round that was asked for."""
+    """A running inner round."""
 
     process: "Popen[str]"
     folder: Path
 
     def report(self) -> dict[str, Any]:
-        """The report, when the round has ended well."""
+        """Wait for the round to succeed, and return its report."""
         _, output = self.process.communicate(timeout=DEADLINE_S)
         assert self.process.returncode == 0, output
         report: dict[str, Any] = json.loads((self.folder / "report.json").read_bytes())
@@ -96,6 +96,6 @@ def test_a_hospital_that_is_cut_off_in_mid_round_is_left_out_and_comes_back(spli
     assert (report["sites"], report["sites_left_out"]) == (1, {"hospital-2": "no reply"})
 
     split.hosts.heal("hospital-2")
-    until(lambda: split.hosts.has_caught_up("hospital-2"), DEADLINE_S, "TCP to find the way again")
+    until(lambda: split.hosts.has_caught_up("hospital-2"), DEADLINE_S, "TCP to recover")
     report = split.begin_round("with").report()
     assert (report["sites"], report["sites_left_out"]) == (2, {})

@@ -1,4 +1,4 @@
-// A real OpenID provider for the tests: whatever name is typed is signed in; its groups are what stands in GROUPS.
+// A real OpenID provider for the tests: it signs in any user name, with that user's groups from GROUPS.
 // Usage: node provider.js PORT REDIRECT_URL CLIENT_SECRET; GROUPS is JSON, a list of groups by name.
 import { Provider } from 'oidc-provider';
 

@@ -1,4 +1,4 @@
-"""A real OpenID provider (npm's oidc-provider), and the people that it knows."""
+"""A real OpenID provider (npm's oidc-provider) and its test users."""
 
 import json
 import os
@@ -28,7 +28,7 @@ def provider_at(issuer: str) -> OidcProvider:
 
 @contextmanager
 def running_provider(hub_url: str) -> Iterator[str]:
-    """Its issuer; it sends browsers back to this hub."""
+    """Run the provider with a redirect to ``hub_url``, and yield its issuer URL."""
     port = free_ports(1)[0]
     process = subprocess.Popen(
         ["node", str(PROVIDER), str(port), f"{hub_url}/login/sso/done", CLIENT_SECRET],
@@ -41,7 +41,7 @@ def running_provider(hub_url: str) -> Iterator[str]:
         deadline_s = time.monotonic() + DEADLINE_S
         while True:
             assert process.poll() is None, process.stdout.read().decode()  # type: ignore[union-attr]
-            assert time.monotonic() < deadline_s, "the provider does not answer"
+            assert time.monotonic() < deadline_s, "the provider does not respond"
             try:
                 httpx.get(f"{url}/.well-known/openid-configuration").raise_for_status()
                 break

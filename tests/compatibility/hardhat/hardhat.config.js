@@ -1,4 +1,4 @@
-// Blocks of the same second are allowed, as the tests seal many: the chain's clock would run ahead.
+// Allow equal block timestamps: the tests mine many blocks, which would push the chain's clock ahead.
 module.exports = {
   networks: { hardhat: { allowBlocksWithSameTimestamp: true, mining: { mempool: { order: "fifo" } } } },
 };
