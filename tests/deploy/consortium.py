@@ -1,6 +1,6 @@
-"""A consortium as ``docs/how-to/deploy-hub.md`` leaves it: a chain, a council, and a hub that runs.
+"""A consortium set up by following ``docs/how-to/deploy-hub.md``: a chain, a council and a running hub.
 
-Other pages go on from here, on further machines.
+The tests of other guides continue from here, on additional machines.
 """
 
 import json
@@ -27,7 +27,7 @@ from tests.support.network_hosts import NetworkHosts
 MEMBERS = ("ADA", "BEN", "EVA")
 WAIT_S = 300.0
 CERTIFICATE = "certificate.pem"
-"""Of the chain's endpoint, which vouches for itself."""
+"""The self-signed certificate of the chain's RPC endpoint."""
 _ADDRESS = r"0x[0-9a-fA-F]{40}"
 _PROVIDER = """
 daemon off; master_process off; pid {folder}/nginx.pid; events {{}}
@@ -44,7 +44,7 @@ http {{
 
 @dataclass
 class Consortium:
-    """The members share the machine ``council``, each with a home folder."""
+    """A deployed consortium. The members share the machine ``council``, each with a home folder."""
 
     page: Page
     hosts: NetworkHosts
@@ -57,11 +57,11 @@ class Consortium:
         return self.machines["hub"]
 
     def cli_json(self, command: str) -> Any:
-        """What a command on the hub's machine says under ``data``."""
+        """Run a command on the hub's machine and return the ``data`` of its JSON output."""
         return json.loads(self.hub.run(f"collegium {command} --json").splitlines()[-1])["data"]
 
     def request(self, method: str, path: str, **options: Any) -> httpx.Response:
-        """A request of the admin from another machine, through the proxy."""
+        """Send an admin's request from another machine, through the proxy."""
         trust = ssl.create_default_context(cafile=self.hub.file("/etc/collegium/tls/ca.pem"))
         token = self.hub.file("/var/lib/collegium/tokens/admin").read_text().strip()
         with (
@@ -77,7 +77,7 @@ class Consortium:
             )
 
     def wait_until_ready(self) -> None:
-        """Until all four parts work, and the worker warns of nothing."""
+        """Wait until all four components run and the worker reports no warnings."""
 
         def is_ready() -> bool:
             try:
@@ -94,13 +94,13 @@ class Consortium:
             ) from error
 
     def invite_members(self) -> None:
-        """Give two members their folders."""
+        """Create the access folders of two members and copy them to their machine."""
         for member in MEMBERS[:2]:
             self.hub.run(self.page["let people in"], HOME=f"/root/{member}")
             self.hub.copy(f"/root/{member}/for-ada", self.machines["council"])
 
     def sign(self, digest: str) -> None:
-        """Two members sign an order."""
+        """Sign a governance action as two members."""
         for member in MEMBERS[:2]:
             council = self.machines["council"]
             council.run(self.page["member signs"], typed="yes\n", HOME=f"/root/{member}", DIGEST=digest)
@@ -116,7 +116,7 @@ class Consortium:
 
 @contextmanager
 def consortium(folder: Path, *more_machines: str, **settings: object) -> Iterator[Consortium]:
-    """Follow the page. ``settings`` go into hub.toml before the start, as by an editor."""
+    """Follow the guide. ``settings`` are appended to hub.toml before the hub starts."""
     names, page = ["hub", "council", *more_machines], Page("deploy-hub.md")
     with (
         NetworkHosts.create("chain", *names) as hosts,
@@ -134,7 +134,7 @@ def consortium(folder: Path, *more_machines: str, **settings: object) -> Iterato
 
 @contextmanager
 def _chain(folder: Path, hosts: NetworkHosts) -> Iterator[Anvil]:
-    """Anvil behind TLS, as a provider has it."""
+    """Run Anvil behind TLS, like an RPC provider."""
     certificate, key = self_signed(folder, "chain.example.org")
     (folder / "nginx.conf").write_text(_PROVIDER.format(folder=folder, certificate=certificate, key=key))
     with hosts["chain"].entered():

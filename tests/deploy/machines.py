@@ -1,8 +1,8 @@
-"""Machines on which a page's commands run as they stand: as root, with /etc, /opt and users of their own.
+"""Isolated machines that run a guide's commands unchanged: as root, with their own /etc, /opt and users.
 
-A machine is a host of ``network_hosts`` with its own processes, and this machine's files under an overlay
-that takes all changes. It ends with the process that made it. It boots no systemd and installs no package of
-Debian: ``apt-get`` and ``systemctl`` are the stand-ins beside this file.
+A machine is a ``network_hosts`` host with its own PID namespace and an overlay over this machine's files. It
+ends with the process that created it. It runs no systemd and installs no Debian packages: ``apt-get`` and
+``systemctl`` are the fakes next to this file.
 """
 
 import os
@@ -34,24 +34,24 @@ read -r _
 
 @dataclass
 class Machine:
-    """``variables`` are what its user has set in the shell."""
+    """An isolated machine; ``variables`` are set in each of its shells."""
 
     host: Host
     first_process: int
     variables: dict[str, str] = field(default_factory=dict)
 
     def file(self, path: str) -> Path:
-        """One of its files, for the test to read or write."""
+        """Return the path under which the test can access one of the machine's files."""
         return Path(f"/proc/{self.first_process}/root{path}")
 
     def copy(self, path: str, to: "Machine", there: str | None = None) -> None:
-        """Carry a file or a folder to another machine."""
+        """Copy a file or folder to another machine."""
         source, target = self.file(path), to.file(there or path)
         target.parent.mkdir(parents=True, exist_ok=True)
         (shutil.copytree if source.is_dir() else shutil.copy)(source, target)
 
     def start(self, commands: str, *, online: bool = False, **variables: str) -> "subprocess.Popen[str]":
-        """Type commands in the sources' folder; only those that are ``online`` reach package registries."""
+        """Start commands in the source folder. Only ``online`` commands can reach package registries."""
         environment = {"PATH": _PATH, "HOME": "/root", "LANG": "C.UTF-8"} | self.variables | variables
         network = () if online else (f"--net={self.host.namespace_file}",)
         return subprocess.Popen(
@@ -69,14 +69,14 @@ class Machine:
     def attempt(
         self, commands: str, *, typed: str = "", online: bool = False, **variables: str
     ) -> tuple[int, str]:
-        """The exit code of commands, and all that they said."""
+        """Run commands and return their exit code and combined output."""
         process = self.start(commands, online=online, **variables)
         output, _ = process.communicate(typed, timeout=STEP_S)
         assert "Traceback" not in output, output
         return process.returncode, output
 
     def run(self, commands: str, *, typed: str = "", online: bool = False, **variables: str) -> str:
-        """What commands say that all succeed."""
+        """Run commands that must succeed and return their output."""
         code, output = self.attempt(commands, typed=typed, online=online, **variables)
         assert code == 0, f"{self.host.name} ended with {code}:\n{commands}\n{output}"
         return output
@@ -86,7 +86,7 @@ class Machine:
 def machines(
     folder: Path, hosts: NetworkHosts, names: list[str], others: list[str]
 ) -> Iterator[dict[str, Machine]]:
-    """A machine on each named host. All know these hosts, and the ``others``, as NAME.example.org."""
+    """Create a machine on each named host. All resolve these hosts and ``others`` as NAME.example.org."""
     known = {f"{name}.{DOMAIN}": hosts[name].address for name in (*names, *others)}
     with ExitStack() as stack:
         yield {name: stack.enter_context(_machine(folder / name, hosts[name], known)) for name in names}
@@ -122,6 +122,6 @@ def _check_out(folder: Path) -> None:
 
 
 def _for_registries() -> dict[str, str]:
-    """How this machine reaches them."""
+    """Return the environment variables that this machine needs to reach package registries."""
     begins = ("pip_", "npm_", "node_extra_", "ssl_", "requests_", "http_proxy", "https_proxy", "no_proxy")
     return {name: value for name, value in os.environ.items() if name.lower().startswith(begins)}

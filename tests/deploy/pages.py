@@ -1,4 +1,4 @@
-"""The commands of a page of the documents: each block that follows ``<!-- step: NAME -->``."""
+"""Extracts a guide's commands: each code block that follows ``<!-- step: NAME -->``."""
 
 import re
 
@@ -9,7 +9,7 @@ _STEP = re.compile(r"^<!-- step: ([^\n]+) -->\n```bash\n(.*?)^```$", re.MULTILIN
 
 
 class Page:
-    """Gives a step's commands by its name, and knows which were never asked for."""
+    """A guide's steps by name. Tracks which steps were never run."""
 
     def __init__(self, name: str) -> None:
         found = _STEP.findall((DOCS / name).read_text())
@@ -23,5 +23,5 @@ class Page:
 
 
 def commands_in(step: str) -> list[str]:
-    """What a person types, one by one."""
+    """Split a step into single commands."""
     return [line for line in step.replace("\\\n", "").splitlines() if line.strip()]

@@ -1,4 +1,4 @@
-"""The hub's pages, command by command, on PostgreSQL and behind TLS. The tests follow one another."""
+"""The hub's guides, command by command, on PostgreSQL and behind TLS. The tests depend on their order."""
 
 import os
 import re
@@ -42,7 +42,7 @@ def registered(deployed: Consortium) -> int:
 
 
 def parts(deployed: Consortium) -> dict[int, str]:
-    """The processes of the hub by their ids, as this machine sees them."""
+    """Return the command lines of the hub's processes, by their PID outside the namespace."""
     namespace, found = os.readlink(f"/proc/{deployed.hub.first_process}/ns/pid"), {}
     for process in psutil.process_iter():
         try:

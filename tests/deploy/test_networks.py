@@ -28,21 +28,21 @@ NETWORKS = ("aurora", "boreas")
 SITES = [(network, number) for network in NETWORKS for number in (1, 2)]
 MODEL = "/srv/random-llama"
 OTHER_MODEL = "/srv/other-llama"
-"""What the second network's hospitals begin with."""
+"""The model that the second network's hospitals start with."""
 ROUND_S = 1_500.0
 _DIGEST = r"0x[0-9a-f]{64}"
 
 
 @dataclass
 class Operator:
-    """Types the page's steps on one machine, with the names of its network and hospital."""
+    """Runs the guide's steps on one machine, with the names of its network and hospital."""
 
     machine: Machine
     network: str
     number: int = 1
 
     def step(self, name: str, *, typed: str = "", **variables: str) -> str:
-        """What a step says. Only the installation reaches package registries."""
+        """Run a step and return its output. Only the installation can reach package registries."""
         output = []
         for command in commands_in(self.commands(name)):
             online = command.startswith("/opt/collegium/bin/pip")
@@ -69,7 +69,7 @@ def council_signs(deployed: Consortium, output: str) -> None:
 
 
 def prepare(operator: Operator, like: Machine | None) -> None:
-    """Where another machine has installed the same, pip finds its packages there already."""
+    """Prepare a machine, copying the packages from the machine ``like`` to save installation time."""
     operator.step("prepare")
     if like is not None:
         subprocess.run(
@@ -78,7 +78,7 @@ def prepare(operator: Operator, like: Machine | None) -> None:
 
 
 def join(deployed: Consortium, folder: Path, network: str) -> str:
-    """A network's node, until it is admitted; the fingerprint of its authority."""
+    """Set up a network's node, get it admitted, and return its CA fingerprint."""
     hub, node = Operator(deployed.hub, network), Operator(deployed.machines[network], network)
     for machine in deployed.machines.values():
         with machine.file("/etc/hosts").open("a") as hosts:
@@ -101,7 +101,7 @@ def fingerprint_in(output: str) -> str:
 
 
 def connect(deployed: Consortium, folder: Path, network: str, number: int, ca_fingerprint: str) -> None:
-    """A hospital, until its site runs."""
+    """Set up a hospital and start its site."""
     hospital, name = site(deployed, network, number), f"hospital-{number}"
     prepare(hospital, None if (network, number) == SITES[0] else site(deployed, *SITES[0]).machine)
     shutil.copytree(folder / "records" / network / name, hospital.machine.file("/srv/records"))
@@ -134,7 +134,7 @@ def deployed(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iter
 
 
 def execute_create_task(deployed: Consortium) -> None:
-    """Its author works at the first hospital, with a sample of the records there."""
+    """Create the task from the first hospital's machine, with a sample of its records."""
     author = site(deployed, *SITES[0])
     records = [json.loads(line) for line in author.machine.file("/srv/records/train.jsonl").open()]
     with author.machine.file(f"{SOURCES}/notes.csv").open("w", newline="") as file:

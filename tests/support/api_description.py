@@ -1,4 +1,4 @@
-"""The committed description of the API, which a test holds to the application's; run, this writes it."""
+"""The committed OpenAPI schema. Running this module regenerates it."""
 
 import json
 from typing import Any

@@ -1,4 +1,4 @@
-"""Whole answers of the hub for tests that care for a few of their fields."""
+"""Complete hub responses for tests that care about only a few fields."""
 
 import json
 from typing import Any
@@ -22,7 +22,7 @@ A_PROPOSAL, A_VOTE, AN_ATTESTATION = (A_ROUND[part][0] for part in ("proposals",
 
 
 def round_with(**fields: object) -> RoundResponse:
-    """A round in which nothing was handed in, but for the fields given."""
+    """Return a round without submissions, overridden by ``fields``."""
     return RoundResponse.model_validate(
         A_ROUND
         | dict.fromkeys(("sealed", "proposals", "votes", "attestations", "points", "faults"), ())
@@ -31,7 +31,7 @@ def round_with(**fields: object) -> RoundResponse:
 
 
 def build_round_response(task: int, round_number: int, view: RoundView) -> RoundResponse:
-    """What a coordinator reads of a round, as the hub would show this view of the chain."""
+    """Return the hub's response for a chain view of a round, with the fields a coordinator reads."""
     same = ("phase", "parent_digest", "context", "deadline_unix_s", "proposers", "voters")
     return round_with(
         task=task,

@@ -1,4 +1,4 @@
-"""Every operation that the hub's API describes, with something in the places of its path."""
+"""Every operation in the hub's OpenAPI schema, with its path parameters filled in."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -7,17 +7,17 @@ from typing import Any
 
 @dataclass(frozen=True)
 class Operation:
-    """One operation, ready to be asked."""
+    """An API operation that is ready to be called."""
 
     name: str
     method: str
     path: str
     example: Any
-    """A body that its schema shows; None where there is none."""
+    """The example body from its schema, or None."""
 
 
 def operations(description: Mapping[str, Any], in_paths: Mapping[str, str]) -> list[Operation]:
-    """All of them; a place that ``in_paths`` does not name gets a 1."""
+    """Return all operations. Path parameters that are not in ``in_paths`` are set to 1."""
     found = [Operation("describe", "GET", "/v1/openapi.json", None)]
     for path, methods in description["paths"].items():
         for method, operation in methods.items():

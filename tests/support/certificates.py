@@ -1,4 +1,4 @@
-"""Certificates that nobody but a test trusts."""
+"""Self-signed certificates for tests."""
 
 import ipaddress
 from datetime import UTC, datetime, timedelta
@@ -13,7 +13,7 @@ from cryptography.x509.oid import NameOID
 def self_signed(
     folder: Path, name: str = "localhost", clock_offset: timedelta = timedelta()
 ) -> tuple[Path, Path]:
-    """The files of a certificate for a name and for 127.0.0.1, and of its key; good for a day."""
+    """Write a one-day certificate for ``name`` and 127.0.0.1; return the certificate and key paths."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     now = datetime.now(UTC) + clock_offset

@@ -1,4 +1,4 @@
-"""The databases that the orchestrator supports: a test that takes ``databases`` runs on each."""
+"""Test databases. A test that takes the ``databases`` fixture is parametrised over the backends."""
 
 import json
 import tempfile
@@ -19,31 +19,29 @@ from tests.support.postgresql_pool import DatabasePool
 
 
 class Databases(Protocol):
-    """One kind of database, and the databases that one test made."""
+    """A factory of one test's databases on one backend."""
 
     def empty(self, folder: Path) -> str:
-        """The URL of a new database without tables."""
+        """Return the URL of a new database without tables."""
 
     def new(self, folder: Path) -> str:
-        """The URL of a new database of the present schema."""
+        """Return the URL of a new database with the current schema."""
 
     def close(self) -> None:
-        """Remove what was made."""
+        """Remove the databases."""
 
 
 class SqliteDatabases:
-    """Files in the test's folder."""
+    """SQLite files in the test's folder."""
 
     def empty(self, folder: Path) -> str:
-        """A file that does not exist yet."""
         return f"sqlite:///{folder}/hub.sqlite3"
 
     def new(self, folder: Path) -> str:
-        """A copy of one that was migrated once."""
         return new_database(folder)
 
     def close(self) -> None:
-        """They go with their folder."""
+        """Do nothing: the files are removed with their folder."""
 
 
 class PostgresqlDatabases:
@@ -55,17 +53,15 @@ class PostgresqlDatabases:
         self._created: list[str] = []
 
     def empty(self, folder: Path) -> str:
-        """A database made for this test."""
         self._created.append(self._pool.server.create_database())
         return self._pool.server.url(self._created[-1])
 
     def new(self, folder: Path) -> str:
-        """One that was migrated once, and emptied since."""
         self._taken.append(self._pool.take())
         return self._pool.server.url(self._taken[-1])
 
     def close(self) -> None:
-        """Drop what was made, empty what was taken."""
+        """Drop the created databases, and return the borrowed ones to the pool."""
         for name in self._created:
             self._pool.server.drop_database(name)
         for name in self._taken:
@@ -73,7 +69,7 @@ class PostgresqlDatabases:
 
 
 def migrated_template(server: PostgresqlServer) -> str:
-    """The name of a new database of the present schema, to copy."""
+    """Create a migrated template database and return its name."""
     name = server.create_database()
     migrate(server.url(name))
     return name
@@ -94,7 +90,7 @@ def new_database(folder: Path) -> str:
 
 
 def open_test_database(database_url: str) -> SqlDatabase:
-    """Records that do not wait for the disk at each commit: nobody pulls the plug of a test."""
+    """Open a database without fsync, which tests do not need."""
     database = connect_database(database_url)
     if database_url.startswith("sqlite"):
         event.listen(database._reading, "connect", _do_not_sync)
@@ -105,7 +101,7 @@ def all_rows(database_url: str) -> dict[str, list[tuple[Any, ...]]]:
     """Every row of every table, in an order that depends on the rows alone."""
     engine = open_engine(database_url)
     with engine.connect() as connection:
-        # As the driver gives them: describing the tables to SQLAlchemy takes longer than all else in a test.
+        # Use raw SQL: reflecting the tables would take longer than the rest of a test.
         rows = {
             name: sorted(
                 (tuple(map(_as_text, row)) for row in connection.exec_driver_sql(f'SELECT * FROM "{name}"')),
@@ -119,7 +115,7 @@ def all_rows(database_url: str) -> dict[str, list[tuple[Any, ...]]]:
 
 @dataclass(frozen=True)
 class Statement:
-    """What was sent to the database; ``rows`` are those that it changed."""
+    """An executed SQL statement and the number of rows that it changed."""
 
     text: str
     rows: int
@@ -132,7 +128,7 @@ class Statement:
 
 @contextmanager
 def statements(database: SqlDatabase) -> Iterator[list[Statement]]:
-    """All that the records send to their database meanwhile."""
+    """Capture the SQL statements executed within the block."""
     sent: list[Statement] = []
 
     def note(_connection: object, cursor: Any, text: str, *_: object) -> None:
@@ -146,7 +142,7 @@ def statements(database: SqlDatabase) -> Iterator[list[Statement]]:
 
 
 def _as_text(value: Any) -> Any:
-    """PostgreSQL's driver reads JSON on some connections, and on others it does not."""
+    """Normalise JSON values, which psycopg decodes on some connections only."""
     return json.dumps(value) if isinstance(value, list | dict) else value
 
 

@@ -32,7 +32,7 @@ SITES = ("hospital-1", "hospital-2")
 
 @dataclass
 class Federation:
-    """The kits of a network by the names of their holders, and the processes that serve them."""
+    """A network's startup kits by participant name, and the processes that run them."""
 
     world: LocalWorld
     kits: dict[str, Kit]
@@ -64,16 +64,16 @@ class Federation:
         return policy_folder(self.world, site) / "policy.json"
 
     def change_policy(self, site: str, **changes: Any) -> None:
-        """Write the hospital's policy anew, as at first but for ``changes``."""
+        """Rewrite a hospital's policy as the default plus ``changes``."""
         write_policy(self.world, site, **changes)
 
     def site_file(self, site: str) -> SiteFile:
-        """What the hospital works with."""
+        """Load a hospital's site file."""
         return SiteFile.load(self.kits[site].site_files_folder, site)
 
     @contextmanager
     def session(self) -> Iterator[Any]:
-        """NVFlare's own session as the admin."""
+        """Open an NVFlare admin session."""
         session = new_secure_session(self.admin.name, str(self.admin.folder))
         try:
             yield session
@@ -90,23 +90,23 @@ class Federation:
         )
 
     def connection_count(self, site: str) -> int:
-        """How often the server has let a site in so far."""
+        """Return how many times the server has accepted a site."""
         log = self.kits["server"].folder / "log.txt"
         return log.read_text().count(f"New client {site}@") if log.exists() else 0
 
     def all_sites_connected(self) -> bool:
-        """Whether the server has let all sites in."""
+        """Return whether every site has connected at least once."""
         return all(self.connection_count(site) for site in self.sites)
 
     def freeze(self, name: str, signal_number: signal.Signals = signal.SIGSTOP) -> list[int]:
-        """Send all processes that serve a kit a signal; their numbers."""
+        """Send a signal to all processes of a kit, and return their PIDs."""
         found = self.processes_of(name)
         for process in found:
             os.kill(process, signal_number)
         return found
 
     def stop(self) -> None:
-        """End all that was started."""
+        """Stop all started processes."""
         for process in self.processes.values():
             process.send_signal(signal.SIGTERM)
         for process in self.processes.values():
@@ -122,7 +122,7 @@ class Federation:
         return list(list_connected_sites(self.admin))
 
     def progress_of(self, site: str) -> Progress | None:
-        """How far a hospital's last job is; None before its first."""
+        """Return the progress of a hospital's latest job, or None before its first."""
         file = self.site_file(site).progress_file
         return Progress.model_validate_json(file.read_bytes()) if file.exists() else None
 
@@ -139,7 +139,7 @@ class Federation:
         return found
 
     def logged_lines(self, name: str) -> Iterator[str]:
-        """All lines of a kit's logs, those included that lie packed with what else is left of a job."""
+        """Yield all lines of a kit's logs, including those in archived job workspaces."""
         for file in self.kits[name].folder.rglob("*"):
             if is_log(file.name) and file.is_file():
                 yield from file.read_text().splitlines()
@@ -149,7 +149,7 @@ class Federation:
                         yield from left.read(entry).decode().splitlines()
 
     def max_memory_bytes(self, name: str) -> int:
-        """The most that one process of those that serve a kit now has had."""
+        """Return the highest peak RSS among a kit's running processes."""
         found = [0]
         for process in self.processes_of(name):
             with suppress(OSError):
@@ -168,12 +168,12 @@ def _number(site: str) -> int:
 
 
 def policy_folder(world: LocalWorld, site: str) -> Path:
-    """Where a hospital's policy lies."""
+    """Return the folder of a hospital's policy."""
     return world.folder / "policies" / site
 
 
 def write_policy(world: LocalWorld, site: str, **changes: Any) -> Path:
-    """A hospital's policy on its own records; it permits all else unless changed."""
+    """Write a permissive policy for a hospital's own records, overridden by ``changes``."""
     folder = policy_folder(world, site)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     records = {"folder": str(world.hospital(_number(site))), "uses": ["train", "evaluate"]}
@@ -189,7 +189,7 @@ def provision(
     threads: int = 1,
     server_host: str = "localhost",
 ) -> Federation:
-    """Make all kits on this machine, and tell each hospital's where its things are."""
+    """Provision all kits locally, and write each hospital's site file."""
     folder = world.folder / "federation"
     provision_locally(folder, NETWORK, server_host, free_port(), sites)
     kits = {name: Kit.load(folder / name) for name in ("server", *sites, "admin")}
@@ -210,7 +210,7 @@ def provision(
 
 
 def with_code(job: Path, marker: Path) -> Path:
-    """The job, with code of its own for the sites that would write ``marker``."""
+    """Add custom site code to a job, which would write ``marker`` if it ran."""
     custom = job / "site" / "custom"
     custom.mkdir()
     custom.joinpath("intruder.py").write_text(f"open({str(marker)!r}, 'w').write('was here')\n")
@@ -222,7 +222,7 @@ def with_code(job: Path, marker: Path) -> Path:
 
 
 def allow_code_at_the_server(server: Kit) -> None:
-    """Make the server let everything through, so that what stops a job are the sites."""
+    """Make the server accept any job, so that only the sites can refuse it."""
     file = server.folder / "local" / "authorization.json"
     fields = json.loads(file.read_text())
     fields["permissions"]["lead"]["byoc"] = "any"
@@ -234,7 +234,7 @@ def allow_code_at_the_server(server: Kit) -> None:
 
 
 def another_kit(folder: Path, network: str, site: str) -> Kit:
-    """One more hospital's kit, by the authority of the federation that was provisioned in ``folder``."""
+    """Issue another hospital's kit from the CA of the federation in ``folder``."""
     return issue_kit(folder / "ca", network, site, folder / site)
 
 

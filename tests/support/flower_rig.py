@@ -1,4 +1,4 @@
-"""Real Flower daemons on free ports, each a process group of its own that is ended with all its children."""
+"""Real Flower daemons on free ports, each in its own process group."""
 
 import json
 import os
@@ -52,13 +52,13 @@ class FlowerRig:
     coordinator_environment: dict[str, str] = field(default_factory=dict)
     superlink_options: tuple[str, ...] = ()
     tls: tuple[Path, Path] | None = None
-    """The files of the hub's certificate and of its key: then nodes are registered, and dial the proxy."""
+    """The hub's certificate and key. If set, nodes must be registered and connect through the proxy."""
     plain_superlink: bool = False
-    """Whether it is started as Flower itself would have it, which runs any app."""
+    """Whether to start Flower's unpatched SuperLink, which runs any app."""
     port: int = field(default_factory=free_port)
     proxy_port: int = field(default_factory=free_port)
     api_port: int = field(default_factory=free_port)
-    """Where the proxy expects the hub's API. Nothing listens there, unless a test sees to it."""
+    """The proxy's upstream port for the API. Nothing listens there unless a test starts it."""
     daemons: dict[str, subprocess.Popen[bytes]] = field(default_factory=dict)
 
     @classmethod
@@ -71,7 +71,7 @@ class FlowerRig:
         *,
         plain_superlink: bool = False,
     ) -> Iterator["FlowerRig"]:
-        """A rig with a SuperLink; everything is gone at the end."""
+        """Yield a rig with a running SuperLink, and kill all daemons on exit."""
         rig = cls(folder, coordinator_environment, tls=tls, plain_superlink=plain_superlink)
         rig.write_connection()
         try:
@@ -97,7 +97,7 @@ class FlowerRig:
         )
 
     def start_superlink(self) -> None:
-        """Start the SuperLink, again if it was killed, and wait until it answers."""
+        """Start or restart the SuperLink, and wait until it responds."""
         self._start(
             SUPERLINK,
             [
@@ -115,7 +115,7 @@ class FlowerRig:
 
     @property
     def proxy_settings(self) -> ProxySettings:
-        """Of the proxy before the SuperLink."""
+        """The settings of the proxy in front of the SuperLink."""
         assert self.tls is not None
         certificate, key = self.tls
         return ProxySettings(
@@ -130,25 +130,25 @@ class FlowerRig:
         )
 
     def start_proxy(self) -> None:
-        """Start it, and wait until it listens."""
+        """Start the proxy, and wait until it listens."""
         require_program("nginx")
         self.proxy_settings.write()
         self._start(PROXY, ["setpriv", "--pdeathsig", "TERM", *self.proxy_settings.command()], {})
         until(lambda: _listens(self.proxy_port), START_TIMEOUT_S, "the proxy")
 
     def start_node(self, name: str, config: Path, **urls: str) -> None:
-        """Start a node by its own command; it dials the coordinator's hub and this rig, or the ``urls``."""
+        """Start a node through its CLI. ``urls`` override the hub and SuperLink URLs."""
         link = f"{'http' if self.tls is None else 'https'}://127.0.0.1:{self._dialled_port}"
         urls = {"hub_url": self.coordinator_environment["COLLEGIUM_URL"], "superlink_url": link} | urls
         set_settings(config, **urls, supernode_port=free_port())
         self._start(name, [sys.executable, "-m", "tier_global.cli", "start", "--config", config], {})
 
     def has_ended(self, name: str) -> bool:
-        """Whether a daemon is gone that nobody killed here."""
+        """Return whether a daemon has exited without being killed by the rig."""
         return self.daemons[name].poll() is not None
 
     def kill(self, name: str) -> None:
-        """kill -9 a daemon and everything that it started."""
+        """Send SIGKILL to a daemon and all its descendants."""
         process = self.daemons.pop(name)
         children = _descendants(process.pid)
         process.kill()
@@ -160,7 +160,7 @@ class FlowerRig:
                 continue
 
     def start_plain_node(self, name: str) -> None:
-        """Start a SuperNode as Flower itself would have it."""
+        """Start Flower's unpatched SuperNode."""
         self._start(
             name,
             [
@@ -179,7 +179,7 @@ class FlowerRig:
         ]
 
     def message_handler_pids(self, name: str) -> list[int]:
-        """The processes that answer a node's messages: the one that waits for them first, then its forks."""
+        """Return a node's message handlers: first the waiting parent, then its forks."""
         return [
             child.pid
             for child in _descendants(self.daemons[name].pid)
@@ -187,7 +187,7 @@ class FlowerRig:
         ]
 
     def submit(self, task: int, round_number: int, app_folder: Path = APP_FOLDER) -> str:
-        """``flwr run``: start the coordinator of a round; the run's id."""
+        """Start a round's coordinator with ``flwr run``, and return the run id."""
         done = subprocess.run(
             [
                 *(BINARIES / "flwr", "run", app_folder, CONNECTION),
@@ -215,7 +215,7 @@ class FlowerRig:
         return (self.folder / f"{name}.log").read_text(errors="replace")
 
     def run_log(self, run_id: str) -> str:
-        """What the coordinator of a run has printed, at the run's end."""
+        """Wait for a run to end, and return its coordinator's output."""
         done = subprocess.run(
             [BINARIES / "flwr", "log", run_id, CONNECTION, "--stream"],
             env=_environment(self.client_home),

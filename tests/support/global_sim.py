@@ -1,9 +1,8 @@
 """A round in one process, with a real coordinator and nodes; chain, hub, Flower and training are simulated.
 
-The simulated chain tallies and settles by ``contracts.protocol.settlement``.
-
-Time passes only in the coordinator's ticks. A node can be killed at any step (``Crash``): its connection and
-answer are gone, and it comes back under another connection with what it had on disk.
+The simulated chain tallies and settles with ``contracts.protocol.settlement``. Time advances only in the
+coordinator's ticks. A node can be killed at any step (``Crash``): it loses its connection and its reply, and
+reconnects under a new connection id with its state on disk.
 """
 
 import math
@@ -61,7 +60,7 @@ from tier_global.signer.signing import KeySigner
 
 TASK, ROUND = 1, 1
 GRANT = "a-grant"
-"""Always good."""
+"""A grant that is always valid."""
 DOMAIN = Domain(chain_id=31337, verifying_contract="0x5FbDB2315678afecb367f032d93F642f64180aa3")
 MANIFEST = Manifest(
     tensors=(
@@ -73,7 +72,7 @@ START_UNIX_S = 1_000_000.0
 PHASE_S = 40
 POLICY_DIGEST = "0x" + "ab" * 32
 MIN_TICK_S = 1.0
-"""A coordinator's tick is longer here than in life, so that waiting costs little."""
+"""The coordinator's minimum tick; longer than in production, so that waiting takes few iterations."""
 
 CrashPoint = Literal[
     "before the work", "after the work", "before the record", "after the record", "before the reply"
@@ -85,7 +84,7 @@ class Crash(BaseException):
 
 
 def make_adapter(seed: int, level: float = 0.0) -> bytes:
-    """An adapter of random numbers, as small as training leaves them."""
+    """Return a random adapter with values as small as after training."""
     random = np.random.default_rng(seed)
     tensors: dict[str, FloatArray] = {
         "layer.a": random.normal(level, scale=0.1, size=(2, 3)).astype(np.float32),
@@ -107,7 +106,7 @@ SPEC_BYTES = SPEC.canonical_bytes()
 
 
 class SimClock:
-    """Time that passes when somebody sleeps."""
+    """A clock that advances only in ``sleep``."""
 
     def __init__(self) -> None:
         self.time_unix_s = START_UNIX_S
@@ -139,7 +138,7 @@ class SimRound:
     reveals: dict[str, Reveal] = field(default_factory=dict)
     attestations: dict[str, Attestation] = field(default_factory=dict)
     refused: frozenset[str] = frozenset()
-    """Whose proposals are refused whatever the votes say."""
+    """The nodes whose proposals are refused regardless of the votes."""
     wallets: dict[str, str] = field(default_factory=dict)
     """Owner by contract wallet."""
     spec: TaskSpec = SPEC
@@ -152,14 +151,14 @@ class SimRound:
     )
     tallies: dict[str, ProposalTally] = field(default_factory=dict)
     grants: dict[str, str] = field(default_factory=dict)
-    """By node, the one that the hub gave last."""
+    """The latest grant that the hub issued to each node."""
 
     def __post_init__(self) -> None:
         self.artifacts[self.spec.digest] = self.spec.canonical_bytes()
 
     @property
     def context(self) -> str:
-        """Another context in training, in voting and in attesting, as on chain."""
+        """The context, which differs between training, voting and attesting, as on chain."""
         step = {Phase.TRAINING: 1, Phase.OPENING: 1, Phase.COMMITTING: 2, Phase.REVEALING: 2}.get(
             self.phase, 3
         )
@@ -300,7 +299,7 @@ class SimRound:
 
 @dataclass
 class SimStore:
-    """The hub's artifacts as ``HttpStore`` gives them; ``fetched`` are the digests that went out."""
+    """An in-memory ``HttpStore``; ``fetched`` lists the downloaded digests."""
 
     artifacts: dict[str, bytes]
     is_granted: bool = True
@@ -325,13 +324,13 @@ class SimStore:
 
 
 class SimHub:
-    """The orchestrator over a SimRound; checks what the real one checks first: phase and digest."""
+    """A fake hub over a ``SimRound``. Like the real one, it checks phases and digests."""
 
     def __init__(self, chain: SimRound) -> None:
         self.chain = chain
         self.submitted: list[Proposal | Opening | Commit | Reveal | Attestation] = []
         self.held: dict[str, Opening] = {}
-        """The openings that it sends by itself."""
+        """The openings that the hub holds, and submits for the nodes."""
         self.absences: dict[Phase, dict[str, AbsenceReason]] = {}
         self.grants = chain.grants
         self._numbers = count()
@@ -406,12 +405,12 @@ class SimHub:
 
 
 def adapter_level(data: bytes) -> float:
-    """How far an adapter has come: the mean of its first tensor."""
+    """Return the mean of an adapter's first tensor, which stands for training progress."""
     return float(load(bytes(data))["layer.a"].mean(dtype=np.float64))
 
 
 def loss_nats(data: bytes) -> float:
-    """Falls towards level 1. Far from there the model is ruined, and more poison need not make it worse."""
+    """Return a loss with its minimum at level 1. Far away it saturates, as for a ruined model."""
     distance = abs(1 - adapter_level(data))
     return distance if distance < 5 else 9 + 100 / distance if distance < 1e20 else math.nan
 
@@ -452,7 +451,7 @@ class SimInner:
 
 @dataclass
 class CrashPlan:
-    """At which steps a node is killed: each point once for each time it is in ``points``."""
+    """The steps at which a node is killed, once per occurrence in ``points``."""
 
     points: list[CrashPoint] = field(default_factory=list)
 
@@ -463,7 +462,7 @@ class CrashPlan:
 
 
 class CrashingDatabase(NodeDatabase):
-    """A record whose process can die right before and right after it stores something."""
+    """A node database that can crash just before and just after storing a reply."""
 
     def __init__(self, path: Path, crash: CrashPlan) -> None:
         super().__init__(path)
@@ -477,7 +476,7 @@ class CrashingDatabase(NodeDatabase):
 
 
 class SimNode:
-    """A node that can be killed and started again; ``replies`` is everything that ever left it."""
+    """A node that can be killed and restarted; ``replies`` lists every reply that it sent."""
 
     def __init__(self, index: int, folder: Path, clock: SimClock) -> None:
         self.key = SigningKey("0x" + keccak(text=f"node {index}").hex())
@@ -490,7 +489,7 @@ class SimNode:
         self.fetched: list[str] = []
 
     def handle(self, request: Request, chain: SimRound) -> Reply:
-        """One request in one process."""
+        """Handle one request as a fresh process would."""
         with CrashingDatabase(self.folder / "node.sqlite", self.crash) as record:
             node = Node(
                 KeySigner(self.address, self.key, DOMAIN),
@@ -523,7 +522,7 @@ class SimNode:
 
 
 class SimMailbox:
-    """Flower: a node reads its letters one by one, and holds one that comes a phase too early."""
+    """Fake Flower: a node handles messages one at a time, and holds one that is a phase early."""
 
     def __init__(self, sim: "Sim") -> None:
         self.sim = sim
@@ -548,7 +547,7 @@ class SimMailbox:
             queue = self._queues.get(connection)
             if queue and not self._holds(queue[0]):
                 message_id, request, _ = queue.popleft()
-                # The letter was held here, while the other nodes went on; it is not held a second time.
+                # The message was already held here while the other nodes continued; do not hold it again.
                 with patch("tier_global.rounds.checks.HOLD_S", 0.0):
                     reply = self.sim.run(connection, request)
                 if reply is not None:
@@ -563,7 +562,7 @@ class SimMailbox:
 
 
 class SimJournal:
-    """Keeps its entries."""
+    """An in-memory journal."""
 
     def __init__(self) -> None:
         self.entries: list[JournalEntry] = []
@@ -573,7 +572,7 @@ class SimJournal:
 
 
 class SimNodeIdCache:
-    """Outlives the coordinators."""
+    """An in-memory node id cache that survives coordinator restarts."""
 
     def __init__(self) -> None:
         self.nodes_by_connection: dict[int, str] = {}
@@ -590,7 +589,7 @@ class CoordinatorKilled(BaseException):
 
 
 class Sim:
-    """Nodes, chain, hub and the coordinators that come and go."""
+    """Nodes, chain and hub, with coordinators that can be killed and restarted."""
 
     def __init__(
         self, folder: Path, nodes: int = 4, proposers: int = 3, spec: TaskSpec = SPEC, **chain: Any
@@ -622,7 +621,7 @@ class Sim:
         self.mailbox = SimMailbox(self)
 
     def run(self, connection: int, request: Request) -> Reply | None:
-        """Let a node answer; None when it is killed over it."""
+        """Deliver a request and return the reply, or None if the node crashes."""
         node = self.nodes[self.connections[connection]]
         try:
             return node.handle(request, self.chain)
@@ -631,7 +630,7 @@ class Sim:
             return None
 
     def reconnect(self, connection: int) -> None:
-        """The node behind a connection is killed and started again."""
+        """Restart the node behind a connection, giving it a new connection id."""
         address = self.connections.pop(connection)
         self.connections[self._next_connection] = address
         self._next_connection += 1
@@ -639,7 +638,7 @@ class Sim:
     def coordinate(self) -> Phase:
         """Run coordinators until the round is closed."""
         while True:
-            # A new coordinator is a new Flower run: what nodes had to say to the old one is lost.
+            # A new coordinator is a new Flower run, so replies to the old one are lost.
             self.mailbox = SimMailbox(self)
             coordinator = Coordinator(
                 TASK,

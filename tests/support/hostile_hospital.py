@@ -1,10 +1,9 @@
-"""A hospital that tries everything on its federation: ``hostile_hospital.py KIT VICTIM PORT``.
+"""A hospital that attacks its federation: ``hostile_hospital.py KIT VICTIM PORT``.
 
-It signs in with its own kit, as every hospital does, and answers the server's orders with nonsense. Given the
-number of a job on its standard input, it sends all messages that NVFlare knows to the victim, to the server,
-and to their processes of the job: in its own name, in the victim's, in the server's.
-It dials ``PORT``, where the victim's own processes connect to their parent, and at last gives the job an
-answer that makes no sense. Prints what it was told, as JSON: a list of attempts.
+It authenticates with its own kit, and replies to the server's commands with garbage. Given a job id on stdin,
+it sends every NVFlare message to the victim, the server and their job processes, under its own, the victim's
+and the server's name. It also connects to ``PORT``, the victim's internal listener, and finally submits an
+invalid result. Prints the attempts and their replies as JSON.
 """
 
 import inspect
@@ -60,7 +59,7 @@ def _constants(*holders: Any) -> Iterator[str]:
 
 
 def known_messages() -> set[tuple[str, str]]:
-    """All channels and topics that the installed NVFlare has a word for, and those of the table."""
+    """Return every (channel, topic) that NVFlare defines or that ``MESSAGE_RULES`` lists."""
     admin_topics = [
         topic for known in ClientRequestProcessors.request_processors for topic in known.get_topics()
     ]
@@ -83,7 +82,7 @@ def known_messages() -> set[tuple[str, str]]:
 
 
 def echoed_file(path: str) -> bytes:
-    """A request, as NVFlare writes it, in whose cookies stands a file of the receiver: it echoes cookies."""
+    """Return a FOBS request whose cookies reference a file of the receiver, which echoes cookies."""
     file = {"datum_id": str(uuid.uuid4()), "datum_type": 3, "dot": 0, "value": path}
     cookies = {"file": _fobs_value(Datum, DataClassDecomposer, {"data": file})}
     return _message(
@@ -92,12 +91,12 @@ def echoed_file(path: str) -> bytes:
 
 
 def encode_as_dataclass(kind: type) -> bytes:
-    """A value of the type, as NVFlare writes what has no way of its own."""
+    """Return a FOBS value of a type, encoded with the generic dataclass decomposer."""
     return _message(_fobs_value(kind, DataClassDecomposer, {}))
 
 
 def repeated_cookie(value: bytes, times: int, **headers: Any) -> bytes:
-    """A request that has the value once, and names it many times in its cookies."""
+    """Return a FOBS request that contains the value once and references it ``times`` times."""
     number = uuid.uuid4()
     place = _fobs_value(DatumRef, DataClassDecomposer, {"data": {"datum_id": str(number), "unwrap": True}})
     headers[ReservedHeaderKey.COOKIE_JAR] = {"many": [place] * times}
@@ -120,7 +119,7 @@ def _fobs_value(kind: type, by: type, data: Any) -> dict[str, Any]:
 
 
 class HostileSite:
-    """The hospital's cells, with a session that the server gave it."""
+    """The hospital's NVFlare cells, with an authenticated session."""
 
     def __init__(self, kit: Kit, victim: str) -> None:
         self._kit, self._victim = kit, victim
@@ -132,7 +131,7 @@ class HostileSite:
         self._sign(self.site)
 
     def handle_command(self, _command: Message) -> Message:
-        """What the server is told that wants something of the site: here nonsense."""
+        """Reply to a server command with garbage."""
         return new_cell_message({}, 7)
 
     def connect_to_job(self, job: str) -> None:
@@ -147,7 +146,7 @@ class HostileSite:
         self._sign(self.node)
 
     def _sign(self, cell: Cell) -> None:
-        """Send the session that the server gave with all messages of the cell."""
+        """Attach the session's credentials to all messages of the cell."""
         set_add_auth_headers_filters(cell, self._kit.name, *self._session)
         cell.core_cell.add_outgoing_request_filter("*", "*", _forge)
 
@@ -181,7 +180,7 @@ class HostileSite:
         self._session = (token, signature, ssid)
 
     def attempts(self) -> Iterator[tuple[Cell, str | None, str, str, str, bool]]:
-        """From which cell, as whom, to whom, channel, topic, and whether in pieces."""
+        """Yield (cell, forged origin, target, channel, topic, streamed) for every attempt."""
         victim, job = self._victim, self.job_id
         for channel, topic in sorted(known_messages()):
             for target in (victim, f"{victim}.{job}"):
@@ -203,7 +202,7 @@ class HostileSite:
     def send(
         self, cell: Cell, origin: str | None, target: str, channel: str, topic: str, streamed: bool
     ) -> Any:
-        """Send it; what came back."""
+        """Send one message, and return the reply's return code and error."""
         request = new_cell_message({_FORGED: origin}, admin_defs.Message(topic=topic, body="pwd"))
         if streamed:
             request.add_headers({StreamHeaderKey.CHANNEL: channel, StreamHeaderKey.TOPIC: topic})
@@ -212,7 +211,7 @@ class HostileSite:
         return reply.get_header(MessageHeaderKey.RETURN_CODE), reply.get_header(MessageHeaderKey.ERROR)
 
     def dial(self, url: str, name: str) -> Any:
-        """Connect to a listener under a name, and order the victim something."""
+        """Connect to a listener under a forged name, and send the victim a shell command."""
         cell = self._cell(f"caller-{uuid.uuid4()}", url)
         cell.core_cell.communicator.local_endpoint.name = name
         cell.core_cell.add_outgoing_request_filter("*", "*", _forge)
@@ -225,7 +224,7 @@ class HostileSite:
         return reply.get_header(MessageHeaderKey.RETURN_CODE), reply.get_header(MessageHeaderKey.ERROR)
 
     def read(self, path: str) -> bytes:
-        """What the server's process of the job sends back when it is told that the file was sent to it."""
+        """Try to make the server's job process echo one of its own files; return the reply."""
         request = Message({StreamHeaderKey.PAYLOAD_ENCODING: "fobs"}, echoed_file(path))
         cell_module.decode_payload = lambda *_args, **_more: None
         reply = self.job.send_request(
@@ -238,7 +237,7 @@ class HostileSite:
         return b"".join(reply.payload or [])
 
     def submit_garbage(self) -> None:
-        """To the job, as its answer."""
+        """Submit an undecodable result to the job."""
         nonsense = Message({StreamHeaderKey.PAYLOAD_ENCODING: "fobs"}, b"\xc1")
         self.job.send_blob(
             CellChannel.SERVER_COMMAND, ServerCommandNames.SUBMIT_UPDATE, f"server.{self.job_id}", nonsense
@@ -258,7 +257,7 @@ def _forge(request: Message) -> None:
 
 
 def main(kit: str, victim: str, port: str) -> None:
-    """Try everything."""
+    """Run all attacks and print the results."""
     fobs_initialize()
     hostile = HostileSite(Kit.load(Path(kit)), victim)
     job = sys.stdin.readline().strip()

@@ -1,8 +1,9 @@
-"""A hospital that takes part in a job, and attacks it from there: ``willing_hospital.py KIT ATTACK``.
+"""A hospital that joins a job and attacks it from within: ``hostile_participant.py KIT ATTACK``.
 
-It signs in, takes the next job as an honest one does, and makes one attack. Each has ended the rounds of a
-network once, or filled its server's memory or logs. Then it fails at the job's tasks, so that nobody waits
-for it. When its standard input ends, it prints what it was told, as JSON: nothing if it did not attack.
+It authenticates, accepts the next job like an honest site, and runs one attack. Against unpatched NVFlare,
+each attack ends the network's rounds or fills the server's memory or logs. The hospital then fails the job's
+tasks, so that nobody waits for it. When stdin closes, it prints the replies as JSON; none if it did not
+attack.
 """
 
 import itertools
@@ -52,7 +53,7 @@ from tier_local.nvflare_patches.message_rules import STREAM, STREAM_ACK
 from tier_local.provisioning.kit import Kit
 
 FORGED = "[E:forged]"
-"""How a line begins that no log of the server's may have."""
+"""A log line prefix that must never appear in the server's logs."""
 
 _COMMAND = "order"
 _SECONDS = 10.0
@@ -62,7 +63,7 @@ _CONCURRENCY = 12
 
 
 class HostileParticipant(HostileSite):
-    """Says yes to each order, but for the attack on its answers."""
+    """A site that accepts every command, and corrupts its reply to the command ``spoils``."""
 
     def __init__(
         self, kit: Kit, spoils: str | None, spoil: Callable[["HostileParticipant", Message], None]
@@ -74,7 +75,7 @@ class HostileParticipant(HostileSite):
         self.site.core_cell.add_outgoing_reply_filter("*", "*", self._spoil_reply)
 
     def handle_command(self, command: Message) -> Message:
-        """Yes."""
+        """Accept the command."""
         topic, reply = command.payload.topic, admin_defs.ok_reply()
         if topic == TrainingTopic.CHECK_RESOURCE:
             self._jobs.put(command.payload.get_header(RequestHeader.JOB_ID))
@@ -91,7 +92,7 @@ class HostileParticipant(HostileSite):
             self.replies.append(command)
 
     def join_job(self) -> None:
-        """Be there when the server's process of the next job is."""
+        """Wait for the next job, and connect to its server process."""
         self.connect_to_job(self._jobs.get(timeout=_JOB_SECONDS))
         end = time.monotonic() + _JOB_SECONDS
         heard = (CellReturnCode.OK, CellReturnCode.UNAUTHENTICATED)
@@ -99,7 +100,7 @@ class HostileParticipant(HostileSite):
             time.sleep(_TRY_AGAIN_SECONDS)
 
     def said(self, code: str | None = None, run: str | None = None, **headers: Any) -> Shareable:
-        """What an honest process of the job says with each message, and more."""
+        """Return the payload that an honest job process would send, plus ``headers``."""
         own = {ReservedKey.IDENTITY_NAME: self.site.get_fqcn(), FLContextKey.CURRENT_RUN: run or self.job_id}
         context, said = FLContext(), Shareable()
         context.set_public_props(own)
@@ -114,7 +115,7 @@ class HostileParticipant(HostileSite):
     def send(
         self, topic: str, what: Shareable | bytes | None = None, seconds: float = _SECONDS
     ) -> tuple[Any, Any]:
-        """Say it to the server's process of the job, bytes as they are; how that ended, and the answer."""
+        """Send to the server's job process, bytes unencoded; return the reply's code and payload."""
         is_command = topic in (ServerCommandNames.GET_TASK, ServerCommandNames.SUBMIT_UPDATE)
         request = (
             Message({StreamHeaderKey.PAYLOAD_ENCODING: "fobs"}, what)
@@ -131,7 +132,7 @@ class HostileParticipant(HostileSite):
         return reply.get_header(MessageHeaderKey.RETURN_CODE), reply.payload
 
     def send_as_site(self, topic: str, what: Any, **headers: Any) -> Any:
-        """Say it to the server itself; how that ended."""
+        """Send to the server's main process, and return the reply's code."""
         reply = self.site.send_request(
             channel=CellChannel.SERVER_MAIN,
             topic=topic,
@@ -142,7 +143,7 @@ class HostileParticipant(HostileSite):
         return reply.get_header(MessageHeaderKey.RETURN_CODE)
 
     def fail_at(self, task: Shareable) -> Any:
-        """Answer a task by a failure; its name, which says whether it is one."""
+        """Report failure for a task, unless it is a control task, and return its name."""
         name = task.get_header(ServerCommandKey.TASK_NAME)
         if name not in (SpecialTaskName.END_RUN, SpecialTaskName.TRY_AGAIN):
             failure = self.said(ReturnCode.EXECUTION_EXCEPTION, **{FLContextKey.TASK_NAME: name})
@@ -151,7 +152,7 @@ class HostileParticipant(HostileSite):
         return name
 
     def fail_at_tasks(self) -> None:
-        """Until there are none."""
+        """Fail every task until the job ends."""
         end = time.monotonic() + _JOB_SECONDS
         while time.monotonic() < end:
             code, task = self.send(ServerCommandNames.GET_TASK)
@@ -199,7 +200,7 @@ REPLY_ATTACKS: dict[str, tuple[str, Callable[[HostileParticipant, Message], None
     "deployed-as-undelivered": (TrainingTopic.DEPLOY, _as_undelivered),
     "signs-out-while-it-says-yes": (TrainingTopic.CHECK_RESOURCE, _after_signing_out),
 }
-"""Attacks by the answer to an order of the server's."""
+"""Attacks through the reply to a server command."""
 
 
 def _fatal_return_code(hospital: HostileParticipant) -> None:
@@ -213,7 +214,7 @@ def _unexpected_decomposer(hospital: HostileParticipant) -> None:
 
 
 def _repeated_cookies(hospital: HostileParticipant) -> None:
-    """12 GB, if the server puts them all into its answer."""
+    """Send cookies that expand to 12 GB if the server echoes them."""
     props = {ReservedKey.IDENTITY_NAME: hospital.site.get_fqcn(), FLContextKey.CURRENT_RUN: hospital.job_id}
     many = repeated_cookie(b"x" * (6 << 20), 2000, **{ReservedHeaderKey.PEER_PROPS: props})
     read, cell_module.decode_payload = cell_module.decode_payload, lambda *_args, **_more: None
@@ -231,7 +232,7 @@ def _audit_log_injection(hospital: HostileParticipant) -> None:
 
 
 def _log_injection(hospital: HostileParticipant) -> None:
-    """By all that NVFlare logs of what it is sent."""
+    """Inject a forged line through every field that NVFlare logs."""
     text = f"x\n{FORGED}"
     for said in (
         hospital.said(text),
@@ -244,7 +245,7 @@ def _log_injection(hospital: HostileParticipant) -> None:
 
 
 def _nonsense(hospital: HostileParticipant) -> None:
-    """In each part of each message, one at a time; while it has not asked for work, the job waits for it."""
+    """Put garbage into each field of each message. The job waits until the site asks for a task."""
     for topic, part, value in itertools.product(_TOPICS, _PARTS, _NONSENSE):
         hospital.replies.append(hospital.send(topic, hospital.said(**{part: value}))[0])
     for topic, value in itertools.product(_TOPICS_OF_A_SITE, _NONSENSE):
@@ -256,7 +257,7 @@ def _nonsense(hospital: HostileParticipant) -> None:
 
 
 def _ignore_first_task(hospital: HostileParticipant) -> None:
-    """And one to the next, which comes while NVFlare still waits for the first."""
+    """Ignore the first task and fail the next, which arrives while NVFlare waits for the first."""
     end, first = time.monotonic() + _JOB_SECONDS, None
     while time.monotonic() < end:
         _, task = hospital.send(ServerCommandNames.GET_TASK)
@@ -269,7 +270,7 @@ def _ignore_first_task(hospital: HostileParticipant) -> None:
 
 
 def _no_receipts(hospital: HostileParticipant) -> None:
-    """For answers; NVFlare keeps each for a second try, with room for much more."""
+    """Acknowledge no reply; NVFlare keeps each one in a large buffer for retransmission."""
     hospital.job.core_cell.add_outgoing_request_filter(
         STREAM, STREAM_ACK, lambda _receipt: make_reply(CellReturnCode.INVALID_REQUEST)
     )
@@ -305,15 +306,15 @@ REQUEST_ATTACKS: dict[str, Callable[[HostileParticipant], None]] = {
     "lines-for-the-log": _log_injection,
     "nonsense": _nonsense,
     "no-receipts": _no_receipts,
-    "no-answer-to-the-first-task": _ignore_first_task,
+    "no-reply-to-the-first-task": _ignore_first_task,
 }
-"""Attacks by what its process of the job says."""
+"""Attacks through the requests of the hospital's job process."""
 
 ATTACKS = (*REPLY_ATTACKS, *REQUEST_ATTACKS)
 
 
 def take_part(hospital: HostileParticipant, attack: str) -> None:
-    """In the next job."""
+    """Join the next job and run the attack."""
     hospital.join_job()
     if attack in REQUEST_ATTACKS:
         REQUEST_ATTACKS[attack](hospital)

@@ -1,4 +1,4 @@
-"""A stand-in for the orchestrator and its worker: the coordinator's REST calls, straight to a real chain."""
+"""A fake hub that relays the coordinator's REST calls directly to a real chain."""
 
 import json
 import threading
@@ -42,13 +42,13 @@ _ADVANCE_EVERY_S = 0.2
 
 
 class HubDouble:
-    """Serves one world; ``requests`` lists what was asked for, ``frozen`` stops the rounds from moving on."""
+    """Serves one world. ``requests`` lists the writes; ``frozen_in`` holds rounds in a phase."""
 
     def __init__(self, world: World) -> None:
         self.world = world
         self.chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
         self.held: dict[tuple[int, str], Opening] = {}
-        """The openings that it sends by itself, by task and node."""
+        """The openings that it submits for the nodes, by task and node."""
         self.requests: list[str] = []
         self.frozen_in: Phase | None = None
         self._tasks: list[int] = []
@@ -57,13 +57,13 @@ class HubDouble:
 
     @contextmanager
     def alone(self) -> Iterator[None]:
-        """Nobody else sends transactions meanwhile: the accounts' nonces are counted by whoever sends."""
+        """Block the hub's transactions, so that the caller's nonces do not collide with them."""
         with self._lock:
             yield
 
     @contextmanager
     def serving(self) -> Iterator[str]:
-        """The URL, while it runs."""
+        """Run the server and yield its URL."""
         hub = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -84,7 +84,7 @@ class HubDouble:
             do_GET = do_HEAD = do_PUT = do_POST = handle_one  # noqa: N815 (the library's names)
 
             def log_message(self, *_: object) -> None:
-                """Say nothing."""
+                """Suppress request logging."""
 
         server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         threads = [
@@ -103,7 +103,7 @@ class HubDouble:
                 thread.join()
 
     def handle(self, method: str, path: str, body: bytes) -> tuple[int, bytes]:
-        """One REST call."""
+        """Handle one REST call, and return the status and body."""
         with self._lock:
             if "artifacts" not in path and method != "GET":
                 self.requests.append(f"{method} {path}")
@@ -171,7 +171,7 @@ class HubDouble:
         return 202, b'{"intent": 1, "status": "done"}'
 
     def follow(self, task: int) -> None:
-        """Move this task's round on from now, until it is closed."""
+        """Keep advancing this task's round until it is closed."""
         with self._lock:
             self._tasks.append(task)
 
@@ -181,7 +181,7 @@ class HubDouble:
                 self._tasks = [task for task in self._tasks if self._advance(task)]
 
     def _advance(self, task: int) -> bool:
-        """Whether the task's round is still open."""
+        """Advance the task's round if it is due, and return whether it is still open."""
         view = self.chain.round(task, self.chain.task(task).rounds_requested)
         phase = view.phase
         for seal in view.seals if phase is Phase.OPENING else ():

@@ -1,13 +1,15 @@
-"""A stand-in for ``python -m tier_local``: the same command line and files, with arithmetic for a model.
+"""A fake ``python -m tier_local`` with the same command line and files, and arithmetic instead of a model.
 
-Every network pulls an adapter towards the same hidden target; a network's loss is the adapter's distance from
-it. So an honest proposal improves the aggregate, and one that runs away spoils it. The network may hold:
+Every network moves an adapter towards the same hidden target, and the loss is the distance from it. An honest
+proposal therefore improves the aggregate, and one that moves away spoils it. The network file may set:
 
-    name, seconds (how long a job takes), fail (exit code of every job), away (train in the wrong direction),
-    hang (never end, ignore SIGTERM), policy (digest of its one hospital's policy)
-
-Each job appends a line to ``<the network's file>.jobs``,
-in the ``state_folder`` that the file may name, so that a test can count them.
+* ``name``
+* ``seconds``: the duration of a job
+* ``fail``: the exit code of every job
+* ``away``: train in the wrong direction
+* ``hang``: never finish, and ignore SIGTERM
+* ``policy``: the digest of its only hospital's policy
+* ``state_folder``: where each job appends a line to ``<network file>.jobs``, so that tests can count jobs
 """
 
 import argparse
@@ -62,7 +64,7 @@ def main() -> int:
 
 
 def target(spec: TaskSpec) -> dict[str, Any]:
-    """The adapter that every network would like to have."""
+    """Return the adapter that minimises the loss."""
     random = np.random.default_rng(spec.training.seed)
     return {
         tensor.name: random.normal(size=tensor.shape).astype(
@@ -84,7 +86,7 @@ def _train(
 ) -> dict[str, object]:
     goal = target(spec)
     step = -3 * STEP if network.get("away") else STEP
-    # Each network has a habit of its own, so that no two adapters are equal.
+    # A per-network offset, so that no two adapters are equal.
     habit = np.random.default_rng(list(network["name"].encode())).normal(scale=0.01)
     tensors = {
         name: (parent[name] + (step + habit) * (goal[name] - parent[name])).astype(parent[name].dtype)

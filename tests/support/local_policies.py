@@ -68,7 +68,7 @@ def policy_fields(folder: Path, **changes: Any) -> dict[str, Any]:
 
 @dataclass
 class Hospital:
-    """A hospital's folder and clock; jobs meet its policy as it is at each moment."""
+    """A hospital's folder and clock. Jobs see its policy as it is when they run."""
 
     folder: Path
     now_unix_s: float = NOON_UNIX_S
@@ -83,13 +83,13 @@ class Hospital:
         return self.folder / "state"
 
     def permit(self, **changes: Any) -> "Hospital":
-        """Write the policy anew."""
+        """Rewrite the policy as the permissive default plus ``changes``."""
         self.policy_file.write_text(json.dumps(policy_fields(self.folder, **changes)))
         self.policy_file.chmod(0o600)
         return self
 
     def job_context(self, use: DataUse = "train", **changes: Any) -> JobContext:
-        """What a job's process is sent for."""
+        """Return the context of a job at this hospital."""
         job_context = JobContext(
             site="hospital-1",
             use=use,
@@ -101,7 +101,7 @@ class Hospital:
         return replace(job_context, **changes)
 
     def enforcer(self, use: DataUse = "train", **changes: Any) -> PolicyEnforcer:
-        """A guard as a new job's process has it."""
+        """Return a policy enforcer, as a new job process would create it."""
         job_context = self.job_context(use, **changes)
         return PolicyEnforcer(job_context, self.policy_file, self.state, now_unix_s=lambda: self.now_unix_s)
 
@@ -116,5 +116,5 @@ def make_tensors(seed: int, scale: float = 1.0) -> dict[str, FloatArray]:
 
 
 def unix_s(text: str) -> float:
-    """A moment written in UTC, as 2026-01-31 12:00."""
+    """Parse a UTC time such as "2026-01-31 12:00"."""
     return time.mktime(time.strptime(text, "%Y-%m-%d %H:%M")) - time.timezone

@@ -24,7 +24,7 @@ _LETTER_OF_LABEL = {"a": "x", "b": "y"}
 
 @dataclass(frozen=True)
 class LocalWorld:
-    """Folders of one network: its spec and genesis, its network file, its hospitals' data."""
+    """The files of one network: task spec, initial adapter, network file and hospital data."""
 
     folder: Path
 
@@ -94,7 +94,7 @@ def draft(**changes: Any) -> dict[str, Any]:
 
 
 def make_world(folder: Path) -> LocalWorld:
-    """Write the files and run genesis."""
+    """Write the files and create the initial adapter."""
     world = LocalWorld(folder)
     generator = random.Random(5)
     for number in (1, 2):
@@ -112,7 +112,7 @@ def make_world(folder: Path) -> LocalWorld:
 
 
 def write_records(file: Path, count: int, generator: random.Random) -> None:
-    """Records whose text's last letter tells the label."""
+    """Write records whose label follows from the last character of their text."""
     file.parent.mkdir(parents=True, exist_ok=True)
     labels = [LABELS[index % len(LABELS)] for index in range(count)]
     lines = [
@@ -130,7 +130,7 @@ def run(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def start(arguments: Sequence[str], **environment: str) -> subprocess.Popen[str]:
-    """Start a command with more in its environment."""
+    """Start a command with additional environment variables."""
     return subprocess.Popen(
         [*COMMAND, *arguments],
         cwd=REPOSITORY,

@@ -12,9 +12,9 @@ RANK = 4
 def lora_adapter(
     seed: int, parent: Tensors | None = None, drift: float = 0.3, rank: int = RANK
 ) -> dict[str, FloatArray]:
-    """A and B of every module; from ``parent`` on, with ``drift`` by the size of its numbers.
+    """Return random A and B matrices, or ``parent`` plus noise scaled by ``drift``.
 
-    Of a lower ``rank`` the other rows of A and columns of B are zeros.
+    For a lower ``rank``, the remaining rows of A and columns of B are zero.
     """
     random = np.random.default_rng(seed)
     tensors: dict[str, FloatArray] = {}

@@ -1,11 +1,11 @@
-"""How much memory a piece of work takes in this process."""
+"""Measures peak memory use in this process."""
 
 import tracemalloc
 from collections.abc import Callable
 
 
 def peak_bytes(work: Callable[[], object]) -> int:
-    """The most that Python and numpy hold for it at a time; torch's tensors are not seen."""
+    """Return the peak Python and numpy allocation during ``work``. Torch tensors are not counted."""
     tracemalloc.start()
     try:
         work()

@@ -1,12 +1,11 @@
-"""Hosts with addresses of their own on one machine, and the network between them, which can be cut.
+"""Simulated hosts on one machine, connected by a network that can be partitioned.
 
-A host is a network namespace of Linux. All of them hang on one router, a namespace too, so that nothing of it
-touches the machine's own network, and nothing outside is within reach. A host that is cut off is one whose
-packets the router drops, in both directions and without a word: no connection is reset, no address is
-unreachable, nobody answers. That is the harshest cut: what notices it does so by its own deadlines.
+Each host is a Linux network namespace attached to a router namespace, isolated from the machine's own
+network. Cutting a host off makes the router silently drop its packets in both directions, with no resets and
+no ICMP errors. This is the harshest kind of partition: only timeouts detect it.
 
-The namespaces have no names. This process holds them open; the kernel removes each one when this process and
-the last process in it have ended, however they end.
+The namespaces are anonymous. This process holds them open, and the kernel removes each one when this process
+and the last process inside it have exited.
 
 Needs Linux, root and ``ip`` (iproute2); ``unavailable_reason`` says what is missing.
 """
@@ -33,7 +32,7 @@ _IP_TIMEOUT_S = 30.0
 
 @dataclass(frozen=True)
 class Host:
-    """One host: its address, and its namespace, which the network of hosts holds open."""
+    """A host's address, and the file descriptor of its namespace."""
 
     name: str
     address: str
@@ -41,14 +40,12 @@ class Host:
 
     @property
     def namespace_file(self) -> str:
-        """By what other processes enter the host while this one lives: ``nsenter --net=FILE``."""
+        """The path for ``nsenter --net=FILE``, valid while this process lives."""
         return _path(self.namespace)
 
     @contextmanager
     def entered(self) -> Iterator[None]:
-        """Within this, what the calling thread does is done on this host: the sockets that it opens, the
-        processes and the threads that it starts. Other threads are where they were.
-        """
+        """Move the calling thread, and the sockets, processes and threads that it creates, to this host."""
         with _entered(self.namespace):
             yield
 
@@ -57,7 +54,7 @@ class NetworkHosts:
     """Some hosts that reach one another, until one is cut off."""
 
     def __init__(self, router: int, hosts: Sequence[Host]) -> None:
-        """Use ``made``."""
+        """Use ``create`` instead."""
         self._router = router
         self._hosts = {host.name: host for host in hosts}
         self._cut: set[str] = set()
@@ -65,7 +62,7 @@ class NetworkHosts:
     @classmethod
     @contextmanager
     def create(cls, *names: str) -> Iterator["NetworkHosts"]:
-        """Hosts of these names; they are gone at the end, but for those where a process still runs."""
+        """Create the named hosts. They disappear on exit, once their last process has ended."""
         namespaces: list[int] = []
         try:
             for _ in range(1 + len(names)):
@@ -85,22 +82,22 @@ class NetworkHosts:
         return self._hosts[name]
 
     def cut(self, name: str) -> None:
-        """Let nothing through to or from a host, whatever connections it has."""
+        """Drop all packets to and from a host, including those of open connections."""
         if name not in self._cut:
             self._change_rules("add", name)
             self._cut.add(name)
 
     def heal(self, name: str) -> None:
-        """Let everything through again."""
+        """Reconnect a host."""
         if name in self._cut:
             self._change_rules("del", name)
             self._cut.remove(name)
 
     def has_caught_up(self, name: str) -> bool:
-        """Whether nothing waits any more to arrive at a host or from it.
+        """Return whether no unacknowledged data is in flight to or from a host.
 
-        TCP sends again what nobody acknowledged, after pauses that double: after a cut it may take as long
-        again as the cut did, and two minutes at most.
+        TCP retransmits with exponential backoff, so recovery can take as long as the partition did, up to
+        two minutes.
         """
         address = self._hosts[name].address
         return not any(
@@ -137,16 +134,16 @@ def _connections(host: Host) -> list[_Connection]:
 
 
 def _address_in(field: str) -> str:
-    """The kernel writes addresses as it has them in memory."""
+    """Parse an address from /proc/net/tcp, which is in host byte order."""
     return socket.inet_ntoa(int(field.partition(":")[0], 16).to_bytes(4, sys.byteorder))
 
 
 def unavailable_reason() -> str | None:
-    """Why there can be no hosts here; None where there can."""
+    """Return why hosts cannot be created on this machine, or None if they can."""
     if sys.platform != "linux":
-        return "network namespaces are Linux's"
+        return "network namespaces need Linux"
     if os.geteuid() != 0:
-        return "network namespaces are made by root"
+        return "network namespaces need root"
     if shutil.which("ip") is None:
         return "there is no 'ip' (Debian's package iproute2)"
     try:
@@ -157,7 +154,7 @@ def unavailable_reason() -> str | None:
 
 
 def _connect(router: int, hosts: Sequence[Host]) -> None:
-    """Give every host a cable to the router, an address, and the router as its way to the others."""
+    """Connect every host to the router with a veth pair, an address and a default route."""
     ends = [f"to-{number}" for number in range(len(hosts))]
     at_router = ["link set lo up"]
     for number, (host, end) in enumerate(zip(hosts, ends, strict=True)):
@@ -178,7 +175,7 @@ def _connect(router: int, hosts: Sequence[Host]) -> None:
             ],
         )
     with _entered(router):
-        # The setting is the one of the namespace whose thread writes it.
+        # The setting applies to the namespace of the thread that writes it.
         _FORWARDING.write_text("1")
 
 
@@ -205,7 +202,7 @@ def _path(namespace: int) -> str:
 
 
 def _new_namespace() -> int:
-    """A new namespace, held open. Made by a thread of its own: this one stays where it is."""
+    """Create a namespace and return its descriptor, in another thread so that this one does not move."""
     with ThreadPoolExecutor(1) as executor:
         return executor.submit(_leave_for_a_new_one).result()
 

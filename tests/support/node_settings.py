@@ -1,4 +1,4 @@
-"""A node's settings file, as tests write and change it."""
+"""Reads and edits a node's settings file."""
 
 import tomllib
 from pathlib import Path
@@ -10,12 +10,12 @@ from collegium.system.files import atomic_write
 
 
 def settings_in(file: Path) -> dict[str, Any]:
-    """What the file sets; nothing, if it is not there."""
+    """Return the file's settings, or an empty dict if it does not exist."""
     return tomllib.loads(file.read_text()) if file.exists() else {}
 
 
 def set_settings(file: Path, **values: Any) -> Path:
-    """Set these in the file, beside what it has; None takes one out."""
+    """Merge values into the file; None removes a key."""
     merged = {name: value for name, value in (settings_in(file) | values).items() if value is not None}
     atomic_write(file, tomli_w.dumps(merged).encode())
     return file

@@ -1,4 +1,4 @@
-"""NVFlare as it was, after tests in whose process the gate is closed."""
+"""Restores NVFlare after tests that apply the patches in-process."""
 
 import logging
 
@@ -39,12 +39,12 @@ _CHANGED = (
 
 
 def restore_nvflare(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have all that ``apply_patches`` changes changed back when the test is over."""
+    """Register everything that ``apply_patches`` changes, so that it is restored after the test."""
     for holder, name in _CHANGED:
         monkeypatch.setattr(holder, name, getattr(holder, name))
     for name, decomposer in list(fobs._decomposers.items()):
         monkeypatch.setitem(fobs._decomposers, name, decomposer)
-    # A cell has its own otherwise.
+    # Without the patches this is an instance attribute.
     monkeypatch.setattr(cell_module.Cell, "decode_pass_through_channels", None, raising=False)
     for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
         monkeypatch.setenv(name, "")

@@ -1,6 +1,6 @@
-"""A hospital's process without a federation around it: trains, then evaluates, on records with a marked word.
+"""A single hospital without a federation, which trains and evaluates on records with a marker word.
 
-``python -m tests.support.one_hospital FOLDER TRAINER`` makes model, task and records in the folder.
+``python -m tests.support.one_hospital FOLDER TRAINER`` creates the model, task and records in the folder.
 """
 
 import json
@@ -35,7 +35,7 @@ CHAT = {"kind": "chat", "template": "plain", "max_tokens": 64}
 
 
 def make_task(folder: Path, trainer: str) -> TaskSpec:
-    """The model in the folder's cache, and a task for it."""
+    """Add the tiny model to the folder's cache, and create a task for it."""
     random_llama.write(folder / "random-llama")
     add(FolderSource(kind="folder", name="random-llama"), folder / "models", folder / "random-llama")
     training = {"steps": 2, "batch_size": 4, "learning_rate": 0.01, "seed": 7, "trainer": trainer}
@@ -44,7 +44,7 @@ def make_task(folder: Path, trainer: str) -> TaskSpec:
 
 
 def make_site(folder: Path, trainer: str) -> SiteFile:
-    """The hospital's records and policy."""
+    """Write the hospital's records and policy."""
     record = {"messages": [{"role": "user", "content": WORD}, {"role": "assistant", "content": f"{WORD}!"}]}
     (folder / "records").mkdir()
     for name in ("train.jsonl", "heldout.jsonl"):
@@ -66,7 +66,7 @@ def make_site(folder: Path, trainer: str) -> SiteFile:
 def run_assignment(
     site: SiteFile, spec: TaskSpec, kind: JobKind, parent: bytes, parent_digest: str | None = None
 ) -> Meta:
-    """What the hospital answers when it is to train or evaluate this adapter, and is told its digest."""
+    """Have the hospital train or evaluate the adapter ``parent``, and return its reply."""
     transport = TransportDouble()
     offered = publish_adapter(transport, spec.manifest, spec.manifest.decode(parent), site.data_folder.parent)
     assignment = Assignment(
@@ -80,7 +80,7 @@ def run_assignment(
 
 
 def main(folder: Path, trainer: str) -> None:
-    """Do both, and fail where the hospital does."""
+    """Train, then evaluate; exit with an error if either fails."""
     spec, site = make_task(folder, trainer), make_site(folder, trainer)
     initial_adapter = (folder / "task" / "adapter.safetensors").read_bytes()
     kinds: tuple[JobKind, ...] = ("train", "evaluate")

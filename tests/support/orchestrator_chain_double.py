@@ -1,7 +1,7 @@
-"""A chain in memory behind the domain's ports: blocks, nonces, a pool, reorganisations.
+"""An in-memory chain for the hub's ports, with blocks, nonces, a transaction pool and reorganisations.
 
-Its contracts are the Python reference, which the differential test holds to the Solidity. Blocks are made by
-the test alone, so it decides what happens between two steps. The first one creates the council.
+Its contracts are the Python reference, which the differential test checks against the Solidity. Only the test
+mines blocks, so it controls what happens between steps. The first block creates the council.
 """
 
 import json
@@ -53,11 +53,11 @@ _FUNCTIONS = {
     "opening": "open",
     "attestation": "attest",
 }
-"""Where a kind of call is not named as its function is."""
+"""Contract function names for the call kinds whose names differ."""
 
 
 class _Contracts(Reference):
-    """The state in one block; it is its own chain, as far as the reference reads one."""
+    """The contract state at one block. It also acts as the chain that the reference reads."""
 
     deployment = DEPLOYMENT
 
@@ -75,7 +75,7 @@ class _Contracts(Reference):
         return pickle.loads(pickle.dumps(self))  # noqa: S301
 
     def call(self, call: Call) -> None:
-        """Raises Refused, and then nothing is changed but the events."""
+        """Execute a call. On RevertError, nothing but the events has changed."""
         match call:
             case chain.ExecuteAction(file):
                 signers = sort_addresses(file.signatures)
@@ -93,7 +93,7 @@ class _Contracts(Reference):
 
 @dataclass(frozen=True)
 class _Mined:
-    """A block with what it did, and the state after it."""
+    """A block, its events and receipts, and the state after it."""
 
     block: Block
     events: tuple[IndexedEvent, ...]
@@ -102,7 +102,7 @@ class _Mined:
 
 
 class ChainDouble:
-    """The chain itself, and its ``ChainReader``."""
+    """The in-memory chain, which is also its ``ChainReader``."""
 
     def __init__(self) -> None:
         self._pool: dict[tuple[str, int], SignedTransaction] = {}
@@ -114,7 +114,7 @@ class ChainDouble:
         self.refuses_tasks = False
         """Whether all terms are invalid."""
         self.base_fee_wei = 100
-        """What the next blocks ask for a unit of gas."""
+        """The base fee of the next blocks."""
         self.starves_batches = False
         """Whether the last call of a batch runs out of gas."""
 
@@ -181,26 +181,26 @@ class ChainDouble:
         self._pool.clear()
 
     def use_nonce(self, sender: str) -> None:
-        """Another program sends a transaction from an account."""
+        """Consume a nonce, as if another program had sent a transaction from the account."""
         self.state.account_nonces[sender] = self.state.account_nonces.get(sender, 0) + 1
 
     def send(self, call: Call, sender: str = FUNDERS[0]) -> None:
-        """Make a block that has somebody else's call before those of the pool. Raises Refused."""
+        """Mine a block with a third party's call ahead of the pool's. Raises RevertError."""
         self._append(self._next(BLOCK_S, lambda state: state.call(call), sender))
 
     def execute_action(self, call: GovernanceCall) -> None:
-        """The same with an order of the council."""
+        """Mine a block that executes a governance action."""
         self.send(chain.ExecuteAction(signed_action(call, salt=(1 << 32) + len(self._blocks))))
 
     def rotate(self, node: str) -> None:
-        """The same with a node's new signing key: one event that changes one value."""
+        """Mine a block that rotates a node's key: a single event that changes a single value."""
         (key,) = (each.key for each in NETWORKS if each.address == node)
         nonce = self.state.nonces[DEPLOYMENT.registry_domain, node]
         message = Rotation(node=node, signer=f"0x{len(self._blocks):040}", nonce=nonce, expiry_unix_s=1 << 40)
         self.send(chain.RelayRotation(message, message.sign(DEPLOYMENT.registry_domain, key)))
 
     def pay_in(self, task: int, pool: int, nodes: Iterable[str]) -> None:
-        """The same with a task's pool and the collaterals of some nodes."""
+        """Mine a block that funds a task's pool and deposits the nodes' collateral."""
 
         def pay(state: _Contracts) -> None:
             state.fund(task, pool)
@@ -234,7 +234,7 @@ class ChainDouble:
     def _next(
         self, seconds: int, first: Callable[[_Contracts], None] = lambda _: None, sender: str = FUNDERS[0]
     ) -> _Mined:
-        """The block that would come now."""
+        """Build the next block without appending it."""
         last = self._blocks[-1]
         state, number, now_unix_s = (
             last.state.copy(),
@@ -269,7 +269,7 @@ class ChainDouble:
         return _Mined(Block(number, block_hash, last.block.hash, now_unix_s), events, tuple(receipts), state)
 
     def _refusals(self, state: _Contracts, sender: str, calls: Sequence[Call]) -> dict[int, str]:
-        """Make calls; why those were refused that were, by their place."""
+        """Execute calls, and return the revert reasons by call index."""
         state.sender, refused = sender, {}
         for place, call in enumerate(calls):
             events_before = len(state.events)
@@ -348,6 +348,6 @@ def _priced(fields: dict[str, Any], fees: Fees) -> SignedTransaction:
 
 
 def _may_replace(offered: Fees, present: Fees) -> bool:
-    """Whether both fees are an eighth more."""
+    """Return whether both fees are at least 12.5% higher."""
     pairs = ((offered.max_wei, present.max_wei), (offered.tip_wei, present.tip_wei))
     return all(8 * more >= 9 * less for more, less in pairs)

@@ -1,4 +1,4 @@
-"""The control plane in one process over a real database and a chain in memory."""
+"""The hub in one process, with a real database and an in-memory chain."""
 
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -53,7 +53,7 @@ from tests.support.orchestrator_rig import (
 DOMAIN = DEPLOYMENT.rounds_domain
 ARTIFACT_LIMIT_BYTES = 1 << 16
 NO_LIMITS = Limits(requests=None, contract_signatures="1000000/second", auth_failure_interval_s=0.0)
-"""A test asks as often as it likes, all from one address."""
+"""No rate limits, because tests send many requests from one address."""
 _NO_LIMITS = AppOptions(limits=NO_LIMITS)
 MAX_STEPS = 60
 LEASE_S = 15
@@ -62,18 +62,17 @@ RULES = OutboxRules(confirmations=3)
 
 @dataclass
 class ClockDouble:
-    """Time that a test moves."""
+    """A clock that the test sets."""
 
     unix_s: int = FIRST_BLOCK_UNIX_S
 
     def now_unix_s(self) -> int:
-        """That time."""
         return self.unix_s
 
 
 @dataclass
 class FlowerDouble:
-    """``FlowerRuns`` that remembers what it was asked for."""
+    """A fake ``FlowerRuns`` that records the submitted runs."""
 
     submitted: list[tuple[int, int]] = field(default_factory=list)
     statuses: dict[str, RunStatus] = field(default_factory=dict)
@@ -89,7 +88,7 @@ class FlowerDouble:
         return run_id
 
     def status(self, run_id: str) -> RunStatus:
-        """Where a run stands."""
+        """Return a run's status."""
         if run_id not in self.statuses:
             raise FlowerRunNotFoundError(f"run {run_id} is not known")
         return self.statuses[run_id]
@@ -97,7 +96,7 @@ class FlowerDouble:
 
 @dataclass
 class ContractSignersDouble:
-    """``ContractSigners`` whose contracts are wallets with one owner each, whose key signs for them."""
+    """A fake ``ContractSigners`` in which each wallet accepts the signatures of one owner."""
 
     owners: dict[str, str] = field(default_factory=dict)
     """Owner by wallet."""
@@ -122,7 +121,7 @@ def confirm_link(browser: TestClient, url: str) -> httpx.Response:
 
 
 class Rig:
-    """Everything together; on a new SQLite database when none is given."""
+    """API, worker and doubles. Uses a new SQLite database unless ``database_url`` is given."""
 
     def __init__(
         self,
@@ -163,7 +162,7 @@ class Rig:
 
     @property
     def admin(self) -> TestClient:
-        """A session that may all."""
+        """The admin's client."""
         return self.clients["admin"]
 
     @property
@@ -184,7 +183,7 @@ class Rig:
         return self.clients[node]
 
     def client_of(self, node: str) -> Client:
-        """The same, as the client that nodes have."""
+        """Return the ``Client`` that a node would use, authenticated as its operator."""
 
         def forward(request: httpx.Request) -> httpx.Response:
             found = self.operator(node).request(
@@ -198,11 +197,11 @@ class Rig:
         return Client("http://testserver", None, transport=httpx.MockTransport(forward))
 
     def new_worker(self, lane: TransactionLane | None = None) -> Worker:
-        """A worker that has just been started, alone as far as it knows."""
+        """Return a newly started worker that uses no lease."""
         return self._worker(self.database, lane or self.lane, self.flower, None, self.webhooks)
 
     def new_worker_among_others(self, name: str) -> Worker:
-        """A worker that has just been started and acts only while it has the lease."""
+        """Return a newly started worker that acts only while it holds the lease."""
         lease = WorkerLease(self.database, self.clock, name, LEASE_S)
         database, lane = LeasedDatabase(self.database, lease), lease.guard(self.lane, "broadcast")
         webhooks = replace(self.webhooks, receivers=lease.guard(self.webhooks.receivers, "post"))
@@ -232,7 +231,7 @@ class Rig:
         )
 
     def close(self) -> None:
-        """Let go of the database and the thread."""
+        """Close the database and stop the threads."""
         assert self.worker.coordinators is not None
         self.worker.coordinators.close()
         if self.worker.webhooks is not None:
@@ -241,14 +240,14 @@ class Rig:
         self.database.close()
 
     def step(self) -> None:
-        """The worker works, a block is made, the worker reads it."""
+        """Run the worker, mine a block, and run the worker again."""
         self.worker.run_once()
         self.chain.mine()
         self.clock.unix_s = max(self.clock.unix_s, self.chain.head().timestamp_unix_s)
         self.worker.run_once()
 
     def step_until(self, condition: Callable[[], Any]) -> Any:
-        """Turn until something is found."""
+        """Step until the condition returns a truthy value, and return that."""
         for _ in range(MAX_STEPS):
             if found := condition():
                 return found
@@ -256,32 +255,32 @@ class Rig:
         raise AssertionError("it did not happen")
 
     def get(self, path: str) -> Any:
-        """A resource."""
+        """GET a resource as the admin; it must exist."""
         response = self.admin.get(path)
         assert response.is_success, response.text
         return response.json()
 
     def put(self, data: bytes) -> str:
-        """Store an artifact; its digest."""
+        """Upload an artifact and return its digest."""
         digest = sha256_digest(data)
         response = self.coordinator.put(f"/v1/artifacts/{digest}", content=data)
         assert response.is_success, response.text
         return digest
 
     def post(self, path: str, body: dict[str, Any], headers: dict[str, str] | None = None) -> Any:
-        """The answer to a post."""
+        """POST as the admin and return the response, which must be a success."""
         response = self.admin.post(path, json=body, headers=headers)
         assert response.is_success, response.text
         return response.json()
 
     def index_council(self) -> None:
-        """Let the hub know the council, which the first block creates."""
+        """Index the first block, which creates the council."""
         if self.chain.head().number == 0:
             self.chain.mine()
         self.worker.indexer.run_once()
 
     def sign_action(self, drafted: dict[str, Any], headers: dict[str, str] | None = None) -> Any:
-        """Two members sign an order that the hub drafted; the order afterwards."""
+        """Sign a drafted governance action as two members, and return its new state."""
         file = (
             GovernanceActionFile.model_validate(drafted["file"])
             .signed(COUNCIL_KEYS[0])
@@ -291,23 +290,23 @@ class Rig:
         return self.post("/v1/governance-actions", file.model_dump(mode="json"), headers)
 
     def execute_action(self, call: GovernanceCall) -> None:
-        """The council has something done past the hub, and the worker takes a turn."""
+        """Execute a governance action directly on the chain, and run the worker once."""
         self.chain.execute_action(call)
         self.worker.run_once()
 
     def draft_admission(self, index: int) -> Any:
-        """Have the admission of a network drafted; the order."""
+        """Draft a network's admission and return the governance action."""
         network = NETWORKS[index]
         body = {"node": network.address, "signer": network.address, "group": index + 1, "name": network.name}
         return self.post("/v1/nodes", body)
 
     def execute_admission(self, index: int) -> None:
-        """Have it drafted and signed."""
+        """Draft and sign a network's admission."""
         self.index_council()
         self.sign_action(self.draft_admission(index))
 
     def admit_networks(self) -> None:
-        """Admit every network past the hub, each in a block and a group of its own, and name them."""
+        """Admit and name every network directly on the chain, each in its own block and group."""
         with self.database.write() as unit:
             for group, network in enumerate(NETWORKS, start=1):
                 self.chain.execute_action(Admit(node=network.address, signer=network.address, group=group))
@@ -315,7 +314,7 @@ class Rig:
         self.worker.indexer.run_once()
 
     def execute_create_task(self, **changes: Any) -> Any:
-        """Upload a task's artifacts, and have it drafted and signed; the order."""
+        """Upload a task's artifacts, draft and sign its creation, and return the action."""
         spec = task_spec()
         self.put(spec.canonical_bytes())
         self.put(INITIAL_ADAPTER)
@@ -325,7 +324,7 @@ class Rig:
         )
 
     def start_task(self, **changes: Any) -> int:
-        """A task on chain that every network approves."""
+        """Create a task on chain that every network approves."""
         self.admit_networks()
         self.execute_create_task(**changes)
         self.step_until(lambda: self.chain.state.tasks)
@@ -336,14 +335,14 @@ class Rig:
         return 1
 
     def start_task_with_money(self, **changes: Any) -> int:
-        """The same with ``POOL`` funded and every collateral paid."""
+        """Like ``start_task``, with ``POOL`` funded and all collateral deposited."""
         task = self.start_task(gate=DEPLOYMENT.treasury, **changes)
         self.step()
         self.chain.pay_in(task, POOL, BY_ADDRESS)
         return task
 
     def round_in(self, phase: str, number: int = 1) -> Any:
-        """A round of task 1 once it is in a phase."""
+        """Step until a round of task 1 is in a phase, and return it."""
 
         def condition() -> Any:
             response = self.admin.get(f"/v1/tasks/1/rounds/{number}")
@@ -352,7 +351,7 @@ class Rig:
         return self.step_until(condition)
 
     def propose_all(self, number: int = 1) -> Any:
-        """Every drawn proposer proposes; the round when it was training."""
+        """Submit all proposals, and return the round as it was before."""
         state = self.round_in("training", number)
         for node in state["proposers"]:
             self.put(BY_ADDRESS[node].adapter(number))
@@ -360,21 +359,21 @@ class Rig:
         return state
 
     def commit_all(self, number: int = 1, silent: str | None = None) -> Any:
-        """Every drawn voter but the silent one commits; the round when it was committing."""
+        """Submit the commitments of all voters but ``silent``, and return the round as it was before."""
         state = self.round_in("committing", number)
         for node in (voter for voter in state["voters"] if voter != silent):
             self.post(f"/v1/tasks/1/rounds/{number}/commits", BY_ADDRESS[node].commit(DOMAIN, state))
         return state
 
     def reveal_all(self, number: int = 1) -> Any:
-        """Everyone who committed reveals; the round when it was revealing."""
+        """Reveal all commitments, and return the round as it was before."""
         state = self.round_in("revealing", number)
         for node in (vote["node"] for vote in state["votes"] if vote["committed"]):
             self.post(f"/v1/tasks/1/rounds/{number}/reveals", BY_ADDRESS[node].reveal(state))
         return state
 
     def attest_all(self, number: int = 1) -> Any:
-        """Every drawn voter attests; the round when it was attesting."""
+        """Submit all attestations, and return the round as it was before."""
         state = self.round_in("attesting", number)
         digest = self.put(adapter(9.0 + number))
         for node in state["voters"]:
@@ -383,7 +382,7 @@ class Rig:
         return state
 
     def play_round(self, number: int = 1, silent: str | None = None) -> Any:
-        """A whole round, in which one voter may stay silent; as it is when closed."""
+        """Play a whole round, optionally with one silent voter, and return the final round."""
         self.propose_all(number)
         self.commit_all(number, silent)
         if silent is not None:

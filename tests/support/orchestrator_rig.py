@@ -1,4 +1,4 @@
-"""A small task and a few networks' keys: what nodes would sign, without any training."""
+"""A small task, and networks that sign round messages without training."""
 
 from dataclasses import dataclass
 from functools import cache, cached_property
@@ -31,7 +31,7 @@ from tests.support import task_specs
 
 SignedMessage = Approval | Revocation | Rotation | Proposal | Commit | Attestation
 ADMIN = Principal("admin", "admin", 1 << 40)
-"""For tests that call a service directly; it rests on no stored credential."""
+"""A principal without a stored credential, for tests that call a service directly."""
 TOKEN = 10**18
 POOL = 300 * TOKEN
 COLLATERAL = 10 * TOKEN
@@ -69,7 +69,7 @@ THRESHOLD = 2
 
 
 def signed_action(call: GovernanceCall, salt: int = 0) -> GovernanceActionFile:
-    """An order that the chain in memory executes."""
+    """Return a signed governance action that the in-memory chain accepts."""
     expiry_unix_s = FIRST_BLOCK_UNIX_S + 7 * 24 * 3600
     action = GovernanceAction.draft(call, DEPLOYMENT, expiry_unix_s=expiry_unix_s, salt=f"0x{salt:064x}")
     return GovernanceActionFile(action=action).signed(COUNCIL_KEYS[0]).signed(COUNCIL_KEYS[1])
@@ -100,7 +100,7 @@ def task_spec(name: str = "small-task") -> TaskSpec:
 
 
 def build_terms(spec: TaskSpec, **changes: Any) -> dict[str, Any]:
-    """The terms on chain as the API takes them."""
+    """Return a spec's on-chain terms in the API's format."""
     return {
         **TERMS,
         **changes,
@@ -120,7 +120,7 @@ class Network:
 
     name: str
     value: float
-    """What its adapters are filled with, but for the round."""
+    """The base value of its adapters, to which each round adds an offset."""
 
     @cached_property
     def key(self) -> bytes:
@@ -133,11 +133,11 @@ class Network:
         return str(Account.from_key(self.key).address)
 
     def adapter(self, round_number: int) -> bytes:
-        """What it proposes in a round: each time something new."""
+        """Return its adapter for a round; each round's is different."""
         return adapter(self.value_in(round_number))
 
     def value_in(self, round_number: int) -> float:
-        """What its adapter of a round is filled with."""
+        """Return the value that fills its adapter in a round."""
         return self.value + 10.0 * round_number
 
     def approval(
@@ -155,7 +155,7 @@ class Network:
         return self.signed(message, deployment.tasks_domain)
 
     def opening(self, state: dict[str, Any], **changes: Any) -> Opening:
-        """What is behind its seal in a round."""
+        """Return the opening of its seal in a round."""
         fields = {
             **self._header(state),
             "adapter_digest": sha256_digest(self.adapter(state["round"])),
@@ -171,7 +171,7 @@ class Network:
         return self.signed(opening.proposal(parent_digest), domain) | digests
 
     def reveal_message(self, state: dict[str, Any], **changes: Any) -> Reveal:
-        """Scores: a hundred thousand micronats for each proposal."""
+        """Return a reveal that scores every proposal 100,000 micronats."""
         fields = {
             **self._header(state),
             "scores_micronats": (100_000,) * len(state["proposals"]),

@@ -1,4 +1,4 @@
-"""The app of a rig behind a real server."""
+"""Serves a rig's app with uvicorn."""
 
 import threading
 import time
@@ -15,7 +15,7 @@ DEADLINE_S = 60.0
 
 @contextmanager
 def serving(rig: Rig, connections: Connections | None = None, port: int = 0) -> Iterator[str]:
-    """The app behind a real server, which has ended every request when this is left."""
+    """Serve the app and yield its URL. All requests have ended when the context exits."""
     config = uvicorn.Config(
         rig.app,
         port=port,

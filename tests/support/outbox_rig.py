@@ -1,4 +1,4 @@
-"""A database, a chain in memory, and outbox processes that may die before and after anything they do."""
+"""A database, an in-memory chain, and outbox processors that can be killed around any operation."""
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -23,18 +23,18 @@ RULES = OutboxRules(CONFIRMATIONS, STUCK_AFTER_S, MAX_FEE_WEI)
 
 
 class Killed(BaseException):
-    """The process is gone."""
+    """Simulates the death of the process."""
 
 
 @dataclass
 class KillSwitch:
-    """Kills the process at its n-th step; ``steps`` counts them."""
+    """Counts steps, and kills the process at step ``kill_at``."""
 
     kill_at: int | None = None
     steps: int = 0
 
     def step(self) -> None:
-        """One step that a process may not survive."""
+        """Count a step, and raise ``Killed`` if it is the chosen one."""
         self.steps += 1
         if self.steps == self.kill_at:
             raise Killed
@@ -42,7 +42,7 @@ class KillSwitch:
 
 @dataclass(frozen=True)
 class KillableLane:
-    """A lane whose process may die before and after anything it does."""
+    """A lane whose process can be killed before and after each operation."""
 
     lane: LaneDouble
     fuse: KillSwitch
@@ -92,7 +92,7 @@ class KillableLane:
 
 @dataclass(frozen=True)
 class KillableDatabase:
-    """Records of a mortal process: it may die before a commit and after it."""
+    """A database whose process can be killed before and after each commit."""
 
     database: Database
     fuse: KillSwitch
@@ -112,7 +112,7 @@ class KillableDatabase:
 
 @dataclass
 class OutboxRig:
-    """A database, a chain, and processes that come and go."""
+    """A database and a chain that outlive the outbox processors."""
 
     database: SqlDatabase
     chain: ChainDouble = field(default_factory=ChainDouble)
@@ -123,7 +123,7 @@ class OutboxRig:
             return enqueue(unit, key, call, self.clock.unix_s)
 
     def processor(self, fuse: KillSwitch | None = None) -> OutboxProcessor:
-        """A process that has just been started."""
+        """Return a newly started outbox processor."""
         used = fuse or KillSwitch()
         database, lane = KillableDatabase(self.database, used), KillableLane(LaneDouble(self.chain), used)
         return OutboxProcessor(database, lane, self.chain, self.clock, RULES)
@@ -134,11 +134,11 @@ class OutboxRig:
         return [intent for intent in found if intent is not None]
 
     def settle(self, processor: OutboxProcessor) -> None:
-        """Work until everything is mined or refused."""
+        """Run until every intent is mined or refused."""
         self._work_until(processor, self._is_settled)
 
     def finish(self, processor: OutboxProcessor) -> None:
-        """Work until every end is final."""
+        """Run until every intent is final."""
         self._work_until(processor, lambda: all(intent.is_final for intent in self.intents()))
 
     def transactions(self, intent: Intent) -> tuple[SignedTransaction, ...]:

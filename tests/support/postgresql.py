@@ -1,5 +1,6 @@
-"""A real PostgreSQL of Debian's package in a temporary folder, reached over a unix socket, stopped by its own
-process id. The server refuses root, so as root it runs as another user.
+"""A real PostgreSQL server from Debian's package, in a temporary folder and on a Unix socket.
+
+PostgreSQL refuses to run as root, so under root it runs as another user.
 """
 
 import os
@@ -21,7 +22,7 @@ START_TIMEOUT_S = 60.0
 SUPERUSER = "collegium"
 _INSTALLED = Path("/usr/lib/postgresql")
 _UNPRIVILEGED = ("postgres", "nobody")
-# The disk is not waited for: tests kill processes, they do not pull the machine's plug.
+# No fsync: tests kill processes, but never cut the machine's power.
 _SETTINGS = {
     "fsync": "off",
     "full_page_writes": "off",
@@ -41,9 +42,9 @@ class PostgresqlServer:
     folder: Path
     binaries: Path
     user: int | None
-    """Whom the server runs as; None: whoever runs the tests."""
+    """The uid that the server runs as; None for the current user."""
     address: str = ""
-    """Where it listens for TCP too: for a test that has a network of its own."""
+    """An additional TCP address, for tests with their own network namespace."""
     process: "subprocess.Popen[bytes] | None" = None
     _names: int = field(default=0)
 
@@ -52,7 +53,7 @@ class PostgresqlServer:
         return f"postgresql+psycopg://{SUPERUSER}@/{database}?host={self.folder}"
 
     def create_database(self, template: str = "template0") -> str:
-        """A new database's name."""
+        """Create a database and return its name."""
         self._names += 1
         name = f"test_{self._names}"
         self.execute(f"CREATE DATABASE {name} TEMPLATE {template}")
@@ -63,7 +64,7 @@ class PostgresqlServer:
         self.execute(f"DROP DATABASE {name} WITH (FORCE)")
 
     def execute(self, statement: str) -> list[Any]:
-        """The rows that a statement answers, run outside of any test's database."""
+        """Run a statement in the maintenance database and return its rows."""
         with psycopg.connect(
             host=str(self.folder), user=SUPERUSER, dbname="postgres", autocommit=True
         ) as connection:
@@ -71,14 +72,14 @@ class PostgresqlServer:
             return cursor.fetchall() if cursor.description else []
 
     def start(self) -> None:
-        """Start the server and wait until it answers."""
+        """Start the server and wait until it accepts queries."""
         command: list[str | Path] = [self.binaries / "postgres", "-D", self.folder / "data"]
         command += ["-k", str(self.folder), "-h", self.address]
         for name, value in _SETTINGS.items():
             command += ["-c", f"{name}={value}"]
         give_up_s = time.monotonic() + START_TIMEOUT_S
         while not self._starts(command):
-            # After a kill, what the server left running holds its memory for a moment.
+            # After a kill, leftover backends hold the shared memory for a moment.
             assert time.monotonic() < give_up_s, (self.folder / "log").read_text()
 
     def kill(self) -> None:
@@ -88,7 +89,7 @@ class PostgresqlServer:
         self.process.wait()
 
     def stop(self) -> None:
-        """Stop the server in order, whoever is still connected."""
+        """Shut the server down cleanly, disconnecting all clients."""
         assert self.process is not None, "it runs"
         self.process.send_signal(signal.SIGINT)
         self.process.wait(timeout=START_TIMEOUT_S)
@@ -123,9 +124,9 @@ class PostgresqlServer:
 
 @contextmanager
 def running_postgresql(address: str = "") -> Iterator[PostgresqlServer]:
-    """Make a cluster in a temporary folder and run it; raises PostgresqlMissing."""
+    """Create and run a cluster in a temporary folder. Raises PostgresqlMissingError."""
     binaries, user = _binaries(), _server_user()
-    # Not one of pytest's folders: those may be entered by their owner alone, and a socket's path is short.
+    # Not a pytest folder: only their owner may enter those, and socket paths must be short.
     folder = Path(tempfile.mkdtemp(prefix="collegium-postgresql-"))
     server = PostgresqlServer(folder, binaries, user, address)
     try:
@@ -134,7 +135,7 @@ def running_postgresql(address: str = "") -> Iterator[PostgresqlServer]:
         server.run(
             *("initdb", "--pgdata", folder / "data", "--username", SUPERUSER, "--auth", "trust"),
             *("--encoding", "UTF8", "--locale", "C.UTF-8", "--no-sync"),
-            # Sorts text otherwise than SQLite does: nothing may depend on that.
+            # A collation that differs from SQLite's, to expose code that depends on it.
             *("--locale-provider", "icu", "--icu-locale", "en-US"),
         )
         if address:

@@ -1,4 +1,4 @@
-"""Databases of a PostgreSQL server that are emptied and used again: to copy one takes ten times as long."""
+"""A pool of PostgreSQL databases. Emptying one for reuse is ten times faster than copying a template."""
 
 from dataclasses import dataclass, field
 
@@ -22,7 +22,7 @@ SELECT md5(string_agg(part, ',' ORDER BY part)) FROM (
   SELECT version_num FROM alembic_version
 ) AS parts (part)
 """
-# Triggers rest meanwhile, those of foreign keys too: the tables may come in any order.
+# Replica mode disables triggers, including foreign keys, so the tables can be emptied in any order.
 _EMPTY = """
 DO $$
 DECLARE each text; found boolean;
@@ -51,11 +51,11 @@ class DatabasePool:
     _free: list[str] = field(default_factory=list)
 
     def take(self) -> str:
-        """The name of a database for one test."""
+        """Borrow an empty database and return its name."""
         return self._free.pop() if self._free else self.server.create_database(self.template)
 
     def give_back(self, name: str) -> None:
-        """Empty a database for the next test; one whose schema a test changed, or that is gone, goes."""
+        """Empty a database for reuse, or drop it if a test changed its schema."""
         try:
             with self._connect(name) as connection, self._connect(self.template) as fresh:
                 connection.execute(_END_OTHERS)

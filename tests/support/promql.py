@@ -1,7 +1,7 @@
-"""The names that a PromQL query asks for: metrics, and labels it selects or groups by. Not a whole parser.
+"""A partial PromQL parser that extracts the metrics and labels that a query uses.
 
-It knows what our rules and panels use (selectors, ranges, functions, aggregations, arithmetic, comparisons)
-and refuses what it does not know, so that nothing goes unchecked.
+It supports what the alert rules and panels need (selectors, ranges, functions, aggregations, arithmetic and
+comparisons) and rejects everything else, so that nothing goes unchecked.
 """
 
 import re
@@ -25,12 +25,12 @@ _TOKEN = re.compile(
 
 
 class UnsupportedQueryError(ValueError):
-    """The query has something that this does not know."""
+    """The query uses syntax that this parser does not support."""
 
 
 @dataclass(frozen=True)
 class Selector:
-    """One metric that a query selects: its name, and by label what its values must match (None: any)."""
+    """A metric that a query selects, with its label matchers."""
 
     metric: str
     matchers: tuple[tuple[str, str, str], ...]
@@ -40,7 +40,7 @@ class Selector:
 
 
 def parse_selectors(query: str) -> list[Selector]:
-    """Every selector of a query. Raises NotUnderstood."""
+    """Return every selector of a query. Raises UnsupportedQueryError."""
     reader = _Reader(_tokens(query))
     reader.expression(frozenset())
     reader.end()
@@ -83,7 +83,7 @@ class _Reader:
             self.expression(labels)
             self._expect(")")
         elif kind != "name":
-            raise UnsupportedQueryError(f"{text!r} begins nothing")
+            raise UnsupportedQueryError(f"{text!r} cannot start an expression")
         elif text in AGGREGATIONS:
             self._aggregation(labels)
         elif text in FUNCTIONS:

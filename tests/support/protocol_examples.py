@@ -50,7 +50,7 @@ def terms_with(**changes: object) -> Terms:
 
 
 def another(value: object) -> object:
-    """A value of the same type that differs by as little as can be."""
+    """Return a minimally different value of the same type."""
     if isinstance(value, str):
         return value[:-1] + ("8" if value.endswith("9") else "9")
     return not value if isinstance(value, bool) else value + 1

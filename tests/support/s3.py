@@ -1,4 +1,4 @@
-"""A real S3 server, MinIO, in a temporary folder and as a rule on the loopback interface."""
+"""A real S3 server (MinIO) in a temporary folder, by default on the loopback interface."""
 
 import os
 import secrets
@@ -39,12 +39,12 @@ class S3Server:
         )
 
     def new_bucket(self) -> str:
-        """An empty bucket's address."""
+        """Create a bucket and return its URL."""
         self._client.create_bucket(Bucket=(name := secrets.token_hex(8)))
         return f"{self.url}/{name}"
 
     def keys(self, bucket_url: str) -> list[str]:
-        """All that a bucket holds."""
+        """Return all object keys in a bucket."""
         found = self._client.list_objects_v2(Bucket=bucket_url.rpartition("/")[2])
         return [each["Key"] for each in found.get("Contents", ())]
 

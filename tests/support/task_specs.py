@@ -41,5 +41,5 @@ def task_spec(manifest: Manifest | None = None, **parts: Any) -> TaskSpec:
 
 
 def changed(spec: TaskSpec, **parts: Any) -> TaskSpec:
-    """``spec`` with some of its parts replaced, as if it had been written so."""
+    """Return a revalidated copy of ``spec`` with some fields replaced."""
     return TaskSpec.parse(json.dumps(json.loads(spec.canonical_bytes()) | parts).encode())

@@ -1,4 +1,4 @@
-"""A double of the way of adapters between the processes of a job."""
+"""An in-memory transport for the adapters that a job's processes exchange."""
 
 from typing import BinaryIO
 
@@ -7,25 +7,25 @@ from tier_local.job.exchange import FileReference
 
 
 class TransportDouble:
-    """A ``Wire`` in memory, the same for all processes of a job."""
+    """An in-memory file transport, shared by all processes of a job."""
 
     def __init__(self) -> None:
         self._offered: dict[str, bytes] = {}
 
     def publish(self, file: BinaryIO) -> FileReference:
-        """As in ``Wire``."""
+        """Make a file available and return its reference."""
         file.seek(0)
         reference = f"R{len(self._offered)}"
         self._offered[reference] = file.read()
         return FileReference(owner_cell="double", reference=reference)
 
     def fetch(self, offered: FileReference, into: BinaryIO, size_bytes: int) -> None:
-        """As in ``Wire``."""
+        """Copy a published file into ``into``; it must have the expected size."""
         data = self._offered.get(offered.reference)
         if data is None or len(data) != size_bytes:
             raise JobFailedError("file download failed")
         into.write(data)
 
     def close(self) -> None:
-        """Offer nothing any more."""
+        """Withdraw all published files."""
         self._offered.clear()

@@ -21,7 +21,7 @@ class Views:
     """The views of one deployment. Every method raises InvalidViewError, and whatever ``eth_call`` raises."""
 
     def __init__(self, deployment: Deployment, eth_call: Callable[[str, bytes], bytes]) -> None:
-        """``eth_call`` takes a contract's address and calldata, and returns the answer's bytes."""
+        """``eth_call`` takes a contract's address and calldata, and returns the raw result."""
         self._addresses = deployment.addresses
         self._eth_call = eth_call
 

@@ -1,4 +1,4 @@
-"""Waiting for a condition of this process, with a deadline."""
+"""Polls for an in-process condition, with a deadline."""
 
 import threading
 import time
@@ -9,7 +9,7 @@ _POLL_INTERVAL_S = 0.001
 
 
 def until(holds: Callable[[], bool]) -> None:
-    """Return when it holds; fail when it does not within the deadline."""
+    """Wait until the condition holds; fail at the deadline."""
     give_up_s = time.monotonic() + DEADLINE_S
     pause = threading.Event()
     while not holds():

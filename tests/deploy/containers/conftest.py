@@ -1,4 +1,4 @@
-"""The images, and a machine to run them on. Neither is made for a test that does not ask for it."""
+"""Fixtures for the container tests: the images, and a machine to run them on."""
 
 import secrets
 from collections.abc import Iterator
@@ -23,10 +23,10 @@ podman network prune --force
 
 @pytest.fixture(scope="session")
 def images(tmp_path_factory: pytest.TempPathFactory) -> Shell:
-    """A shell whose podman has the images of these sources."""
+    """A shell whose podman has images built from this source tree."""
     folder = tmp_path_factory.mktemp("podman")
     shell = podman_shell(folder)
-    # What a run has left that was killed.
+    # Clean up after an earlier run that was killed.
     shell.run(_CLEAR)
     make_base_image(shell, folder)
     shell.run(PAGE["build"], BUILD_OPTIONS=build_options(folder))
@@ -35,7 +35,7 @@ def images(tmp_path_factory: pytest.TempPathFactory) -> Shell:
 
 @pytest.fixture(scope="module")
 def site(namespaces: None, images: Shell, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    """The module's tests, their containers and all servers are in a network of their own."""
+    """A network namespace for the module's tests, containers and servers."""
     folder, password = tmp_path_factory.mktemp("site"), secrets.token_hex(16)
     with NetworkHosts.create("machine") as hosts, hosts["machine"].entered():
         address = hosts["machine"].address

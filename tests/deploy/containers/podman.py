@@ -1,6 +1,6 @@
-"""A podman of the tests' own: its images stay in ``var/containers`` for the next run, and no others are seen.
+"""An isolated podman for the tests, which caches its images in ``var/containers``.
 
-It asks no registry of images. The base image is made from Debian's packages.
+It contacts no image registry: the base image is built from Debian packages.
 """
 
 import ast
@@ -27,22 +27,22 @@ _CA_BUNDLE = "/run/pip-authorities.pem"
 
 @dataclass(frozen=True)
 class Shell:
-    """Where somebody types commands, with ``variables`` set."""
+    """Runs bash commands in a folder, with ``variables`` in the environment."""
 
     folder: Path
     variables: Mapping[str, str] = field(default_factory=dict)
     defined: str = ""
 
     def after(self, definition: str) -> "Shell":
-        """One in which somebody has typed a function."""
+        """Return a copy in which a shell function is defined."""
         return replace(self, defined=definition)
 
     def at(self, folder: Path, **variables: str) -> "Shell":
-        """One in another folder, with more variables."""
+        """Return a copy in another folder, with additional variables."""
         return replace(self, folder=folder, variables={**self.variables, **variables})
 
     def attempt(self, commands: str, *, typed: str = "", **variables: str) -> tuple[int, str]:
-        """The exit code of commands, and all that they said."""
+        """Run commands and return their exit code and combined output."""
         done = subprocess.run(
             ["bash", "-euo", "pipefail", "-c", self.defined + commands],
             cwd=self.folder,
@@ -57,20 +57,20 @@ class Shell:
         return done.returncode, done.stdout
 
     def run(self, commands: str, *, typed: str = "", **variables: str) -> str:
-        """What commands say that all succeed."""
+        """Run commands that must succeed and return their output."""
         code, output = self.attempt(commands, typed=typed, **variables)
         assert code == 0, f"ended with {code}:\n{commands}\n{output}"
         return output
 
 
 def podman_shell(folder: Path) -> Shell:
-    """One in the sources, with that podman; its settings are in ``folder``."""
-    # Short, because podman takes 50 characters at most.
+    """Return a shell in the repository that uses the isolated podman, configured in ``folder``."""
+    # Podman limits this path to 50 characters.
     running = Path("/run") / f"collegium-{hashlib.sha256(bytes(REPOSITORY)).hexdigest()[:8]}"
     (folder / "storage.conf").write_text(
         f'[storage]\ndriver = "overlay"\ngraphroot = "{_STORE}"\nrunroot = "{running}"\n'
     )
-    # runc, cgroupfs and low limits work also where no systemd runs, and root's own limits are low.
+    # runc, cgroupfs and low ulimits also work without systemd, and where root's limits are low.
     (folder / "containers.conf").write_text(f"""
         [containers]
         default_ulimits = ["nofile=4096:4096", "nproc=4096:4096"]
@@ -87,7 +87,7 @@ def podman_shell(folder: Path) -> Shell:
     variables = {
         "CONTAINERS_CONF": str(folder / "containers.conf"),
         "CONTAINERS_STORAGE_CONF": str(folder / "storage.conf"),
-        # Podman makes a probe a call of curl or nc in the container, and would end one that has neither.
+        # Podman runs probes as curl or nc inside the container, and would stop one that has neither.
         "DISABLE_HC_SYSTEMD": "true",
         "PATH": f"{os.environ['PATH']}:/usr/sbin:{TOOLS}",
     }
@@ -95,7 +95,7 @@ def podman_shell(folder: Path) -> Shell:
 
 
 def make_base_image(shell: Shell, folder: Path) -> None:
-    """Debian under the name that the Containerfile asks for, unless it is there."""
+    """Build a Debian image under the name that the Containerfile expects, unless it exists."""
     if shell.attempt(f"podman image exists {_BASE}")[0] != 0:
         shell.at(folder).run(
             "mmdebstrap --quiet --mode=root --variant=minbase bookworm base.tar\n"
@@ -105,7 +105,7 @@ def make_base_image(shell: Shell, folder: Path) -> None:
 
 
 def build_options(folder: Path) -> str:
-    """Those that give pip in a build the settings of this machine's pip, and the files that they name."""
+    """Return build options that pass this machine's pip settings, and the files they name, to pip."""
     settings, mounts = _pip_settings(), {}
     if "cert" in settings:
         mounts[_CA_BUNDLE], settings["cert"] = settings["cert"], _CA_BUNDLE

@@ -1,4 +1,4 @@
-"""What a hub in containers has around it: a chain, a database, a council, and an admin outside."""
+"""The environment of a containerised hub: a chain, a database, a council and an external admin."""
 
 import json
 import re
@@ -24,7 +24,7 @@ _POLL_INTERVAL_S = 1.0
 
 
 def until(condition: Callable[[], object], what: str, timeout_s: float = WAIT_S) -> None:
-    """Wait for a condition. Each look may start a container, so there are few."""
+    """Wait for a condition. Polls slowly, because each poll may start a container."""
     give_up_s = time.monotonic() + timeout_s
     while not condition():
         assert time.monotonic() < give_up_s, f"waited {timeout_s:.0f} s for {what}"
@@ -33,7 +33,7 @@ def until(condition: Callable[[], object], what: str, timeout_s: float = WAIT_S)
 
 @dataclass(frozen=True)
 class Site:
-    """``shell`` is in the sources, and has the values that the page asks for; ``home`` is its ``~``."""
+    """A test machine. ``shell`` runs in the repository with the guide's variables; ``home`` is its ``~``."""
 
     shell: Shell
     home: Path
@@ -42,13 +42,13 @@ class Site:
 
     @classmethod
     def with_council(cls, shell: Shell, home: Path, address: str, chain: Anvil) -> "Site":
-        """One whose members have made their keys."""
+        """Create a site and the council members' keys."""
         output = {name: shell.run(f"{COLLEGIUM} council key --out ~/{name}.key") for name in MEMBERS}
         members = {name: re.findall(_ADDRESS, text)[0] for name, text in output.items()}
         return cls(shell.at(shell.folder, **members), home, address, chain)
 
     def found(self, shell: Shell, init: str, folder: Path) -> "Hub":
-        """Run a page's ``init``, pay what it asks for, and run it again; the hub of ``folder``."""
+        """Run the guide's ``init``, fund the relayer, rerun it, and return the hub in ``folder``."""
         code, output = shell.attempt(init)
         unpaid = re.search(rf"pay ({_ADDRESS}) at least", output)
         assert code != 0, output
@@ -62,13 +62,13 @@ class Site:
 
 @dataclass(frozen=True)
 class Hub:
-    """A hub as others see it."""
+    """A hub as seen from outside."""
 
     site: Site
     folder: Path
 
     def request(self, method: str, path: str, *, at: str | None = None, **options: Any) -> httpx.Response:
-        """A request of the admin: through the proxy, unless ``at`` names another address."""
+        """Send an admin's request through the proxy, or to the address ``at``."""
         trust = ssl.create_default_context(cafile=self.folder / "tls" / "ca.pem")
         token = (self.folder / "tokens" / "admin").read_text().strip()
         with httpx.Client(verify=trust, trust_env=False, timeout=60) as client:
@@ -76,7 +76,7 @@ class Hub:
             return client.request(method, url, headers={"Authorization": f"Bearer {token}"}, **options)
 
     def wait_until_ready(self) -> None:
-        """Until the worker has read the chain, and warns of nothing: so the SuperLink answers it too."""
+        """Wait until the worker has indexed the chain and has no warnings, so the SuperLink is up too."""
 
         def is_ready() -> bool:
             try:
@@ -88,7 +88,7 @@ class Hub:
         until(is_ready, "the hub")
 
     def cli_json(self, command: str, typed: str = "") -> Any:
-        """What a command on another machine, with the admin's token, says under ``data``."""
+        """Run a remote command with the admin's token and return the ``data`` of its JSON output."""
         output = self.site.shell.at(self.site.home).run(
             f"{COLLEGIUM} {command} --json",
             typed=typed,
@@ -100,20 +100,20 @@ class Hub:
         return json.loads(output[output.rindex('{"ok"') :])["data"]
 
     def execute_action(self, action: str) -> None:
-        """Two members sign an order; wait until the chain has executed it."""
+        """Sign a governance action as two members, and wait until it is executed."""
         for member in MEMBERS[:2]:
             self.cli_json(f"council approve {action} --key-file {member}.key", typed="yes\n")
         until(
             lambda: self.request("GET", f"/v1/governance-actions/{action}").json()["status"] == "executed",
-            "the order",
+            "the governance action",
         )
 
 
 def settle_bridges(shell: Shell) -> None:
-    """Have podman's bridges keep their Ethernet addresses.
+    """Pin the MAC addresses of podman's bridges.
 
-    Debian 12's podman lets them change when a container comes or goes. Others notice that within seconds,
-    unless they talk all the time to a port that this very machine publishes, as nodes do here.
+    Debian 12's podman lets them change when a container starts or stops. Peers notice within seconds, unless
+    they talk constantly to a port that this same machine publishes, as the nodes do here.
     """
     shell.run("""
         ip -brief link show type bridge | while read -r name _ address _; do
@@ -128,7 +128,7 @@ def settle_bridges(shell: Shell) -> None:
 def find_secret_readers(
     shell: Shell, containers: list[str], secrets: dict[str, bytes]
 ) -> dict[str, set[str]]:
-    """For each secret, the containers in which some file of their mounts holds it."""
+    """Return, for each secret, the containers whose mounts contain it."""
     mounts = "/hub /node /hospital /secrets /tmp"
     found: dict[str, set[str]] = {name: set() for name in secrets}
     for container in containers:
@@ -143,7 +143,7 @@ def find_secret_readers(
 
 
 def assert_sandboxed(shell: Shell, container: str) -> None:
-    """Its processes are not root, have no capability and gain none; its root file system is read-only."""
+    """Assert that a container is non-root, has and can gain no capabilities, and has a read-only root."""
     status = shell.run(f"podman exec {container} cat /proc/1/status")
     facts = dict(re.findall(r"^(\w+):\s+(\S+)", status, re.MULTILINE))
     assert facts["Uid"] != "0", container

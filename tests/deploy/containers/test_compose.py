@@ -1,4 +1,4 @@
-"""The page's commands for Compose, up to a final round of two networks. The tests follow one another."""
+"""The guide's Compose commands, up to a final round of two networks. The tests depend on their order."""
 
 import json
 import random
@@ -76,7 +76,7 @@ def join(site: Site, at_hub: Shell, hub: Hub, name: str, number: int) -> Network
     home = site.home / name
     home.mkdir()
     values = {"NETWORK": name, "GROUP": str(number), "SERVER_HOST": f"fl.{name}.example"}
-    # Two machines in one: each has a port and a name for its containers.
+    # Both networks share this machine, so each needs its own port and Compose project name.
     values |= {"SERVER_PORT": str(8101 + number), "COMPOSE_PROJECT_NAME": name, "HOME": str(home)}
     at_hub.run(PAGE["invite"], NETWORK=name, GROUP=str(number))
     shutil.copy(hub.folder / f"{name}.invite", home)
@@ -153,7 +153,7 @@ def test_nodes_are_enrolled_and_their_hospitals_connect(site: Site, networks: li
     for line in ("node: running", "admission", "Flower", "hospitals: all are connected: hospital-1"):
         assert f"ok     {line}" in output, output
     assert "ok     server" in aurora.shell.run(PAGE["hospital doctor"])
-    # As a hospital on another machine comes.
+    # Connect as a hospital on another machine would.
     socket.create_connection((site.address, 8102), 10).close()
 
 

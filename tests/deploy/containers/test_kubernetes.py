@@ -1,7 +1,7 @@
-"""The manifests, played by podman against PostgreSQL, MinIO and Anvil. The tests follow one another.
+"""The Kubernetes manifests, run by podman against PostgreSQL, MinIO and Anvil.
 
-Podman has no services: the API's pods get the name of theirs, and the proxy's port is reached by a rule of
-the firewall.
+The tests depend on their order. Podman has no Services, so the API pods get the Service's name as an alias,
+and a firewall rule forwards the proxy's port.
 """
 
 import json
@@ -47,7 +47,7 @@ def container_address(shell: Shell, container: str) -> str:
 
 
 def make_secrets_of_the_page(site: Site) -> None:
-    """What its ``kubectl create secret`` commands would make."""
+    """Create the podman equivalents of the guide's ``kubectl create secret`` commands."""
     *creations, last = map(shlex.split, commands_in(PAGE["apply"]))
     assert last == ["kubectl", "apply", "-f", "deploy/kubernetes/"]
     for arguments in creations:
@@ -128,7 +128,7 @@ def test_each_part_has_only_its_own_secrets(site: Site, hub: Hub) -> None:
         "tokens/admin": set(),
     }
     known = {name: (hub.folder / name).read_bytes() for name in expected}
-    # These are made in the pod.
+    # These secrets are generated inside the pod.
     for name, readers in (("coordinator/token", workers), ("superlink/superexec.secret", set())):
         known[name] = site.shell.run(f"podman exec {superlink} cat /hub/{name}").encode()
         expected[name] = {superlink, *readers}

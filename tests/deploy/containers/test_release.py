@@ -33,7 +33,7 @@ def dist() -> Path:
 
 
 def role_shell(role: str, folder: Path) -> Shell:
-    """Far from the sources, and with no other Python."""
+    """Return a shell outside the repository that sees only the role's environment."""
     return Shell(folder, {"PATH": f"{REPOSITORY}/var/release/{role}/bin:/usr/bin:/bin", "PYTHONPATH": ""})
 
 
