@@ -126,7 +126,7 @@ def anchored(log: Log) -> Log:
     return log
 
 
-def test_epochs_end_by_time_or_earlier_when_full_and_only_with_rows(log: Log) -> None:
+def test_epoch_closes_on_time_or_when_full_and_never_empty(log: Log) -> None:
     log.clock.unix_s = 1_000_000
     assert log.anchor() is None
     log.clock.unix_s = 1_000
@@ -151,7 +151,7 @@ def test_epochs_end_by_time_or_earlier_when_full_and_only_with_rows(log: Log) ->
     ]
 
 
-def test_rows_without_end_cost_four_epochs_of_the_usual_time(log: Log) -> None:
+def test_constant_writes_anchor_at_most_four_epochs_per_interval(log: Log) -> None:
     epochs = 0
     for _ in range(60):
         log.write(10, ENTRY.model_copy(update={"time_unix_s": log.clock.unix_s}))
@@ -160,7 +160,7 @@ def test_rows_without_end_cost_four_epochs_of_the_usual_time(log: Log) -> None:
     assert epochs == 2 * 4
 
 
-def test_what_strangers_alone_cause_is_anchored_once_a_day(log: Log) -> None:
+def test_anonymous_rows_alone_are_anchored_once_a_day(log: Log) -> None:
     outsider = ENTRY.model_copy(update={"principal": ANONYMOUS, "role": NO_ROLE})
     log.write(1, outsider)
     log.clock.unix_s += 24 * 3600 - 1
@@ -189,13 +189,13 @@ def test_two_workers_and_a_crash_between_the_steps_anchor_once(log: Log) -> None
     assert len(read_anchors(log.world.anvil.rpc_url, log.world.deployment)) == 1
 
 
-def test_the_contract_replaces_no_epoch(anchored: Log) -> None:
+def test_contract_rejects_overlapping_or_skipped_epochs(anchored: Log) -> None:
     for call in (AnchorEpoch("0x" + "11" * 32, 1, 5), AnchorEpoch("0x" + "11" * 32, 12, 12)):
         with pytest.raises(ContractRevertError, match="RowsOutOfOrder"):
             anchored.world.broadcast(call)
 
 
-def test_what_anybody_else_anchors_does_not_count(anchored: Log) -> None:
+def test_anchors_from_other_senders_are_ignored(anchored: Log) -> None:
     world = anchored.world
     outsider = world.payer
     outsider.send(AnchorEpoch("0x" + "11" * 32, 1, 12))
@@ -204,14 +204,12 @@ def test_what_anybody_else_anchors_does_not_count(anchored: Log) -> None:
     assert (code, "rewritten" in output) == (1, True)
 
 
-def test_a_log_as_it_was_written_is_fine(anchored: Log) -> None:
+def test_untouched_log_verifies(anchored: Log) -> None:
     code, output = anchored.verify()
     assert (code, re.findall(r"\d+", output)) == (0, ["12", "10", "2"])
 
 
-def test_a_log_that_grows_and_is_anchored_while_it_is_verified_is_fine(
-    anchored: Log, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_log_that_grows_during_verification_verifies(anchored: Log, monkeypatch: pytest.MonkeyPatch) -> None:
     read_epochs = commands._read_epochs
 
     def after_one_more(*arguments: Any) -> Any:
@@ -252,16 +250,14 @@ def test_a_log_that_grows_and_is_anchored_while_it_is_verified_is_fine(
         ),
     ],
 )
-def test_whatever_is_done_to_the_table_is_found_and_named(
-    anchored: Log, statements: list[str], fragment: str
-) -> None:
+def test_tampering_with_the_table_is_reported(anchored: Log, statements: list[str], fragment: str) -> None:
     anchored.tamper(*statements)
     code, output = anchored.verify()
     assert code == 1
     assert fragment in output
 
 
-def test_a_log_written_anew_from_row_two_is_found_by_the_chain_alone(anchored: Log) -> None:
+def test_rewritten_log_is_detected_only_through_anchors(anchored: Log) -> None:
     anchored.tamper("DELETE FROM audit_log WHERE number > 1")
     anchored.write(11, OTHER_ENTRY)
     assert (
@@ -276,7 +272,7 @@ def test_a_log_written_anew_from_row_two_is_found_by_the_chain_alone(anchored: L
     assert "rows 6 to 10 are not what" in output
 
 
-def test_an_export_says_the_same_and_shows_tampering(anchored: Log, tmp_path: Path) -> None:
+def test_export_verifies_and_tampering_is_reported(anchored: Log, tmp_path: Path) -> None:
     out = tmp_path / "log.jsonl"
     done = runner.invoke(
         app,
@@ -300,7 +296,7 @@ def test_an_export_says_the_same_and_shows_tampering(anchored: Log, tmp_path: Pa
         assert fragment in output
 
 
-def test_what_cannot_be_checked_is_no_verdict(anchored: Log, tmp_path: Path) -> None:
+def test_invalid_input_exits_with_2(anchored: Log, tmp_path: Path) -> None:
     cases: tuple[tuple[list[str], str], ...] = (
         ([str(tmp_path / "nothing.jsonl")], "No such file"),
         (["--from-database", "--rpc-url", "http://127.0.0.1:1"], "RPC endpoint"),
@@ -319,14 +315,14 @@ def _verify_nothing() -> tuple[int, str]:
     return done.exit_code, done.stderr
 
 
-def test_another_contract_in_its_place_is_not_believed(anchored: Log) -> None:
+def test_wrong_anchors_contract_is_rejected(anchored: Log) -> None:
     deployment = anchored.world.deployment
     elsewhere = deployment.model_copy(update={"anchors": deployment.lens})
     with pytest.raises(ChainError, match="not the Anchors contract"):
         read_anchors(anchored.world.anvil.rpc_url, elsewhere)
 
 
-def test_a_database_from_before_an_anchor_is_noticed(anchored: Log) -> None:
+def test_database_older_than_an_anchor_is_detected(anchored: Log) -> None:
     """A hub that came back from an old copy must not anchor anything in place of what is on chain."""
     anchored.tamper(
         "DELETE FROM audit_log WHERE number > 6",

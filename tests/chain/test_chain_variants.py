@@ -59,14 +59,14 @@ def forge_seed(values: list[Any]) -> None:
 # The EVM version
 
 
-def test_the_probed_evm_version_is_the_compilers() -> None:
+def test_probed_evm_version_matches_the_compiler() -> None:
     profile = tomllib.loads((PROJECT / "foundry.toml").read_text())["profile"]["default"]
     assert profile["evm_version"] == EVM_VERSION
 
 
 @pytest.mark.usefixtures("_no_coordinator_check")
 @pytest.mark.parametrize("hardfork", ["london", "shanghai"])
-def test_an_old_evm_is_named_before_any_gas_is_spent(hardfork: str, tmp_path: Path) -> None:
+def test_old_evm_is_reported_before_any_gas_is_spent(hardfork: str, tmp_path: Path) -> None:
     with running_anvil(tmp_path / "anvil.log", "--hardfork", hardfork) as anvil:
         with pytest.raises(UnsupportedEvmError):
             deploy(anvil.rpc_url, RICH_KEYS[0], MEMBERS, 2, helper=MEMBERS[0])
@@ -78,7 +78,7 @@ def test_an_old_evm_is_named_before_any_gas_is_spent(hardfork: str, tmp_path: Pa
         assert anvil.rpc("eth_blockNumber") == "0x0"
 
 
-def test_cancun_is_enough_and_a_refused_probe_is_not_called_an_old_evm(tmp_path: Path) -> None:
+def test_cancun_passes_and_a_probe_error_is_not_reported_as_old_evm(tmp_path: Path) -> None:
     def refuse(request: dict[str, Any], result: Any) -> Any:
         raise InjectedRpcError("missing field: to")
 
@@ -145,7 +145,7 @@ def with_beacon(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ChainDrive
         yield driver
 
 
-def test_a_round_with_a_custom_source_verifies_and_the_verdict_names_that_source(
+def test_custom_randomness_verifies_and_is_noted_in_the_verdict(
     with_beacon: ChainDriver,
 ) -> None:
     verdict = verify(with_beacon, 1, with_beacon.anvil.rpc_url)
@@ -155,7 +155,7 @@ def test_a_round_with_a_custom_source_verifies_and_the_verdict_names_that_source
     assert with_beacon.deployment.randomness in note
 
 
-def test_a_custom_source_hides_neither_other_code_nor_a_forged_seed(with_beacon: ChainDriver) -> None:
+def test_custom_randomness_with_changed_code_or_seed_is_detected(with_beacon: ChainDriver) -> None:
     deployment, rpc_url = with_beacon.deployment, with_beacon.anvil.rpc_url
     for alter, fact in (
         (code_changed(deployment.randomness, flip(20)), "the code hash of the source of randomness"),
@@ -171,7 +171,7 @@ def test_a_custom_source_hides_neither_other_code_nor_a_forged_seed(with_beacon:
     assert (wrong.fact, wrong.suspect) == ("the code of BlockhashRandomness", Suspect.DEPLOYMENT)
 
 
-def test_a_seed_that_a_custom_source_no_longer_reports_is_not_checked(with_beacon: ChainDriver) -> None:
+def test_seed_no_longer_reported_by_custom_source_is_unchecked(with_beacon: ChainDriver) -> None:
     selector = "0x" + calldata("BlockhashRandomness", "seedOf", 0)[:4].hex()
 
     def revert(request: dict[str, Any], result: Any) -> Any:
@@ -184,7 +184,7 @@ def test_a_seed_that_a_custom_source_no_longer_reports_is_not_checked(with_beaco
     assert (verdict.ok, verdict.facts_unchecked) == (True, 2)
 
 
-def test_the_beacon_takes_one_seed_for_a_past_block_from_its_operator(
+def test_beacon_accepts_one_seed_per_past_block_from_its_operator(
     with_beacon: ChainDriver, tmp_path: Path
 ) -> None:
     anvil, beacon = with_beacon.anvil, with_beacon.deployment.randomness
@@ -199,7 +199,7 @@ def test_the_beacon_takes_one_seed_for_a_past_block_from_its_operator(
     ["0x", "0x00", "0x5f5ffd", "0x60015f5260405ff3", "0x60075f5260405ff3"],
     ids=["no code", "returns nothing", "reverts", "always ready", "unknown status"],
 )
-def test_what_is_no_source_of_randomness_costs_no_gas(anvil: Anvil, code: str) -> None:
+def test_invalid_randomness_contract_is_rejected_before_deploying(anvil: Anvil, code: str) -> None:
     with anvil.rolled_back():
         anvil.rpc("anvil_setCode", FUNDER, code)
         before = anvil.rpc("eth_blockNumber")
@@ -216,9 +216,7 @@ def shifted(deployment: Deployment, offset_blocks: int = OFFSET_BLOCKS) -> Deplo
 
 
 @pytest.mark.parametrize("offset_blocks", [OFFSET_BLOCKS, 0], ids=["numbers and hashes", "hashes only"])
-def test_an_arbitrum_like_chain_is_not_wrong_and_the_verdict_says_so(
-    history: ChainHistory, offset_blocks: int
-) -> None:
+def test_arbitrum_like_chain_verifies_with_a_note(history: ChainHistory, offset_blocks: int) -> None:
     driver = history.driver
     with arbitrum_proxy(driver.anvil.rpc_url, offset_blocks) as url:
         # The other task has a round whose seed was lost.

@@ -79,14 +79,14 @@ def assert_fails(line: str, exit_code: int, fragment: str, stdin: str = "") -> N
     assert fragment in json.loads(result.stdout)["error"]["message"]
 
 
-def test_a_key_is_private_and_never_overwritten() -> None:
+def test_council_key_is_private_and_never_overwritten() -> None:
     created = invoke("council key --out new/key")
     key = Path("new/key").read_text().strip()
     assert (key in created.output, Path("new/key").stat().st_mode & 0o777) == (False, 0o600)
     assert run("council key --out new/key") == {"address": derive_address(key)}
 
 
-def test_the_council_needs_no_hub(world: World) -> None:
+def test_governance_action_can_be_executed_without_a_hub(world: World) -> None:
     run(f"council draft admit node={NODE} signer={NODE} group=9 --out action")
     run("council sign action --key-file a", "yes\n")
     assert_fails("council send action --key-file payer", 2, "signatures of 2")
@@ -98,7 +98,7 @@ def test_the_council_needs_no_hub(world: World) -> None:
     assert_fails("council send action --key-file payer", 3, "ActionAlreadyExecuted")
 
 
-def test_a_member_signs_nothing_unseen_foreign_or_dated_ahead(world: World) -> None:
+def test_sign_needs_confirmation_and_rejects_foreign_or_long_lived_actions(world: World) -> None:
     file = world.signed(SetMember(member=NODE, is_member=True, threshold=1), COUNCIL_KEYS[:1])
     forged = file.with_signature(MEMBERS[2], file.signatures[MEMBERS[0]]).to_json()
     Path("action").write_bytes(forged)
@@ -122,7 +122,7 @@ def test_a_member_signs_nothing_unseen_foreign_or_dated_ahead(world: World) -> N
         assert_fails("council sign action --key-file b --yes", 2, fragment)
 
 
-def test_a_wrong_draft_says_what_there_is(world: World) -> None:
+def test_invalid_draft_explains_the_valid_options(world: World) -> None:
     Path("terms").write_text(DEFAULT_TERMS.model_dump_json())
     run("council draft create_task terms=terms --out action")
     Path("deployment.json").write_bytes(world.deployment.model_copy(update={"min_phase_s": 2_000}).to_json())
@@ -135,7 +135,9 @@ def test_a_wrong_draft_says_what_there_is(world: World) -> None:
         assert_fails(f"council draft {given} --out action", 2, fragment)
 
 
-def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_task_is_created_and_approved_through_the_hub(
+    hub: Hub, world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
     Path("task.json").write_bytes(make_spec(DEFAULT_TERMS.initial_adapter_digest).canonical_bytes())
     Path("adapter.safetensors").write_bytes(INITIAL_ADAPTER)
     Path("terms").write_text(DEFAULT_TERMS.model_dump_json(exclude={"spec_digest", "initial_adapter_digest"}))
@@ -173,7 +175,7 @@ def test_a_task_through_the_hub(hub: Hub, world: World, monkeypatch: pytest.Monk
         assert not Path("swapped").exists()
 
 
-def test_money_goes_in_and_out_without_a_hub(world: World) -> None:
+def test_treasury_commands_work_without_a_hub(world: World) -> None:
     def read(view: str, *arguments: object) -> int:
         return world.views.read(int, "Treasury", view, *arguments)
 
@@ -210,7 +212,7 @@ def test_a_round_is_voided_and_a_fine_waived_once(hub: Hub, world: World) -> Non
         assert hub.submit(world.signed(call)) == "conflict"
 
 
-def test_the_document_can_be_pasted(world: World) -> None:
+def test_commands_in_the_council_guide_work(world: World) -> None:
     page = (REPOSITORY / "docs/how-to/council.md").read_text()
     digests = DEFAULT_TERMS.model_dump(include={"spec_digest", "initial_adapter_digest"})
     terms = Terms.parse(json.loads(page.split("```json")[1].split("```")[0]) | digests)

@@ -12,7 +12,7 @@ from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
 from tests.chain.world import MEMBERS, World, wait_until
 
 
-def test_the_deployment_is_wired_and_can_be_written_down(played: World) -> None:
+def test_deployment_is_wired_and_round_trips_through_json(played: World) -> None:
     deployment = played.deployment
     assert played.views.read(str, "Registry", "council") == deployment.council
     assert played.views.read(str, "Registry", "helper") == played.lane.sender
@@ -22,21 +22,21 @@ def test_the_deployment_is_wired_and_can_be_written_down(played: World) -> None:
     assert Deployment.parse(deployment.to_json()) == deployment
 
 
-def test_a_token_that_is_there_is_used(anvil: Anvil, tmp_path: Path) -> None:
+def test_existing_token_is_reused(anvil: Anvil, tmp_path: Path) -> None:
     token = World.build(anvil, tmp_path, groups=(), collateral=0).views.read(str, "Treasury", "token")
     again = deploy(anvil.rpc_url, RICH_KEYS[0], MEMBERS, 2, helper=MEMBERS[0], token=token, collateral=7)
     views = World(anvil, tmp_path, again, ()).views
     assert (views.read(str, "Treasury", "token"), views.read(int, "Treasury", "collateral")) == (token, 7)
 
 
-def test_a_dead_endpoint_and_a_poor_deployer_are_chain_errors(anvil: Anvil) -> None:
+def test_dead_endpoint_and_unfunded_deployer_raise_chain_error(anvil: Anvil) -> None:
     with pytest.raises(ChainError):
         deploy("http://127.0.0.1:1", RICH_KEYS[0], MEMBERS, 2, helper=MEMBERS[0])
     with pytest.raises(ChainError):
         deploy(anvil.rpc_url, "0x" + "13" * 32, MEMBERS, 2, helper=MEMBERS[0])
 
 
-def test_it_all_works_on_a_chain_that_makes_blocks_by_itself(tmp_path: Path) -> None:
+def test_round_starts_on_a_chain_with_interval_mining(tmp_path: Path) -> None:
     """``is_due`` and gas estimation use the pending block; their results must hold once it is mined."""
     with running_anvil(tmp_path / "anvil.log", "--block-time", "0.1") as chain:
         world = World.build(chain, tmp_path, groups=(1, 2))

@@ -53,23 +53,23 @@ def test_linking_replaces_placeholders_by_the_address_and_nothing_else() -> None
 
 
 @pytest.mark.parametrize("libraries", [{}, {"Other": LIBRARY}, {"Settlement": LIBRARY, "Other": LIBRARY}])
-def test_linking_wants_exactly_the_libraries(libraries: dict[str, str]) -> None:
+def test_linking_requires_exactly_the_referenced_libraries(libraries: dict[str, str]) -> None:
     with pytest.raises(abi.LibraryLinkError, match="Settlement"):
         abi.load("Rounds").link(libraries)
 
 
 @pytest.mark.parametrize("address", ["", "0x", "0x" + "ab" * 19, "0x" + "zz" * 20])
-def test_linking_refuses_what_is_no_address(address: str) -> None:
+def test_linking_rejects_invalid_addresses(address: str) -> None:
     with pytest.raises(abi.LibraryLinkError, match="address"):
         abi.load("Rounds").link({"Settlement": address})
 
 
-def test_an_unknown_contract_is_missing() -> None:
+def test_loading_an_unknown_contract_fails() -> None:
     with pytest.raises(abi.MissingContractArtifactError, match="Nothing"):
         abi.load("Nothing")
 
 
-def test_the_rounds_contract_names_every_refusal() -> None:
+def test_rounds_abi_declares_its_custom_errors() -> None:
     errors = {entry["name"] for entry in abi.load("Rounds").abi if entry["type"] == "error"}
     assert {
         "WrongPhase",

@@ -67,7 +67,7 @@ def test_terms_are_hashed_and_signed_as_the_struct_is() -> None:
 
 
 @pytest.mark.parametrize("contract", EVENTS)
-def test_every_event_of_a_contract_is_here_with_its_fields(contract: abi.ContractName) -> None:
+def test_every_contract_event_has_a_matching_python_type(contract: abi.ContractName) -> None:
     there = entries(contract, "event")
     for event in EVENTS[contract]:
         assert_same_fields(event, there.pop(event.__name__)["inputs"])

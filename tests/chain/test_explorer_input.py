@@ -55,7 +55,9 @@ def test_the_input_rebuilds_the_creation_transaction(history: ChainHistory, writ
     assert sent == "0x" + rebuilt + entry["constructor_arguments"]
 
 
-def test_it_lists_every_contract_with_the_founding_arguments(history: ChainHistory, written: Path) -> None:
+def test_index_lists_every_contract_with_its_constructor_arguments(
+    history: ChainHistory, written: Path
+) -> None:
     index, deployment = json.loads((written / "contracts.json").read_text()), history.driver.deployment
     assert {name: entry["address"] for name, entry in index.items()} == deployment.committed_contracts
     assert index["Rounds"]["libraries"] == {"Settlement": deployment.settlement}

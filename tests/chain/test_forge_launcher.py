@@ -11,7 +11,7 @@ EVM = REPOSITORY / "contracts" / "evm"
 
 
 @pytest.mark.parametrize(("source", "is_formatted"), [("contract A {}\n", True), ("contract  A{ }", False)])
-def test_what_forge_refuses_fails(tmp_path: Path, source: str, is_formatted: bool) -> None:
+def test_wrapper_forwards_the_exit_code(tmp_path: Path, source: str, is_formatted: bool) -> None:
     file = tmp_path / "A.sol"
     file.write_text(source)
     command = ["node", "script/forge.mjs", "fmt", "--check", str(file)]
@@ -19,6 +19,6 @@ def test_what_forge_refuses_fails(tmp_path: Path, source: str, is_formatted: boo
     assert (result.returncode == 0) is is_formatted
 
 
-def test_what_forge_does_not_know_fails() -> None:
+def test_unknown_command_fails() -> None:
     command = ["node", "script/forge.mjs", "no-such-command"]
     assert subprocess.run(command, cwd=EVM, capture_output=True, timeout=60, check=False).returncode != 0

@@ -27,7 +27,7 @@ MAX_ROTATION_GAS = 60_000
 """An upper limit for the gas of one key rotation."""
 
 
-def test_a_node_that_changes_its_key_without_end_is_paid_for_up_to_its_allowance(
+def test_key_rotations_are_relayed_only_up_to_the_gas_allowance(
     make_world: Callable[..., World], tmp_path: Path
 ) -> None:
     world, clock = make_world(groups=(1, 2)), SystemClock()

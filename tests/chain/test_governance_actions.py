@@ -80,7 +80,7 @@ def test_nothing_happens_until_enough_members_have_signed(hub: Hub, world: World
     assert (waiting(hub), world.lane.next_nonce()) == ([], nonce + 1)
 
 
-def test_only_what_the_chain_would_take_counts_as_a_signature(hub: Hub, world: World) -> None:
+def test_hub_accepts_only_signatures_that_the_chain_would(hub: Hub, world: World) -> None:
     file = world.signed(ADMIT, [A])
     good = file.signatures[MEMBERS[0]]
     assert hub.submit(world.signed(ADMIT, [RELAYER_KEY])) == "not_allowed"
@@ -99,7 +99,7 @@ def test_only_what_the_chain_would_take_counts_as_a_signature(hub: Hub, world: W
     assert hub.get_action(file).file == file
 
 
-def test_a_sister_is_admitted_only_with_the_owners_consent(hub: Hub, world: World) -> None:
+def test_joining_an_existing_group_needs_the_owners_consent(hub: Hub, world: World) -> None:
     key = "0x" + "42" * 32
     owner = ScriptedNode(derive_address(key), key, ADMIT.group)
     world.admit(owner.address, owner.group)
@@ -118,7 +118,7 @@ def test_a_sister_is_admitted_only_with_the_owners_consent(hub: Hub, world: Worl
     assert hub.submit(world.signed(ADMIT)) == "consent_missing", "a consent is good for one admission"
 
 
-def test_nobody_is_asked_to_sign_what_is_known_to_fail(hub: Hub, world: World) -> None:
+def test_actions_known_to_fail_are_rejected_before_signing(hub: Hub, world: World) -> None:
     for call in (ADMIT, Dismiss(node=NODE), CreateTask(terms=DEFAULT_TERMS)):
         world.execute_action(call)
     hub.step()
@@ -157,7 +157,7 @@ def test_a_draft_that_is_discarded_or_expires_frees_node_and_name(hub: Hub, worl
         assert [record.file for record in unit[GovernanceActionRepository].before(99, 9)] == [anew]
 
 
-def test_a_council_that_changes_while_an_order_waits(hub: Hub, world: World) -> None:
+def test_pending_action_follows_council_changes(hub: Hub, world: World) -> None:
     file = world.signed(ADMIT, [A, B])
     assert hub.submit(file) == "sending"
     world.execute_action(SetMember(member=MEMBERS[0], is_member=False, threshold=2))
@@ -184,7 +184,7 @@ def test_a_member_may_be_a_wallet(hub: Hub, world: World) -> None:
     assert WALLET in hub.until(signed_by_a_wallet(hub, world), "executed").signed
 
 
-def test_a_wallet_that_takes_its_word_back_has_no_veto(hub: Hub, world: World) -> None:
+def test_wallet_that_retracts_its_signature_cannot_block_an_action(hub: Hub, world: World) -> None:
     file = signed_by_a_wallet(hub, world)
     world.anvil.rpc("anvil_setCode", WALLET, REJECTING_WALLET)
     assert hub.until(file, "refused").error == "WrongSignature"
@@ -192,7 +192,7 @@ def test_a_wallet_that_takes_its_word_back_has_no_veto(hub: Hub, world: World) -
     assert set(hub.until(file, "executed").signed) == set(MEMBERS[:2])
 
 
-def test_an_order_that_reverts_in_its_blocks_is_paid_for_three_times(hub: Hub, world: World) -> None:
+def test_action_that_reverts_on_chain_is_sent_at_most_three_times(hub: Hub, world: World) -> None:
     file = signed_by_a_wallet(hub, world)
     nonce = world.lane.next_nonce()
     world.anvil.rpc("evm_setAutomine", False)
@@ -206,7 +206,7 @@ def test_an_order_that_reverts_in_its_blocks_is_paid_for_three_times(hub: Hub, w
 
 
 @pytest.mark.parametrize("past_the_hub", [False, True])
-def test_an_order_that_a_reorganisation_takes_away_comes_back(
+def test_action_lost_in_a_reorganisation_is_executed_again(
     hub: Hub, world: World, past_the_hub: bool
 ) -> None:
     file, nonce = world.signed(ADMIT), world.lane.next_nonce()
@@ -224,7 +224,7 @@ def test_an_order_that_a_reorganisation_takes_away_comes_back(
     assert (world.views.node(NODE).admitted, world.lane.next_nonce()) == (True, nonce + 1)
 
 
-def test_a_refused_pause_strikes_later_only_if_an_admin_asks(hub: Hub, world: World) -> None:
+def test_refused_pause_is_retried_only_by_an_admin(hub: Hub, world: World) -> None:
     world.execute_action(CreateTask(terms=DEFAULT_TERMS))
     hub.step()
     file = world.signed(Pause(task=1))
@@ -237,7 +237,7 @@ def test_a_refused_pause_strikes_later_only_if_an_admin_asks(hub: Hub, world: Wo
     assert hub.request("DELETE", f"/v1/governance-actions/{file.action.digest}").status_code == 409
 
 
-def test_orders_are_bounded_and_a_member_leaves_room_for_the_admin(
+def test_pending_actions_are_limited_with_room_reserved_for_admins(
     hub: Hub, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(actions, "MAX_ACTIONS", 4)

@@ -79,7 +79,7 @@ def last_anchored(hub: HubFolder) -> int:
     return epochs[-1].last if epochs else 0
 
 
-def test_an_older_backup_goes_on_behind_the_chains_head(
+def test_backup_older_than_the_chain_restores_and_catches_up(
     anvil: Anvil, tmp_path: Path, databases: Databases, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hub = new_hub(tmp_path / "hub", anvil, f"--database-url={databases.empty(tmp_path / 'database')}")
@@ -122,7 +122,7 @@ def test_an_older_backup_goes_on_behind_the_chains_head(
     hub.run("projection", "check")
 
 
-def test_a_restore_revives_no_access(anvil: Anvil, tmp_path: Path) -> None:
+def test_restore_does_not_revive_revoked_credentials(anvil: Anvil, tmp_path: Path) -> None:
     hub, backup = new_hub(tmp_path / "hub", anvil), tmp_path / "backup"
     world, node = World(anvil, tmp_path, hub.settings.deployment(), ()), NETWORKS[0].address
     anvil.give_gas(world.lane.sender)
@@ -152,7 +152,7 @@ def _die(*_: object) -> None:
     raise Killed
 
 
-def test_what_is_damaged_is_named_and_an_upgrade_saves_first(anvil: Anvil, tmp_path: Path) -> None:
+def test_upgrade_backs_up_first_and_damaged_backups_are_reported(anvil: Anvil, tmp_path: Path) -> None:
     hub, backup = new_hub(tmp_path / "hub", anvil), tmp_path / "backup"
     unit = hub.folder / "systemd" / "collegium-api.service"
     original = unit.read_text()

@@ -44,7 +44,7 @@ def failures(hub: HubFolder) -> dict[str, str]:
     return found
 
 
-def test_it_says_whom_to_pay_goes_on_and_then_changes_nothing(hub: HubFolder) -> None:
+def test_init_asks_for_funds_resumes_and_is_idempotent(hub: HubFolder) -> None:
     options = [*hub.options(), *COUNCIL]
     output = hub.run_failing(1, *INIT, *options)
     relayer = chain.read_relayer_address(hub.settings)
@@ -70,7 +70,7 @@ class Killed(BaseException):
     """Simulates SIGKILL: no ``except Exception`` catches it."""
 
 
-def test_killed_before_each_of_its_files_it_goes_on(hub: HubFolder, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_init_resumes_after_a_kill_before_each_file(hub: HubFolder, monkeypatch: pytest.MonkeyPatch) -> None:
     hub.give_relayer()
     options, rename, died_at = [*hub.options(), *COUNCIL], os.replace, set()
 
@@ -92,7 +92,7 @@ def test_killed_before_each_of_its_files_it_goes_on(hub: HubFolder, monkeypatch:
     assert {each["name"] for each in checks if each["state"] != "ok"} <= {"users", "hub", "disk"}
 
 
-def test_a_wrong_founding_costs_no_gas(hub: HubFolder) -> None:
+def test_invalid_init_options_cost_no_gas(hub: HubFolder) -> None:
     relayer, options = hub.give_relayer(), hub.options()
     one = (f"--member={MEMBERS[0]}", "--threshold=1")
     for rest, fragment in (
@@ -117,7 +117,7 @@ def test_a_wrong_founding_costs_no_gas(hub: HubFolder) -> None:
     assert hub.anvil.rpc("eth_getTransactionCount", relayer, "latest") == "0x0"
 
 
-def test_the_doctor_finds_what_would_stop_the_hub(
+def test_doctor_reports_each_misconfiguration(
     hub: HubFolder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first = HubFolder(tmp_path / "first", hub.anvil)

@@ -59,7 +59,7 @@ def test_a_refused_call_names_the_custom_error(world: World) -> None:
         assert refusal.value.reason == reason
 
 
-def test_arguments_that_do_not_fit_are_refused_for_good(world: World) -> None:
+def test_out_of_range_arguments_are_a_permanent_error(world: World) -> None:
     for call in (Advance(1 << 64), RequestRound(-1)):
         with pytest.raises(ContractRevertError, match="do not fit"):
             world.lane.sign(call, 0)
@@ -95,7 +95,7 @@ def test_broadcasting_twice_is_harmless(world: World, paused_mining: Callable[[]
     assert world.tasks.functions.taskCount().call() == before + 1
 
 
-def test_a_nonce_that_another_transaction_took_is_said(world: World) -> None:
+def test_nonce_used_by_another_transaction_raises(world: World) -> None:
     lane = world.lane
     nonce = lane.next_nonce()
     late = lane.sign(ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), nonce)
@@ -107,9 +107,7 @@ def test_a_nonce_that_another_transaction_took_is_said(world: World) -> None:
         lane.broadcast(late)
 
 
-def test_a_reverted_transaction_has_a_receipt_that_says_so(
-    world: World, paused_mining: Callable[[], None]
-) -> None:
+def test_reverted_transaction_has_a_failed_receipt(world: World, paused_mining: Callable[[], None]) -> None:
     call, nonce = ExecuteAction(world.signed(CreateTask(terms=DEFAULT_TERMS))), world.lane.next_nonce()
     # Both pass gas estimation; the second reverts because the action is already executed.
     both = [world.lane.sign(call, nonce + n) for n in range(2)]
@@ -135,7 +133,7 @@ def test_a_dead_or_foreign_endpoint_is_a_chain_error(world: World, tmp_path: Pat
             lane.broadcast(SignedTransaction(hash="0x" + "00" * 32, raw=b"\x02", nonce=0, fees=Fees(1, 1)))
 
 
-def test_garbage_is_refused_without_a_word_on_nonces(world: World) -> None:
+def test_malformed_transaction_is_not_reported_as_a_used_nonce(world: World) -> None:
     lane = world.lane
     garbage = SignedTransaction("0x" + "ab" * 32, b"\x02\x01", lane.next_nonce(), Fees(1, 1))
     with pytest.raises(ChainError) as refusal:

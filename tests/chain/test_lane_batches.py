@@ -54,9 +54,7 @@ def signed_commits(world: World) -> list[RelayCommit]:
     return [RelayCommit(commit, commit.sign(domain, world.nodes[commit.node].key)) for commit in commits]
 
 
-def test_a_batch_takes_what_fits_and_leaves_out_what_is_refused(
-    world: World, paused_mining: Callable[[], None]
-) -> None:
+def test_batch_excludes_calls_that_would_revert(world: World, paused_mining: Callable[[], None]) -> None:
     world.anvil.rpc("evm_setAutomine", True)
     signed = signed_commits(world)
     wrong = RelayCommit(signed[0].message, signed[1].signature)
@@ -90,7 +88,7 @@ def test_a_batch_is_capped_by_gas(world: World, tmp_path: Path) -> None:
         assert (batch.taken, batch.refused) == (tuple(range(count)), {})
 
 
-def test_a_batch_of_long_signatures_is_one_that_nodes_take(
+def test_batch_of_long_signatures_fits_the_transaction_size_limit(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Rpc, "estimate_gas", lambda _, calls: [75_000 for _ in calls])
@@ -104,7 +102,7 @@ def test_a_batch_of_long_signatures_is_one_that_nodes_take(
     assert len(batch.transaction.raw) <= 128 * 1024
 
 
-def test_a_transaction_that_fees_outgrew_is_replaced(world: World, paused_mining: Callable[[], None]) -> None:
+def test_underpriced_transaction_is_replaced(world: World, paused_mining: Callable[[], None]) -> None:
     lane, anvil = world.lane, world.anvil
     before = world.tasks.functions.taskCount().call()
     nonce = lane.next_nonce()
@@ -130,7 +128,7 @@ def test_a_transaction_that_fees_outgrew_is_replaced(world: World, paused_mining
     anvil.rpc("anvil_setNextBlockBaseFeePerGas", hex(10**9))
 
 
-def test_no_transaction_offers_more_than_the_limit(world: World, tmp_path: Path) -> None:
+def test_fees_never_exceed_the_limit(world: World, tmp_path: Path) -> None:
     key = tmp_path / "key"
     key.touch(mode=0o600)
     key.write_text("0x" + "14" * 32)

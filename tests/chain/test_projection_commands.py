@@ -67,7 +67,7 @@ def hub(played: World, tmp_path: Path) -> Iterator[Hub]:
     hub.database.close()
 
 
-def test_a_difference_is_found_and_mended(hub: Hub) -> None:
+def test_difference_is_detected_and_repaired(hub: Hub) -> None:
     code, envelope = hub.run("check")
     assert (code, envelope["ok"]) == (0, True)
     hub.execute(
@@ -89,14 +89,14 @@ def test_a_difference_is_found_and_mended(hub: Hub) -> None:
     assert lease.expires_unix_s == 0, "a worker takes over at once"
 
 
-def test_a_chain_that_does_not_answer_is_no_verdict(hub: Hub) -> None:
+def test_unreachable_chain_is_a_chain_error(hub: Hub) -> None:
     for command in (["check"], ["rebuild", "--scratch", str(hub.scratch)]):
         code, envelope = hub.run(*command, COLLEGIUM_RPC_URL="http://127.0.0.1:1")
         assert (code, envelope["error"]["code"]) == (1, "chain_error")
     assert hub.audited() == []
 
 
-def test_what_is_not_set_up_is_said(hub: Hub, tmp_path: Path) -> None:
+def test_setup_errors_have_specific_codes(hub: Hub, tmp_path: Path) -> None:
     code, envelope = hub.run("check", COLLEGIUM_DATABASE_URL=f"sqlite:///{tmp_path}/other.sqlite3")
     assert (code, envelope["error"]["code"]) == (2, "not_migrated")
     code, envelope = hub.run("check", COLLEGIUM_DATABASE_URL="postgresql://ada:secret@127.0.0.1:1/hub")

@@ -429,7 +429,7 @@ def test_contracts_and_reference_agree_on_any_sequence_of_calls() -> None:
     raise AssertionError(f"no sequence reached {sorted(missing)}")
 
 
-def test_they_agree_on_a_round_with_the_most_proposers_and_voters() -> None:
+def test_both_agree_on_a_round_with_maximum_proposers_and_voters() -> None:
     fuzzer = Fuzzer(0, networks=85)
     task = fuzzer.begin_task(terms_with(proposers=16, voters=64, gate=fuzzer.at.treasury))
     fuzzer.make_progress(task)
@@ -441,7 +441,7 @@ def test_they_agree_on_a_round_with_the_most_proposers_and_voters() -> None:
     fuzzer.settle_everything()
 
 
-def test_they_agree_that_every_fourth_abort_in_a_row_pauses_a_task() -> None:
+def test_both_pause_a_task_after_every_fourth_consecutive_abort() -> None:
     fuzzer = Fuzzer(0, networks=3)
     task = fuzzer.begin_task(terms_with(rounds=1))
     for count in range(1, 9):
@@ -452,7 +452,7 @@ def test_they_agree_that_every_fourth_abort_in_a_row_pauses_a_task() -> None:
         assert task.is_paused == (count % 4 == 0)
 
 
-def test_they_agree_that_a_lost_seed_pauses_a_task_at_once() -> None:
+def test_both_pause_a_task_when_a_seed_is_lost() -> None:
     fuzzer = Fuzzer(0, networks=3)
     task = fuzzer.begin_task(terms_with(rounds=1))
     fuzzer.make_progress(task)
@@ -461,7 +461,7 @@ def test_they_agree_that_a_lost_seed_pauses_a_task_at_once() -> None:
     assert (task.latest.phase, task.is_paused) == (Phase.ABORTED, True)
 
 
-def test_they_agree_on_the_bounds_of_the_terms() -> None:
+def test_both_agree_on_the_limits_of_the_terms() -> None:
     fuzzer = Fuzzer(0)
     phases = ("training_s", "committing_s", "revealing_s", "attesting_s")
     limits = dict.fromkeys(phases, (MIN_PHASE_S, 7 * DAY_S)) | {

@@ -54,7 +54,7 @@ def as_read(world: World, url: str) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("quirks", QUIRKS.values(), ids=QUIRKS)
-def test_everybody_reads_the_same_through_it(played: World, quirks: Quirks) -> None:
+def test_all_parties_read_the_same_through_a_quirky_provider(played: World, quirks: Quirks) -> None:
     with running_provider(played.anvil.rpc_url, quirks) as provider:
         assert as_read(played, provider.url) == as_read(played, played.anvil.rpc_url)
         findings = check_provider(provider.url, played.deployment, for_hub=True)
@@ -63,7 +63,7 @@ def test_everybody_reads_the_same_through_it(played: World, quirks: Quirks) -> N
 
 
 @pytest.mark.parametrize("form", ["geth", "besu", "nethermind", "hardhat"])
-def test_a_revert_is_named_in_every_form(played: World, form: Any) -> None:
+def test_revert_reason_is_parsed_in_every_client_format(played: World, form: Any) -> None:
     with running_provider(played.anvil.rpc_url, Quirks(reverts_as=form)) as provider:
         rpc, data = Rpc(provider.url), calldata("Lens", "taskOf", 99)
         with pytest.raises(ContractRevertError, match="TaskUnknown"):
@@ -72,7 +72,7 @@ def test_a_revert_is_named_in_every_form(played: World, form: Any) -> None:
     assert isinstance(refusal, ContractRevertError)
 
 
-def test_an_endpoints_own_error_is_no_revert_for_having_data() -> None:
+def test_provider_error_with_data_is_not_a_revert() -> None:
     """The distinction matters because the outbox never retries a reverted call."""
     for data in ("try again later", "0x" + "ab" * 32, {"see": "https://status.example"}):
         assert (
@@ -101,7 +101,7 @@ def test_transactions_are_priced_and_replaced(played: World, quirks: Quirks, tmp
         assert receipt.succeeded
 
 
-def test_what_was_learned_is_kept_for_a_while(played: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_learned_batch_limit_is_cached_until_its_ttl(played: World, monkeypatch: pytest.MonkeyPatch) -> None:
     with running_provider(played.anvil.rpc_url, Quirks(max_batch_size=2)) as provider:
         for kept_s, exchanges in ((600, 2), (0, 3)):
             monkeypatch.setattr(endpoint, "CAPABILITY_TTL_S", kept_s)
@@ -112,7 +112,7 @@ def test_what_was_learned_is_kept_for_a_while(played: World, monkeypatch: pytest
             assert provider.exchanges - before == exchanges
 
 
-def test_one_failure_does_not_turn_from_the_pending_block(played: World) -> None:
+def test_single_failure_does_not_disable_the_pending_block(played: World) -> None:
     blocks: list[str] = []
 
     def fail_once(request: dict[str, Any], result: Any) -> Any:
@@ -126,13 +126,13 @@ def test_one_failure_does_not_turn_from_the_pending_block(played: World) -> None
     assert blocks == ["pending", "pending"]
 
 
-def test_a_short_quota_is_waited_for_and_nothing_is_asked_twice(played: World) -> None:
+def test_short_rate_limit_is_waited_out_without_duplicate_requests(played: World) -> None:
     with running_provider(played.anvil.rpc_url, Quirks(requests_per_second=5, retry_after=None)) as provider:
         assert len(Rpc(provider.url).headers(range(10))) == 10
     assert provider.requests_by_method == {"eth_getBlockByNumber": 10}
 
 
-def test_a_long_quota_is_said_at_once_and_the_provider_left_alone(played: World) -> None:
+def test_long_rate_limit_fails_fast_and_blocks_the_provider(played: World) -> None:
     with running_provider(
         played.anvil.rpc_url, Quirks(requests_per_second=0, retry_after="3600")
     ) as provider:
@@ -152,7 +152,7 @@ def test_a_long_quota_is_said_at_once_and_the_provider_left_alone(played: World)
         *("http://127.0.0.1:1/v3/{key}", "https://{host}/{key}", "{host}/{key}", "http://{key}:1/x@{host}"),
     ],
 )
-def test_a_key_in_the_address_is_never_shown(
+def test_api_key_in_the_url_is_never_shown(
     played: World, address: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
@@ -167,7 +167,7 @@ def test_a_key_in_the_address_is_never_shown(
     assert KEY not in "".join([*traceback.format_exception(failure.value), finding.message, caplog.text])
 
 
-def test_a_wrong_key_is_named_as_the_reason(played: World) -> None:
+def test_wrong_api_key_is_reported(played: World) -> None:
     with (
         running_provider(played.anvil.rpc_url, Quirks(requires_key=True)) as provider,
         pytest.raises(RpcRejectedError, match="API key"),
@@ -175,7 +175,7 @@ def test_a_wrong_key_is_named_as_the_reason(played: World) -> None:
         Rpc(provider.url.replace(KEY, "another")).head()
 
 
-def test_the_check_says_what_a_provider_cannot_do(played: World) -> None:
+def test_provider_check_reports_missing_capabilities(played: World) -> None:
     def without_bloom(request: dict[str, Any], result: Any) -> Any:
         return result | {"logsBloom": "0x00"} if request["method"] == "eth_getBlockByNumber" else result
 

@@ -59,7 +59,7 @@ def test_all_events_of_a_task_are_typed_and_in_order(played: World) -> None:
     assert of_type(found, events.TaskCreated)[0].terms == played.views.task(1).terms
 
 
-def test_what_anybody_can_cause_without_end_is_not_read(make_driver: Callable[[], ChainDriver]) -> None:
+def test_relay_skipped_events_are_not_fetched(make_driver: Callable[[], ChainDriver]) -> None:
     """At 4,000 gas each, a few blocks of these events could hold the hub's write lock for 30 s."""
     driver = make_driver()
     nonsense = keccak(text="commit((address,uint64,uint32,bytes16,bytes32),bytes)")[:4]
@@ -165,7 +165,7 @@ def test_logs_that_contradict_the_header_are_noticed(played: World, lie: Callabl
             reader.events(played.deployment.block, played.reader.head().number)
 
 
-def test_blocks_of_a_range_link_and_a_missing_one_is_an_error(played: World) -> None:
+def test_block_range_is_linked_and_a_missing_block_is_an_error(played: World) -> None:
     head = played.reader.head()
     blocks = played.reader.blocks(1, head.number)
     assert [block.number for block in blocks] == list(range(1, head.number + 1))

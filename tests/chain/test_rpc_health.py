@@ -127,7 +127,7 @@ def honest(request: dict[str, Any], result: Any) -> Any:
         (other_amount, "contradicts another", True),
     ],
 )
-def test_a_node_that_lags_or_lies_is_named(
+def test_lagging_or_lying_endpoint_is_reported(
     played: World,
     database: SqlDatabase,
     caplog: pytest.LogCaptureFixture,
@@ -152,7 +152,7 @@ def test_a_node_that_lags_or_lies_is_named(
     assert (len(not_ready), len(warnings)) == ((2, 0) if is_disputed else (0, 1))
 
 
-def test_a_dispute_is_looked_at_until_it_is_over(played: World, database: SqlDatabase) -> None:
+def test_dispute_is_rechecked_until_it_is_resolved(played: World, database: SqlDatabase) -> None:
     url, alters = played.anvil.rpc_url, [other_hash]
     with tampering_proxy(url, lambda request, result: alters[0](request, result)) as tampered:
         watch = watch_over(database, played, url, tampered)
@@ -162,7 +162,7 @@ def test_a_dispute_is_looked_at_until_it_is_over(played: World, database: SqlDat
         assert [verdict.fault for verdict in watch.check()] == [None, None]
 
 
-def test_it_looks_now_and_then_only(played: World, database: SqlDatabase) -> None:
+def test_checks_run_only_once_per_interval(played: World, database: SqlDatabase) -> None:
     methods: list[str] = []
 
     def count(request: dict[str, Any], result: Any) -> Any:
@@ -182,7 +182,7 @@ def test_it_looks_now_and_then_only(played: World, database: SqlDatabase) -> Non
         assert len(methods) > seen, "a clock that was set back does not stop it"
 
 
-def test_a_node_that_answers_null_is_replaced_by_the_other(played: World) -> None:
+def test_endpoint_that_returns_null_fails_over(played: World) -> None:
     url, head = played.anvil.rpc_url, played.reader.head().number
     with tampering_proxy(url, null_logs) as tampered:
         events = open_reader(EndpointPool((tampered, url)), played.deployment).events(0, head)
@@ -193,7 +193,7 @@ def test_a_node_that_answers_null_is_replaced_by_the_other(played: World) -> Non
 
 
 @pytest.mark.parametrize("alter", [silent, other_chain])
-def test_a_node_that_fails_is_replaced_by_the_other(played: World, alter: Alter) -> None:
+def test_failing_endpoint_fails_over(played: World, alter: Alter) -> None:
     url = played.anvil.rpc_url
     with tampering_proxy(url, alter) as tampered:
         for urls in ((NOWHERE, url), (url, NOWHERE)):
@@ -205,7 +205,7 @@ def test_a_node_that_fails_is_replaced_by_the_other(played: World, alter: Alter)
             open_reader(EndpointPool((tampered, NOWHERE)), played.deployment).head()
 
 
-def test_an_endpoint_that_is_to_be_avoided_is_asked_last(played: World) -> None:
+def test_avoided_endpoint_is_tried_last(played: World) -> None:
     methods: list[str] = []
 
     def count(request: dict[str, Any], result: Any) -> Any:
@@ -223,7 +223,7 @@ def test_an_endpoint_that_is_to_be_avoided_is_asked_last(played: World) -> None:
         assert methods
 
 
-def test_one_endpoint_alone_is_judged_by_itself() -> None:
+def test_single_endpoint_is_assessed_without_comparison() -> None:
     (verdict,) = assess_endpoints([EndpointProbe("only", 5, 100)], 5, 1)
     assert verdict.fault is None
     (verdict,) = assess_endpoints([EndpointProbe("only", 5, error=ChainError("gone"))], 5, 1)

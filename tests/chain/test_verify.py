@@ -86,7 +86,7 @@ def flip_one_byte(path: Path) -> bytes:
 # Honest
 
 
-def test_a_story_with_everything_in_it_is_ok(history: ChainHistory, honest: TaskFacts) -> None:
+def test_history_with_every_kind_of_event_verifies(history: ChainHistory, honest: TaskFacts) -> None:
     verdict = verify(history.driver, history.task)
     assert (verdict.wrong, verdict.notes) == (None, ())
     assert verdict.rounds == tuple(honest.rounds.values())
@@ -107,7 +107,7 @@ def test_a_story_with_everything_in_it_is_ok(history: ChainHistory, honest: Task
     assert (other.wrong, other.notes, len(other.rounds)) == (None, (), 6)
 
 
-def test_a_gate_that_is_not_the_deployments_treasury_is_counted_as_not_checked(history: ChainHistory) -> None:
+def test_gate_other_than_the_treasury_counts_as_unchecked(history: ChainHistory) -> None:
     driver, without = history.driver, history.driver.deployment.model_copy(update={"treasury": None})
     verdict = verify_task(
         [driver.anvil.rpc_url], FolderSource(driver.artifacts), without, history.task, PINNED
@@ -116,7 +116,7 @@ def test_a_gate_that_is_not_the_deployments_treasury_is_counted_as_not_checked(h
     assert f"the gate {driver.deployment.treasury}" in verdict.notes[0]
 
 
-def test_an_open_round_of_two_seats_is_checked_as_far_as_it_goes(
+def test_open_round_with_two_seats_verifies_in_every_phase(
     make_driver: Callable[..., ChainDriver],
 ) -> None:
     driver = make_driver(groups=(1, 2))
@@ -171,7 +171,7 @@ def test_weights_and_an_outer_optimiser_are_recomputed(make_driver: Callable[[],
 # Artifacts
 
 
-def test_one_changed_byte_of_any_artifact_is_named(history: ChainHistory, honest: TaskFacts) -> None:
+def test_one_changed_byte_of_any_artifact_is_reported(history: ChainHistory, honest: TaskFacts) -> None:
     driver = history.driver
     final = driver.view(history.task, history.final)
     terms = driver.views.task(history.task).terms
@@ -196,7 +196,7 @@ def test_one_changed_byte_of_any_artifact_is_named(history: ChainHistory, honest
         assert (wrong.expected, wrong.found) == (digest, sha256_digest(forged))
 
 
-def test_a_missing_or_larger_accepted_adapter_is_named(history: ChainHistory) -> None:
+def test_a_missing_or_larger_accepted_adapter_is_reported(history: ChainHistory) -> None:
     proposal = history.driver.view(history.task, history.final).proposals[0]
     path = history.driver.path(proposal.adapter_digest)
     larger = path.read_bytes() + b"\0"
@@ -239,7 +239,7 @@ def test_an_adapter_that_was_not_accepted_is_checked_if_it_is_there(history: Cha
 # Colluding voters
 
 
-def test_a_wrong_aggregate_attested_by_everybody_is_named(make_driver: Callable[[], ChainDriver]) -> None:
+def test_a_wrong_aggregate_attested_by_everybody_is_reported(make_driver: Callable[[], ChainDriver]) -> None:
     driver = make_driver()
     task = driver.create_task(rounds=2)
     number = driver.open_round(task)
@@ -274,7 +274,7 @@ def test_an_oversized_adapter_that_nodes_signed_is_not_blamed_on_the_store(
     assert wrong.suspect is Suspect.STORE_OR_NODE
 
 
-def test_an_accepted_adapter_that_breaks_the_manifest_is_named(
+def test_an_accepted_adapter_that_breaks_the_manifest_is_reported(
     make_driver: Callable[[], ChainDriver],
 ) -> None:
     driver = make_driver()
@@ -293,7 +293,9 @@ def test_an_accepted_adapter_that_breaks_the_manifest_is_named(
 # False chain data. The contracts would reject it, so it is injected into the facts that were read.
 
 
-def test_every_lie_is_noticed_and_named(history: ChainHistory, honest: TaskFacts) -> None:
+def test_every_mutation_is_detected_with_the_expected_finding(
+    history: ChainHistory, honest: TaskFacts
+) -> None:
     mutated = dict(mutations.mutate_views(honest, history.faulty, history.final))
     for kind in set(get_args(Event)) - {RelaySkipped}:
         mutated.update(mutations.mutate_event(honest, kind))
@@ -324,7 +326,7 @@ def test_every_lie_is_noticed_and_named(history: ChainHistory, honest: TaskFacts
         (Claimed, -31 * DAY_S, "the event Claimed.amount"),
     ],
 )
-def test_what_happens_at_the_wrong_time_is_named(
+def test_event_at_the_wrong_time_is_reported(
     history: ChainHistory, honest: TaskFacts, kind: type[Event], later_s: int, fact: str
 ) -> None:
     number = honest.events[mutations.find_event(honest, kind)].block
@@ -334,13 +336,13 @@ def test_what_happens_at_the_wrong_time_is_named(
     )
 
 
-def test_money_for_a_task_that_has_begun_is_named(history: ChainHistory, honest: TaskFacts) -> None:
+def test_funding_a_started_task_is_reported(history: ChainHistory, honest: TaskFacts) -> None:
     place = mutations.find_event(honest, TaskEnded)
     facts = mutations.with_events(honest, place, honest.events[place].event, Funded(history.task, FUNDER, 1))
     assert find_wrong_fact(history.driver, facts).fact == "whether a task that is funded has not begun"
 
 
-def test_the_first_wrong_fact_in_time_is_named(history: ChainHistory, honest: TaskFacts) -> None:
+def test_earliest_wrong_fact_is_reported(history: ChainHistory, honest: TaskFacts) -> None:
     late = mutations.with_events(honest, mutations.find_event(honest, Waived))
     wrong = find_wrong_fact(
         history.driver, dict(mutations.mutate_views(late, history.faulty))["Lens.roundOf.context"]

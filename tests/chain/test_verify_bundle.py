@@ -175,12 +175,12 @@ def test_a_hostile_zip_is_refused(case: BundleCase, monkeypatch: pytest.MonkeyPa
     assert "list of files has more than 200 bytes" in case.verify(case.bundle)[1]
 
 
-def test_options_that_do_not_go_with_a_bundle(case: BundleCase) -> None:
+def test_incompatible_options_exit_with_2(case: BundleCase) -> None:
     for more in ("--watch", "--artifacts=folder", "--anchored-by=nobody", f"--bundle={case.folder}"):
         assert case.verify(case.bundle, more)[0] == 2
 
 
-def test_a_bundle_from_before_a_round_accuses_nobody(case: BundleCase) -> None:
+def test_outdated_bundle_gives_no_verdict(case: BundleCase) -> None:
     with case.driver.anvil.rolled_back():
         case.driver.play(1, case.driver.open_round(1), RoundScript())
         code, output = case.verify(case.bundle)

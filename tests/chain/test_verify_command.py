@@ -56,7 +56,9 @@ def command(options: Callable[..., list[str]]) -> Callable[..., Any]:
     return lambda *more, **changes: CliRunner().invoke(app, options(*more, **changes))
 
 
-def test_it_says_ok(history: ChainHistory, command: Callable[..., Any]) -> None:
+def test_honest_task_prints_a_summary_and_exits_with_0(
+    history: ChainHistory, command: Callable[..., Any]
+) -> None:
     result = command()
     assert result.exit_code == 0, result.output
     assert "facts agree" in result.stdout
@@ -83,7 +85,7 @@ def test_it_says_ok(history: ChainHistory, command: Callable[..., Any]) -> None:
     assert envelope["data"]["rounds"][history.last - 1]["aggregate_digest"] == model
 
 
-def test_it_takes_keys_and_several_endpoints(
+def test_accepts_a_signers_file_and_several_endpoints(
     history: ChainHistory, command: Callable[..., Any], tmp_path: Path
 ) -> None:
     signers = tmp_path / "signers"
@@ -93,7 +95,7 @@ def test_it_takes_keys_and_several_endpoints(
     assert "pinned: council" in result.stdout
 
 
-def test_it_counts_what_could_not_be_checked(history: ChainHistory, command: Callable[..., Any]) -> None:
+def test_unchecked_facts_are_counted(history: ChainHistory, command: Callable[..., Any]) -> None:
     refused = history.driver.view(history.task, history.refused).proposals[0]
     with changed(history.driver.path(refused.adapter_digest), None):
         result = command()
@@ -102,7 +104,7 @@ def test_it_counts_what_could_not_be_checked(history: ChainHistory, command: Cal
     assert "not checked: round 3: the adapter that was not accepted" in result.stdout
 
 
-def test_it_names_the_wrong_fact(history: ChainHistory, command: Callable[..., Any]) -> None:
+def test_wrong_fact_is_printed_and_exits_with_1(history: ChainHistory, command: Callable[..., Any]) -> None:
     proposal = history.driver.view(history.task, history.final).proposals[0]
     path = history.driver.path(proposal.adapter_digest)
     with changed(path, flip_one_byte(path)):
@@ -117,7 +119,7 @@ def test_it_names_the_wrong_fact(history: ChainHistory, command: Callable[..., A
     assert envelope["error"]["code"] == "wrong_fact"
 
 
-def test_bad_input_is_no_verdict(command: Callable[..., Any], tmp_path: Path) -> None:
+def test_bad_input_gives_no_verdict(command: Callable[..., Any], tmp_path: Path) -> None:
     not_text, empty, lines = tmp_path / "latin", tmp_path / "empty", tmp_path / "lines"
     not_text.write_bytes(b"\xff\xfe token")
     empty.write_bytes(b"\n")
@@ -149,7 +151,7 @@ def test_bad_input_is_no_verdict(command: Callable[..., Any], tmp_path: Path) ->
         assert usage.exit_code == 2
 
 
-def test_an_endpoint_that_answers_null_is_no_verdict(
+def test_endpoint_that_returns_null_gives_no_verdict(
     history: ChainHistory, command: Callable[..., Any]
 ) -> None:
     for method in ("eth_call", "eth_getLogs", "eth_chainId", "eth_getCode"):
@@ -184,7 +186,7 @@ def test_a_verification_that_takes_too_long_exits_with_4(command: Callable[..., 
 @pytest.mark.parametrize(
     "crash", [RuntimeError("a defect"), KeyboardInterrupt(), RecursionError(), MemoryError()]
 )
-def test_a_crash_does_not_accuse_anybody(
+def test_crash_gives_no_verdict(
     crash: BaseException, command: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(*arguments: object) -> None:
@@ -220,7 +222,7 @@ finally:
 """
 
 
-def test_it_needs_no_part_of_the_hub_or_the_tiers(options: Callable[..., list[str]]) -> None:
+def test_verifier_imports_neither_the_hub_nor_the_tiers(options: Callable[..., list[str]]) -> None:
     for arguments, sentence in ((["--help"], "Usage"), (options(), "facts agree")):
         done = run(LOADED, *arguments)
         assert done.returncode == 0, done.stderr
@@ -228,7 +230,7 @@ def test_it_needs_no_part_of_the_hub_or_the_tiers(options: Callable[..., list[st
         assert "loaded: []" in done.stderr
 
 
-def test_deeply_nested_answers_do_not_end_the_process(options: Callable[..., list[str]]) -> None:
+def test_deeply_nested_responses_do_not_crash_the_process(options: Callable[..., list[str]]) -> None:
     """Some libraries raise the recursion limit so far that such a response could overflow the stack."""
     with endpoint(lambda body: (200, b'{"id": 1, "result": ' + b"[" * 200_000)) as url:
         program = "import sys; sys.setrecursionlimit(10**6); from collegium.verify.cli import app; app()"

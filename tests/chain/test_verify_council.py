@@ -50,7 +50,7 @@ def driver(played_once: ChainDriver) -> Iterator[ChainDriver]:
     played_once.signing_keys, played_once.council = keys
 
 
-def test_no_act_of_the_council_counts_without_an_order(driver: ChainDriver) -> None:
+def test_council_call_without_a_signed_action_is_detected(driver: ChainDriver) -> None:
     node = driver.nodes[0]
     script: list[tuple[governance_actions.GovernanceCall, str]] = [
         (governance_actions.Admit(node=FUNDER, signer=FUNDER, group=9), "NodeAdmitted"),
@@ -95,7 +95,7 @@ def test_a_forger_cannot_take_over_the_nodes_keys(driver: ChainDriver) -> None:
     assert (verdict.wrong, verdict.facts_unchecked) == (None, 3 * 4)
 
 
-def test_a_message_may_come_through_a_contract_that_hides_it(driver: ChainDriver) -> None:
+def test_message_sent_through_a_wrapper_contract_verifies(driver: ChainDriver) -> None:
     node, at, wrapper = driver.nodes[0], driver.deployment, "0x" + "77" * 20
     rotation = Rotation(node=node, signer=FUNDER, nonce=0, expiry_unix_s=NO_EXPIRY_UNIX_S)
     call = calldata(
@@ -112,7 +112,7 @@ def test_a_message_may_come_through_a_contract_that_hides_it(driver: ChainDriver
     assert (verdict.wrong, verdict.notes) == (None, ())
 
 
-def test_a_wallet_spoils_no_verdict_and_proves_no_model(driver: ChainDriver) -> None:
+def test_wallet_signatures_are_unchecked_and_cannot_prove_a_model(driver: ChainDriver) -> None:
     driver.rpc("anvil_setCode", FUNDER, ACCEPTING_WALLET)
     driver.rotate(driver.nodes[0], FUNDER)
     driver.play(1, driver.open_round(1), RoundScript())
@@ -124,7 +124,7 @@ def test_a_wallet_spoils_no_verdict_and_proves_no_model(driver: ChainDriver) -> 
     assert wrong.suspect is Suspect.SIGNERS
 
 
-def test_a_wallet_that_removes_its_code_spoils_no_verdict_for_ever(driver: ChainDriver) -> None:
+def test_wallet_without_code_verifies_once_it_is_pinned(driver: ChainDriver) -> None:
     driver.rpc("anvil_setCode", FUNDER, ACCEPTING_WALLET)
     driver.rotate(driver.nodes[0], FUNDER)
     driver.play(1, driver.open_round(1), RoundScript())
@@ -135,7 +135,7 @@ def test_a_wallet_that_removes_its_code_spoils_no_verdict_for_ever(driver: Chain
     assert (verdict.ok, verdict.facts_unchecked) == (True, 3)
 
 
-def test_no_node_is_accused_of_what_is_not_proven(driver: ChainDriver) -> None:
+def test_node_is_not_blamed_without_a_proven_signature(driver: ChainDriver) -> None:
     for node, key in zip(driver.nodes, FORGERS, strict=True):
         driver.rpc("anvil_setCode", derive_address(driver.signing_keys[node]), ACCEPTING_WALLET)
         driver.signing_keys[node] = key
@@ -145,7 +145,7 @@ def test_no_node_is_accused_of_what_is_not_proven(driver: ChainDriver) -> None:
     assert (wrong.fact, wrong.suspect) == ("the accepted adapter", Suspect.SIGNERS)
 
 
-def test_a_members_long_signature_spoils_no_order_that_others_signed(driver: ChainDriver) -> None:
+def test_long_member_signature_does_not_break_verification(driver: ChainDriver) -> None:
     member, facts = derive_address(FOUNDERS[2]), read_facts(driver, 1)
     driver.rpc("anvil_setCode", member, ACCEPTING_WALLET)
     expiry_unix_s = facts.blocks[facts.block].time_unix_s + 999
@@ -167,7 +167,7 @@ def test_a_members_long_signature_spoils_no_order_that_others_signed(driver: Cha
     assert (verdict.wrong, verdict.notes) == (None, ())
 
 
-def test_an_old_rotation_does_not_bring_a_stolen_key_back(driver: ChainDriver) -> None:
+def test_replayed_rotation_is_detected(driver: ChainDriver) -> None:
     driver.rotate(driver.nodes[0], FUNDER)
     driver.rotate(driver.nodes[0])
     assert verify(driver, 1).wrong is None
@@ -181,14 +181,14 @@ def replay_event(facts: TaskFacts, place: int) -> TaskFacts:
     return replace(facts, events=(*facts.events, replace(facts.events[place], block=facts.block)))
 
 
-def test_an_old_admission_does_not_bring_a_dismissed_node_back(driver: ChainDriver) -> None:
+def test_replayed_admission_is_detected(driver: ChainDriver) -> None:
     driver.execute_action(governance_actions.Dismiss(node=driver.nodes[0]))
     facts = read_facts(driver, 1)
     wrong = find_wrong_fact(driver, replay_event(facts, mutations.find_event(facts, ActionExecuted)))
     assert wrong.fact == "whether the governance action Admit is executed only once"
 
 
-def test_an_order_needs_enough_different_members_of_its_time(history: ChainHistory) -> None:
+def test_action_needs_enough_distinct_current_members(history: ChainHistory) -> None:
     facts = read_facts(history.driver, history.task)
     *_, (place, action) = (
         (i, e.event) for i, e in enumerate(facts.events) if isinstance(e.event, ActionExecuted)
@@ -201,7 +201,7 @@ def test_an_order_needs_enough_different_members_of_its_time(history: ChainHisto
         assert (wrong.fact, wrong.found) == ("the valid signatures of the governance action NameHelper", "1")
 
 
-def test_a_wallet_counts_by_the_key_that_is_pinned_for_it(driver: ChainDriver) -> None:
+def test_wallet_signature_is_checked_against_its_pinned_owner(driver: ChainDriver) -> None:
     node = driver.nodes[0]
     driver.rpc("anvil_setCode", FUNDER, ACCEPTING_WALLET)
     driver.execute_action(governance_actions.SetMember(member=FUNDER, is_member=True, threshold=3))
@@ -223,7 +223,7 @@ def test_a_wallet_counts_by_the_key_that_is_pinned_for_it(driver: ChainDriver) -
         assert (verdict.wrong, verdict.notes) == (None, ())
 
 
-def test_a_made_up_consortium_does_not_pass_for_the_pinned_one(
+def test_forged_consortium_does_not_pass_as_the_pinned_one(
     anvil: Anvil, make_driver: Callable[..., ChainDriver]
 ) -> None:
     snapshot = anvil.rpc("evm_snapshot")
@@ -265,7 +265,7 @@ def test_a_made_up_consortium_does_not_pass_for_the_pinned_one(
     assert find_wrong_fact(forged, facts).fact == "the founding council"
 
 
-def test_a_model_that_hidden_attestations_may_have_rejected_is_said_to_be_open(
+def test_round_that_hidden_attestations_could_reject_is_unconfirmed(
     driver: ChainDriver, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Two of three object. The forger's chain takes the same signed messages, all but one."""

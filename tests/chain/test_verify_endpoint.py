@@ -104,7 +104,7 @@ def flip(at: int) -> Callable[[bytearray], object]:
 
 
 @pytest.mark.parametrize("contract", [*CONTRACTS, "Anchors", "Settlement"])
-def test_other_code_is_named(history: ChainHistory, contract: abi.ContractName) -> None:
+def test_changed_contract_code_is_reported(history: ChainHistory, contract: abi.ContractName) -> None:
     address: str = getattr(history.driver.deployment, contract.lower())
     for change in (flip(0), flip(-1), bytearray.clear, lambda code: code.append(0)):
         wrong = verify_tampered(history, code_changed(address, change)).wrong
@@ -112,7 +112,7 @@ def test_other_code_is_named(history: ChainHistory, contract: abi.ContractName) 
         assert wrong.fact == f"the code of {contract}"
 
 
-def test_another_library_or_source_of_seeds_is_named(history: ChainHistory) -> None:
+def test_changed_library_or_randomness_source_is_reported(history: ChainHistory) -> None:
     (reference,) = abi.load("Rounds").runtime.link_references
     rounds = history.driver.deployment.rounds
 
@@ -132,7 +132,7 @@ def test_another_library_or_source_of_seeds_is_named(history: ChainHistory) -> N
     assert wrong.fact == "the code of BlockhashRandomness"
 
 
-def test_a_value_that_the_constructor_fixed_is_named(history: ChainHistory) -> None:
+def test_changed_immutable_is_reported(history: ChainHistory) -> None:
     for contract in CONTRACTS:
         address: str = getattr(history.driver.deployment, contract.lower())
         for offsets_bytes in abi.load(contract).runtime.immutables_bytes:
@@ -150,7 +150,7 @@ def test_a_value_that_the_constructor_fixed_is_named(history: ChainHistory) -> N
                 assert (wrong.fact, wrong.found[:4]) == (f"the code of {contract}", "2 at")
 
 
-def test_contracts_of_different_deployments_are_named(
+def test_contracts_of_different_deployments_are_reported(
     history: ChainHistory, make_driver: Callable[..., ChainDriver]
 ) -> None:
     deployment = history.driver.deployment
@@ -194,7 +194,7 @@ def selector(function: str) -> str:
 
 
 @pytest.mark.parametrize("getter", ["registry", "tasks", "rounds", "council"])
-def test_a_wrong_wire_is_named(history: ChainHistory, getter: str) -> None:
+def test_wrong_contract_reference_is_reported(history: ChainHistory, getter: str) -> None:
     def alter(request: dict[str, Any], result: Any) -> Any:
         matches = request["method"] == "eth_call" and request["params"][0]["data"] == selector(getter)
         return "0x" + "00" * 31 + "07" if matches else result
@@ -227,7 +227,7 @@ def log_changed(event: str, contract: abi.ContractName, change: Callable[[list[A
     return alter
 
 
-def test_a_changed_score_in_the_logs_is_named(history: ChainHistory) -> None:
+def test_a_changed_score_in_the_logs_is_reported(history: ChainHistory) -> None:
     def change(values: list[Any]) -> None:
         values[0] = (values[0][0] + 1, *values[0][1:])
 
@@ -236,7 +236,7 @@ def test_a_changed_score_in_the_logs_is_named(history: ChainHistory) -> None:
     assert (wrong.round, wrong.fact) == (history.final, "the revealed scores' commitment")
 
 
-def test_another_seed_block_is_named_and_an_unserved_one_is_no_verdict(history: ChainHistory) -> None:
+def test_changed_seed_block_is_reported_and_a_missing_one_gives_no_verdict(history: ChainHistory) -> None:
     seed_block = hex(history.driver.view(history.task, history.final).seed_block)
 
     def another(request: dict[str, Any], result: Any) -> Any:
@@ -255,7 +255,7 @@ def test_another_seed_block_is_named_and_an_unserved_one_is_no_verdict(history: 
         verify_tampered(history, forgotten)
 
 
-def test_an_endpoint_without_batches_will_do(history: ChainHistory) -> None:
+def test_endpoint_without_batch_support_works(history: ChainHistory) -> None:
     requests: list[str] = []
 
     def respond(body: bytes) -> tuple[int, bytes]:
@@ -277,7 +277,7 @@ def test_an_endpoint_without_batches_will_do(history: ChainHistory) -> None:
 # No verdict
 
 
-def test_an_unknown_task_a_wrong_chain_and_a_dead_endpoint_are_no_verdict(history: ChainHistory) -> None:
+def test_an_unknown_task_a_wrong_chain_and_a_dead_endpoint_give_no_verdict(history: ChainHistory) -> None:
     with pytest.raises(UnknownTaskError, match="no task 9"):
         verify(history, task=9)
     with pytest.raises(UnknownTaskError, match=str(1 << 64)):
@@ -306,7 +306,7 @@ HOSTILE_RESULTS: tuple[Any, ...] = (
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_hostile_answers_are_no_verdict_or_a_wrong_fact(history: ChainHistory, method: str) -> None:
+def test_hostile_responses_give_no_verdict_or_a_wrong_fact(history: ChainHistory, method: str) -> None:
     for hostile in HOSTILE_RESULTS:
 
         def alter(request: dict[str, Any], result: Any, hostile: Any = hostile) -> Any:
@@ -316,7 +316,7 @@ def test_hostile_answers_are_no_verdict_or_a_wrong_fact(history: ChainHistory, m
 
 
 @pytest.mark.parametrize("function", ["taskOf", "roundOf", "nodeOf", "members", "totalOwed"])
-def test_hostile_views_are_no_verdict_or_a_wrong_fact(history: ChainHistory, function: str) -> None:
+def test_hostile_views_give_no_verdict_or_a_wrong_fact(history: ChainHistory, function: str) -> None:
     entries = [e for name in CONTRACTS for e in abi.load(name).abi if e.get("name") == function]
     signature = f"{function}({','.join(abi_type(each) for each in entries[0]['inputs'])})"
     prefix = "0x" + keccak(text=signature)[:4].hex()
@@ -336,7 +336,7 @@ def test_hostile_views_are_no_verdict_or_a_wrong_fact(history: ChainHistory, fun
         assert is_not_ok(history, alter)
 
 
-def test_doubled_foreign_and_removed_logs_are_no_verdict(history: ChainHistory) -> None:
+def test_doubled_foreign_and_removed_logs_give_no_verdict(history: ChainHistory) -> None:
     def doubled(logs: list[Any]) -> list[Any]:
         return [*logs, logs[-1]]
 
@@ -361,7 +361,7 @@ def test_doubled_foreign_and_removed_logs_are_no_verdict(history: ChainHistory) 
             verify_tampered(history, alter)
 
 
-def test_stated_counts_are_not_followed(history: ChainHistory) -> None:
+def test_counts_claimed_by_the_endpoint_do_not_drive_requests(history: ChainHistory) -> None:
     """Rounds and blocks are fetched according to the logs, not to counts that a view claims."""
     requests = 0
 
@@ -389,7 +389,7 @@ def test_stated_counts_are_not_followed(history: ChainHistory) -> None:
     assert requests < 500
 
 
-def test_a_chain_that_is_replaced_while_it_is_read_is_no_verdict(history: ChainHistory) -> None:
+def test_a_chain_that_is_replaced_while_it_is_read_gives_no_verdict(history: ChainHistory) -> None:
     head = hex(history.driver.block())
     times = 0
 
@@ -405,7 +405,7 @@ def test_a_chain_that_is_replaced_while_it_is_read_is_no_verdict(history: ChainH
         verify_tampered(history, alter)
 
 
-def test_an_endpoint_that_gives_few_logs_at_a_time_will_do(history: ChainHistory) -> None:
+def test_endpoint_with_a_log_limit_works(history: ChainHistory) -> None:
     def alter(request: dict[str, Any], result: Any) -> Any:
         if request["method"] == "eth_getLogs" and len(result) > MAX_LOGS:
             raise InjectedRpcError(f"query returned more than {MAX_LOGS} results")
@@ -414,7 +414,7 @@ def test_an_endpoint_that_gives_few_logs_at_a_time_will_do(history: ChainHistory
     assert verify_tampered(history, alter).ok
 
 
-def test_refusals_are_no_verdict(history: ChainHistory) -> None:
+def test_rpc_errors_give_no_verdict(history: ChainHistory) -> None:
     def alter(request: dict[str, Any], result: Any) -> Any:
         if request["method"] == "eth_getLogs":
             raise InjectedRpcError("query returned more than 10000 results\x1b[2J")
@@ -435,7 +435,7 @@ def test_refusals_are_no_verdict(history: ChainHistory) -> None:
     ],
     ids=lambda body: str(body[:24]),
 )
-def test_what_is_no_answer_is_no_verdict(body: bytes) -> None:
+def test_malformed_response_raises_a_printable_chain_error(body: bytes) -> None:
     with endpoint(lambda request: (200, body)) as url:
         rpc = Rpc(url)
         with pytest.raises(ChainError) as refusal:
@@ -445,7 +445,7 @@ def test_what_is_no_answer_is_no_verdict(body: bytes) -> None:
             rpc.batch([("eth_chainId", ())] * 2)
 
 
-def test_an_answer_has_bounds_of_size_and_time() -> None:
+def test_responses_are_limited_in_size_and_time() -> None:
     with endpoint(lambda request: (200, b" " * 5_000 + b"{}")) as url:
         with pytest.raises(ChainError, match="more than 4999 bytes"):
             Rpc(EndpointPool([url], max_bytes=4_999)).request("eth_chainId")

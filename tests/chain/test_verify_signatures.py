@@ -80,7 +80,7 @@ def forge_replacements(driver: ChainDriver, task: int, number: int) -> dict[str,
     }
 
 
-def test_an_endpoint_and_a_store_cannot_give_another_model(
+def test_endpoint_and_store_together_cannot_forge_a_model(
     make_driver: Callable[[], ChainDriver], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     driver = make_driver()
@@ -98,7 +98,9 @@ def test_an_endpoint_and_a_store_cannot_give_another_model(
     assert verdict.rounds[0].aggregate_digest != driver.view(task, number).aggregate_digest
 
 
-def test_keys_that_the_registry_made_up_are_named(make_driver: Callable[[], ChainDriver]) -> None:
+def test_registry_keys_that_differ_from_pinned_keys_are_reported(
+    make_driver: Callable[[], ChainDriver],
+) -> None:
     """Whoever controls the endpoint can show a registry, and rounds, of its own."""
     driver = make_driver()
     task, _ = one_round(driver)
@@ -117,7 +119,7 @@ def test_keys_that_the_registry_made_up_are_named(make_driver: Callable[[], Chai
 # Several endpoints
 
 
-def test_endpoints_that_differ_are_named(make_driver: Callable[[], ChainDriver]) -> None:
+def test_endpoints_that_differ_are_reported(make_driver: Callable[[], ChainDriver]) -> None:
     driver = make_driver()
     task, _ = one_round(driver)
     honest = driver.anvil.rpc_url
@@ -194,7 +196,7 @@ def test_an_endpoint_from_before_the_deployment_gives_no_verdict(history: ChainH
         verify(history.driver, history.task, honest, url)
 
 
-def test_an_endpoint_that_fails_is_named_without_its_secrets(history: ChainHistory) -> None:
+def test_an_endpoint_that_fails_is_reported_without_its_secrets(history: ChainHistory) -> None:
     with pytest.raises(ChainError) as refusal:
         verify(
             history.driver,
@@ -209,7 +211,7 @@ def test_an_endpoint_that_fails_is_named_without_its_secrets(history: ChainHisto
 # The file
 
 
-def test_a_file_of_signers_has_a_council_or_nodes() -> None:
+def test_signers_file_needs_a_council_or_nodes() -> None:
     node, first, second = (derive_address(new_private_key()) for _ in range(3))
     text = f"# from their letters\n\n{node} {first}  # Northern Hospitals\n{node.lower()}\t{second}\n"
     assert parse_signers(text) == PinnedSigners(nodes={node: {first, second}})

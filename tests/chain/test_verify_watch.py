@@ -177,7 +177,7 @@ def test_a_reorganisation_withdraws_a_verdict_and_a_wrong_round_is_signed_as_wro
     assert "signed that round 2 is wrong" in result.stdout
 
 
-def test_a_second_close_behind_a_wrong_round_is_not_signed(driver: ChainDriver) -> None:
+def test_forged_second_close_after_a_wrong_round_is_not_signed(driver: ChainDriver) -> None:
     play(driver, attested=dict.fromkeys(driver.nodes, "0x" + "ba" * 32))
 
     def closes_round_1(request: dict[str, Any], result: Any) -> Any:
@@ -190,7 +190,7 @@ def test_a_second_close_behind_a_wrong_round_is_not_signed(driver: ChainDriver) 
     assert [each.model_digest for each in signed()] == [driver.view(TASK, 1).aggregate_digest]
 
 
-def test_a_bad_store_gets_nothing_signed_and_alerts_wait_for_the_webhook(driver: ChainDriver) -> None:
+def test_bad_store_prevents_signing_and_alerts_are_retried(driver: ChainDriver) -> None:
     adapter = driver.path(driver.view(TASK, 1).proposals[0].adapter_digest)
     with changed(adapter, None):
         assert check(driver, status=500) == ["outage"]
@@ -205,7 +205,7 @@ def test_a_bad_store_gets_nothing_signed_and_alerts_wait_for_the_webhook(driver:
     assert len(signed()) == 1
 
 
-def test_it_stays_up_through_an_outage_and_asks_less_often(driver: ChainDriver) -> None:
+def test_watcher_survives_an_outage_with_backoff(driver: ChainDriver) -> None:
     waits: list[float] = []
 
     def busy(request: dict[str, Any], result: Any) -> Any:
@@ -227,7 +227,9 @@ def test_it_stays_up_through_an_outage_and_asks_less_often(driver: ChainDriver) 
     assert (waits, len(signed())) == ([2, 4, 8, 8, 1], 1)
 
 
-def test_a_lying_endpoint_takes_no_verdict_away(driver: ChainDriver, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lying_endpoint_cannot_withdraw_a_verdict(
+    driver: ChainDriver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     check(driver)
     (verdict,) = signed()
 
@@ -306,9 +308,7 @@ def test_no_second_verdict_is_signed_for_one_block(driver: ChainDriver) -> None:
     assert (check(driver), signed()) == (["wrong"], [])
 
 
-def test_the_cache_answers_only_for_the_same_inputs(
-    driver: ChainDriver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_cache_hits_only_for_identical_inputs(driver: ChainDriver, monkeypatch: pytest.MonkeyPatch) -> None:
     file, view = Path("cache"), driver.view(TASK, 1)
     file.write_bytes(f"{ZERO_DIGEST}=0x12".encode() + b"\xff")
     one, two = (AcceptedAdapter(each.node, each.adapter_digest) for each in view.proposals)

@@ -60,7 +60,7 @@ def test_a_round_on_hardhats_node(tmp_path: Path) -> None:
             assert {each.status for each in check_provider(url, hub.deployment, for_hub=True)} == {"ok"}
 
 
-def test_a_quota_that_is_used_up_is_named_and_the_round_goes_on_after_it(initial: Snapshot) -> None:
+def test_exhausted_quota_is_reported_and_the_round_resumes(initial: Snapshot) -> None:
     used_up = Quirks(requests_per_second=0, retry_after=None, requires_key=True)
     with (
         running_provider(initial.chain.anvil.rpc_url, used_up) as provider,

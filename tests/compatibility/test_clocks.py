@@ -26,7 +26,7 @@ SLACK_S = 30
 
 
 @pytest.mark.parametrize("ahead_s", [-3_600, -200, 200, 3_600])
-def test_a_node_keeps_the_chains_deadlines_by_a_wrong_clock(
+def test_node_with_clock_skew_follows_the_chains_deadlines(
     initial: Snapshot, ahead_s: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     with initial.case("a node's clock") as hub:
@@ -49,7 +49,7 @@ def test_a_node_keeps_the_chains_deadlines_by_a_wrong_clock(
 
 
 @pytest.mark.parametrize("ahead_s", [-3_600, 3_600])
-def test_a_providers_wrong_clock_is_not_taken_for_the_chains(initial: Snapshot, ahead_s: int) -> None:
+def test_provider_clock_skew_is_not_mistaken_for_chain_time(initial: Snapshot, ahead_s: int) -> None:
     with (
         initial.case("a provider's clock") as hub,
         running_provider(initial.chain.anvil.rpc_url, Quirks(clock_ahead_s=ahead_s)) as provider,
@@ -58,7 +58,7 @@ def test_a_providers_wrong_clock_is_not_taken_for_the_chains(initial: Snapshot, 
         assert abs(JsonRpcChainView(provider.url, hub.deployment).clock_ahead_s()) < SLACK_S
 
 
-def test_a_hub_behind_the_chain_says_so_and_plays_the_round(initial: Snapshot) -> None:
+def test_hub_with_a_slow_clock_warns_and_finishes_the_round(initial: Snapshot) -> None:
     with initial.case("a hub's clock") as hub:
         initial.chain.rpc("evm_mine", int(time.time()) + 3_600)
         hub.start_worker()
@@ -76,7 +76,7 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FlowerRig]:
 
 
 @pytest.mark.parametrize("direction", [1, -1], ids=["ahead", "behind"])
-def test_the_superlink_lets_a_node_be_minutes_off_and_names_it(
+def test_superlink_tolerates_minutes_of_clock_skew_and_logs_it(
     rig: FlowerRig, direction: int, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def set_clock(off_s: int) -> None:

@@ -16,7 +16,7 @@ DEAD_PROXY = "http://127.0.0.1:9"
 
 
 @pytest.mark.timeout(2_400)
-def test_the_whole_path(tmp_path: Path, s3: S3Server) -> None:
+def test_demo_runs_behind_a_quirky_provider_with_s3(tmp_path: Path, s3: S3Server) -> None:
     run, bucket_url = tmp_path / "run", s3.new_bucket()
     environment = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
     environment["COLLEGIUM_ARTIFACT_BUCKET_URL"] = bucket_url

@@ -52,7 +52,9 @@ REFUSALS = (InnerRoundError, SetupError, CommandError, PrivateFileError, Protoco
 @pytest.mark.parametrize(
     ("encoding", "newline"), [("utf-8-sig", "\r\n"), ("utf-16", "\r\n"), ("utf-8", "\r")]
 )
-def test_marks_and_line_ends_do_not_count(tmp_path: Path, name: str, encoding: str, newline: str) -> None:
+def test_byte_order_marks_and_line_endings_are_ignored(
+    tmp_path: Path, name: str, encoding: str, newline: str
+) -> None:
     (text, read), file = FILES[name], tmp_path / name
     file.touch(mode=0o600)
     file.write_text(text, "utf-8")
@@ -73,7 +75,7 @@ def test_another_encoding_is_refused_with_the_remedy(tmp_path: Path, name: str) 
     assert "save it as UTF-8" in fragment
 
 
-def test_a_wrong_line_of_the_settings_is_named(tmp_path: Path) -> None:
+def test_a_wrong_line_of_the_settings_is_reported(tmp_path: Path) -> None:
     file = tmp_path / "hospital.toml"
     for line, fragment in (
         ("threads = four", r"line \d+"),
@@ -85,7 +87,7 @@ def test_a_wrong_line_of_the_settings_is_named(tmp_path: Path) -> None:
             HospitalSettings.read(file)
 
 
-def test_a_model_cache_that_cannot_be_written_gives_what_it_has(tmp_path: Path) -> None:
+def test_read_only_model_cache_serves_cached_models(tmp_path: Path) -> None:
     # File modes do not stop root, so make the lock file unwritable by making it a folder.
     (tmp_path / ".lock").mkdir()
     (tmp_path / "12").mkdir()

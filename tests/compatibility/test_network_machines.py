@@ -191,7 +191,7 @@ def require_hardened(units: Sequence[Path]) -> None:
             assert (output.returncode, output.stderr) == (0, ""), output.stdout
 
 
-def test_from_an_invite_to_a_round_in_folders_that_were_carried(
+def test_invite_to_round_works_after_moving_the_folders(
     consortium: Consortium, terminal: Terminal, tmp_path: Path
 ) -> None:
     made_at, carried = tmp_path / "first place", tmp_path / "Klinikverbund Süd's #2"
@@ -332,7 +332,7 @@ def machine(terminal: Terminal) -> Iterator[Terminal]:
             yield replace(terminal, prefix=("nsenter", "--mount", f"--target={holder.pid}"))
 
 
-def test_root_gives_each_part_a_user_of_its_own(
+def test_init_as_root_gives_each_component_its_own_user(
     consortium: Consortium, machine: Terminal, tmp_path: Path
 ) -> None:
     assert "run `collegium node init`" in machine.collegium("node", "doctor", exit_code=2)

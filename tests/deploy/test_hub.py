@@ -55,7 +55,7 @@ def parts(deployed: Consortium) -> dict[int, str]:
     return found
 
 
-def test_four_commands_make_a_hub_that_its_doctor_finds_well(deployed: Consortium) -> None:
+def test_four_commands_create_a_hub_that_passes_the_doctor(deployed: Consortium) -> None:
     assert sum(len(commands_in(deployed.page[step])) for step in ("install", "init", "doctor", "start")) == 4
     assert "https://hub.example.org" in findings(deployed)["address"]
     assert "Nothing to create" in deployed.hub.run(deployed.page["init"])
@@ -71,7 +71,7 @@ def test_root_opens_the_database_as_the_hubs_user(deployed: Consortium) -> None:
     assert deployed.cli_json("projection rebuild --scratch /tmp")["block"] > 0
 
 
-def test_who_talks_to_strangers_reads_no_key(deployed: Consortium) -> None:
+def test_internet_facing_users_cannot_read_secrets(deployed: Consortium) -> None:
     secrets = ["/etc/collegium/keys/relayer", "/etc/collegium/hub.toml", "/var/lib/collegium/tokens/admin"]
     for user in ("collegium-superlink", "collegium-proxy"):
         for file in (*secrets, "/etc/collegium/tls/ca.key"):
@@ -92,7 +92,7 @@ def test_who_talks_to_strangers_reads_no_key(deployed: Consortium) -> None:
         assert found == {(int(uids[user]),) * 3}, fragment
 
 
-def test_the_flower_key_of_an_admitted_network_is_registered_by_itself(deployed: Consortium) -> None:
+def test_admitted_networks_flower_key_is_registered_automatically(deployed: Consortium) -> None:
     key = (
         ec.generate_private_key(ec.SECP384R1())
         .public_key()
@@ -113,7 +113,7 @@ def test_the_flower_key_of_an_admitted_network_is_registered_by_itself(deployed:
     assert [node["node"] for node in deployed.cli_json("node list")["items"]] == [ACCOUNT]
 
 
-def test_an_old_backup_goes_on_on_an_empty_machine(deployed: Consortium) -> None:
+def test_old_backup_restores_on_an_empty_machine(deployed: Consortium) -> None:
     hub, path = deployed.hub, f"/v1/artifacts/{sha256_digest(ARTIFACT)}"
     assert deployed.request("PUT", path, content=ARTIFACT).is_success
     hub.run(BACKUP_PAGE["backup"])
@@ -157,7 +157,7 @@ def test_an_upgrade_loses_nothing(deployed: Consortium) -> None:
     assert "1 nodes are registered" in findings(deployed)["superlink"]
 
 
-def test_in_the_foreground_each_part_comes_back_and_none_is_left(deployed: Consortium) -> None:
+def test_foreground_supervisor_restarts_components_and_leaves_no_orphans(deployed: Consortium) -> None:
     deployed.hub.run("systemctl stop collegium-hub.target")
     until(lambda: not parts(deployed), WAIT_S, "the units' end")
     started = deployed.hub.start(

@@ -171,7 +171,7 @@ def approve(deployed: Consortium, network: str) -> None:
     assert "trial round" in site(deployed, network, 1).step("hospital doctor")
 
 
-def test_a_task_goes_from_its_draft_to_the_adapter_at_home(deployed: Consortium) -> None:
+def test_task_runs_from_draft_to_fetched_adapter(deployed: Consortium) -> None:
     execute_create_task(deployed)
     for network in NETWORKS:
         approve(deployed, network)
@@ -195,7 +195,7 @@ def test_a_task_goes_from_its_draft_to_the_adapter_at_home(deployed: Consortium)
     assert not list(node.machine.file("/opt/collegium/lib").glob("*/site-packages/torch"))
 
 
-def test_every_step_of_the_page_was_run_and_they_are_few() -> None:
+def test_every_guide_step_was_run_and_command_counts_match() -> None:
     assert PAGE.not_run == set()
     counted = {
         ("node",): 4,

@@ -12,7 +12,7 @@ from tests.support.orchestrator_rig import BY_ADDRESS
 COPIES = 4
 
 
-def test_every_message_again_at_every_look(initial: Snapshot) -> None:
+def test_every_message_resent_at_every_poll(initial: Snapshot) -> None:
     with initial.case("each message delivered again and again", resend_after_s=0.0) as hub:
         hub.nodes_open = True
         hub.start_worker()
@@ -21,7 +21,7 @@ def test_every_message_again_at_every_look(initial: Snapshot) -> None:
 
 
 @pytest.mark.parametrize("snapshot", ["training"], indirect=True)
-def test_copies_at_the_same_time(snapshot: Snapshot) -> None:
+def test_concurrent_duplicates_create_one_intent(snapshot: Snapshot) -> None:
     with snapshot.case("copies of a message at the same time") as hub, ThreadPoolExecutor(COPIES) as threads:
         hub.start_worker()
         state = hub.get(ROUND)

@@ -55,7 +55,7 @@ def test_the_api_cannot_write_its_database(snapshot: Snapshot) -> None:
 
 
 @ON_SQLITE
-def test_an_artifact_that_does_not_fit_is_not_there(initial: Snapshot) -> None:
+def test_upload_to_a_full_disk_stores_nothing(initial: Snapshot) -> None:
     data = b"\x00" * 100_000
     path = f"/v1/artifacts/{sha256_digest(data)}"
     with initial.case("full disk of the artifacts") as hub:

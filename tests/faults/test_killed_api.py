@@ -90,7 +90,7 @@ def test_an_api_killed_at_any_commit(snapshot: Snapshot, commits: int, side: Sid
 
 
 @pytest.mark.timeout(1200)
-def test_an_api_whose_every_life_ends_early(initial: Snapshot) -> None:
+def test_api_killed_shortly_after_every_restart(initial: Snapshot) -> None:
     with initial.case("kill -9 of the API in each life, at its first, second or third commit") as hub:
         # A request makes three commits: claim, effect and response. Each restart begins with a claim.
         deaths = itertools.cycle(KillPoint(number, side) for number in (1, 2, 3) for side in SIDES)
@@ -120,7 +120,7 @@ def admit(hub: Hub, group: int) -> str:
 
 
 @ON_BOTH_SIDES
-def test_an_order_whose_answer_was_lost_is_carried_out_once(initial: Snapshot, side: Side) -> None:
+def test_action_whose_response_was_lost_is_executed_once(initial: Snapshot, side: Side) -> None:
     with initial.case("undisturbed") as hub:
         hub.start_api()
         actions = [admit(hub, len(NETWORKS) + 1)]

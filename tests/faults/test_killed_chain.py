@@ -42,7 +42,7 @@ def finish(snapshot: Snapshot, hub: Hub) -> None:
     snapshot.assert_consistent(hub)
 
 
-def test_what_waited_for_a_block_is_gone(snapshot: Snapshot) -> None:
+def test_pending_transactions_are_lost(snapshot: Snapshot) -> None:
     chain = as_killable(snapshot)
     with snapshot.case(f"kill -9 of the chain, transactions wait, {snapshot.phase}") as hub:
         hub.start_worker()
@@ -72,7 +72,7 @@ def test_blocks_are_lost(snapshot: Snapshot, blocks: int) -> None:
         finish(snapshot, hub)
 
 
-def test_nobody_answers_for_a_while(snapshot: Snapshot) -> None:
+def test_chain_is_temporarily_down(snapshot: Snapshot) -> None:
     chain = as_killable(snapshot)
     with snapshot.case(f"kill -9 of the chain, gone for a while, {snapshot.phase}") as hub:
         hub.start_worker()

@@ -15,7 +15,7 @@ TICKS = 20
 
 
 @pytest.mark.parametrize("initial", ["postgresql"], indirect=True)
-def test_connections_that_end_again_and_again(snapshot: Snapshot, postgresql: PostgresqlServer) -> None:
+def test_connections_are_dropped_repeatedly(snapshot: Snapshot, postgresql: PostgresqlServer) -> None:
     with snapshot.case(f"ended connections, {snapshot.phase}") as hub:
         hub.start_worker()
         name = make_url(hub.settings.database_url).database

@@ -44,7 +44,7 @@ def approvals(hub: Hub) -> list[str] | None:
 
 
 @ON_SQLITE
-def test_an_approval_comes_back_into_a_block_before_its_task(initial: Snapshot) -> None:
+def test_approval_is_mined_before_its_task_after_a_reorganisation(initial: Snapshot) -> None:
     """An outsider creates the task and the hub relays the approval, so no nonce orders the two."""
     chain, spec = initial.chain, task_spec("another-task")
     with initial.case("reorganisation, an approval before its task") as hub:

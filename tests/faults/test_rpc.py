@@ -71,7 +71,7 @@ def finish(snapshot: Snapshot, hub: Hub) -> None:
 
 
 @ON_SQLITE
-def test_the_first_node_lags(snapshot: Snapshot, tmp_path: Path) -> None:
+def test_first_endpoint_lags(snapshot: Snapshot, tmp_path: Path) -> None:
     chain = snapshot.chain
     with (
         another_node(tmp_path, snapshot.saved(tmp_path)) as laggard,
@@ -91,7 +91,7 @@ def test_the_first_node_lags(snapshot: Snapshot, tmp_path: Path) -> None:
 
 @ON_SQLITE
 @pytest.mark.parametrize("first", ["gone", "of another chain"])
-def test_the_first_node_is_of_no_use(snapshot: Snapshot, tmp_path: Path, first: str) -> None:
+def test_first_endpoint_is_down_or_on_another_chain(snapshot: Snapshot, tmp_path: Path, first: str) -> None:
     with (
         another_node(tmp_path, None) as other_chain,
         snapshot.case(
@@ -106,7 +106,7 @@ def test_the_first_node_is_of_no_use(snapshot: Snapshot, tmp_path: Path, first: 
 
 
 @ON_SQLITE
-def test_the_second_node_tells_another_story(snapshot: Snapshot, tmp_path: Path) -> None:
+def test_second_endpoint_contradicts_the_first(snapshot: Snapshot, tmp_path: Path) -> None:
     with (
         another_node(tmp_path, snapshot.saved(tmp_path)) as liar,
         snapshot.case(f"RPC: the second node lies, {snapshot.phase}", second_rpc_url=liar.rpc_url) as hub,

@@ -28,7 +28,7 @@ def demo(tmp_path: Path) -> Iterator["subprocess.Popen[bytes]"]:
 
 
 @pytest.mark.timeout(1_500)
-def test_a_round_ends_well_under_attack(
+def test_round_completes_under_attack(
     tmp_path: Path, demo: "subprocess.Popen[bytes]", capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert demo.stdout is not None

@@ -168,7 +168,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
             job.stop()
 
 
-def test_a_task_ends_right_though_cables_are_cut(run: Run) -> None:
+def test_task_completes_despite_network_partitions(run: Run) -> None:
     hosts = run.hosts
     run.allow_missing_sites()
     run.until(lambda: run.round().get("phase") == "training", "the training")

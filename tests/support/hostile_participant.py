@@ -99,18 +99,18 @@ class HostileParticipant(HostileSite):
         while self.send(ReservedTopic.SYNC_RUNNER, seconds=1.0)[0] not in heard and time.monotonic() < end:
             time.sleep(_TRY_AGAIN_SECONDS)
 
-    def said(self, code: str | None = None, run: str | None = None, **headers: Any) -> Shareable:
+    def honest_payload(self, code: str | None = None, run: str | None = None, **headers: Any) -> Shareable:
         """Return the payload that an honest job process would send, plus ``headers``."""
         own = {ReservedKey.IDENTITY_NAME: self.site.get_fqcn(), FLContextKey.CURRENT_RUN: run or self.job_id}
-        context, said = FLContext(), Shareable()
+        context, payload = FLContext(), Shareable()
         context.set_public_props(own)
-        said.set_peer_context(context)
-        said.set_peer_props(own)
+        payload.set_peer_context(context)
+        payload.set_peer_props(own)
         if code is not None:
-            said.set_return_code(code)
+            payload.set_return_code(code)
         for name, value in headers.items():
-            said.set_header(name, value)
-        return said
+            payload.set_header(name, value)
+        return payload
 
     def send(
         self, topic: str, what: Shareable | bytes | None = None, seconds: float = _SECONDS
@@ -120,7 +120,7 @@ class HostileParticipant(HostileSite):
         request = (
             Message({StreamHeaderKey.PAYLOAD_ENCODING: "fobs"}, what)
             if isinstance(what, bytes)
-            else new_cell_message({}, self.said() if what is None else what)
+            else new_cell_message({}, self.honest_payload() if what is None else what)
         )
         reply = self.job.send_request(
             channel=CellChannel.SERVER_COMMAND if is_command else CellChannel.AUX_COMMUNICATION,
@@ -146,7 +146,7 @@ class HostileParticipant(HostileSite):
         """Report failure for a task, unless it is a control task, and return its name."""
         name = task.get_header(ServerCommandKey.TASK_NAME)
         if name not in (SpecialTaskName.END_RUN, SpecialTaskName.TRY_AGAIN):
-            failure = self.said(ReturnCode.EXECUTION_EXCEPTION, **{FLContextKey.TASK_NAME: name})
+            failure = self.honest_payload(ReturnCode.EXECUTION_EXCEPTION, **{FLContextKey.TASK_NAME: name})
             failure.set_cookie_jar(task.get_cookie_jar())
             self.send(ServerCommandNames.SUBMIT_UPDATE, failure)
         return name
@@ -204,7 +204,7 @@ REPLY_ATTACKS: dict[str, tuple[str, Callable[[HostileParticipant, Message], None
 
 
 def _fatal_return_code(hospital: HostileParticipant) -> None:
-    failure = hospital.said(ReturnCode.UNSAFE_JOB)
+    failure = hospital.honest_payload(ReturnCode.UNSAFE_JOB)
     hospital.replies.append(hospital.send(ServerCommandNames.SUBMIT_UPDATE, failure)[0])
 
 
@@ -227,31 +227,31 @@ def _repeated_cookies(hospital: HostileParticipant) -> None:
 def _audit_log_injection(hospital: HostileParticipant) -> None:
     text = f"x]\n{FORGED}[U:admin][A:delete_job]" + "y" * 1_000_000
     for _ in range(20):
-        reply = hospital.said(**{ReservedHeaderKey.AUDIT_EVENT_ID: text})
+        reply = hospital.honest_payload(**{ReservedHeaderKey.AUDIT_EVENT_ID: text})
         hospital.replies.append(hospital.send(ServerCommandNames.SUBMIT_UPDATE, reply)[0])
 
 
 def _log_injection(hospital: HostileParticipant) -> None:
     """Inject a forged line through every field that NVFlare logs."""
     text = f"x\n{FORGED}"
-    for said in (
-        hospital.said(text),
-        hospital.said(**{ReservedHeaderKey.TASK_ID: text}),
-        hospital.said(**{ReservedHeaderKey.COOKIE_JAR: {ReservedHeaderKey.WORKFLOW: text}}),
-        hospital.said(run=text),
+    for payload in (
+        hospital.honest_payload(text),
+        hospital.honest_payload(**{ReservedHeaderKey.TASK_ID: text}),
+        hospital.honest_payload(**{ReservedHeaderKey.COOKIE_JAR: {ReservedHeaderKey.WORKFLOW: text}}),
+        hospital.honest_payload(run=text),
     ):
         for topic in _TOPICS:
-            hospital.replies.append(hospital.send(topic, said)[0])
+            hospital.replies.append(hospital.send(topic, payload)[0])
 
 
 def _nonsense(hospital: HostileParticipant) -> None:
     """Put garbage into each field of each message. The job waits until the site asks for a task."""
     for topic, part, value in itertools.product(_TOPICS, _PARTS, _NONSENSE):
-        hospital.replies.append(hospital.send(topic, hospital.said(**{part: value}))[0])
+        hospital.replies.append(hospital.send(topic, hospital.honest_payload(**{part: value}))[0])
     for topic, value in itertools.product(_TOPICS_OF_A_SITE, _NONSENSE):
         hospital.replies.append(hospital.send_as_site(topic, value))
         named = {CellMessageHeaderKeys.JOB_IDS: value, CellMessageHeaderKeys.CLIENT_TYPE: value}
-        hospital.replies.append(hospital.send_as_site(topic, hospital.said(), **named))
+        hospital.replies.append(hospital.send_as_site(topic, hospital.honest_payload(), **named))
         report = {JobFailureMsgKey.JOB_ID: hospital.job_id, JobFailureMsgKey.CODE: value}
         hospital.replies.append(hospital.send_as_site(topic, report))
 

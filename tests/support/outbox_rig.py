@@ -45,7 +45,7 @@ class KillableLane:
     """A lane whose process can be killed before and after each operation."""
 
     lane: LaneDouble
-    fuse: KillSwitch
+    kill_switch: KillSwitch
 
     @property
     def sender(self) -> str:
@@ -67,26 +67,26 @@ class KillableLane:
         return self.lane.replacement(transaction, fees)
 
     def sign_batch(self, calls: Sequence[RoundMessageCall], nonce: int) -> SignedBatch:
-        self.fuse.step()
+        self.kill_switch.step()
         signed = self.lane.sign_batch(calls, nonce)
-        self.fuse.step()
+        self.kill_switch.step()
         return signed
 
     def sign(self, call: Call, nonce: int) -> SignedTransaction:
-        self.fuse.step()
+        self.kill_switch.step()
         signed = self.lane.sign(call, nonce)
-        self.fuse.step()
+        self.kill_switch.step()
         return signed
 
     def broadcast(self, transaction: SignedTransaction) -> None:
-        self.fuse.step()
+        self.kill_switch.step()
         self.lane.broadcast(transaction)
-        self.fuse.step()
+        self.kill_switch.step()
 
     def receipt(self, transaction_hash: str) -> Receipt | None:
-        self.fuse.step()
+        self.kill_switch.step()
         found = self.lane.receipt(transaction_hash)
-        self.fuse.step()
+        self.kill_switch.step()
         return found
 
 
@@ -95,7 +95,7 @@ class KillableDatabase:
     """A database whose process can be killed before and after each commit."""
 
     database: Database
-    fuse: KillSwitch
+    kill_switch: KillSwitch
 
     @contextmanager
     def read(self) -> Iterator[UnitOfWork]:
@@ -106,8 +106,8 @@ class KillableDatabase:
     def write(self) -> Iterator[UnitOfWork]:
         with self.database.write() as unit:
             yield unit
-            self.fuse.step()
-        self.fuse.step()
+            self.kill_switch.step()
+        self.kill_switch.step()
 
 
 @dataclass
@@ -122,9 +122,9 @@ class OutboxRig:
         with self.database.write() as unit:
             return enqueue(unit, key, call, self.clock.unix_s)
 
-    def processor(self, fuse: KillSwitch | None = None) -> OutboxProcessor:
+    def processor(self, kill_switch: KillSwitch | None = None) -> OutboxProcessor:
         """Return a newly started outbox processor."""
-        used = fuse or KillSwitch()
+        used = kill_switch or KillSwitch()
         database, lane = KillableDatabase(self.database, used), KillableLane(LaneDouble(self.chain), used)
         return OutboxProcessor(database, lane, self.chain, self.clock, RULES)
 
@@ -161,14 +161,14 @@ class OutboxRig:
         raise AssertionError("the outbox did not settle")
 
 
-def effects(setting: OutboxRig, kind: type) -> int:
-    return sum(isinstance(event, kind) for event in setting.chain.all_events)
+def effects(rig: OutboxRig, kind: type) -> int:
+    return sum(isinstance(event, kind) for event in rig.chain.all_events)
 
 
 def create_task(salt: int = 0) -> ExecuteAction:
     return ExecuteAction(signed_action(CreateTask(terms=task_terms()), salt))
 
 
-def queue_two(setting: OutboxRig) -> None:
-    setting.queue("create_task:x", create_task(0))
-    setting.queue("create_task:y", create_task(1))
+def queue_two(rig: OutboxRig) -> None:
+    rig.queue("create_task:x", create_task(0))
+    rig.queue("create_task:y", create_task(1))

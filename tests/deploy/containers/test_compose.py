@@ -111,7 +111,7 @@ def test_only_the_hospitals_image_has_torch(images: Shell) -> None:
     assert found == {"hub": "False", "node": "False", "hospital": "True"}
 
 
-def test_the_doctor_finds_the_hub_well(hub: Hub, at_hub: Shell) -> None:
+def test_hub_doctor_passes(hub: Hub, at_hub: Shell) -> None:
     output = at_hub.run(PAGE["hub doctor"])
     assert set(re.findall(r"^note +(\w+)", output, re.MULTILINE)) <= {"users", "address"}, output
     assert "ok     hub:" in output
@@ -178,7 +178,7 @@ def test_each_part_of_a_network_has_only_its_own_secrets(networks: list[Network]
         )
 
 
-def test_a_round_becomes_final_and_its_adapter_comes_home(
+def test_round_becomes_final_and_its_adapter_can_be_fetched(
     site: Site, hub: Hub, networks: list[Network]
 ) -> None:
     random_llama.write(model := site.home / "random-llama")

@@ -101,7 +101,7 @@ def test_the_manifests_fit_the_schemas_of_kubernetes() -> None:
     assert output.count(" passed for ") == sum(file.read_text().count("\nkind: ") for file in files), output
 
 
-def test_what_one_api_takes_the_other_gives(site: Site, hub: Hub) -> None:
+def test_artifact_uploaded_to_one_api_is_served_by_the_other(site: Site, hub: Hub) -> None:
     first, second = (f"http://{container_address(site.shell, api)}:8080" for api in APIS)
     assert first != second
     adapter = secrets.token_bytes(3 << 20)
@@ -139,7 +139,7 @@ def test_each_part_has_only_its_own_secrets(site: Site, hub: Hub) -> None:
     assert hub.request("POST", "/v1/control/list-runs").status_code == 403
 
 
-def test_a_process_that_is_confined_like_a_coordinator_reaches_the_api(site: Site, hub: Hub) -> None:
+def test_process_in_the_coordinator_sandbox_reaches_the_api(site: Site, hub: Hub) -> None:
     program = (
         "import httpx; token = open('/hub/coordinator/token').read().strip(); "
         "print(httpx.get('http://collegium-api:8080/v1/tasks', headers={'Authorization': 'Bearer ' + token}))"
@@ -151,7 +151,7 @@ def test_a_process_that_is_confined_like_a_coordinator_reaches_the_api(site: Sit
     assert "200 OK" in output
 
 
-def test_when_the_worker_with_the_lease_is_killed_the_other_goes_on(site: Site, hub: Hub) -> None:
+def test_standby_worker_takes_over_when_the_lease_holder_is_killed(site: Site, hub: Hub) -> None:
     key = ec.generate_private_key(ec.SECP384R1()).public_key()
     spelled = key.public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
     domain = Deployment.parse((hub.folder / "deployment.json").read_bytes()).registry_domain
@@ -168,7 +168,7 @@ def test_when_the_worker_with_the_lease_is_killed_the_other_goes_on(site: Site, 
     until(lambda: registered(site) == 1, "the Flower key")
 
 
-def test_a_new_pod_of_rounds_knows_the_nodes_again(site: Site, hub: Hub) -> None:
+def test_recreated_rounds_pod_registers_the_nodes_again(site: Site, hub: Hub) -> None:
     site.shell.run(f"podman exec {rounds_container('superlink')} touch /hub/superlink/old")
     site.shell.run("podman pod rm --force --time 0 collegium-rounds-pod-0\npodman volume prune --force")
     play_rounds(site)
@@ -179,6 +179,6 @@ def test_a_new_pod_of_rounds_knows_the_nodes_again(site: Site, hub: Hub) -> None
     until(lambda: registered(site) == 1, "the Flower key")
 
 
-def test_when_a_pod_of_the_api_is_lost_the_other_answers(site: Site, hub: Hub) -> None:
+def test_api_stays_available_when_one_pod_is_lost(site: Site, hub: Hub) -> None:
     site.shell.run(f"podman kill {APIS[0]}")
     assert [hub.request("GET", "/v1/nodes").status_code for _ in range(4)] == [200] * 4

@@ -37,7 +37,7 @@ def role_shell(role: str, folder: Path) -> Shell:
     return Shell(folder, {"PATH": f"{REPOSITORY}/var/release/{role}/bin:/usr/bin:/bin", "PYTHONPATH": ""})
 
 
-def test_the_wheel_has_all_files_that_are_read_when_it_runs(dist: Path) -> None:
+def test_wheel_contains_all_runtime_files(dist: Path) -> None:
     (wheel,) = dist.glob("*.whl")
     names = set(ZipFile(wheel).namelist())
     wanted = {f"orchestrator/dashboard/node_modules/{file}" for file in VENDOR_FILES.values()}
@@ -47,7 +47,7 @@ def test_the_wheel_has_all_files_that_are_read_when_it_runs(dist: Path) -> None:
     assert wanted - names == set()
 
 
-def test_all_that_names_a_version_names_this_one() -> None:
+def test_all_version_references_match() -> None:
     files = "deploy/containers deploy/kubernetes docs/how-to/containers.md"
     named = Shell(REPOSITORY).run(rf"grep -rhoP '(collegium-(\w+:)?|VERSION:-)\K\d+\.\d+\.\d+' {files}")
     assert set(named.split()) == {VERSION}
@@ -55,7 +55,9 @@ def test_all_that_names_a_version_names_this_one() -> None:
 
 
 @pytest.mark.parametrize("role", NEEDED)
-def test_a_role_has_what_it_needs_and_its_sbom_says_so(dist: Path, role: str, tmp_path: Path) -> None:
+def test_role_installs_only_its_dependencies_and_the_sbom_matches(
+    dist: Path, role: str, tmp_path: Path
+) -> None:
     sbom = json.loads((dist / f"collegium-{VERSION}-{role}.cdx.json").read_text())
     assert (sbom["bomFormat"], sbom["metadata"]["component"]["version"]) == ("CycloneDX", VERSION)
     listed = {each["name"] for each in sbom["components"]}
@@ -88,7 +90,7 @@ def test_the_commands_of_a_node_work(dist: Path, tmp_path: Path) -> None:
     )
 
 
-def test_a_node_that_would_simulate_its_hospitals_is_told_what_it_lacks(dist: Path, tmp_path: Path) -> None:
+def test_simulating_hospitals_without_the_extra_names_the_extra(dist: Path, tmp_path: Path) -> None:
     spec = document(Manifest(tensors=(TensorSpec(name="t", dtype="F32", shape=(1,)),)))
     network = {"name": "aurora", "sites": [{"name": "nord", "data_folder": "."}], "model_cache": "."}
     (tmp_path / "task.json").write_text(json.dumps(spec))
