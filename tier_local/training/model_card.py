@@ -112,7 +112,7 @@ print(tokenizer.decode(output[0, inputs["input_ids"].shape[1] :], skip_special_t
         data, sentence, content = self.spec.data, "", "text"
         if isinstance(data, ChoicesData):
             # The task's author chose the labels: keep them from injecting lines.
-            sentence = f"The model was trained to respond with one of: {sanitize_line(', '.join(data.completions))}. "
+            sentence = f"The model's possible responses are: {sanitize_line(', '.join(data.completions))}. "
             if data.prompt != "{text}":
                 content = f"{data.prompt!r}.replace('{{text}}', text)"
         if data.system is None:

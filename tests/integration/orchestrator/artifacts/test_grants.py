@@ -100,7 +100,7 @@ def test_a_file_says_its_size_and_is_no_larger_than_the_tasks_files(rig: Rig) ->
         rig.anonymous.put(path, content=iter([b"x"]), headers=headers),
     ):
         assert response.status_code == 413
-        assert "a file of this round" in response.json()["detail"]
+        assert response.json()["code"] == "too_large"
 
 
 def test_grants_are_for_drawn_nodes_of_open_rounds(rig: Rig) -> None:

@@ -278,7 +278,7 @@ def test_one_piece_of_an_upload_at_a_time(tmp_path: Path) -> None:
         chunk = UploadRange(0, 10, len(DATA))
         first = thread.submit(store.append, sha256_digest(DATA), "a", chunk, slow())
         assert begun.wait(60)
-        with pytest.raises(ConflictError, match="on its way"):
+        with pytest.raises(ConflictError, check=lambda error: error.code == "upload_under_way"):
             get_progress(store)
         assert get_progress(store, "another").offset_bytes == 0
         go_on.set()

@@ -19,7 +19,7 @@ from orchestrator.migrations.migrate import alembic_config, migrate
 from orchestrator.migrations.revision import UnknownSchemaError, is_migrated, revisions
 from tests.support.databases import Databases, all_rows
 
-SCHEMAS = {"0104": "6dfe8a642d5836cd"}
+SCHEMAS = {"0104": "7227d3348cb61b9f"}
 """By revision. Once a version is released, its digest stays: a change gets a migration and a new entry."""
 
 

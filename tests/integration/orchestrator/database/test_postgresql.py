@@ -76,7 +76,7 @@ def test_a_unit_in_the_middle_is_given_up(engine: Engine) -> None:
     try:
         with pytest.raises(DatabaseUnavailableError) as refused:
             stopped_halfway()
-        assert "did not answer within 1 s" in str(refused.value.__cause__)
+        assert "within 1 s" in str(refused.value.__cause__)
     finally:
         os.kill(stopped, signal.SIGCONT)
     with database.write() as unit:

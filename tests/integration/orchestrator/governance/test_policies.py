@@ -127,7 +127,11 @@ def test_what_was_declared_is_in_the_audit_log_and_in_the_stream(rig: Rig) -> No
     put(rig, SITES, TWO_SITES)
     put(rig, SITES, TWO_SITES)
     put(rig, POLICY, {"document": DOCUMENT})
-    rows = [row for row in rig.get("/v1/audit?limit=200")["items"] if row["operation"].startswith("declare_")]
+    rows = [
+        row
+        for row in rig.get("/v1/audit?limit=200")["items"]
+        if row["operation"].startswith(("report_", "publish_"))
+    ]
     assert [(row["operation"], row["node"], row["role"]) for row in rows] == [
         ("report_sites", NODE, "operator"),
         ("publish_policy", NODE, "operator"),

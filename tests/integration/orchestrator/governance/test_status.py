@@ -71,7 +71,11 @@ def report(rig: Rig, node: str, **summaries: dict[str, Any] | None) -> None:
 
 def changes(rig: Rig) -> tuple[int, int]:
     """Rows of the audit log, and events."""
-    rows = [row for row in rig.get("/v1/audit?limit=200")["items"] if row["operation"].startswith("declare_")]
+    rows = [
+        row
+        for row in rig.get("/v1/audit?limit=200")["items"]
+        if row["operation"].startswith(("report_", "publish_"))
+    ]
     with rig.database.read() as unit:
         kinds = [line.announcement.kind for line in unit[StreamRepository].after(0, 1000)]
     return len(rows), kinds.count("sites.reported")

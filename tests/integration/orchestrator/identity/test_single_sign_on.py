@@ -197,7 +197,7 @@ def test_a_provider_that_is_down_is_said_so(tmp_path: Path) -> None:
     with hub_at("http://127.0.0.1:9", tmp_path, new_database(tmp_path)) as hub:
         response = hub.browser.post("/login/sso", headers={"origin": ORIGIN})
         assert response.status_code == 401
-        assert "does not answer" in response.text
+        assert "not responding" in response.text
 
 
 # --- a provider that lies

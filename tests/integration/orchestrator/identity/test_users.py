@@ -126,7 +126,7 @@ def test_the_log_is_read_backwards_in_windows(rig: Rig, monkeypatch: pytest.Monk
         rig.post("/v1/users" if number % 3 == 0 else "/v1/tokens", {"name": f"n{number}", "role": "auditor"})
     numbers, cursor = [], ""
     while cursor is not None:
-        page = rig.get("/v1/audit?first=newest&text=PERSON" + (cursor and f"&cursor={cursor}"))
+        page = rig.get("/v1/audit?first=newest&text=USER" + (cursor and f"&cursor={cursor}"))
         numbers, cursor = [*numbers, *(row["number"] for row in page["items"])], page["next_cursor"]
     assert numbers == [7, 4, 1]
 

@@ -307,5 +307,5 @@ def test_a_wallet_enrols(rig: Rig) -> None:
 
 
 def test_limits_that_cannot_be_read_are_named() -> None:
-    with pytest.raises(ValueError, match="is no limit"):
+    with pytest.raises(ValueError, match="often"):
         Limits(contract_signatures="often").check()

@@ -623,7 +623,7 @@ def test_the_connection_goes_to_the_checked_address(
 def test_a_receiver_that_hangs_is_left(receiver: Receiver) -> None:
     receiver.hang = threading.Event()
     receivers = HttpReceivers(True, timeout_s=0.3)
-    with pytest.raises(WebhookDeliveryError, match="no answer within"):
+    with pytest.raises(WebhookDeliveryError, match="no response within"):
         receivers.post(receiver.url, b"{}", {})
 
 
