@@ -216,7 +216,7 @@ class ChainDriver:
         """Create a task that all nodes approve. ``spec`` and ``changes`` override spec and terms."""
         number = self.views.read(int, "Tasks", "taskCount") + 1
         initial_adapter_digest = self.store(adapter_file(0))
-        parts = {"name": f"story-{number}", "initial_adapter_digest": initial_adapter_digest, **(spec or {})}
+        parts = {"name": f"task-{number}", "initial_adapter_digest": initial_adapter_digest, **(spec or {})}
         self.specs[number] = task_spec(MANIFEST, **parts)
         terms = {
             "spec_digest": self.store(self.specs[number].canonical_bytes()),

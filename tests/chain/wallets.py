@@ -81,9 +81,9 @@ def _creation_code() -> str:
         timeout=120,
         check=True,
     )
-    behaviour = json.loads(compiled.stdout)
-    assert "contracts" in behaviour, behaviour
-    return str(behaviour["contracts"][_SOURCE]["OwnedWallet"]["evm"]["bytecode"]["object"])
+    output = json.loads(compiled.stdout)
+    assert "contracts" in output, output
+    return str(output["contracts"][_SOURCE]["OwnedWallet"]["evm"]["bytecode"]["object"])
 
 
 def _sources() -> dict[str, str]:

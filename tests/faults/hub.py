@@ -259,7 +259,7 @@ class Hub:
         return response.json()
 
     def post(self, path: str, body: dict[str, Any]) -> Any:
-        """POST and return the response, which must be a success. A killable API gets an idempotency key."""
+        """POST and return the successful response. A killable API gets an idempotency key."""
         headers = {}
         if self.api_process is not None:
             headers["Idempotency-Key"] = sha256_digest(json.dumps([path, body]).encode())

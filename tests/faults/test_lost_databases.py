@@ -30,7 +30,7 @@ def test_connections_are_dropped_repeatedly(snapshot: Snapshot, postgresql: Post
 
 
 def test_a_server_that_dies_in_each_phase(postgresql: PostgresqlServer, tmp_path: Path) -> None:
-    """The ``postgresql`` fixture only skips the test if PostgreSQL is missing; a separate server is killed."""
+    """The ``postgresql`` fixture only provides the skip; a separate server is killed."""
     with (
         running_postgresql() as server,
         initial_snapshot(tmp_path, server) as initial,

@@ -199,7 +199,7 @@ class HostileSite:
             if not may_send(Party.SITE_JOB, Party.SERVER_JOB, channel, topic):
                 yield self.job, None, f"server.{job}", channel, topic, True
 
-    def send(
+    def try_message(
         self, cell: Cell, origin: str | None, target: str, channel: str, topic: str, streamed: bool
     ) -> Any:
         """Send one message, and return the reply's return code and error."""
@@ -264,7 +264,7 @@ def main(kit: str, victim: str, port: str) -> None:
     hostile.connect_to_job(job)
     with ThreadPoolExecutor(_CONCURRENCY) as pool:
         attempts = list(hostile.attempts())
-        results = pool.map(lambda attempt: hostile.send(*attempt), attempts)
+        results = pool.map(lambda attempt: hostile.try_message(*attempt), attempts)
         replies = [
             {
                 "from": cell.get_fqcn(),

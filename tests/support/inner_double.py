@@ -87,9 +87,9 @@ def _train(
     goal = target(spec)
     step = -3 * STEP if network.get("away") else STEP
     # A per-network offset, so that no two adapters are equal.
-    habit = np.random.default_rng(list(network["name"].encode())).normal(scale=0.01)
+    offset = np.random.default_rng(list(network["name"].encode())).normal(scale=0.01)
     tensors = {
-        name: (parent[name] + (step + habit) * (goal[name] - parent[name])).astype(parent[name].dtype)
+        name: (parent[name] + (step + offset) * (goal[name] - parent[name])).astype(parent[name].dtype)
         for name in goal
     }
     data = spec.manifest.encode(tensors)
