@@ -348,10 +348,10 @@ def test_a_client_that_hangs_up_is_no_error(rig: Rig, caplog: pytest.LogCaptureF
     with serving(rig) as url:
         with begin_upload(rig, url, b"never whole"):
             deadline_s = time.monotonic() + DEADLINE_S
-            while not uploads._of_one.total():
+            while not uploads._per_account.total():
                 assert time.monotonic() < deadline_s
                 time.sleep(0.01)
-        while uploads._of_one.total():
+        while uploads._per_account.total():
             assert time.monotonic() < deadline_s
             time.sleep(0.01)
     assert [record for record in caplog.records if record.levelname in ("ERROR", "CRITICAL")] == []

@@ -276,7 +276,7 @@ def test_a_wrong_token_is_recorded_although_its_sender_leaves(
     def rows() -> int:
         return len(rig.get("/v1/audit?principal=anonymous")["items"])
 
-    monkeypatch.setattr(Throttle, "refusal", refusal)
+    monkeypatch.setattr(Throttle, "auth_failure_delay_s", refusal)
     before = rows()
     with serving(rig) as url:
         with socket.create_connection(("127.0.0.1", int(url.rpartition(":")[2]))) as connection:

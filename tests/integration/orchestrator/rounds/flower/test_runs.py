@@ -117,7 +117,7 @@ def test_a_superlink_that_is_not_there(tmp_path: Path, command_runs: FlowerComma
 @pytest.mark.parametrize(
     ("script", "fragment"),
     [
-        ("echo not json", "ended with code 0: not json"),
+        ("echo not json", "code 0: not json"),
         ('echo \'{"success": false, "error-message": "no app"}\'; exit 1', "no app"),
         ("echo '{\"success\": true}'", "run-id"),
         ("exec sleep 30", "timed out"),
