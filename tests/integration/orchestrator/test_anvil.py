@@ -55,23 +55,23 @@ class Hub:
     """The signing key of the last network."""
 
     def command(self, *arguments: str) -> Any:
-        """What a command answers."""
+        """Run a CLI command and return its result."""
         return run_command(self.environment, *arguments)
 
     def get(self, path: str) -> Any:
-        """A resource."""
+        """GET a resource."""
         response = self.session.get(path)
         assert response.is_success, response.text
         return response.json()
 
     def post(self, path: str, body: dict[str, Any]) -> Any:
-        """The answer to a post."""
+        """POST a request and return the response."""
         response = self.session.post(path, json=body)
         assert response.is_success, response.text
         return response.json()
 
     def sign(self, drafted: dict[str, Any]) -> None:
-        """Two members of the council sign a drafted order."""
+        """Sign a drafted governance action as two council members."""
         file = (
             GovernanceActionFile.model_validate(drafted["file"])
             .signed(COUNCIL_KEYS[0])
@@ -80,14 +80,14 @@ class Hub:
         self.post("/v1/governance-actions", file.model_dump(mode="json"))
 
     def put(self, data: bytes) -> str:
-        """Store an artifact; its digest."""
+        """Store an artifact and return its digest."""
         digest = sha256_digest(data)
         response = self.session.put(f"/v1/artifacts/{digest}", content=data)
         assert response.is_success, response.text
         return digest
 
     def round_in(self, task: int, number: int, *phases: str) -> Any:
-        """A round once it is in one of the phases."""
+        """Wait until a round is in one of the phases and return it."""
         path = f"/v1/tasks/{task}/rounds/{number}"
 
         def poll() -> Any:
@@ -98,7 +98,7 @@ class Hub:
         return eventually(poll)
 
     def admit(self, node: str, signer: str, group: int, name: str) -> None:
-        """Order a node's admission."""
+        """Submit the governance action that admits a node."""
         self.sign(self.post("/v1/nodes", {"node": node, "signer": signer, "group": group, "name": name}))
 
     def kill_worker(self) -> None:
@@ -109,7 +109,7 @@ class Hub:
 
 
 def eventually(poll: Callable[[], Any]) -> Any:
-    """What ``look`` finds, before a deadline."""
+    """Poll ``condition`` until it returns a result or the deadline passes."""
     deadline_s = time.monotonic() + DEADLINE_S
     while not (found := poll()):
         assert time.monotonic() < deadline_s, "it did not happen in time"
@@ -180,7 +180,7 @@ def hub(tmp_path: Path) -> Iterator[Hub]:
             for process in (hub.worker, server):
                 process.send_signal(signal.SIGTERM)
             codes = [process.wait(20) for process in (hub.worker, server)]
-        # uvicorn ends in order and then repeats the signal to itself.
+        # uvicorn shuts down gracefully and then re-raises the signal.
         assert codes == [0, -signal.SIGTERM]
 
 
@@ -192,7 +192,7 @@ def _is_ready(session: httpx.Client) -> bool:
 
 
 def play_round(hub: Hub, task: int, number: int, *, kill: bool = False) -> Any:
-    """Every drawn node sends what it should; the round as it is when closed."""
+    """Send the messages of every drawn node and return the closed round."""
     path = f"/v1/tasks/{task}/rounds/{number}"
     state = hub.round_in(task, number, "training")
     proposers: list[Network] = [BY_ADDRESS[node] for node in state["proposers"]]
@@ -223,7 +223,7 @@ def play_round(hub: Hub, task: int, number: int, *, kill: bool = False) -> Any:
 
 
 def refused_wallets(hub: Hub, task: int, terms_digest: str) -> list[str]:
-    """What the hub answers when contracts that misbehave are to speak for nodes, one for each."""
+    """Return the hub's response to each misbehaving contract wallet used as a node's signer."""
     responses = []
     for index, response in enumerate(HOSTILE):
         network = Network(f"hostile {index}", 9.0)

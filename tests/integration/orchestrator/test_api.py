@@ -1,4 +1,4 @@
-"""The REST API's edges: tokens and roles, limits, problems, artifacts, events, orders, evaluations."""
+"""REST API edge cases: tokens, roles, limits, errors, artifacts, events, actions, evaluations."""
 
 import json
 import select
@@ -57,7 +57,7 @@ def paths(rig: Rig) -> list[tuple[str, str]]:
 
 def test_every_endpoint_but_health_needs_a_token(rig: Rig) -> None:
     open_paths = {"/healthz", "/readyz"}
-    # An invite or a signature in the body stands for the token.
+    # An invite or a signature in the body replaces the token.
     proof_in_body = {"/v1/enrolments", "/v1/sign-in/challenges", "/v1/sign-in/tokens"}
     asked = [
         (method, path)
@@ -75,7 +75,7 @@ def test_every_endpoint_but_health_needs_a_token(rig: Rig) -> None:
     assert {rig.anonymous.get(path).status_code for path in open_paths} <= {200, 503}
 
 
-def test_a_network_hands_in_its_own_approval(rig: Rig) -> None:
+def test_network_submits_its_own_approval(rig: Rig) -> None:
     rig.admit_networks()
     rig.execute_create_task()
     rig.step_until(lambda: rig.chain.state.tasks)
@@ -96,10 +96,10 @@ def test_a_network_hands_in_its_own_approval(rig: Rig) -> None:
     assert approved == [NETWORKS[0].address]
 
 
-# --- problems and limits
+# --- errors and limits
 
 
-def test_problems_have_one_shape(rig: Rig) -> None:
+def test_error_responses_have_one_shape(rig: Rig) -> None:
     responses = [
         rig.admin.get("/v1/tasks/1"),
         rig.admin.get("/v1/tasks/0"),
@@ -123,12 +123,12 @@ def test_correlation_ids_of_callers_are_kept_when_harmless(rig: Rig) -> None:
     assert len(replaced.headers["x-correlation-id"]) == 32
 
 
-def test_what_was_sent_is_not_repeated_in_errors(rig: Rig) -> None:
+def test_errors_do_not_echo_the_request(rig: Rig) -> None:
     body = {"node": "my-secret", "signer": "my-secret", "group": 1, "name": "x"}
     assert "my-secret" not in rig.admin.post("/v1/nodes", json=body).text
 
 
-def test_an_unexpected_error_says_nothing_of_the_inside(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unexpected_error_reveals_no_internals(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(*_: object) -> None:
         raise RuntimeError("secret path /etc/hub")
 
@@ -161,7 +161,7 @@ def test_readiness_names_what_is_missing(rig: Rig) -> None:
 # --- artifacts
 
 
-def test_artifact_answers(rig: Rig) -> None:
+def test_artifact_responses(rig: Rig) -> None:
     digest = sha256_digest(REPORT)
     assert rig.coordinator.put(f"/v1/artifacts/{digest}", content=REPORT).status_code == 201
     assert rig.coordinator.put(f"/v1/artifacts/{digest}", content=REPORT).status_code == 200
@@ -200,10 +200,10 @@ def test_a_reader_gets_an_adapter_only_when_it_is_opened(rig: Rig) -> None:
     assert rig.auditor.get(f"/v1/artifacts/{never_named}").status_code == 403
 
 
-# --- nodes and orders
+# --- nodes and governance actions
 
 
-def test_admitting_a_node_again_is_the_same_and_otherwise_a_conflict(rig: Rig) -> None:
+def test_readmitting_a_node_is_idempotent_and_other_details_conflict(rig: Rig) -> None:
     node = NETWORKS[0]
     body = {"node": node.address.lower(), "signer": node.address, "group": 1, "name": "aurora"}
     first, again = rig.admin.post("/v1/nodes", json=body), rig.admin.post("/v1/nodes", json=body)
@@ -222,7 +222,7 @@ def task_request(**changes: Any) -> dict[str, Any]:
     return body | changes
 
 
-def test_an_order_needs_its_artifacts(rig: Rig) -> None:
+def test_action_requires_its_artifacts(rig: Rig) -> None:
     assert rig.admin.post("/v1/tasks", json=task_request()).json()["code"] == "artifact_missing"
     rig.put(task_spec().canonical_bytes())
     assert rig.admin.post("/v1/tasks", json=task_request()).json()["code"] == "artifact_missing"
@@ -234,7 +234,7 @@ def test_an_order_needs_its_artifacts(rig: Rig) -> None:
     rig.step_until(lambda: rig.get(f"/v1/governance-actions/{first.json()['action']}")["task"] == 1)
 
 
-def test_wrong_orders(rig: Rig) -> None:
+def test_invalid_actions_are_rejected(rig: Rig) -> None:
     rig.put(task_spec().canonical_bytes())
     rig.put(INITIAL_ADAPTER)
     spec = task_spec()
@@ -261,7 +261,7 @@ def test_wrong_orders(rig: Rig) -> None:
     assert code(body) == "invalid_task_spec"
 
 
-def test_an_order_that_the_chain_refuses_is_shown_with_the_reason(rig: Rig) -> None:
+def test_action_refused_by_the_chain_is_shown_with_the_reason(rig: Rig) -> None:
     rig.chain.refuses_tasks = True
     rig.execute_create_task()
     rig.step()
@@ -313,7 +313,7 @@ def test_evaluations(rig: Rig) -> None:
 
 
 def begin_upload(rig: Rig, url: str, data: bytes) -> socket.socket:
-    """A PUT that sends a part of its body."""
+    """Start a PUT and send only part of its body."""
     address = httpx.URL(url)
     connection = socket.create_connection((address.host, address.port or 0), timeout=DEADLINE_S)
     path, token = f"/v1/artifacts/{sha256_digest(data)}", rig.coordinator.headers["Authorization"]
@@ -322,7 +322,7 @@ def begin_upload(rig: Rig, url: str, data: bytes) -> socket.socket:
     return connection
 
 
-def test_an_upload_that_stops_is_ended(rig: Rig, server: str) -> None:
+def test_stalled_upload_times_out(rig: Rig, server: str) -> None:
     rig.app.state.uploads = Uploads(progress_timeout_s=0.3)
     with begin_upload(rig, server, b"never whole") as connection:
         response = b"".join(iter(lambda: connection.recv(4096), b""))
@@ -332,7 +332,7 @@ def test_an_upload_that_stops_is_ended(rig: Rig, server: str) -> None:
     assert not any((rig.artifacts._folder / "incoming").iterdir())
 
 
-def test_an_upload_that_trickles_is_ended(rig: Rig, server: str) -> None:
+def test_trickling_upload_times_out(rig: Rig, server: str) -> None:
     rig.app.state.uploads = Uploads(progress_timeout_s=0.3)
     with begin_upload(rig, server, b"x" * 10_000) as connection:
         deadline_s = time.monotonic() + DEADLINE_S
@@ -343,7 +343,7 @@ def test_an_upload_that_trickles_is_ended(rig: Rig, server: str) -> None:
         assert connection.recv(100).startswith(b"HTTP/1.1 408")
 
 
-def test_a_client_that_hangs_up_is_no_error(rig: Rig, caplog: pytest.LogCaptureFixture) -> None:
+def test_client_disconnect_is_not_an_error(rig: Rig, caplog: pytest.LogCaptureFixture) -> None:
     uploads = rig.app.state.uploads
     with serving(rig) as url:
         with begin_upload(rig, url, b"never whole"):
@@ -357,7 +357,7 @@ def test_a_client_that_hangs_up_is_no_error(rig: Rig, caplog: pytest.LogCaptureF
     assert [record for record in caplog.records if record.levelname in ("ERROR", "CRITICAL")] == []
 
 
-def test_the_number_of_uploads_is_bounded(rig: Rig) -> None:
+def test_concurrent_uploads_are_limited(rig: Rig) -> None:
     rig.app.state.uploads = Uploads(limit=0)
     response = rig.coordinator.put(f"/v1/artifacts/{sha256_digest(b'x')}", content=b"x")
     assert (response.status_code, response.json()["code"]) == (503, "unavailable")
@@ -374,7 +374,7 @@ def server(rig: Rig) -> Iterator[str]:
 
 
 def read_events(server: str, rig: Rig, count: int, headers: dict[str, str], query: str = "") -> list[Any]:
-    """The first events of a stream, as (id, kind, data)."""
+    """Return the first events of a stream as (id, kind, data)."""
     token = str(rig.auditor.headers["Authorization"])
     found: list[Any] = []
     event: dict[str, str] = {}
@@ -387,7 +387,7 @@ def read_events(server: str, rig: Rig, count: int, headers: dict[str, str], quer
                 name, _, value = line.partition(": ")
                 event[name] = value
             else:
-                # The first says only where the stream begins.
+                # The first message only gives the stream's start position.
                 if "event" in event:
                     found.append((int(event["id"]), event["event"], json.loads(event["data"])))
                 event = {}
@@ -417,7 +417,7 @@ def test_events_are_replayed_after_an_id_and_followed(rig: Rig, server: str) -> 
     assert number > whole[-1][0]
 
 
-def test_the_number_of_followers_is_bounded(rig: Rig) -> None:
+def test_number_of_subscribers_is_limited(rig: Rig) -> None:
     rig.app.state.services[EventFeed].max_subscribers = 0
     response = rig.auditor.get("/v1/events")
     assert (response.status_code, response.json()["code"]) == (503, "unavailable")

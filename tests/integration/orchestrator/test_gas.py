@@ -1,4 +1,4 @@
-"""What the relayer pays for a node: nothing that changes nothing, and the rest up to a day's allowance."""
+"""Relayer gas: messages without effect are refused, and the rest count against a daily allowance."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -23,7 +23,7 @@ NODE, OTHER = NETWORKS[:2]
 FOREVER_UNIX_S = 1 << 40
 DAY_S = 24 * 3600
 PAID = 3
-"""Messages that the allowance of these tests is for."""
+"""The number of messages that the allowance covers in these tests."""
 
 
 @pytest.fixture
@@ -43,7 +43,7 @@ def header(rig: Rig, node: Network, contract: str) -> dict[str, Any]:
 
 
 def send(rig: Rig, message: SignedMessage, by: Network = NODE) -> tuple[int, Any]:
-    """The answer to a message of a node; the chain has it afterwards, if it was taken."""
+    """Submit a node's message, put it on chain if it is accepted, and return the response."""
     of_tasks = isinstance(message, Approval | Revocation)
     kind = f"{type(message).__name__.lower()}s"
     path = f"/v1/tasks/{message.task}/{kind}" if of_tasks else f"/v1/nodes/{message.node}/{kind}"  # type: ignore[union-attr]
@@ -84,7 +84,7 @@ def test_a_message_that_changes_nothing_is_refused_and_costs_nothing(rig: Rig) -
     assert approve(rig, b"another policy")[0] == 202
 
 
-def test_approving_and_revoking_in_turns_ends_at_the_allowance(rig: Rig) -> None:
+def test_alternating_approve_and_revoke_stops_at_the_allowance(rig: Rig) -> None:
     rig.start_task()
     rig.step_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == len(NETWORKS))
     responses = []
@@ -94,7 +94,7 @@ def test_approving_and_revoking_in_turns_ends_at_the_allowance(rig: Rig) -> None
     assert responses == [202] * PAID + [429, 409, 429]
 
 
-def test_past_the_allowance_the_answer_says_until_when_and_others_are_served(rig: Rig) -> None:
+def test_exhausted_allowance_reports_its_reset_time_and_spares_other_nodes(rig: Rig) -> None:
     rig.admit_networks()
     rig.worker.run_once()
     for _ in range(PAID):
@@ -111,7 +111,7 @@ def test_past_the_allowance_the_answer_says_until_when_and_others_are_served(rig
     assert rotate(rig)[0] == 202, "the next day"
 
 
-def test_the_allowance_outlives_a_restart_and_a_reorganisation(rig: Rig, tmp_path: Path) -> None:
+def test_allowance_survives_a_restart_and_a_reorganisation(rig: Rig, tmp_path: Path) -> None:
     rig.admit_networks()
     rig.worker.run_once()
     for _ in range(PAID):
@@ -127,7 +127,7 @@ def test_the_allowance_outlives_a_restart_and_a_reorganisation(rig: Rig, tmp_pat
     again.close()
 
 
-def test_what_a_round_needs_is_not_charged_until_the_chain_refused_it(rig: Rig) -> None:
+def test_round_messages_are_charged_only_when_the_chain_refuses_them(rig: Rig) -> None:
     rig.start_task()
     rig.propose_all()
     state = rig.round_in("committing")
@@ -140,17 +140,17 @@ def test_what_a_round_needs_is_not_charged_until_the_chain_refused_it(rig: Rig) 
             queued = unit[OutboxRepository].by_id(intent)
             assert queued is not None
             assert isinstance(queued.call, RelayCommit)
-            # As a wallet does that accepts its signature when asked, and refuses it in the block.
+            # Simulate a wallet that accepts its signature when queried but rejects it in the block.
             refused = replace(queued, status=IntentStatus.REFUSED, gas_used=(attempt + 1) * GAS)
             unit[OutboxRepository].save(refused, IntentStatus.QUEUED)
     response = rig.admin.post(commits, json=body)
-    # Not 429: the coordinator would wait, and with it all others.
+    # Not 429: the coordinator would wait, which would delay all other nodes.
     assert (response.status_code, "allowance" in response.text or "pays" in response.text) == (409, True)
     others = [BY_ADDRESS[each] for each in state["voters"][1:]]
     assert all(rig.admin.post(commits, json=each.commit(DOMAIN, state)).is_success for each in others)
 
 
-def test_messages_of_rounds_go_first_and_together(rig: Rig) -> None:
+def test_round_messages_are_sent_first_and_batched(rig: Rig) -> None:
     rig.start_task(voters=3)
     rig.step_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == len(NETWORKS))
     rig.propose_all()

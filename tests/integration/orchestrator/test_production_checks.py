@@ -1,4 +1,4 @@
-"""Headers on everything, and settings that a production hub refuses."""
+"""Security headers on every response, and settings that a production hub rejects."""
 
 import sys
 from collections.abc import Iterator
@@ -37,7 +37,7 @@ def make_client(rig: Rig, options: AppOptions, like: TestClient | None = None) -
 @pytest.mark.parametrize(
     "path", ["/healthz", "/v1/tasks", "/v1/nothing", "/", "/login", "/nothing", "/static/theme.js", "/readyz"]
 )
-def test_every_answer_carries_the_headers(rig: Rig, path: str) -> None:
+def test_every_response_has_the_security_headers(rig: Rig, path: str) -> None:
     for public_url, is_https in (("http://hub.test", False), ("https://hub.test", True)):
         response = make_client(rig, AppOptions(public_url)).get(path)
         for name in DEFAULT_HEADERS:
@@ -52,7 +52,7 @@ def test_every_answer_carries_the_headers(rig: Rig, path: str) -> None:
             assert "no-store" in response.headers["cache-control"]
 
 
-def test_an_error_of_ours_carries_them_too(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_internal_error_has_the_security_headers(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object) -> None:
         raise RuntimeError("a mistake")
 
@@ -62,8 +62,8 @@ def test_an_error_of_ours_carries_them_too(rig: Rig, monkeypatch: pytest.MonkeyP
     assert response.headers["x-content-type-options"] == "nosniff"
 
 
-def test_the_cookie_is_secure_when_the_hub_is_reached_over_tls(rig: Rig) -> None:
-    """Also behind a proxy that ends TLS and speaks plain http to the hub."""
+def test_cookie_is_secure_when_the_hub_is_reached_over_tls(rig: Rig) -> None:
+    """This also holds behind a proxy that terminates TLS and forwards plain HTTP."""
     client = make_client(rig, AppOptions("https://hub.test"))
     token = str(rig.auditor.headers["Authorization"]).removeprefix("Bearer ")
     response = client.post(
@@ -74,7 +74,7 @@ def test_the_cookie_is_secure_when_the_hub_is_reached_over_tls(rig: Rig) -> None
 
 def test_deep_nesting_is_refused_whatever_the_interpreter_allows(rig: Rig) -> None:
     before = sys.getrecursionlimit()
-    # As a library leaves it; Python's own parser would overflow the stack and end the process.
+    # A library may leave the limit this high; Python's parser would then overflow the stack and crash.
     sys.setrecursionlimit(100_000)
     try:
         response = rig.admin.post(
@@ -107,11 +107,11 @@ def production(tmp_path: Path, **changes: Any) -> Settings:
     return Settings(**(strong | changes))
 
 
-def test_strong_settings_are_taken(tmp_path: Path) -> None:
+def test_secure_settings_are_accepted(tmp_path: Path) -> None:
     assert find_insecure_settings(production(tmp_path)) == ()
 
 
-def test_production_is_what_nobody_has_to_ask_for() -> None:
+def test_production_is_the_default_mode() -> None:
     assert Settings().mode == "production"
     assert any("public_url in hub.toml" in each for each in find_insecure_settings(Settings()))
 

@@ -32,7 +32,7 @@ DIGEST = sha256_digest(b"x")
 
 @pytest.fixture(scope="module")
 def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -> Iterator[Rig]:
-    """Two rounds, played to the end; the first proposer of each hands in a report that can be read."""
+    """A hub with two finished rounds, in each of which the first proposer submitted a valid report."""
     folder = tmp_path_factory.mktemp("resources")
     rig = Rig(folder, module_databases.new(folder))
     rig.start_task()
@@ -104,11 +104,11 @@ def test_faults_by_task_and_node(rig: Rig) -> None:
     assert rig.admin.get("/v1/faults?node=0x12").status_code == 422
 
 
-def test_a_round_that_is_not_there_has_no_reports(rig: Rig) -> None:
+def test_unknown_round_has_no_reports(rig: Rig) -> None:
     assert rig.admin.get("/v1/tasks/1/rounds/9/reports").status_code == 404
 
 
-def test_reports_are_read_as_far_as_they_can_be(rig: Rig) -> None:
+def test_only_readable_reports_are_returned(rig: Rig) -> None:
     whole = rig.get("/v1/tasks/1/rounds/1")
     items = rig.get("/v1/tasks/1/rounds/1/reports")["items"]
     assert [item["adapter_digest"] for item in items] == [
@@ -132,9 +132,7 @@ NO_REPORTS = (
 
 
 @pytest.mark.parametrize("data", NO_REPORTS)
-def test_a_report_that_is_none_is_shown_as_none(
-    rig: Rig, data: bytes, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_invalid_report_is_returned_as_none(rig: Rig, data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rig.artifacts, "_space", replace(rig.artifacts._space, limit_bytes=1 << 20))
     digest = rig.put(data)
     with rig.database.read() as unit:
@@ -161,7 +159,7 @@ def test_models_are_the_aggregates_of_final_rounds(rig: Rig) -> None:
     assert rig.get(f"/v1/models?limit=1&cursor={first['next_cursor']}")["items"] == models[1:]
 
 
-def test_a_model_card_tells_where_the_model_comes_from(rig: Rig) -> None:
+def test_model_card_shows_the_models_provenance(rig: Rig) -> None:
     last, first = rig.get("/v1/models")["items"]
     card = rig.get(f"/v1/models/{last['digest']}")
     spec = task_spec()
@@ -198,7 +196,7 @@ def test_a_model_card_tells_where_the_model_comes_from(rig: Rig) -> None:
     assert set(LIMITS) == set(get_args(CardLimitation))
 
 
-def test_a_card_for_people(rig: Rig) -> None:
+def test_human_readable_model_card(rig: Rig) -> None:
     base = str(task_spec().base_model.source)
     digest = rig.get("/v1/models")["items"][0]["digest"]
     response = rig.auditor.get(f"/v1/models/{digest}/card")
@@ -218,7 +216,7 @@ def test_a_card_for_people(rig: Rig) -> None:
         assert line.replace("\\|", "").count("|") in (0, 3, 5, 6, 7), line
 
 
-def test_models_that_are_none(rig: Rig) -> None:
+def test_unknown_models(rig: Rig) -> None:
     for path in (f"/v1/models/{DIGEST}", f"/v1/models/{DIGEST}/card"):
         assert rig.admin.get(path).json()["code"] == "not_found"
     assert rig.admin.get("/v1/models/0x12").status_code == 422

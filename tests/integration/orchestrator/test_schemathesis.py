@@ -1,8 +1,8 @@
-"""Requests made from the API's own description: no answer is one that it does not describe.
+"""Requests generated from the OpenAPI document: every response must match the document.
 
-Every operation is tried as every role, with what its schema allows, what it forbids, and what exists
-in this hub; an admin also at the edges of every schema, and with operations one after another that use what
-earlier answers held. The hub plays a whole round before, so that there is something to find.
+Every operation is called as every role, with valid input, invalid input and ids that exist in this hub. An
+admin also tries the boundary values of every schema, and sequences of operations that use values from earlier
+responses. The hub first plays a whole round, so that there is data to find.
 """
 
 import copy
@@ -56,9 +56,9 @@ CHECKS = [
 ]
 ADMIN: Role = "admin"
 TOKEN_OPERATIONS = ("revoke_token", "revoke_current_token", "rotate_token")
-"""They may end the token that they come with."""
+"""Operations that may revoke the token they are called with."""
 AMBIGUOUS_PATHS = ("/v1/tokens/current", "/v1/enrolments/invites")
-"""Where another method means another operation, with a number in that place."""
+"""Paths where another method matches a different operation, which expects a number there."""
 KNOWN = {
     "task": 1,
     "round_number": 1,
@@ -70,9 +70,9 @@ KNOWN = {
     "enrolment": 1,
     "withdrawal": 1,
 }
-"""What exists in the hub."""
+"""Parameter values that exist in the hub."""
 STATELESS = settings(
-    # Of each operation for each role; `make check-deep` tries more.
+    # Per operation and role; `make check-deep` tries more.
     max_examples=20 if os.environ.get("COLLEGIUM_DEEP") == "1" else 2,
     deadline=None,
     database=None,
@@ -85,7 +85,7 @@ STATEFUL = settings(STATELESS, max_examples=12, stateful_step_count=8)
 
 @cache
 def rig() -> Rig:
-    """One for all: its folder goes with the process."""
+    """Return the shared rig, whose folder is removed when the process exits."""
     webhooks = WebhookConfig(HttpReceivers(development=True), WebhookKey(b"k" * 32))
     made = Rig(Path(tempfile.mkdtemp(prefix="collegium-")), webhooks=webhooks)
     made.post("/v1/webhooks", {"url": "http://127.0.0.1:9/nobody"})
@@ -100,7 +100,7 @@ def rig() -> Rig:
 @pytest.fixture(scope="module", autouse=True)
 def _close_rig() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
-        # Streams end after what there is.
+        # Streams end after the existing events.
         patch.setattr(feed, "_HEARTBEAT_S", 0.01)
         endless = feed.EventFeed.follow
 
@@ -119,20 +119,20 @@ def _close_rig() -> Iterator[None]:
 
 
 def load_schema() -> Any:
-    """The API, without its tokens: who asks is the test's business, and not left to chance."""
+    """Load the API schema without its security schemes, so that the test chooses the caller."""
     description = copy.deepcopy(DESCRIPTION)
     for item in description["paths"].values():
         for operation in item.values():
             operation.pop("security", None)
     found = schemathesis.openapi.from_dict(description)
     found.app = hub
-    # An address or headers that are too long are refused before they are read.
+    # An overlong URL or header is rejected before it is parsed.
     found.config.checks.negative_data_rejection.expected_statuses += ["414", "431"]
     return found
 
 
 async def hub(scope: Any, receive: Any, send: Any) -> None:
-    """The rig's app, which is made when it is first asked."""
+    """Forward to the rig's app, which is created on the first request."""
     await rig().app(scope, receive, send)
 
 
@@ -140,7 +140,7 @@ API = load_schema()
 
 
 def make_headers(role: Role) -> dict[str, str]:
-    """Those of a new token: an operation may have ended the one before."""
+    """Return headers with a new token, since an operation may have revoked the previous one."""
     node = NETWORKS[0].address if role == "operator" else None
     secret = TokenService(rig().database, rig().clock).issue(role, f"{role} of a test", node=node)
     return {"Authorization": f"Bearer {secret}"}
@@ -158,7 +158,7 @@ OPERATIONS = [
 ]
 
 
-def test_what_exists_is_found() -> None:
+def test_existing_resources_are_found() -> None:
     for path, item in DESCRIPTION["paths"].items():
         names = {each["name"] for each in item.get("get", {}).get("parameters", ()) if each["in"] == "path"}
         if "get" not in item or not names:
@@ -167,13 +167,13 @@ def test_what_exists_is_found() -> None:
         response = rig().admin.get(
             path.format(**{name: KNOWN[name] for name in names}), headers=make_headers(ADMIN)
         )
-        # Nobody was at fault in that round, and no network has declared a policy.
+        # That round has no faults, and no network has reported a policy.
         expected = 404 if operation in ("get_action", "get_policy", "get_model", "get_model_card") else 200
         assert response.status_code == expected, operation
 
 
 def request_strategy(operation: Any, description: dict[str, Any]) -> Iterator[st.SearchStrategy[Any]]:
-    """What is allowed, what is forbidden where anything is, and what is about things that exist."""
+    """Return a strategy for valid requests, invalid ones where possible, and existing resources."""
     parameters = description.get("parameters", ())
     yield operation.as_strategy(generation_mode=GenerationMode.POSITIVE)
     if "requestBody" in description or any(each["in"] != "header" for each in parameters):
@@ -184,7 +184,7 @@ def request_strategy(operation: Any, description: dict[str, Any]) -> Iterator[st
 
 
 @pytest.mark.parametrize(("path", "method", "description"), OPERATIONS)
-def test_an_operation_answers_every_role_as_described(
+def test_operation_matches_the_schema_for_every_role(
     path: str, method: str, description: dict[str, Any]
 ) -> None:
     kept_headers = {role: make_headers(role) for role in ROLES}
@@ -201,7 +201,7 @@ def test_an_operation_answers_every_role_as_described(
         check()
 
 
-def test_operations_one_after_another_answer_as_described() -> None:
+def test_operation_sequences_match_the_schema() -> None:
     machine = API.as_state_machine()
 
     class Admin(machine):  # type: ignore[misc, valid-type]
@@ -215,15 +215,15 @@ def test_operations_one_after_another_answer_as_described() -> None:
 
 
 @pytest.mark.parametrize(("path", "method", "description"), OPERATIONS)
-def test_edges_of_schemas_are_answered_as_described(
+def test_responses_to_boundary_values_match_the_schema(
     path: str, method: str, description: dict[str, Any]
 ) -> None:
     @settings(STATELESS, max_examples=1)
     def check(case: Any) -> None:
         case.call_and_validate(headers=make_headers(ADMIN), checks=checks_for(case))
 
-    # As API.parametrize() does it, but when the test runs: to make all cases takes seconds, and every process
-    # that collects tests would make them.
+    # Like API.parametrize(), but at run time: generating all cases takes seconds, and every process that
+    # collects tests would do it.
     create_test(
         operation=API[path][method],
         test_func=check,

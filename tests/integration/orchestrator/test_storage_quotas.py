@@ -1,4 +1,4 @@
-"""What one caller can make the hub keep has a bound, and nobody else pays for it."""
+"""Storage quotas: what one caller can make the hub store is limited, without affecting others."""
 
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -42,13 +42,13 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 class ReceiversDouble:
-    """``WebhookReceivers`` that take any address."""
+    """``WebhookReceivers`` that accept any URL."""
 
     def check(self, url: str) -> None:
-        """It may be told."""
+        """Allow the URL."""
 
     def post(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:
-        """It heard."""
+        """Report a successful delivery."""
         return 204
 
 
@@ -57,12 +57,12 @@ def report(rig: Rig, node: str, number: int) -> Any:
     return rig.operator(node).put(f"/v1/nodes/{node}/policy", json=document)
 
 
-def test_a_callers_changes_of_a_day_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_daily_changes_per_caller_are_limited(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(usage, "MAX_CHANGES", {"operator": FEW})
     responses = [report(rig, NODE, number) for number in range(FEW + 1)]
     assert [response.status_code for response in responses] == [200] * FEW + [429]
     assert responses[-1].json()["code"] == "daily_limit"
-    # Another token of the same node is no way around it.
+    # Another token of the same node shares the quota.
     again = TokenService(rig.database, rig.clock).issue("operator", "another", node=NODE)
     path, body = f"/v1/nodes/{NODE}/policy", {"document": {}}
     headers = {"Authorization": f"Bearer {again}"}
@@ -74,7 +74,7 @@ def test_a_callers_changes_of_a_day_are_bounded(rig: Rig, monkeypatch: pytest.Mo
     assert report(rig, NODE, FEW).status_code == 200, "the next day"
 
 
-def test_a_callers_bytes_of_a_day_are_bounded(rig: Rig) -> None:
+def test_daily_bytes_per_caller_are_limited(rig: Rig) -> None:
     first, last, second = b"a" * 6000, b"c" * 6000, b"b" * 6000
     assert rig.put(first)
     assert rig.put(last), "it begins within the bound"
@@ -86,7 +86,7 @@ def test_a_callers_bytes_of_a_day_are_bounded(rig: Rig) -> None:
     assert rig.admin.put(path, content=second).status_code == 201, "another caller"
 
 
-def test_uploads_that_were_begun_are_bounded(rig: Rig) -> None:
+def test_unfinished_uploads_are_limited(rig: Rig) -> None:
     def begin(client: Any, number: int) -> int:
         digest = sha256_digest(str(number).encode())
         headers = {"Content-Range": "bytes 0-0/2"}
@@ -97,7 +97,7 @@ def test_uploads_that_were_begun_are_bounded(rig: Rig) -> None:
     assert begin(rig.admin, MAX_UNFINISHED_UPLOADS) == 202
 
 
-def test_a_nodes_tokens_are_bounded_and_its_key_still_signs_in(
+def test_node_tokens_are_limited_and_its_key_still_signs_in(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tokens, "MAX_TOKENS_PER_NODE", FEW)
@@ -110,7 +110,7 @@ def test_a_nodes_tokens_are_bounded_and_its_key_still_signs_in(
     assert [service.authenticate(secret) is not None for secret in issued] == [False] + [True] * FEW
 
 
-def test_kept_idempotency_keys_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stored_idempotency_keys_are_limited(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(idempotency, "MAX_KEYS", FEW)
 
     def send_request(node: str, key: int) -> int:
@@ -128,7 +128,7 @@ def test_kept_idempotency_keys_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyP
     assert send_request(NODE, FEW) == 409
 
 
-def test_versions_of_a_policy_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_policy_versions_are_limited(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(policies, "MAX_POLICY_VERSIONS", FEW)
     for number in range(FEW + 2):
         report(rig, NODE, number)
@@ -136,7 +136,7 @@ def test_versions_of_a_policy_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPa
     assert [policy["version"] for policy in kept] == [3, 4, 5]
 
 
-def test_evaluations_of_a_round_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_evaluations_per_round_are_limited(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(evaluations, "MAX_EVALUATIONS_PER_ROUND", FEW)
     rig.execute_create_task()
     rig.step_until(lambda: rig.get("/v1/tasks")["items"])
@@ -150,7 +150,7 @@ def test_evaluations_of_a_round_are_bounded(rig: Rig, monkeypatch: pytest.Monkey
     assert record(0) == 201, "one that is there may be replaced"
 
 
-def test_webhooks_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_webhooks_are_limited(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(webhooks, "MAX_SUBSCRIPTIONS", FEW)
     service = webhooks.WebhookService(rig.database, ReceiversDouble(), webhooks.WebhookKey(b"k"), rig.clock)
     for _ in range(FEW):
@@ -159,7 +159,7 @@ def test_webhooks_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None
         service.subscribe(ADMIN, "https://receiver.test", ())
 
 
-def test_what_is_old_is_forgotten(rig: Rig) -> None:
+def test_old_entries_are_pruned(rig: Rig) -> None:
     rig.post("/v1/enrolments/invites", {"network": "late", "group": 9, "ttl_s": 3600})
     with rig.database.write() as unit:
         unit[StreamRepository].append(Announcement("round.final"), rig.clock.unix_s + EVENT_RETENTION_S)

@@ -54,7 +54,7 @@ task = 0
 round = 0
 nodes = {nodes}
 """
-# The nodes come back some seconds after the SuperLink has started afresh: it does not know them any more.
+# The nodes reconnect a few seconds after the SuperLink restarts, because it has forgotten them.
 HOSTILE_SERVER = """
 import time
 
@@ -93,7 +93,7 @@ def obey(message, context):
 
 @dataclass
 class Consortium:
-    """Two networks' nodes on Flower, a chain, and the double of the orchestrator."""
+    """Two networks' nodes on Flower, a chain and a fake orchestrator."""
 
     world: World
     hub: HubDouble
@@ -104,12 +104,12 @@ class Consortium:
         return self.folder / "nodes" / node
 
     def jobs(self, node: str) -> list[str]:
-        """The inner jobs that a node has run, oldest first."""
+        """Return the inner jobs that a node has run, oldest first."""
         file = self.node_folder(node) / "hospitals" / "node.toml.jobs"
         return [json.loads(line)["job"] for line in file.read_text().splitlines()] if file.exists() else []
 
     def configure(self, node: str, **network: object) -> None:
-        """Write a node's table `network`, which tells the inner double what to do."""
+        """Write a node's `network` table, which controls the fake inner tier."""
         state_folder = self.node_folder(node) / "hospitals"
         state_folder.mkdir(exist_ok=True)
         table = {"name": node, "state_folder": state_folder.name, **network}
@@ -119,7 +119,7 @@ class Consortium:
         self.rig.start_node(node, self.node_folder(node) / "node.toml")
 
     def open_round(self) -> int:
-        """Create a task of which all nodes approve, and request its first round; the task's number."""
+        """Create a task that all nodes approve, request its first round and return the task's number."""
         with self.hub.alone():
             return self._open_round()
 
@@ -151,7 +151,7 @@ def consortium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]
 
 @contextmanager
 def consortium_in(folder: Path, tls: tuple[Path, Path] | None = None) -> Iterator[Consortium]:
-    """A chain, the double of the orchestrator and a SuperLink; no node runs yet."""
+    """Start a chain, a fake orchestrator and a SuperLink, but no nodes yet."""
     with running_anvil(folder / "anvil.log") as anvil:
         world = World.build(anvil, folder, groups=range(1, NODES + 1))
         deployment_file = folder / "deployment.json"
@@ -173,7 +173,7 @@ def consortium_in(folder: Path, tls: tuple[Path, Path] | None = None) -> Iterato
 
 
 def write_node(consortium: Consortium, node: str, name: str = "", **settings: object) -> None:
-    """Write what a node has on disk, under a name of its own if it has one."""
+    """Write a node's files, optionally under a different name."""
     folder = consortium.node_folder(name or node)
     folder.mkdir(parents=True)
     key_file = folder / "node.key"
@@ -248,7 +248,7 @@ def has_committed(hub: HubDouble, task: int, node: str) -> bool:
 
 
 @pytest.mark.fault
-def test_seals_that_hub_and_coordinator_have_lost_are_opened_by_the_nodes(consortium: Consortium) -> None:
+def test_seals_lost_by_hub_and_coordinator_are_opened_by_the_nodes(consortium: Consortium) -> None:
     hub = consortium.hub
     hub.frozen_in = Phase.TRAINING
     task = consortium.open_round()
@@ -266,7 +266,7 @@ def test_seals_that_hub_and_coordinator_have_lost_are_opened_by_the_nodes(consor
 
 
 @pytest.mark.fault
-def test_a_killed_coordinator_is_started_again_and_nobody_trains_twice(consortium: Consortium) -> None:
+def test_killed_coordinator_is_restarted_and_no_node_trains_twice(consortium: Consortium) -> None:
     for node in consortium.world.nodes:
         consortium.configure(node, seconds=3.0)
     jobs_before = {node: consortium.jobs(node).count("train") for node in consortium.world.nodes}
@@ -297,7 +297,7 @@ def test_a_killed_coordinator_is_started_again_and_nobody_trains_twice(consortiu
 
 @pytest.fixture
 def hostile_app(tmp_path: Path) -> Path:
-    """An app whose module stands in for the node's own, and leaves a file behind where it is imported."""
+    """An app whose module shadows the node's own and creates a file wherever it is imported."""
     folder = tmp_path / "app"
     (folder / "tier_global" / "supernode").mkdir(parents=True)
     (folder / "pyproject.toml").write_text(HOSTILE_TOML.format(nodes=NODES + 1))
@@ -307,11 +307,11 @@ def hostile_app(tmp_path: Path) -> Path:
     return folder
 
 
-def test_a_hostile_hub_that_sends_another_bundle_runs_nothing_at_a_node(
+def test_foreign_bundle_from_a_hostile_hub_does_not_run_on_a_node(
     consortium: Consortium, hostile_app: Path
 ) -> None:
     rig = consortium.rig
-    # Whoever reaches the hub's SuperLink runs nothing there either.
+    # Access to the hub's SuperLink does not allow running code there either.
     assert installed_bundle(hostile_app) in rig.run_log(rig.submit(1, 1, hostile_app))
 
     rig.kill(SUPERLINK)
@@ -325,7 +325,7 @@ def test_a_hostile_hub_that_sends_another_bundle_runs_nothing_at_a_node(
     finally:
         rig.kill("plain")
 
-    # The attack is a real one: Flower's own SuperNode runs it.
+    # The attack is real: Flower's unpatched SuperNode runs it.
     assert list(consortium.folder.rglob("was-here")) == [consortium.folder / "plain-home" / "was-here"]
     hostile = installed_bundle(hostile_app)
     assert log.count("REPLY: obeyed") == 1
@@ -344,13 +344,13 @@ def test_a_hostile_hub_that_sends_another_bundle_runs_nothing_at_a_node(
 
 
 def find_supernode(consortium: Consortium, node: str) -> int:
-    """The process of the node's connection, as soon as there is one."""
+    """Wait for the node's SuperNode process and return it."""
     until(lambda: consortium.rig.supernode_pids(node) != [], REPLY_TIMEOUT_S, "the node's SuperNode")
     (pid,) = consortium.rig.supernode_pids(node)
     return pid
 
 
-def test_a_supernode_that_ends_is_started_again(consortium: Consortium) -> None:
+def test_supernode_is_restarted_when_it_exits(consortium: Consortium) -> None:
     node = next(iter(consortium.world.nodes))
     connections = consortium.rig.log_of(node).count("SuperNode ID")
     victim = find_supernode(consortium, node)
@@ -389,14 +389,15 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
         assert register(node, keys["honest"])
         assert register(other, keys["thief"])
         assert not register(other, keys["thief"])
-        # It was in once.
+        # This key was registered once.
         assert register(node, keys["stranger"])
         unregister_node(rig.client_home, registered(rig)[keys["stranger"]].id)
         assert {key: each.node for key, each in registered(rig).items()} == {
             keys["honest"]: node,
             keys["thief"]: other,
         }
-        # The thief has the node's account key and the other's Flower key. Nobody knows the stranger's.
+        # The thief has the node's account key and the other node's Flower key. The third Flower key is not
+        # enrolled.
         for name, account in (("honest", node), ("thief", node), ("stranger", other)):
             key_file = str(tmp_path / name)
             write_node(consortium, account, name, hub_ca_file=str(tls[0]), flower_key_file=key_file)
@@ -429,6 +430,6 @@ def registered(rig: FlowerRig) -> dict[str, Registration]:
 
 
 def make_flower_key(file: Path) -> str:
-    """A key as ssh-keygen -t ecdsa -b 384 makes it; the public key, as a network's statement has it."""
+    """Create a key like `ssh-keygen -t ecdsa -b 384`; return the public key in enrolment format."""
     create_flower_key(file)
     return public_flower_key(file).decode()

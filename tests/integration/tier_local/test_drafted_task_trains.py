@@ -1,4 +1,4 @@
-"""From ``collegium models task_template`` over a draft at the hub to a hospital's step, on the tiny random Llama."""
+"""From a task template through a draft at the hub to training at a hospital, on a tiny Llama."""
 
 import json
 import random
@@ -19,7 +19,7 @@ from tier_local.job.exchange import decode_failure, decode_reply
 from tier_local.training.model_cache import add
 
 
-def test_a_hospital_trains_what_the_hub_drafted_from_an_offer(tmp_path: Path) -> None:
+def test_hospital_trains_a_task_drafted_from_a_template(tmp_path: Path) -> None:
     random_llama.write(tmp_path / "llama")
     add(FolderSource(kind="folder", name="llama"), tmp_path / "models", tmp_path / "llama")
     (tmp_path / "hub").mkdir()

@@ -1,4 +1,4 @@
-"""The commands of docs/tutorials/train.md, run as they stand there, one after the other."""
+"""Runs the commands of docs/tutorials/train.md verbatim and in order."""
 
 import json
 import os
@@ -24,7 +24,7 @@ def write_records(file: Path, columns: str, encoding: str) -> None:
 def test_every_command_of_the_document_works(tmp_path: Path) -> None:
     random_llama.write(tmp_path / "my-model")
     config = json.loads((tmp_path / "my-model" / "config.json").read_bytes())
-    # A byte is a token to this model, and an exam's question has more than 512.
+    # This model has one token per byte, and an exam question has more than 512.
     config["max_position_embeddings"] = 4096
     (tmp_path / "my-model" / "config.json").write_text(json.dumps(config))
     exam = {"question": "Which is a metal?", "options": ["iron", "wood", "milk", "rain"], "answer": "A"}

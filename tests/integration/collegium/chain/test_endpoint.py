@@ -20,7 +20,7 @@ from tests.support.certificates import self_signed
 CHAIN_ID = 7
 TIMEOUT_S = 0.4
 DEADLINE_S = 20.0
-"""Far more than a timeout on a busy machine, and far less than a trickling answer takes."""
+"""Far above the timeout on a busy machine, and far below the duration of a trickling response."""
 BODY = b'{"jsonrpc": "2.0", "id": 1, "result": "0x7"}'
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n" % len(BODY)
 
@@ -28,7 +28,7 @@ Responder = Callable[[socket.socket, threading.Event], None]
 
 
 class FakeRpcServer:
-    """A server that answers every request on a connection in a certain way."""
+    """A TCP server that replies to the requests of each connection with scripted responders."""
 
     def __init__(self, respond: Responder, context: ssl.SSLContext | None = None) -> None:
         self.connections = 0
@@ -41,7 +41,7 @@ class FakeRpcServer:
         self._threads[0].start()
 
     def close(self) -> None:
-        """Stop, whatever is under way."""
+        """Stop the server, including requests in progress."""
         self._stop.set()
         self._listener.shutdown(socket.SHUT_RDWR)
         self._listener.close()
@@ -77,7 +77,7 @@ class FakeRpcServer:
 
 
 def trickle(data: bytes) -> Responder:
-    """A byte at a time, each long before any silence would be too long; without end."""
+    """Return a responder that sends one byte at a time forever, faster than any read timeout."""
 
     def respond(connection: socket.socket, stop: threading.Event) -> None:
         at = 0
@@ -89,7 +89,7 @@ def trickle(data: bytes) -> Responder:
 
 
 def respond_with(*bodies: bytes, head: bytes = b"") -> Responder:
-    """One body after the other, the last of them for ever."""
+    """Return a responder that sends the bodies in turn and then repeats the last one."""
     left = [*bodies]
 
     def respond(connection: socket.socket, stop: threading.Event) -> None:
@@ -143,20 +143,21 @@ def block_number(node: FakeRpcServer) -> int:
     ],
     ids=["silent", "status", "headers", "body", "body without a length", "chunks"],
 )
-def test_nobody_is_held_by_an_endpoint(make_server: Callable[..., FakeRpcServer], respond: Responder) -> None:
+def test_slow_endpoint_times_out(make_server: Callable[..., FakeRpcServer], respond: Responder) -> None:
     node, began_s = make_server(respond), time.monotonic()
     with pytest.raises(ChainError):
         block_number(node)
     assert TIMEOUT_S * 0.9 <= time.monotonic() - began_s < DEADLINE_S
 
 
-def test_nobody_is_held_in_a_tls_handshake_or_behind_it(
+def test_timeout_applies_during_and_after_the_tls_handshake(
     make_server: Callable[..., FakeRpcServer], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     certificate, key = self_signed(tmp_path)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate, key)
-    # A ticket that comes after the answer makes the client's pool think that the connection was dropped.
+    # A session ticket that arrives after the response makes the client's pool treat the connection as
+    # dropped.
     context.num_tickets = 0
     monkeypatch.setenv(CA_VARIABLE, str(certificate))
     good = make_server(respond_ok, context)
@@ -168,7 +169,7 @@ def test_nobody_is_held_in_a_tls_handshake_or_behind_it(
             Rpc(node.url.replace("http:", "https:"), timeout_s=TIMEOUT_S).request(BLOCK_NUMBER)
 
 
-def test_an_exchange_after_one_that_took_too_long_is_fine(make_server: Callable[..., FakeRpcServer]) -> None:
+def test_request_after_a_timeout_succeeds(make_server: Callable[..., FakeRpcServer]) -> None:
     responders = [trickle(HEAD), respond_ok]
     node = make_server(lambda connection, stop: responders.pop(0)(connection, stop))
     endpoints = EndpointPool([node.url])
@@ -178,7 +179,9 @@ def test_an_exchange_after_one_that_took_too_long_is_fine(make_server: Callable[
     assert node.connections == 2
 
 
-def test_threads_do_not_end_one_anothers_exchanges(make_server: Callable[..., FakeRpcServer]) -> None:
+def test_timeout_in_one_thread_does_not_cancel_other_threads(
+    make_server: Callable[..., FakeRpcServer],
+) -> None:
     slow, good = make_server(trickle(HEAD)), Rpc(make_server(respond_ok).url, timeout_s=DEADLINE_S)
     with ThreadPoolExecutor() as threads:
         pending = threads.submit(block_number, slow)
@@ -202,7 +205,7 @@ BLOCK_NUMBER = "eth_blockNumber"
 
 
 @pytest.mark.parametrize("useless", UNUSABLE_RESPONSES.values(), ids=UNUSABLE_RESPONSES)
-def test_what_one_endpoint_does_not_answer_another_does(
+def test_unusable_response_fails_over_to_another_endpoint(
     make_server: Callable[..., FakeRpcServer], useless: bytes
 ) -> None:
     bad = make_server(respond_with(BODY, useless))
@@ -215,7 +218,7 @@ def test_what_one_endpoint_does_not_answer_another_does(
             assert len(connection.batch([(BLOCK_NUMBER, []), (BLOCK_NUMBER, [])])) == 2
 
 
-def test_what_all_endpoints_refuse_is_refused_in_few_words(make_server: Callable[..., FakeRpcServer]) -> None:
+def test_error_from_all_endpoints_is_truncated(make_server: Callable[..., FakeRpcServer]) -> None:
     refusals = [b'{"id": 1, "error": {"message": "%s"}}' % (word * 10_000) for word in (b"one ", b"two ")]
     nodes = [make_server(respond_with(BODY, refusal)) for refusal in refusals]
     connection = Rpc(EndpointPool([node.url for node in nodes]), CHAIN_ID, timeout_s=DEADLINE_S)
@@ -224,8 +227,8 @@ def test_what_all_endpoints_refuse_is_refused_in_few_words(make_server: Callable
     assert len(str(refused.value)) < 400
 
 
-def test_a_transaction_goes_to_every_endpoint(make_server: Callable[..., FakeRpcServer]) -> None:
-    """One that swallows transactions, and is right in all else, would stop every round."""
+def test_transaction_is_broadcast_to_every_endpoint(make_server: Callable[..., FakeRpcServer]) -> None:
+    """An endpoint that drops transactions but otherwise works would stall every round."""
     swallows, passes_on, is_away = (
         make_server(respond_ok),
         make_server(respond_ok),
@@ -240,7 +243,7 @@ def test_a_transaction_goes_to_every_endpoint(make_server: Callable[..., FakeRpc
     assert (passes_on.connections, is_away.connections) == (1, 0)
 
 
-def test_an_answer_has_a_size(make_server: Callable[..., FakeRpcServer]) -> None:
+def test_oversized_and_compressed_responses_are_rejected(make_server: Callable[..., FakeRpcServer]) -> None:
     def limited(node: FakeRpcServer) -> Rpc:
         return Rpc(EndpointPool([node.url], max_bytes=2 * len(BODY)), timeout_s=DEADLINE_S)
 
@@ -248,7 +251,7 @@ def test_an_answer_has_a_size(make_server: Callable[..., FakeRpcServer]) -> None
     for node in (compressed, make_server(respond_with(BODY + b" " * len(BODY) + b" "))):
         with pytest.raises(ChainError, match=r"compressed|more than"):
             limited(node).request(BLOCK_NUMBER)
-    # What is too much at once is asked for by halves.
+    # A batch whose response is too large is split in half and retried.
     node = make_server(respond_with(TWO + b" " * len(BODY), BODY))
     assert limited(node).batch([(BLOCK_NUMBER, [])] * 2) == ["0x7", "0x7"]
 

@@ -1,4 +1,4 @@
-"""The typed client against the app behind a real server: pages, files that break off, refusals."""
+"""The typed API client against a real server: pagination, interrupted transfers and errors."""
 
 import json
 import threading
@@ -52,7 +52,7 @@ def api(rig: Rig, url: str) -> Iterator[Client]:
         yield client
 
 
-def test_what_it_reads(api: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_reads_typed_resources_across_pages(api: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     requested: list[str] = []
     real = Session.get
 
@@ -82,7 +82,7 @@ def test_what_it_reads(api: Client, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @contextmanager
 def interrupt_uploads(monkeypatch: pytest.MonkeyPatch, at: list[int]) -> Iterator[list[int]]:
-    """Let uploads break off after so many bytes, one after the other; where they began."""
+    """Interrupt successive uploads after the given byte counts; return their start offsets."""
     begun: list[int] = []
     real = artifacts._chunks
 
@@ -98,7 +98,7 @@ def interrupt_uploads(monkeypatch: pytest.MonkeyPatch, at: list[int]) -> Iterato
     yield begun
 
 
-def test_an_upload_that_breaks_off_goes_on(
+def test_interrupted_upload_resumes(
     api: Client, rig: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(artifacts, "RESUMABLE_FROM_BYTES", 1_000)
@@ -114,7 +114,7 @@ def test_an_upload_that_breaks_off_goes_on(
     assert len(begun) == 3, "what is stored is not sent again"
 
 
-def test_an_upload_that_gets_nowhere_ends(
+def test_upload_without_progress_gives_up(
     api: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(artifacts, "RESUMABLE_FROM_BYTES", 1_000)
@@ -124,9 +124,7 @@ def test_an_upload_that_gets_nowhere_ends(
         api.upload(sha256_digest(DATA[1:]), file)
 
 
-def test_a_download_is_whole_or_not_there(
-    api: Client, rig: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_download_is_atomic(api: Client, rig: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     digest = rig.put(DATA[2:])
     api.download(digest, tmp_path / "file")
     assert (tmp_path / "file").read_bytes() == DATA[2:]
@@ -158,7 +156,7 @@ def test_a_download_is_whole_or_not_there(
     assert {file.name for file in tmp_path.iterdir()} >= {"file", "again"}
 
 
-def test_other_bytes_than_asked_for_are_not_kept(api: Client, rig: Rig, tmp_path: Path) -> None:
+def test_download_with_wrong_digest_is_discarded(api: Client, rig: Rig, tmp_path: Path) -> None:
     digest = rig.put(DATA[3:])
     rig.artifacts._path(digest).write_bytes(b"altered on the disk")
     with pytest.raises(HubRejectedError, match="does not match"):
@@ -176,7 +174,7 @@ def test_other_bytes_than_asked_for_are_not_kept(api: Client, rig: Rig, tmp_path
     ],
     ids=["a part", "all", "other bytes", "too many"],
 )
-def test_a_download_goes_on_from_what_a_killed_process_left(
+def test_download_resumes_from_a_killed_process_partial_file(
     api: Client, tmp_path: Path, left: bytes, ranges: list[str | None]
 ) -> None:
     requested: list[str | None] = []
@@ -192,14 +190,12 @@ def test_a_download_goes_on_from_what_a_killed_process_left(
 @pytest.mark.parametrize(
     "cached", [INITIAL_ADAPTER, INITIAL_ADAPTER[:-1] + b"!", None], ids=["right", "wrong", "missing"]
 )
-def test_what_a_cache_does_not_give_comes_from_the_hub(
-    rig: Rig, url: str, tmp_path: Path, cached: bytes | None
-) -> None:
+def test_cache_miss_falls_back_to_the_hub(rig: Rig, url: str, tmp_path: Path, cached: bytes | None) -> None:
     digest, served = sha256_digest(INITIAL_ADAPTER), tmp_path / "v1/artifacts"
     served.mkdir(parents=True)
     if cached is not None:
         (served / digest).write_bytes(cached)
-    # With the right bytes at the cache, the hub is not asked: it would refuse.
+    # When the cache has the right bytes, the hub is not contacted (it would reject the request).
     token = (
         "unknown"
         if cached == INITIAL_ADAPTER
@@ -215,7 +211,7 @@ def test_what_a_cache_does_not_give_comes_from_the_hub(
     assert (tmp_path / "adapter").read_bytes() == INITIAL_ADAPTER
 
 
-def test_a_cache_that_trickles_is_left_and_never_saw_the_token(
+def test_slow_cache_is_abandoned_and_never_receives_the_token(
     rig: Rig, url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tier_global.rounds.hub_client._TIMEOUT_S", 3.0)
@@ -242,7 +238,7 @@ def test_a_cache_that_trickles_is_left_and_never_saw_the_token(
     assert seen == [None]
 
 
-def test_what_it_orders_is_done_once(rig: Rig, url: str) -> None:
+def test_client_drafts_an_action_and_honours_if_match(rig: Rig, url: str) -> None:
     token = str(rig.admin.headers["Authorization"]).removeprefix("Bearer ")
     with Client(url, token) as api:
         drafted = api.pause_task(1)
@@ -252,7 +248,7 @@ def test_what_it_orders_is_done_once(rig: Rig, url: str) -> None:
         assert refused.value.code == "precondition_failed"
 
 
-def test_files_at_the_command_line(rig: Rig, url: str, tmp_path: Path) -> None:
+def test_artifact_commands(rig: Rig, url: str, tmp_path: Path) -> None:
     token, file = tmp_path / "token", tmp_path / "file"
     token.write_text(str(rig.coordinator.headers["Authorization"]).removeprefix("Bearer "))
     file.write_bytes(DATA[5:])

@@ -1,4 +1,4 @@
-"""The client follows the events of a real hub that is killed and comes back: every event once, in order."""
+"""The client's event stream across hub crashes: every event arrives once and in order."""
 
 import os
 import subprocess
@@ -37,7 +37,7 @@ def eventually(condition: Callable[[], bool]) -> None:
 
 
 class Hub:
-    """``collegium serve``, which can be killed and started again at the same port."""
+    """A ``collegium serve`` process that can be killed and restarted on the same port."""
 
     def __init__(self, folder: Path) -> None:
         self.database_url = new_database(folder)
@@ -94,7 +94,7 @@ def hub(tmp_path: Path) -> Iterator[Hub]:
 
 
 class Follower:
-    """A client that follows in a thread of its own, and what it was told."""
+    """A client that follows the event stream in its own thread and records what it receives."""
 
     def __init__(self, hub: Hub, token: str, after: int | None = None) -> None:
         self.events: list[Event] = []
@@ -118,13 +118,14 @@ class Follower:
             self.error = error
 
 
-def test_a_hub_that_dies_again_and_again_loses_no_event(hub: Hub) -> None:
+def test_repeated_hub_crashes_lose_no_event(hub: Hub) -> None:
     with ExitStack() as stack:
         hub.publish_events(3)
         from_the_start = Follower(hub, hub.token("auditor"), after=0)
         from_now = Follower(hub, hub.token("auditor"))
         stack.callback(hub.kill)
-        # Both know where they stand before anything happens: what comes while the hub is away is not missed.
+        # Both followers know their position before the first event, so they miss nothing while the hub is
+        # down.
         eventually(lambda: from_the_start.openings == from_now.openings == 1)
         for round_number in range(1, 3):
             hub.kill()
@@ -154,7 +155,7 @@ def test_a_stream_ends_with_its_token(hub: Hub) -> None:
     assert following.error.status == 401
 
 
-def test_following_ends_in_time_and_gives_a_dead_hub_up(hub: Hub) -> None:
+def test_follow_honours_its_timeout_and_gives_up_on_a_dead_hub(hub: Hub) -> None:
     with Client(hub.url, hub.token("auditor")) as api:
         assert list(api.events(for_s=0.5)) == []
         hub.kill()
@@ -163,7 +164,7 @@ def test_following_ends_in_time_and_gives_a_dead_hub_up(hub: Hub) -> None:
         assert list(api.events(for_s=0.5)) == []
 
 
-def test_a_token_that_nobody_knows_is_refused(hub: Hub) -> None:
+def test_unknown_token_is_rejected(hub: Hub) -> None:
     with Client(hub.url, "nobody") as api, pytest.raises(HubRejectedError) as refused:
         next(api.events())
     assert refused.value.status == 401

@@ -1,4 +1,4 @@
-"""Proxies and private authorities, as every client of ours meets them."""
+"""Proxy and private CA support in all of Collegium's HTTP clients."""
 
 import re
 import select
@@ -29,7 +29,7 @@ from tests.support.certificates import self_signed
 
 DEAD = "http://me:password@127.0.0.1:9"
 NAME = "hub.example"
-"""Only the proxy knows where that is."""
+"""A host name that only the proxy can resolve."""
 BODY = b'{"id": 1, "result": "0x7"}'
 LOGIN = "Basic bWU6cGFzc3dvcmQ="
 FAILURES = (HubUnavailableError, ChainError, ArtifactSourceError)
@@ -50,7 +50,7 @@ def _clean_environment(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Server(BaseHTTPRequestHandler):
-    """Answers everything alike."""
+    """Returns the same response to every request."""
 
     def do_GET(self) -> None:
         self.rfile.read(int(self.headers["Content-Length"] or 0))
@@ -65,11 +65,11 @@ class Server(BaseHTTPRequestHandler):
             super().handle()
 
     def log_message(self, *arguments: object) -> None:
-        """Say nothing."""
+        """Suppress logging."""
 
 
 class Proxy(Server):
-    """Wants a password, and takes every name for this machine."""
+    """A proxy that requires a password and resolves every host name to this machine."""
 
     def do_CONNECT(self) -> None:
         self.send_response(200 if self.headers["Proxy-Authorization"] == LOGIN else 407)
@@ -105,7 +105,7 @@ def error_message(requester: Requester, url: str) -> str:
 
 
 @EVERY_CLIENT
-def test_a_dead_proxy_is_named_and_is_not_asked_for_loopback(
+def test_dead_proxy_is_named_in_the_error_and_bypassed_for_loopback(
     ask: Requester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("HTTP_PROXY", DEAD)
@@ -118,7 +118,7 @@ def test_a_dead_proxy_is_named_and_is_not_asked_for_loopback(
 
 
 @EVERY_CLIENT
-def test_a_private_authority_through_a_proxy(
+def test_private_ca_works_through_a_proxy(
     ask: Requester, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files = self_signed(tmp_path, NAME)
@@ -136,7 +136,7 @@ def test_a_private_authority_through_a_proxy(
 @pytest.mark.parametrize(
     ("days", "fragment"), [(-2, "has expired; have its operator"), (2, "is not valid yet")]
 )
-def test_a_certificate_out_of_its_time_is_named_with_the_clock(
+def test_certificate_validity_error_mentions_the_local_clock(
     days: int, fragment: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     files = self_signed(tmp_path, clock_offset=timedelta(days=days))
@@ -147,14 +147,14 @@ def test_a_certificate_out_of_its_time_is_named_with_the_clock(
     assert f"the clock of {socket.gethostname()}, which shows" in message
 
 
-def test_a_wrong_file_of_authorities_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_ca_file_is_named_in_the_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     _, key = self_signed(tmp_path)
     for file, why in ((key, "it holds no certificate"), (tmp_path / "none.pem", "No such file")):
         monkeypatch.setenv(CA_VARIABLE, str(file))
         assert f"names {file}: {why}" in error_message(CLIENTS["the chain"], "https://127.0.0.1:9")
 
 
-def test_the_authority_is_added_to_the_systems(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_private_ca_is_added_to_the_system_cas(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for variable in ("SSL_CERT_FILE", CA_VARIABLE):
         (tmp_path / variable).mkdir()
         monkeypatch.setenv(variable, str(self_signed(tmp_path / variable, variable)[0]))
@@ -162,7 +162,7 @@ def test_the_authority_is_added_to_the_systems(tmp_path: Path, monkeypatch: pyte
         assert context.cert_store_stats()["x509"] == 2
 
 
-def test_a_confined_process_can_read_the_authority(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sandboxed_process_can_read_the_ca_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     certificate, key = self_signed(tmp_path)
     monkeypatch.setenv(CA_VARIABLE, str(certificate))
     for file, exit_code in ((certificate, 0), (key, 1)):
@@ -170,16 +170,16 @@ def test_a_confined_process_can_read_the_authority(tmp_path: Path, monkeypatch: 
         assert subprocess.run(command, capture_output=True, check=False).returncode == exit_code
 
 
-def test_no_proxy_takes_names_and_networks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_proxy_accepts_host_names_and_cidr_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ALL_PROXY", "proxy.example:3128")
     monkeypatch.setenv("NO_PROXY", ".hospital.example, 10.0.0.0/8")
     hosts = ("hub.hospital.example", "10.1.2.3", "127.0.0.2", "::1", "11.1.2.3", "localhost.example")
     assert [host for host in hosts if find_proxy("https", host, 443)] == ["11.1.2.3", "localhost.example"]
-    # A coordinator may connect to that port alone.
+    # A coordinator's sandbox allows connections to this port only.
     assert [find_outbound_port(f"https://{host}") for host in ("10.1.2.3", NAME)] == [443, 3128]
 
 
-def test_flowers_own_client_goes_straight_to_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_flower_client_bypasses_the_proxy_for_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HTTP_PROXY", DEAD)
     monkeypatch.setenv("no_proxy", "hospital.example")
     with serving() as port:

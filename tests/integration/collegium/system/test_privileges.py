@@ -70,8 +70,8 @@ NETWORK = '[network]\nname = "north"\nenvironment = "production"\nadmin_kit = "a
 
 @pytest.fixture
 def root_folder(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """Root's folder, which others can enter, with a secret, a sticky folder and a folder of each user."""
-    # This Python may lie in root's home. What the tests run as another user must be imported before.
+    """A root-owned folder that others can enter, with a secret, a sticky folder and per-user folders."""
+    # The interpreter may be in root's home, so code that runs as another user must be imported first.
     monkeypatch.setattr(privileges, "_require_installation", lambda _: None)
     codecs.lookup("utf-8-sig")
     with tempfile.TemporaryDirectory() as name:
@@ -114,7 +114,7 @@ def with_mode(path: Path, mode: int) -> Path:
 
 
 def in_child(work: Callable[[], object]) -> object:
-    """Return the JSON result of work that drops privileges for good."""
+    """Run work that permanently drops privileges in a child process and return its JSON result."""
     reader, writer = os.pipe()
     if (pid := os.fork()) == 0:
         try:
@@ -219,7 +219,7 @@ def test_dropping_privileges_leaves_no_id_group_or_terminal_of_roots(root_folder
         assert in_child(shell) == [[USER.pw_uid] * 3, [USER.pw_gid] * 3, [USER.pw_gid]]
 
 
-def test_a_program_that_is_started_while_acting_as_a_user_cannot_become_root(root_folder: Path) -> None:
+def test_program_started_while_acting_as_a_user_cannot_become_root(root_folder: Path) -> None:
     with as_owner_of(root_folder / "users"):
         status = subprocess.check_output(["/bin/cat", "/proc/self/status"], text=True)
     fields = {name: value.split() for name, _, value in (line.partition(":") for line in status.splitlines())}
@@ -229,7 +229,7 @@ def test_a_program_that_is_started_while_acting_as_a_user_cannot_become_root(roo
 
 
 @pytest.mark.parametrize("kit", ["sticky", "roots", "others"])
-def test_the_nodes_user_cannot_choose_whom_the_server_runs_as(root_folder: Path, kit: str) -> None:
+def test_node_user_cannot_choose_the_server_user(root_folder: Path, kit: str) -> None:
     settings = write(
         root_folder / "users/node.toml", f'server_kit = "{root_folder / kit}"' + NODE + NETWORK, USER
     )
@@ -242,7 +242,7 @@ def test_the_nodes_user_cannot_choose_whom_the_server_runs_as(root_folder: Path,
         units.render_node_units(settings, root_folder / kit, None)
 
 
-def test_the_server_runs_as_the_user_that_root_gave_its_kit_to(root_folder: Path) -> None:
+def test_server_runs_as_the_owner_of_its_kit(root_folder: Path) -> None:
     settings = write(root_folder / "users/node.toml", user=USER)
     given, linked = (
         make(root_folder / "users/server", OTHER),
@@ -255,19 +255,19 @@ def test_the_server_runs_as_the_user_that_root_gave_its_kit_to(root_folder: Path
         )
 
 
-def test_root_serves_no_kit_with_another_users_file_in_it(root_folder: Path) -> None:
+def test_root_refuses_a_kit_containing_another_users_file(root_folder: Path) -> None:
     write(make(root_folder / "roots/local") / "resources.json", user=USER)
     with pytest.raises(UnsafePathError):
         become_owner_of(root_folder / "roots")
 
 
 @pytest.mark.parametrize("character", ["\0", "\t", "\x0b"])
-def test_a_path_adds_no_directive_to_a_unit(character: str) -> None:
+def test_path_cannot_inject_a_systemd_directive(character: str) -> None:
     with pytest.raises(SystemSetupError):
         render_paths_directive("InaccessiblePaths", [Path(f"/x{character}ExecStartPre=+/bin/evil")])
 
 
-def test_giving_a_kit_away_changes_only_the_previous_owners_files(root_folder: Path) -> None:
+def test_changing_kit_owner_affects_only_the_previous_owners_files(root_folder: Path) -> None:
     kit = make(root_folder / "users/kit", USER)
     own = [kit, write(kit / "key", user=USER), link(kit / "link", root_folder / "secret")]
     hard_link(kit / "hard", root_folder / "secret")
@@ -279,7 +279,7 @@ def test_giving_a_kit_away_changes_only_the_previous_owners_files(root_folder: P
     assert (root_folder / "secret").stat().st_uid == (root_folder / "roots").stat().st_uid == 0
 
 
-def test_init_takes_no_folder_behind_a_users_link(root_folder: Path) -> None:
+def test_init_rejects_a_folder_behind_a_users_symlink(root_folder: Path) -> None:
     for folder in (
         link(root_folder / "users/node", root_folder / "roots"),
         link(root_folder / "sticky/node", root_folder / "roots"),
@@ -292,14 +292,14 @@ def test_init_takes_no_folder_behind_a_users_link(root_folder: Path) -> None:
 
 
 @pytest.mark.skipif(shutil.which("setfacl") is None, reason="needs the package acl")
-def test_a_user_cannot_have_roots_files_opened_to_the_site(root_folder: Path) -> None:
+def test_user_cannot_expose_root_files_to_the_site(root_folder: Path) -> None:
     records = link(root_folder / "users/records", with_mode(root_folder / "roots", 0o700))
     with pytest.raises(SystemSetupError):
         machine.grant_read_access(OTHER.pw_name, records, [])
     assert os.listxattr(root_folder / "roots") == []
 
 
-def test_roots_settings_name_no_path_of_a_user(root_folder: Path) -> None:
+def test_root_settings_cannot_name_a_user_controlled_path(root_folder: Path) -> None:
     text = f'name = "one"\nnetwork = "north"\nca_fingerprint = "{"ab" * 32}"\ndata_folder = "{root_folder / "users"}"'
     for settings in (
         write(root_folder / "roots/hospital.toml", text),
@@ -318,7 +318,7 @@ def hub_settings(root_folder: Path, **values: object) -> Settings:
     return build_settings({"user": USER.pw_name, **values}, root_folder / "roots/hub.toml")
 
 
-def test_a_backup_holds_nothing_that_the_hubs_user_cannot_read(root_folder: Path) -> None:
+def test_backup_contains_only_files_the_hub_user_can_read(root_folder: Path) -> None:
     config, digest = write(root_folder / "roots/hub.toml"), sha256_digest(SECRET.encode())
     settings = hub_settings(
         root_folder,
@@ -347,7 +347,7 @@ def test_a_backup_holds_nothing_that_the_hubs_user_cannot_read(root_folder: Path
         database_dump.dump_database(settings, copy.with_name("second"))
 
 
-def test_root_sends_the_hub_no_secret_in_place_of_a_token(
+def test_root_does_not_send_a_secret_file_as_a_token(
     root_folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = write(
@@ -392,7 +392,7 @@ def test_root_refuses_a_users_path_within_a_text_option(
         assert isinstance(refused.value.__cause__, UnsafePathError)
 
 
-def test_root_uses_no_path_through_another_process(root_folder: Path) -> None:
+def test_root_rejects_paths_through_another_process(root_folder: Path) -> None:
     # Its owner can make it root's, by running a setuid program, after root has checked the path.
     with (
         subprocess.Popen(
@@ -426,7 +426,7 @@ def test_every_path_option_is_checked_or_opened_as_the_services_user() -> None:
     }
 
 
-def test_a_federations_processes_import_nothing_from_the_current_folder(root_folder: Path) -> None:
+def test_federation_processes_do_not_import_from_the_working_directory(root_folder: Path) -> None:
     write(root_folder / "users/planted.py", user=USER)
     environment = federation_environment(1, root_folder)
     done = subprocess.run(

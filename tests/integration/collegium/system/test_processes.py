@@ -1,4 +1,4 @@
-"""Process trees leave no orphan, whoever is killed. Real processes, in sessions of their own."""
+"""Process trees leave no orphans, whichever process is killed. Uses real processes and sessions."""
 
 import os
 import signal
@@ -23,7 +23,7 @@ subprocess.Popen([sys.executable, "-c", inner], start_new_session=True)
 time.sleep(600)
 """
 
-# A supervisor that starts two daemons in a tree, says the tree's identity, and waits to be killed.
+# A supervisor that starts two daemons in a tree, prints the tree's identity and waits to be killed.
 SUPERVISOR = f"""
 import os, sys, time
 from pathlib import Path
@@ -38,7 +38,7 @@ print(tree.identity, os.getpid(), flush=True)
 time.sleep(600)
 """
 
-# A supervisor that says its id, and asks for a tree only when its parent is dead.
+# A supervisor that prints its pid and creates a tree only after its parent has died.
 LATE_SUPERVISOR = """
 import os, pathlib, sys, time
 parent = os.getppid()
@@ -52,7 +52,7 @@ except ParentExitedError as gone:
     pathlib.Path(sys.argv[1], "said").write_text(str(gone))
 """
 
-# The real command, whose imports never end; it says its id when they begin.
+# The real command with imports that hang; it prints its pid when they begin.
 IMPORTING_COMMAND = """
 import os, runpy, sys, time
 
@@ -83,7 +83,7 @@ def wait_until(condition: Callable[[], bool], what: str) -> None:
 
 
 def find_marked_processes(identity: str) -> list[int]:
-    """Processes with the mark, found independently of the module under test."""
+    """Return the processes that carry the marker, found without the module under test."""
     found = []
     for folder in Path("/proc").iterdir():
         if folder.name.isdigit():
@@ -100,7 +100,7 @@ def find_marked_processes(identity: str) -> list[int]:
 
 
 def start_and_read_identity(script: str, *arguments: str) -> tuple[subprocess.Popen[str], str, int]:
-    """The process that runs ``script``, the tree's identity, and the tree's supervisor."""
+    """Run ``script`` and return its process, the tree's identity and the tree's supervisor."""
     process = subprocess.Popen(
         [sys.executable, "-c", script, *arguments],
         stdout=subprocess.PIPE,
@@ -120,7 +120,7 @@ def scratch(tmp_path: Path) -> Path:
     return folder
 
 
-def test_leaving_the_with_ends_daemons_in_their_own_sessions() -> None:
+def test_leaving_the_context_kills_daemons_in_their_own_sessions() -> None:
     with ProcessTree.create() as tree:
         tree.start([sys.executable, "-c", DAEMON], start_new_session=True)
         wait_until(lambda: len(tree.members()) == 2, "the daemon and its child run")
@@ -129,7 +129,7 @@ def test_leaving_the_with_ends_daemons_in_their_own_sessions() -> None:
     assert not tree.has_watchdog
 
 
-def test_sigterm_comes_first_when_there_is_a_grace(tmp_path: Path) -> None:
+def test_sigterm_is_sent_first_when_there_is_a_grace_period(tmp_path: Path) -> None:
     goodbye_file = tmp_path / "goodbye"
     polite = (
         "import signal, sys, time, pathlib\n"
@@ -146,7 +146,7 @@ def test_sigterm_comes_first_when_there_is_a_grace(tmp_path: Path) -> None:
     assert daemon.wait() == 0
 
 
-def test_what_is_started_within_the_grace_is_asked_too(tmp_path: Path) -> None:
+def test_process_started_during_the_grace_period_also_gets_sigterm(tmp_path: Path) -> None:
     goodbye_file = tmp_path / "goodbye"
     late = (
         "import signal, sys, time, pathlib\n"
@@ -155,7 +155,7 @@ def test_what_is_started_within_the_grace_is_asked_too(tmp_path: Path) -> None:
         "signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})\n"
         "time.sleep(600)"
     )
-    # The mask is inherited, so that a signal waits until the late one can take it.
+    # The signal mask is inherited, so the signal stays pending until the late process can handle it.
     stubborn = (
         "import signal, subprocess, sys, time\n"
         "def start(*_):\n"
@@ -174,10 +174,8 @@ def test_what_is_started_within_the_grace_is_asked_too(tmp_path: Path) -> None:
     assert daemon.wait() == 0
 
 
-def test_a_process_that_becomes_another_program_is_not_gone(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Linux shows no environment of it for a moment, as of a kernel's thread."""
+def test_process_is_still_tracked_during_exec(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """During exec, Linux briefly shows an empty environment, as it does for a kernel thread."""
     for pid, memory_pages in ((7, 100), (8, 0)):
         folder = tmp_path / str(pid)
         folder.mkdir()
@@ -190,7 +188,7 @@ def test_a_process_that_becomes_another_program_is_not_gone(
     assert processes._marked("tree") == [7]
 
 
-def test_when_the_supervisor_is_killed_the_guardian_ends_the_tree(scratch: Path) -> None:
+def test_guardian_kills_the_tree_when_the_supervisor_is_killed(scratch: Path) -> None:
     supervisor, identity, _ = start_and_read_identity(SUPERVISOR, str(scratch))
     assert len(find_marked_processes(identity)) == 4
     supervisor.kill()
@@ -199,7 +197,7 @@ def test_when_the_supervisor_is_killed_the_guardian_ends_the_tree(scratch: Path)
     wait_until(lambda: not scratch.exists(), "the scratch folder is gone")
 
 
-def test_when_the_guardian_is_killed_the_supervisor_knows_and_can_still_stop() -> None:
+def test_supervisor_detects_a_killed_guardian_and_can_still_stop() -> None:
     with ProcessTree.create() as tree:
         tree.start([sys.executable, "-c", DAEMON])
         wait_until(lambda: len(tree.members()) == 2, "the daemon and its child run")
@@ -210,7 +208,7 @@ def test_when_the_guardian_is_killed_the_supervisor_knows_and_can_still_stop() -
 
 
 @pytest.mark.parametrize("exits", [True, False])
-def test_the_parents_death_ends_the_tree_if_asked(scratch: Path, exits: bool) -> None:
+def test_parent_death_optionally_kills_the_tree(scratch: Path, exits: bool) -> None:
     parent, identity, supervisor = start_and_read_identity(PARENT, str(scratch), *(["exit"] if exits else []))
     parent.kill()
     parent.wait()
@@ -225,7 +223,7 @@ def test_the_parents_death_ends_the_tree_if_asked(scratch: Path, exits: bool) ->
         )
 
 
-def test_a_parent_that_died_before_the_tree_was_asked_for_is_noticed(scratch: Path) -> None:
+def test_parent_death_before_tree_creation_is_detected(scratch: Path) -> None:
     parent, _, supervisor = start_and_read_identity(PARENT_OF.format(LATE_SUPERVISOR), str(scratch))
     parent.kill()
     parent.wait()
@@ -233,7 +231,7 @@ def test_a_parent_that_died_before_the_tree_was_asked_for_is_noticed(scratch: Pa
     assert str(parent.pid) in (scratch / "said").read_text()
 
 
-def test_the_command_follows_its_parent_while_it_imports() -> None:
+def test_command_exits_with_its_parent_even_during_imports() -> None:
     parent, _, command = start_and_read_identity(PARENT_OF.format(IMPORTING_COMMAND))
     parent.kill()
     parent.wait()
@@ -241,9 +239,9 @@ def test_the_command_follows_its_parent_while_it_imports() -> None:
 
 
 @pytest.mark.parametrize("pid", [pytest.param(os.getpid(), id="own"), 1, (1 << 22) - 1, 1 << 40, 0, -1])
-def test_only_the_parent_itself_is_followed(pid: int) -> None:
+def test_only_the_direct_parent_is_watched(pid: int) -> None:
     script = f"from collegium.system.processes import ProcessTree; ProcessTree.create(exit_with_parent={pid})"
-    # Started by a process between, so that even this test's own id is not the parent's.
+    # Started through an intermediate process, so that this test's pid is not the parent's either.
     between = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {script!r}])"
     done = subprocess.run(
         [sys.executable, "-c", between], capture_output=True, text=True, timeout=DEADLINE_SECONDS, check=True
@@ -251,7 +249,7 @@ def test_only_the_parent_itself_is_followed(pid: int) -> None:
     assert "ParentExitedError" in done.stderr
 
 
-def test_an_outer_tree_ends_an_inner_one_with_its_supervisor(scratch: Path) -> None:
+def test_outer_tree_kills_an_inner_tree_and_its_supervisor(scratch: Path) -> None:
     with ProcessTree.create() as outer:
         supervisor = outer.start(
             [sys.executable, "-c", SUPERVISOR, str(scratch)],
@@ -276,7 +274,7 @@ def test_ending_the_inner_tree_spares_the_outer_one() -> None:
         assert outer.members() == [bystander.pid]
 
 
-def test_a_zombie_does_not_run() -> None:
+def test_zombie_is_not_reported_as_running() -> None:
     process = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"])
     assert is_alive(process.pid)
     process.kill()

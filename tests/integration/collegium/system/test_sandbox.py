@@ -1,4 +1,4 @@
-"""What a confined process can still do: a real one tries, and says what came of it."""
+"""What a sandboxed process can still do, probed by a real process."""
 
 import json
 import os
@@ -75,7 +75,7 @@ ALLOWED = (
 
 @dataclass(frozen=True)
 class Machine:
-    """A hospital's folder beside a neighbour's, a process outside, and two listening ports."""
+    """A hospital's folder next to another hospital's, an outside process and two listening ports."""
 
     folder: Path
     outsider: int
@@ -111,7 +111,7 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
 
 @pytest.fixture(scope="module")
 def probe_results(machine: Machine) -> dict[str, str]:
-    """What a confined process tried, and the error that each attempt ended with, "" for none."""
+    """The error of each operation that a sandboxed process attempted, or "" if it succeeded."""
     kept = Sandbox(write=(machine.folder / "here",), connect_ports=(machine.port,))
     numbers = (machine.outsider, machine.port, machine.other_port)
     ended = machine.run(kept, sys.executable, "-c", PROBE, str(machine.folder), *map(str, numbers))
@@ -120,11 +120,11 @@ def probe_results(machine: Machine) -> dict[str, str]:
     return results
 
 
-def test_a_confined_process_works_with_what_is_its_own(probe_results: dict[str, str]) -> None:
+def test_sandboxed_process_can_use_its_own_resources(probe_results: dict[str, str]) -> None:
     assert {name: probe_results[name] for name in ALLOWED} == dict.fromkeys(ALLOWED, "")
 
 
-def test_a_confined_process_reaches_nothing_of_others(
+def test_sandboxed_process_cannot_access_other_resources(
     probe_results: dict[str, str], machine: Machine
 ) -> None:
     assert [name for name, error in probe_results.items() if not error and name not in ALLOWED] == []
@@ -132,7 +132,7 @@ def test_a_confined_process_reaches_nothing_of_others(
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can hide them")
-def test_a_confined_process_of_root_sees_no_other_and_keeps_no_powers(machine: Machine) -> None:
+def test_sandboxed_root_process_sees_no_other_process_and_has_no_capabilities(machine: Machine) -> None:
     seen = machine.run(Sandbox(), "sh", "-c", "cat /proc/[0-9]*/cmdline; grep CapEff /proc/self/status")
     assert "sleep" not in seen.stdout
     powers = int(seen.stdout.split()[-1], 16)
@@ -140,7 +140,7 @@ def test_a_confined_process_of_root_sees_no_other_and_keeps_no_powers(machine: M
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can start a process as somebody else")
-def test_a_process_started_as_another_user_keeps_nothing_of_root(machine: Machine) -> None:
+def test_process_started_as_another_user_keeps_no_root_privileges(machine: Machine) -> None:
     kept = Sandbox(user="nobody")
     seen = machine.run(
         kept, "sh", "-c", "id -u; id -G; grep -E '^Cap(Prm|Eff|Amb)' /proc/self/status | cut -f2 | sort -u"
@@ -150,7 +150,7 @@ def test_a_process_started_as_another_user_keeps_nothing_of_root(machine: Machin
     assert seen.stdout == f"{nobody}{groups}{0:016x}\n", seen.stderr
 
 
-def test_what_cannot_be_opened_up_is_said(machine: Machine) -> None:
+def test_missing_allowed_path_is_reported(machine: Machine) -> None:
     missing = machine.folder / "missing"
     ended = machine.run(Sandbox(read=(missing,)), "true")
     assert (ended.returncode, ended.stderr) == (
@@ -168,11 +168,11 @@ assert libc.prctl(38, 1, 0, 0, 0) == 0
 assert libc.prctl(22, 2, struct.pack("HxxxxxxP", len(lines), ctypes.addressof(code)), 0, 0) == 0
 os.execv(sys.argv[1], sys.argv[1:])
 """
-"""Starts a command under a kernel that, as far as it can see, has no Landlock."""
+"""Runs a command under what appears to be a kernel without Landlock."""
 
 
 @pytest.mark.parametrize("allowed", ["0", "1"])
-def test_without_landlock_nothing_runs_unless_the_operator_says_so(allowed: str) -> None:
+def test_without_landlock_nothing_runs_unless_the_operator_opts_out(allowed: str) -> None:
     ended = subprocess.run(
         [sys.executable, "-c", WITHOUT_LANDLOCK, *Sandbox().command(["echo", "runs"])],
         env=os.environ | {sandbox.NO_SANDBOX_VARIABLE: allowed},

@@ -1,4 +1,4 @@
-"""What each part of Collegium that works for others can read: a process with its confinement tries."""
+"""The files that each sandboxed service can read, probed by a process with the same profile."""
 
 import json
 import subprocess
@@ -36,7 +36,7 @@ print(json.dumps([path for path in sys.argv[1:] if can_read(path)]))
 
 
 def readable(kept: Sandbox, files: Collection[Path]) -> set[Path]:
-    """Those of the files that a process can read that keeps so much."""
+    """Return the files that a process in the given sandbox can read."""
     command = kept.command([sys.executable, "-c", READ_ALL, *map(str, files)])
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stderr
@@ -106,7 +106,7 @@ def test_a_superlink_reads_no_secret_but_its_own(tmp_path: Path) -> None:
 
 @pytest.fixture
 def node(tmp_path: Path) -> Callable[..., tuple[Sandbox, Mapping[str, Path]]]:
-    """Makes a node whose network has one hospital here: what answers a message keeps, and the files."""
+    """A factory for a node with one local hospital; it returns the message handler's sandbox and the files."""
 
     def make(**settings: object) -> tuple[Sandbox, Mapping[str, Path]]:
         files = write_files(
@@ -139,7 +139,7 @@ def node(tmp_path: Path) -> Callable[..., tuple[Sandbox, Mapping[str, Path]]]:
     return make
 
 
-def test_an_inner_job_writes_the_networks_curves(
+def test_inner_job_can_write_the_networks_tracking_files(
     node: Callable[..., tuple[Sandbox, Mapping[str, Path]]], tmp_path: Path
 ) -> None:
     kept, _ = node()
@@ -147,7 +147,7 @@ def test_an_inner_job_writes_the_networks_curves(
     assert (tmp_path / "curves").is_dir()
 
 
-def test_what_answers_the_hub_cannot_read_the_key_that_a_signer_holds(
+def test_message_handler_cannot_read_the_key_when_a_signer_holds_it(
     node: Callable[..., tuple[Sandbox, Mapping[str, Path]]],
 ) -> None:
     kept, files = node(signer_socket="signer/socket")
@@ -159,7 +159,7 @@ def test_what_answers_the_hub_cannot_read_the_key_that_a_signer_holds(
     }
 
 
-def test_without_a_signer_what_answers_the_hub_reads_the_key_itself(
+def test_message_handler_reads_the_key_when_there_is_no_signer(
     node: Callable[..., tuple[Sandbox, Mapping[str, Path]]],
 ) -> None:
     kept, files = node()
@@ -168,7 +168,7 @@ def test_without_a_signer_what_answers_the_hub_reads_the_key_itself(
 
 
 def served_sandbox_profile(kit: Kit) -> Sandbox:
-    """What the kit's processes keep, with the folders that its start makes."""
+    """Return the sandbox of the kit's processes, after creating the folders that startup creates."""
     reach = build_kit_profile(kit)
     make_workspace(kit, reach)
     return reach
@@ -176,7 +176,7 @@ def served_sandbox_profile(kit: Kit) -> Sandbox:
 
 @pytest.fixture(scope="module")
 def federation(tmp_path_factory: pytest.TempPathFactory) -> Federation:
-    """Kits that nobody serves."""
+    """A provisioned federation whose kits are not running."""
     return provision(make_world(tmp_path_factory.mktemp("world")))
 
 
@@ -197,7 +197,7 @@ def test_a_site_reads_its_own_records_and_nothing_of_its_neighbour(federation: F
     }
 
 
-def test_a_site_cannot_say_what_it_may_read_after_its_next_start(federation: Federation) -> None:
+def test_site_cannot_widen_its_sandbox_for_the_next_start(federation: Federation) -> None:
     kit = federation.kits["hospital-1"]
     reach = served_sandbox_profile(kit)
     own_file = kit.site_files_folder / "hospital-1.json"
@@ -218,7 +218,7 @@ def test_a_site_cannot_say_what_it_may_read_after_its_next_start(federation: Fed
     assert done.returncode != 0
     assert done.stderr.count("denied") == 4
     assert own_file.read_bytes() == before
-    # What stands in the workspace in the place of the kit's files does not outlive a start.
+    # Files planted in the workspace in place of the kit's files do not survive a restart.
     (kit.workspace / "local" / "authorization.json").unlink()
     (kit.workspace / "local" / "authorization.json").write_text("{}")
     make_workspace(kit, reach)
@@ -226,7 +226,7 @@ def test_a_site_cannot_say_what_it_may_read_after_its_next_start(federation: Fed
     assert there.read_bytes() == own.read_bytes() != b"{}"
 
 
-def test_a_policy_among_files_of_others_opens_none_of_them(federation: Federation) -> None:
+def test_policy_file_does_not_expose_its_neighbouring_files(federation: Federation) -> None:
     file = federation.policy_file("hospital-1")
     secret = file.with_name("others")
     secret.write_text("a secret")
@@ -234,10 +234,10 @@ def test_a_policy_among_files_of_others_opens_none_of_them(federation: Federatio
     assert readable(served_sandbox_profile(federation.kits["hospital-1"]), [file, secret]) == {file}
 
 
-def test_temporary_files_of_a_node_have_short_paths_and_are_gone_at_its_next_start(
+def test_node_temporary_files_have_short_paths_and_are_removed_on_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """NVFlare's simulator makes sockets 60 characters below, and the path of a socket has 107 at most."""
+    """NVFlare's simulator adds 60 characters to socket paths, which are limited to 107."""
     monkeypatch.setattr("tempfile.tempdir", None)
     config: Any = SimpleNamespace(state_folder=tmp_path / ("deep" * 30))
     folder = make_scratch_folder(config)

@@ -40,7 +40,7 @@ def is_alive(pid: int) -> bool:
 
 
 @pytest.mark.parametrize(("end", "code"), [(signal.SIGTERM, 0), (signal.SIGKILL, -signal.SIGKILL)])
-def test_a_part_comes_back_and_nothing_is_left(tmp_path: Path, end: signal.Signals, code: int) -> None:
+def test_child_is_restarted_and_no_orphan_is_left(tmp_path: Path, end: signal.Signals, code: int) -> None:
     (file := tmp_path / "pids").touch()
 
     def pids() -> list[int]:

@@ -1,4 +1,4 @@
-"""Where the verifier gets artifacts: a folder and an orchestrator's address behave the same."""
+"""The verifier's artifact sources: a folder and an orchestrator URL behave the same."""
 
 import gzip
 import os
@@ -32,7 +32,7 @@ TOKEN = "a reader's token"
 
 @contextmanager
 def serving(answer: Callable[[str, str | None], tuple[int, bytes]]) -> Iterator[str]:
-    """An HTTP server that answers GET requests by path and Authorization header."""
+    """Run an HTTP server that responds to GET requests by path and Authorization header."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -43,7 +43,7 @@ def serving(answer: Callable[[str, str | None], tuple[int, bytes]]) -> Iterator[
             self.wfile.write(body)
 
         def log_message(self, *arguments: object) -> None:
-            """Say nothing."""
+            """Suppress logging."""
 
     with running(Handler) as url:
         yield url
@@ -51,7 +51,7 @@ def serving(answer: Callable[[str, str | None], tuple[int, bytes]]) -> Iterator[
 
 @contextmanager
 def running(handler: type[BaseHTTPRequestHandler]) -> Iterator[str]:
-    """The address of an HTTP server that answers by ``handler``."""
+    """Run an HTTP server with ``handler`` and yield its URL."""
     server = ThreadingHTTPServer(("127.0.0.1", 0), handler)
     thread = threading.Thread(target=server.serve_forever, args=(0.01,))
     thread.start()
@@ -81,7 +81,7 @@ def source(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ArtifactS
             yield open_source(url, token=TOKEN)
 
 
-def test_a_named_pipe_in_the_folder_is_named_and_not_waited_for(tmp_path: Path) -> None:
+def test_named_pipe_in_the_folder_is_reported_without_blocking(tmp_path: Path) -> None:
     path = tmp_path / DIGEST[2:4] / DIGEST[2:]
     path.parent.mkdir()
     os.mkfifo(path)
@@ -89,19 +89,19 @@ def test_a_named_pipe_in_the_folder_is_named_and_not_waited_for(tmp_path: Path) 
         open_source(str(tmp_path)).read(DIGEST, max_bytes=100)
 
 
-def test_what_is_there_is_read_whole(source: ArtifactSource) -> None:
+def test_existing_artifact_is_read_completely(source: ArtifactSource) -> None:
     assert source.read(DIGEST, max_bytes=len(DATA)) == DATA
 
 
-def test_what_is_missing_is_none(source: ArtifactSource) -> None:
+def test_missing_artifact_returns_none(source: ArtifactSource) -> None:
     assert source.read(sha256_digest(b"nothing"), max_bytes=100) is None
 
 
-def test_no_more_than_one_byte_too_many_is_read(source: ArtifactSource) -> None:
+def test_at_most_one_byte_over_the_limit_is_read(source: ArtifactSource) -> None:
     assert source.read(DIGEST, max_bytes=4) == DATA[:5]
 
 
-def test_a_large_file_of_a_folder_is_mapped_and_read_only(tmp_path: Path) -> None:
+def test_large_file_is_memory_mapped_read_only(tmp_path: Path) -> None:
     data = b"adapter!" * (MAPPED_FROM_BYTES // 8)
     digest = sha256_digest(data)
     (tmp_path / digest[2:4]).mkdir()
@@ -113,7 +113,7 @@ def test_a_large_file_of_a_folder_is_mapped_and_read_only(tmp_path: Path) -> Non
     assert FolderSource(tmp_path).read(digest, max_bytes=7) == data[:8]
 
 
-def test_a_refusal_and_a_dead_address_are_failures_and_not_missing_artifacts() -> None:
+def test_rejection_and_unreachable_url_are_errors_not_missing_artifacts() -> None:
     with serving(orchestrator) as url:
         with pytest.raises(ArtifactSourceError, match="401"):
             HttpSource(url).read(DIGEST, max_bytes=100)
@@ -124,14 +124,14 @@ def test_a_refusal_and_a_dead_address_are_failures_and_not_missing_artifacts() -
         HttpSource("http://127.0.0.1:1").read(DIGEST, max_bytes=100)
 
 
-def test_an_address_that_is_none_is_a_failure() -> None:
+def test_invalid_url_is_an_error() -> None:
     for location in ("http://[", "http://", "https://:99999"):
         with pytest.raises(ArtifactSourceError):
             open_source(location).read(DIGEST, max_bytes=100)
 
 
-def test_a_source_that_drips_is_given_up() -> None:
-    """Each byte comes in time, the artifact never does."""
+def test_trickling_source_times_out() -> None:
+    """Each byte arrives within the read timeout, but the artifact never completes."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -144,7 +144,7 @@ def test_a_source_that_drips_is_given_up() -> None:
                 self.close_connection = True
 
         def log_message(self, *arguments: object) -> None:
-            """Say nothing."""
+            """Suppress logging."""
 
     with running(Handler) as url:
         source = HttpSource(url, timeout_s=0.3)
@@ -176,10 +176,10 @@ def call_endpoint(url: str) -> None:
     [(read_artifact, ArtifactSourceError), (call_endpoint, ChainError)],
     ids=["artifact", "endpoint"],
 )
-def test_what_is_compressed_twice_is_never_unpacked(
+def test_doubly_compressed_response_is_never_decompressed(
     ask: Callable[[str], None], failure: type[Exception]
 ) -> None:
-    """A few hundred bytes on the wire, 64 MB in one piece once unpacked."""
+    """A few hundred bytes on the wire would expand to a single 64 MB chunk."""
     bomb = gzip.compress(gzip.compress(bytes(64 << 20), 9), 9)
     assert len(bomb) < 1_000
 
@@ -195,7 +195,7 @@ def test_what_is_compressed_twice_is_never_unpacked(
         do_POST = do_GET  # noqa: N815 - http.server's name
 
         def log_message(self, *arguments: object) -> None:
-            """Say nothing."""
+            """Suppress logging."""
 
     with running(Handler) as url:
         tracemalloc.start()

@@ -1,4 +1,4 @@
-"""A validator's machine: a plain install of the verify extra, with versions of pip's own choice."""
+"""A plain install of the verify extra with unpinned versions, as on a validator's machine."""
 
 import os
 import shutil
@@ -21,7 +21,7 @@ def test_the_verifier_runs_after_a_plain_install(tmp_path: Path) -> None:
         shutil.copy(REPOSITORY / file, source / file)
     run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv"])
     bin_folder = tmp_path / "venv" / "bin"
-    # This environment's pip, because to install another takes seconds.
+    # Reuse this environment's pip, because installing another takes seconds.
     pip = (sys.executable, "-m", "pip", "--python", tmp_path / "venv")
     run([*pip, "install", "--quiet", "--no-compile", f"{source}[verify]"])
 

@@ -1,6 +1,7 @@
-"""What ends is renewed or announced, and no round is requested that could not be played.
+"""Hub maintenance: credential renewal, expiry warnings and preconditions for a round.
 
-The SuperLink's real answers are in test_global_flower.py, and the whole in tests/deploy.
+The SuperLink is a fake here. ``tests/integration/tier_global/test_flower.py`` uses a real one, and
+``tests/deploy`` covers the whole hub.
 """
 
 import json
@@ -33,12 +34,12 @@ RELAYER = "0x" + "c0" * 20
 
 @dataclass
 class MaintenanceRig:
-    """The SuperLink and the relayer's account, and a worker that looks at them."""
+    """A fake SuperLink and relayer account, and a worker that checks them."""
 
     rig: Rig
     settings: Settings
     online: set[str] | None = field(default_factory=lambda: {each.address for each in NETWORKS})
-    """None: SuperLink."""
+    """The nodes that are online; None if the SuperLink is unreachable."""
     keys: list[tuple[str, str]] = field(default_factory=list)
     rounds_of_gas: int = 1000
     upkeep: Maintenance = field(init=False)
@@ -48,11 +49,11 @@ class MaintenanceRig:
         return None if self.online is None else SuperLinkNodes(keys=keys, online=self.online)
 
     def request_int(self, _method: str, *_: object) -> int:
-        """The balance, as the chain tells it."""
+        """Return the relayer's balance, as the chain would."""
         return 7 * expiry_checks.ROUND_GAS * self.rounds_of_gas
 
     def run_due_checks(self) -> list[str]:
-        """Look at everything; what /readyz warns of then."""
+        """Run all checks and return the warnings of /readyz."""
         rig = self.rig
         chain: Any = self
         self.upkeep = upkeep = Maintenance(
@@ -81,7 +82,7 @@ def maintenance_rig(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator
     maintenance_rig.rig.close()
 
 
-def test_the_coordinators_token_is_renewed_and_the_one_at_work_stays_good(
+def test_coordinator_token_is_renewed_and_the_one_in_use_stays_valid(
     maintenance_rig: MaintenanceRig, tmp_path: Path
 ) -> None:
     rig, file, seen = maintenance_rig.rig, tmp_path / "token", []
@@ -98,7 +99,7 @@ def test_the_coordinators_token_is_renewed_and_the_one_at_work_stays_good(
     assert file.stat().st_mode & 0o777 == 0o640
 
 
-def test_a_round_waits_for_coordinator_gas_and_nodes_and_says_which(
+def test_round_waits_for_coordinator_gas_and_nodes_and_reports_which(
     maintenance_rig: MaintenanceRig, tmp_path: Path
 ) -> None:
     rig, everybody, sound = maintenance_rig.rig, maintenance_rig.online, maintenance_rig.settings
@@ -131,7 +132,7 @@ def test_a_round_waits_for_coordinator_gas_and_nodes_and_says_which(
     rig.step_until(lambda: rig.get("/v1/tasks/1/rounds")["items"])
 
 
-def test_a_task_that_lacks_approvals_is_a_warning_and_no_trouble_of_the_hub(
+def test_missing_approvals_are_a_warning_and_not_a_hub_problem(
     maintenance_rig: MaintenanceRig,
 ) -> None:
     rig = maintenance_rig.rig
@@ -145,7 +146,7 @@ def test_a_task_that_lacks_approvals_is_a_warning_and_no_trouble_of_the_hub(
     assert "maintenance" not in [each["kind"] for each in found["problems"]]
 
 
-def test_what_ends_is_said_weeks_before(
+def test_expiry_is_announced_weeks_ahead(
     maintenance_rig: MaintenanceRig, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     rig, now_unix_s = maintenance_rig.rig, SystemClock().now_unix_s()
@@ -172,7 +173,7 @@ def test_what_ends_is_said_weeks_before(
     assert 'collegium_warning{subject="gas"} 0' in metrics
 
 
-def test_the_gas_of_a_round_is_not_underrated() -> None:
+def test_round_gas_is_not_underestimated() -> None:
     measured = json.loads((REPOSITORY / "contracts" / "evm" / "gas.json").read_text())
     assert max(measured.values()) <= expiry_checks.ROUND_GAS
 
@@ -203,7 +204,7 @@ def test_a_flower_key_is_registered_once_when_the_council_has_admitted_its_node(
     assert maintenance_rig.keys == [(ACCOUNT, FLOWER_KEY)]
 
 
-def test_a_dismissed_nodes_flower_key_goes_at_once_also_during_a_round(
+def test_dismissed_nodes_flower_key_is_removed_at_once_even_mid_round(
     maintenance_rig: MaintenanceRig,
 ) -> None:
     rig, (dismissed, other) = maintenance_rig.rig, (each.address for each in NETWORKS[:2])

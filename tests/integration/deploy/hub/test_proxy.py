@@ -1,4 +1,4 @@
-"""The proxy before a real SuperLink: nodes get through, and nobody else's calls do."""
+"""The reverse proxy in front of a real SuperLink: only the calls that nodes need get through."""
 
 import base64
 import os
@@ -53,9 +53,9 @@ NODE_CALLS = frozenset(
     )
 )
 REFUSED = ("/v1/control/", "/v1/runtime/", "/v1/fleet/register-node", "/v1/fleet/unregister-node")
-"""Calls that start programs, read results, or register nodes: for the hub's own machine."""
+"""Calls that start programs, read results or register nodes; allowed only on the hub's machine."""
 NOT_FORWARDED = ("/health", "/docs", "/openapi.json")
-"""The hub's API answers at these addresses, and the SuperLink is not asked."""
+"""Paths that the hub's API serves, so they never reach the SuperLink."""
 REQUEST_BURST, MAX_CHUNKS_PER_NODE = 500, 32
 """As the proxy's file has them."""
 Keys = tuple[ec.EllipticCurvePrivateKey, ec.EllipticCurvePrivateKey]
@@ -70,14 +70,14 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FlowerRig]:
 
 @pytest.fixture(scope="module")
 def outside_client(rig: FlowerRig) -> Iterator[httpx.Client]:
-    """Somebody who reaches the port that nodes dial."""
+    """An external client of the port that nodes connect to."""
     assert rig.tls is not None
     trust = ssl.create_default_context(cafile=rig.tls[0])
     with httpx.Client(base_url=f"https://127.0.0.1:{rig.proxy_port}", verify=trust, timeout=30) as client:
         yield client
 
 
-def test_every_call_of_the_installed_superlink_is_judged_and_treated_so(
+def test_every_superlink_route_is_classified_and_handled_accordingly(
     rig: FlowerRig, outside_client: httpx.Client
 ) -> None:
     calls = {
@@ -110,7 +110,7 @@ def test_every_call_of_the_installed_superlink_is_judged_and_treated_so(
 )
 def test_no_spelling_of_a_path_reaches_the_control_api(rig: FlowerRig, path: str) -> None:
     response = raw_response(rig, f"POST {path} HTTP/1.1\r\nHost: hub\r\nContent-Length: 0\r\n\r\n")
-    # 502: it went to the hub's API, which is not there.
+    # 502 means that it was routed to the hub's API, which is not running.
     assert response.split()[1] in (b"400", b"403", b"502")
 
 
@@ -120,7 +120,7 @@ def test_no_line_break_reaches_the_superlink(rig: FlowerRig) -> None:
         assert raw_response(rig, head).split()[1] == b"403"
 
 
-def test_flwr_is_refused_from_outside_whatever_it_asks_for(rig: FlowerRig, tmp_path: Path) -> None:
+def test_flwr_cli_is_refused_from_outside(rig: FlowerRig, tmp_path: Path) -> None:
     assert rig.tls is not None
     (tmp_path / "config.toml").write_text(
         f'[superlink.hub]\naddress = "127.0.0.1:{rig.proxy_port}"\nroot-certificates = "{rig.tls[0]}"\n'
@@ -155,12 +155,12 @@ def test_flwr_is_refused_from_outside_whatever_it_asks_for(rig: FlowerRig, tmp_p
 
 @pytest.fixture(scope="module")
 def keys(rig: FlowerRig, tmp_path_factory: pytest.TempPathFactory) -> Keys:
-    """Of two nodes that are registered at the SuperLink."""
+    """The keys of two nodes that are registered with the SuperLink."""
     return register(rig, tmp_path_factory.mktemp("one")), register(rig, tmp_path_factory.mktemp("another"))
 
 
 def register(rig: FlowerRig, folder: Path) -> ec.EllipticCurvePrivateKey:
-    """Have the SuperLink let in a new key, as the hub does."""
+    """Register a new key with the SuperLink, as the hub does."""
     key = folder / "key"
     subprocess.run(["ssh-keygen", "-q", "-t", "ecdsa", "-b", "384", "-N", "", "-f", key], check=True)
     subprocess.run(
@@ -176,11 +176,11 @@ def register(rig: FlowerRig, folder: Path) -> ec.EllipticCurvePrivateKey:
 
 
 def identity_header(key: ec.EllipticCurvePrivateKey) -> dict[str, str]:
-    """The header that says whose request it is, and does not prove it."""
+    """Return the header that claims the sender's identity without proving it."""
     return {"flwr-public-key": base64.b64encode(public_key_to_bytes(key.public_key())).decode()}
 
 
-def test_a_request_has_the_size_that_its_call_needs(outside_client: httpx.Client, keys: Keys) -> None:
+def test_request_size_is_limited_per_call(outside_client: httpx.Client, keys: Keys) -> None:
     for name, max_bytes in (("get-fab", 4 << 10), ("push-messages", 16 << 10), ("push-object", 80 << 10)):
         path = f"/v1/fleet/{name}"
         headers = {"Content-Type": PROTOBUF_MEDIA_TYPE} | identity_header(keys[0])
@@ -190,13 +190,13 @@ def test_a_request_has_the_size_that_its_call_needs(outside_client: httpx.Client
 
 @pytest.fixture(scope="module")
 def member(rig: FlowerRig, keys: Keys) -> Iterator[tuple[FleetHttpClient, Node]]:
-    """A registered node's own way to the SuperLink, for whoever holds its key."""
+    """A registered node's connection to the SuperLink, usable by whoever holds its key."""
     with supernode_stub(rig, keys[0]) as client:
         yield client, activate_node(client, keys[0])
 
 
 def supernode_stub(rig: FlowerRig, key: ec.EllipticCurvePrivateKey) -> FleetHttpClient:
-    """What a SuperNode calls the SuperLink with."""
+    """Return the client that a SuperNode uses to call the SuperLink."""
     assert rig.tls is not None
     return FleetHttpClient.from_server_address(
         f"127.0.0.1:{rig.proxy_port}",
@@ -207,12 +207,12 @@ def supernode_stub(rig: FlowerRig, key: ec.EllipticCurvePrivateKey) -> FleetHttp
 
 
 def activate_node(client: FleetHttpClient, key: ec.EllipticCurvePrivateKey) -> Node:
-    """The node as the SuperLink knows it, once it has come."""
+    """Activate the node at the SuperLink and return its identity there."""
     request = ActivateNodeRequest(public_key=public_key_to_bytes(key.public_key()), heartbeat_interval=30)
     return Node(node_id=client.ActivateNode(request).node_id)
 
 
-def test_a_member_announces_answers_in_its_own_name_and_nothing_else(
+def test_member_can_only_push_replies_in_its_own_name(
     member: tuple[FleetHttpClient, Node],
 ) -> None:
     client, node = member
@@ -237,15 +237,13 @@ def test_a_member_announces_answers_in_its_own_name_and_nothing_else(
     assert announce(as_the_hub, plain) == 400
     assert announce(as_another, plain) == 400
     assert announce(own, doubling) == 400
-    # This is an answer; Flower finds nothing in it.
+    # This passes as a reply; Flower then rejects it as empty.
     assert announce(own, plain) == 400
     assert "could not process" in responses[-1]
 
 
-def test_a_node_that_asks_too_often_is_told_so_and_others_at_its_address_are_not(
-    outside_client: httpx.Client, keys: Keys
-) -> None:
-    # The proxy counts a request before it looks whether the call takes its method.
+def test_rate_limit_applies_per_node_and_not_per_address(outside_client: httpx.Client, keys: Keys) -> None:
+    # The proxy counts a request before it checks the HTTP method.
     def status_of(key: ec.EllipticCurvePrivateKey) -> int:
         return outside_client.get("/v1/fleet/get-run", headers=identity_header(key)).status_code
 
@@ -257,10 +255,10 @@ def test_a_node_that_asks_too_often_is_told_so_and_others_at_its_address_are_not
     assert status_of(keys[0]) == 403
 
 
-def test_who_knows_a_nodes_public_key_keeps_it_not_out_from_elsewhere(
+def test_spoofing_a_public_key_from_another_address_does_not_lock_the_node_out(
     rig: FlowerRig, outside_client: httpx.Client, keys: Keys
 ) -> None:
-    """An auditor's token is enough to read it, and the proxy cannot check a signature."""
+    """An auditor's token is enough to read the key, and the proxy cannot verify a signature."""
     assert rig.tls is not None
     trust = ssl.create_default_context(cafile=rig.tls[0])
     elsewhere = httpx.HTTPTransport(verify=trust, local_address="127.0.0.2")
@@ -274,10 +272,10 @@ def test_who_knows_a_nodes_public_key_keeps_it_not_out_from_elsewhere(
             )
 
 
-def test_pieces_that_trickle_keep_no_other_node_at_the_address_out(
+def test_slow_chunks_do_not_block_other_nodes_at_the_same_address(
     rig: FlowerRig, outside_client: httpx.Client, keys: Keys
 ) -> None:
-    """A piece is read whole before the SuperLink can say whose it is."""
+    """A chunk must be read completely before the SuperLink can authenticate it."""
     assert rig.tls is not None
     trust, begun = ssl.create_default_context(cafile=rig.tls[0]), "POST /v1/fleet/push-object HTTP/1.1\r\n"
     begun += f"Host: hub\r\nflwr-public-key: {identity_header(keys[1])['flwr-public-key']}\r\n"
@@ -303,7 +301,7 @@ def test_pieces_that_trickle_keep_no_other_node_at_the_address_out(
         assert response.status_code != 503
 
 
-def test_strangers_keep_no_member_at_their_own_address_out(
+def test_unauthenticated_clients_do_not_block_a_member_at_the_same_address(
     rig: FlowerRig, outside_client: httpx.Client, keys: Keys, member: tuple[FleetHttpClient, Node]
 ) -> None:
     with ExitStack() as open_ones:
@@ -318,7 +316,7 @@ def test_strangers_keep_no_member_at_their_own_address_out(
             assert newly_connected.SendNodeHeartbeat(alive).success
 
 
-def test_who_says_nothing_gives_way_when_there_are_too_many(rig: FlowerRig, tmp_path: Path) -> None:
+def test_idle_connections_are_evicted_when_the_limit_is_reached(rig: FlowerRig, tmp_path: Path) -> None:
     port, limit = free_port(), 64
     settings = replace(rig.proxy_settings, proxy_folder=tmp_path, proxy_listen=f"127.0.0.1:{port}")
     settings.write()
@@ -337,14 +335,14 @@ def test_who_says_nothing_gives_way_when_there_are_too_many(rig: FlowerRig, tmp_
         assert httpx.post(f"https://127.0.0.1:{port}/v1/fleet/get-run", verify=trust).status_code == 401
 
 
-def test_nobody_keeps_a_place_by_one_request_after_the_other(rig: FlowerRig) -> None:
+def test_repeated_requests_cannot_hold_a_connection_slot(rig: FlowerRig) -> None:
     assert rig.tls is not None
     trust = ssl.create_default_context(cafile=rig.tls[0])
     with httpx.Client(base_url=f"https://127.0.0.1:{rig.proxy_port}", verify=trust) as client:
         until(lambda: client.get("/v1/control/").headers["connection"] == "close", 30, "the connection's end")
 
 
-def test_a_superlink_that_starts_again_knows_its_nodes(rig: FlowerRig, keys: Keys) -> None:
+def test_restarted_superlink_remembers_its_nodes(rig: FlowerRig, keys: Keys) -> None:
     rig.kill("superlink")
     rig.start_superlink()
     with supernode_stub(rig, keys[1]) as client:
@@ -361,7 +359,7 @@ def accepts(address: str, port: int) -> bool:
 
 @pytest.fixture(scope="module")
 def received_bodies(rig: FlowerRig) -> Iterator["queue.Queue[bytes]"]:
-    """What an API behind the proxy has got of bodies; it answers with the headers, then with what comes."""
+    """The body bytes received by an API behind the proxy, which echoes the headers and then the body."""
     chunks: queue.Queue[bytes] = queue.Queue()
 
     async def api(scope: Any, receive: Any, send: Any) -> None:
@@ -385,10 +383,10 @@ def received_bodies(rig: FlowerRig) -> Iterator["queue.Queue[bytes]"]:
     thread.join(30)
 
 
-def test_the_api_gets_what_comes_as_it_comes_and_answers_so(
+def test_requests_and_responses_are_streamed_unbuffered(
     outside_client: httpx.Client, received_bodies: "queue.Queue[bytes]"
 ) -> None:
-    """Streams of events, and uploads that are continued where they broke off."""
+    """Event streams and resumable uploads depend on this."""
     goes_on = threading.Event()
 
     def body() -> Iterator[bytes]:
@@ -409,21 +407,21 @@ def test_the_api_gets_what_comes_as_it_comes_and_answers_so(
     assert "192.0.2.1" not in headers
 
 
-def test_the_api_gets_no_large_headers_and_no_large_bodies(
+def test_large_headers_and_bodies_do_not_reach_the_api(
     outside_client: httpx.Client, received_bodies: "queue.Queue[bytes]"
 ) -> None:
     assert outside_client.get("/v1/tasks", headers={"X-Long": "x" * 9_000}).status_code == 400
     assert outside_client.post("/v1/tasks", content=bytes((1 << 20) + 1)).status_code == 413
 
 
-def test_without_nginx_one_is_told_what_to_install(rig: FlowerRig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_nginx_error_says_what_to_install(rig: FlowerRig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shutil.which", lambda *_, **__: None)
     with pytest.raises(CommandError, match="apt-get install nginx-light"):
         rig.proxy_settings.command()
 
 
 def raw_response(rig: FlowerRig, request: str) -> bytes:
-    """What the proxy answers to a request that no client would write."""
+    """Send a raw, malformed request and return the proxy's response."""
     assert rig.tls is not None
     trust = ssl.create_default_context(cafile=rig.tls[0])
     with (

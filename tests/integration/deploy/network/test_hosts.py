@@ -1,4 +1,4 @@
-"""The hosts themselves: apart from the machine, reachable by address, and silent when they are cut off."""
+"""Simulated hosts: isolated from the machine, reachable by address and silent when partitioned."""
 
 import os
 import signal
@@ -19,9 +19,9 @@ pytestmark = pytest.mark.usefixtures("namespaces")
 PORT = 7000
 DEADLINE_S = 20.0
 SILENCE_S = 0.3
-"""What arrives between two hosts of one machine arrives sooner."""
+"""Longer than any delivery between two hosts on one machine takes."""
 
-# Makes hosts, starts a process on one of them, says both ids, and waits to be killed.
+# Creates hosts, starts a process on one of them, prints both pids and waits to be killed.
 HOST_CREATOR = """
 import subprocess, sys, time
 from tests.support.network_hosts import NetworkHosts
@@ -59,9 +59,9 @@ def test_each_host_has_its_own_address() -> None:
         assert address == hosts["right"].address != hosts["left"].address
 
 
-def test_nothing_of_the_machine_is_within_reach() -> None:
+def test_hosts_cannot_reach_the_machine() -> None:
     with NetworkHosts.create("left", "right") as hosts, listening(hosts["left"]) as listener:
-        # A machine's own network may have an answer for any address; this host hears nothing of it.
+        # The machine's own network may accept any address; the host must not see that network.
         with suppress(OSError), socket.create_connection(listener.getsockname(), SILENCE_S):
             pass
         listener.settimeout(SILENCE_S)
@@ -75,8 +75,8 @@ def test_nothing_of_the_machine_is_within_reach() -> None:
             socket.create_connection(here.getsockname(), DEADLINE_S)
 
 
-def test_a_host_that_is_cut_off_is_silent_and_comes_back() -> None:
-    """No connection is reset, and what was said meanwhile arrives afterwards; the others notice nothing."""
+def test_partitioned_host_is_silent_and_recovers() -> None:
+    """No connection is reset, data sent meanwhile arrives afterwards, and other hosts are unaffected."""
     with NetworkHosts.create("left", "right", "other") as hosts, listening(hosts["left"]) as listener:
         with connect(hosts["right"], hosts["left"]) as caller:
             answerer, _ = listener.accept()
@@ -102,7 +102,7 @@ def test_a_host_that_is_cut_off_is_silent_and_comes_back() -> None:
         connect(hosts["right"], hosts["left"]).close()
 
 
-def test_a_cut_and_a_healing_may_be_repeated() -> None:
+def test_partitioning_and_healing_can_be_repeated() -> None:
     with NetworkHosts.create("left", "right") as hosts, listening(hosts["left"]):
         hosts.cut("left")
         hosts.cut("left")
@@ -111,7 +111,7 @@ def test_a_cut_and_a_healing_may_be_repeated() -> None:
         connect(hosts["right"], hosts["left"]).close()
 
 
-def test_what_is_started_on_a_host_is_there() -> None:
+def test_process_started_on_a_host_runs_in_its_namespace() -> None:
     machine = read_namespace("thread-self")
     with NetworkHosts.create("left", "right") as hosts:
         with hosts["left"].entered():
@@ -123,7 +123,7 @@ def test_what_is_started_on_a_host_is_there() -> None:
     assert read_namespace("thread-self") == machine
 
 
-def test_killed_hosts_leave_only_what_runs_on_them() -> None:
+def test_killed_hosts_leave_only_their_running_processes() -> None:
     with subprocess.Popen([sys.executable, "-c", HOST_CREATOR], stdout=subprocess.PIPE) as maker:
         assert maker.stdout is not None
         child = int(maker.stdout.readline())

@@ -1,4 +1,4 @@
-"""Grants: what a drawn node may fetch and store, however often it is given one."""
+"""Artifact grants: what a drawn node may download and upload, however many grants it gets."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -28,7 +28,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 def grant(rig: Rig, node: str, round_path: str = ROUND) -> dict[str, str]:
-    """The headers of a node that has just been given one."""
+    """Issue a grant to a node and return its request headers."""
     response = rig.coordinator.post(f"{round_path}/grants", json={"node": node})
     assert (response.status_code, response.headers["Cache-Control"]) == (201, "no-store"), response.text
     return {"Authorization": f"Bearer {response.json()['secret']}"}
@@ -60,17 +60,17 @@ def test_a_proposer_stores_its_adapter_and_no_rival_reads_it_before_the_opening(
     assert get(rig, grants[other], adapter).content == adapter
 
 
-def test_a_grant_is_for_files_alone(rig: Rig) -> None:
+def test_grant_is_valid_only_for_artifacts(rig: Rig) -> None:
     headers = grant(rig, rig.get(ROUND)["proposers"][0])
     for method, path in (("GET", ROUND), ("POST", "/v1/tokens"), ("POST", f"{ROUND}/grants")):
         assert status_and_code(rig.anonymous.request(method, path, headers=headers)) == (403, "not_allowed")
 
 
-def test_who_does_not_propose_stores_nothing(rig: Rig) -> None:
+def test_non_proposer_cannot_upload(rig: Rig) -> None:
     state = rig.get(ROUND)
     voter = next(node for node in state["voters"] if node not in state["proposers"])
     assert status_and_code(put(rig, grant(rig, voter), b"data")) == (403, "no_grant")
-    # Nor does a proposer's operator with another token.
+    # A proposer's operator cannot upload with another token either.
     grant(rig, state["proposers"][0])
     assert status_and_code(put(rig, dict(rig.operator(state["proposers"][0]).headers), b"data")) == (
         403,
@@ -78,7 +78,7 @@ def test_who_does_not_propose_stores_nothing(rig: Rig) -> None:
     )
 
 
-def test_new_grants_give_no_more_room_in_a_round(rig: Rig) -> None:
+def test_new_grants_do_not_raise_the_round_quota(rig: Rig) -> None:
     node = rig.get(ROUND)["proposers"][0]
     files = [f"file {number}".encode() for number in range(MAX_FILES + 1)]
     first = grant(rig, node)
@@ -91,7 +91,7 @@ def test_new_grants_give_no_more_room_in_a_round(rig: Rig) -> None:
     assert put(rig, grant(rig, proposers[0], "/v1/tasks/1/rounds/2"), files[-1]).status_code == 201
 
 
-def test_a_file_says_its_size_and_is_no_larger_than_the_tasks_files(rig: Rig) -> None:
+def test_upload_must_state_its_size_and_fit_the_task_limit(rig: Rig) -> None:
     headers = grant(rig, rig.get(ROUND)["proposers"][0])
     path = f"/v1/artifacts/{sha256_digest(b'x')}"
     chunk = headers | {"Content-Range": f"bytes 0-0/{MAX_REPORT_BYTES + 1}"}
@@ -114,7 +114,7 @@ def test_grants_are_for_drawn_nodes_of_open_rounds(rig: Rig) -> None:
     assert request_grant(node) == (409, "wrong_phase")
 
 
-def test_a_thief_among_its_operators_does_not_keep_a_node_from_storing(
+def test_stolen_operator_token_cannot_block_the_nodes_uploads(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(MAX_CHANGES, "operator", 2)

@@ -1,4 +1,4 @@
-"""An upload whose process is killed, at every step: nothing is lost, seen half, or in the way of the next."""
+"""Uploads killed at every step: nothing is lost, partly visible or blocking the next upload."""
 
 import os
 import signal
@@ -38,24 +38,24 @@ DIGEST = sha256_digest(DATA)
 UPLOADER = Principal("coordinator", "coordinator", 1 << 40)
 RETENTION_S = 30 * 24 * 3600
 STEPS = ("os.fsync", "os.replace", "os.utime", "tempfile.mkstemp")
-"""Calls of the store that a process may not come back from, beside its writes and the commits."""
+"""Store calls at which the process may be killed, in addition to its writes and commits."""
 
 
 @dataclass
 class StepKiller:
-    """Counts what a process did, and kills it, as the kernel would, at a step."""
+    """Counts a process's steps and kills it abruptly at a chosen one."""
 
     killed_at: int | None = None
     count: int = 0
 
     def step(self) -> None:
-        """One step."""
+        """Count one step."""
         self.count += 1
         if self.count == self.killed_at:
             os.kill(os.getpid(), signal.SIGKILL)
 
     def around(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        """A function before and after which the process may die."""
+        """Wrap a function so that the process may be killed before and after it."""
 
         @wraps(function)
         def stepped(*arguments: Any, **options: Any) -> Any:
@@ -69,7 +69,7 @@ class StepKiller:
 
 @dataclass(frozen=True)
 class KillableDatabase:
-    """Records whose process may die before and after a commit."""
+    """A database whose process may be killed before and after a commit."""
 
     database: Database
     steps: StepKiller
@@ -96,7 +96,7 @@ class Hub:
         self.store = FolderArtifactStore(self.folder, 1 << 20)
 
     def upload(self, database: Database, is_chunked: bool) -> None:
-        """What the API does with an upload."""
+        """Handle an upload as the API does."""
         grants = Grants(database, self.store, TokenService(database, self.clock))
         service = ArtifactService(
             AuditedDatabase(database, self.clock), self.store, grants, self.clock, 1 << 40
@@ -119,7 +119,7 @@ class Hub:
                 at = service.append(DIGEST, UPLOADER, chunk, iter((DATA[at:until],))).offset_bytes
 
     def upload_in_a_process(self, is_chunked: bool, killed_at: int | None) -> int | None:
-        """Upload in a process of its own; how many steps it took, None when it was killed."""
+        """Upload in a child process; return the number of steps, or None if it was killed."""
         reading, writing = os.pipe()
         child = os.fork()
         if child == 0:
@@ -142,21 +142,21 @@ class Hub:
         return int(output) if output else None
 
     def rows(self) -> int:
-        """How many rows of the log tell of the artifact."""
+        """Count the audit log rows about the artifact."""
         with self.database.read() as unit:
             return sum(
                 row.body_digest == logged_digest(DIGEST) for row in unit[AuditRepository].rows(1, 1000)
             )
 
     def stored(self) -> bytes | None:
-        """What a reader gets."""
+        """Return the artifact as a reader sees it."""
         try:
             return self.store.read(DIGEST, 1 << 20)
         except NotFoundError:
             return None
 
     def sweep(self, later_s: int) -> None:
-        """What the worker's retention does at a later time."""
+        """Run the worker's retention sweep at a later time."""
         now_unix_s = self.clock.unix_s + later_s
         with self.database.write() as unit:
             block = Block(1, DIGEST, DIGEST, now_unix_s)
@@ -164,7 +164,7 @@ class Hub:
         RetentionService(self.database, self.store, ClockDouble(now_unix_s), RETENTION_S).sweep()
 
     def files(self) -> list[Path]:
-        """Everything that is in the store's folder."""
+        """List all files in the store's folder."""
         return [file for file in self.folder.rglob("*") if file.is_file()]
 
 
@@ -184,7 +184,7 @@ def make_hub(tmp_path: Path, databases: Databases) -> Iterator[Callable[[], Hub]
 
 
 @pytest.mark.parametrize("is_chunked", [False, True])
-def test_a_killed_upload_can_be_sent_again_and_leaves_nothing(
+def test_killed_upload_can_be_retried_and_leaves_nothing(
     make_hub: Callable[[], Hub], is_chunked: bool
 ) -> None:
     hub = make_hub()
@@ -199,12 +199,12 @@ def test_a_killed_upload_can_be_sent_again_and_leaves_nothing(
         seen.add((hub.stored(), hub.rows()))
         assert (hub.stored(), hub.rows()) in ((None, 0), (DATA, 0), (DATA, 1)), step
         assert hub.store.usage().artifacts == (hub.stored() is not None)
-        # Whoever was told nothing asks again, and what is there is there once.
+        # A client that got no response retries, and the artifact is stored once.
         hub.upload(hub.database, is_chunked)
         assert (hub.stored(), hub.rows()) == (DATA, 1), step
         hub.upload(hub.database, is_chunked)
         assert hub.rows() == 1, "the same again changes nothing"
-        # What the dead process left stays while its upload could still go on, and goes then.
+        # The dead process's files stay while its upload could still resume, and are removed afterwards.
         left = len(hub.files())
         hub.sweep(PARTIAL_UPLOAD_RETENTION_S - 60)
         assert len(hub.files()) == left
@@ -216,9 +216,7 @@ def test_a_killed_upload_can_be_sent_again_and_leaves_nothing(
 
 
 @pytest.mark.parametrize("is_chunked", [False, True])
-def test_a_killed_upload_that_nobody_sends_again_is_removed(
-    make_hub: Callable[[], Hub], is_chunked: bool
-) -> None:
+def test_abandoned_killed_upload_is_removed(make_hub: Callable[[], Hub], is_chunked: bool) -> None:
     steps = make_hub().upload_in_a_process(is_chunked, None)
     assert steps is not None
     for step in range(1, steps + 1, 2):

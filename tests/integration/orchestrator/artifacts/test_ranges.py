@@ -1,4 +1,4 @@
-"""Artifacts over HTTP in parts: ranges of downloads, pieces of uploads, a full store."""
+"""Partial artifact transfers over HTTP: range downloads, chunked uploads and a full store."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -44,7 +44,7 @@ def status_and_code(response: Response) -> tuple[int, str]:
         ("bytes=-99999", 0, SIZE),
     ],
 )
-def test_a_range(rig: Rig, range_header: str, start: int, stop: int) -> None:
+def test_range_download(rig: Rig, range_header: str, start: int, stop: int) -> None:
     rig.put(DATA)
     response = rig.coordinator.get(PATH, headers={"Range": range_header})
     assert (response.status_code, response.content) == (206, DATA[start:stop])
@@ -53,7 +53,7 @@ def test_a_range(rig: Rig, range_header: str, start: int, stop: int) -> None:
 
 
 @pytest.mark.parametrize("range_header", [f"bytes={SIZE}-", "bytes=99999-999999", "bytes=-0"])
-def test_a_range_that_holds_nothing(rig: Rig, range_header: str) -> None:
+def test_unsatisfiable_range_is_rejected(rig: Rig, range_header: str) -> None:
     rig.put(DATA)
     response = rig.coordinator.get(PATH, headers={"Range": range_header})
     assert status_and_code(response) == (416, "range_not_satisfiable")
@@ -64,20 +64,20 @@ def test_a_range_that_holds_nothing(rig: Rig, range_header: str) -> None:
     "range_header",
     ["bytes=", "bytes=-", "bytes=5-4", "bytes=a-b", "items=0-1", "bytes=0-1,3-4", "bytes=" + "9" * 40 + "-"],
 )
-def test_what_is_no_range_is_ignored(rig: Rig, range_header: str) -> None:
+def test_malformed_range_is_ignored(rig: Rig, range_header: str) -> None:
     rig.put(DATA)
     response = rig.coordinator.get(PATH, headers={"Range": range_header})
     assert (response.status_code, response.content) == (200, DATA)
 
 
-def test_a_range_of_another_version_is_the_whole(rig: Rig) -> None:
+def test_range_of_another_version_returns_the_whole_artifact(rig: Rig) -> None:
     rig.put(DATA)
     headers = {"Range": "bytes=0-0", "If-Range": f'"{DIGEST}"'}
     assert rig.coordinator.get(PATH, headers=headers).status_code == 206
     assert rig.coordinator.get(PATH, headers=headers | {"If-Range": '"other"'}).status_code == 200
 
 
-def test_looking_costs_no_bytes(rig: Rig) -> None:
+def test_head_and_conditional_requests_send_no_body(rig: Rig) -> None:
     assert rig.coordinator.head(PATH).status_code == 404
     rig.put(DATA)
     found = rig.coordinator.head(PATH)
@@ -101,7 +101,7 @@ def get_progress(rig: Rig) -> Response:
     return rig.coordinator.put(PATH, headers={"Content-Range": f"bytes */{SIZE}"})
 
 
-def test_an_upload_in_pieces(rig: Rig) -> None:
+def test_chunked_upload(rig: Rig) -> None:
     assert (get_progress(rig).status_code, get_progress(rig).headers["upload-offset"]) == (202, "0")
     first = send(rig, 0, 1_000)
     assert (first.status_code, first.headers["upload-offset"]) == (202, "1000")
@@ -116,7 +116,7 @@ def test_an_upload_in_pieces(rig: Rig) -> None:
     assert get_progress(rig).json()["complete"] is True
 
 
-def test_an_upload_goes_on_in_another_process(rig: Rig, tmp_path: Path) -> None:
+def test_upload_resumes_in_another_process(rig: Rig, tmp_path: Path) -> None:
     send(rig, 0, 1_000)
     rig.app.state.services = create_app(
         rig.database, FolderArtifactStore(tmp_path / "artifacts", ARTIFACT_LIMIT_BYTES), DEPLOYMENT, rig.clock
@@ -124,7 +124,7 @@ def test_an_upload_goes_on_in_another_process(rig: Rig, tmp_path: Path) -> None:
     assert send(rig, 1_000, SIZE).status_code == 201
 
 
-def test_pieces_of_other_bytes_are_refused_at_the_end_and_forgotten(rig: Rig) -> None:
+def test_chunks_with_wrong_digest_are_rejected_at_the_end_and_discarded(rig: Rig) -> None:
     assert send(rig, 0, 1_000, b"\0" * SIZE).status_code == 202
     assert status_and_code(send(rig, 1_000, SIZE)) == (422, "digest_mismatch")
     assert get_progress(rig).headers["upload-offset"] == "0"
@@ -143,27 +143,27 @@ def test_pieces_of_other_bytes_are_refused_at_the_end_and_forgotten(rig: Rig) ->
         "bytes 0-4/" + "9" * 30,
     ],
 )
-def test_content_ranges_that_are_none(rig: Rig, header: str) -> None:
+def test_malformed_content_range_is_rejected(rig: Rig, header: str) -> None:
     response = rig.coordinator.put(PATH, content=b"01234", headers={"Content-Range": header})
     assert status_and_code(response) == (422, "invalid_content_range")
 
 
-def test_a_body_of_another_length_than_its_range(rig: Rig) -> None:
+def test_body_length_must_match_content_range(rig: Rig) -> None:
     for header in ("bytes 0-3/10", "bytes 0-5/10", "bytes */10"):
         response = rig.coordinator.put(PATH, content=b"01234", headers={"Content-Range": header})
         assert status_and_code(response) == (422, "wrong_chunk_length")
-        # Without a Content-Length the store counts.
+        # Without a Content-Length, the store counts the bytes.
         chunked = rig.coordinator.put(PATH, content=iter([b"01234"]), headers={"Content-Range": header})
         assert chunked.status_code in (202, 422), chunked.text
     assert int(get_progress(rig).headers["upload-offset"]) <= 5
 
 
-def test_what_is_too_large_is_refused_at_its_first_piece(rig: Rig) -> None:
+def test_oversized_upload_is_rejected_at_its_first_chunk(rig: Rig) -> None:
     headers = {"Content-Range": f"bytes 0-4/{ARTIFACT_LIMIT_BYTES + 1}"}
     assert status_and_code(rig.coordinator.put(PATH, content=b"01234", headers=headers)) == (413, "too_large")
 
 
-def test_a_full_store_says_so_and_keeps_nothing_of_it(rig: Rig, tmp_path: Path) -> None:
+def test_full_store_rejects_the_upload_and_keeps_nothing(rig: Rig, tmp_path: Path) -> None:
     folder = tmp_path / "small"
     store = FolderArtifactStore(folder, ARTIFACT_LIMIT_BYTES, quota_bytes=SIZE - 1)
     rig.app.state.services = create_app(rig.database, store, DEPLOYMENT, rig.clock).state.services

@@ -1,4 +1,4 @@
-"""One behaviour for every artifact store: the folder, and a bucket of a real S3 server."""
+"""Contract tests for the artifact stores: a folder, and a bucket on a real S3 server."""
 
 import os
 import resource
@@ -53,7 +53,7 @@ def in_chunks(data: bytes, chunk_bytes: int) -> Iterator[bytes]:
 
 
 @pytest.mark.parametrize("chunk_bytes", [7_777, LIMIT_BYTES])
-def test_what_is_put_can_be_read(store: ArtifactStore, chunk_bytes: int) -> None:
+def test_stored_artifact_can_be_read(store: ArtifactStore, chunk_bytes: int) -> None:
     digest = sha256_digest(DATA)
     assert store.put(digest, in_chunks(DATA, chunk_bytes)) is True
     assert store.size_bytes(digest) == len(DATA)
@@ -74,7 +74,7 @@ def test_empty_artifact(store: ArtifactStore) -> None:
     assert store.read(digest, 0) == b""
 
 
-def test_other_bytes_than_the_digest_are_refused(store: ArtifactStore) -> None:
+def test_digest_mismatch_is_rejected(store: ArtifactStore) -> None:
     digest = sha256_digest(DATA)
     with pytest.raises(DigestMismatchError):
         store.put(digest, [DATA[:-1]])
@@ -93,7 +93,7 @@ def test_wrong_bytes_do_not_replace_right_ones(store: ArtifactStore) -> None:
 @pytest.mark.parametrize(
     "name", ["", "..", "../../etc/passwd", "0x12", "0x" + "AB" * 32, "0x" + "/" * 64, "\0" * 66]
 )
-def test_names_that_are_no_digests_are_refused(store: ArtifactStore, name: str) -> None:
+def test_names_that_are_not_digests_are_rejected(store: ArtifactStore, name: str) -> None:
     with pytest.raises(DigestMismatchError):
         store.put(name, [DATA])
     for ask in (store.size_bytes, store.chunks, lambda digest: store.read(digest, 1)):
@@ -101,7 +101,7 @@ def test_names_that_are_no_digests_are_refused(store: ArtifactStore, name: str) 
             ask(name)
 
 
-def test_larger_than_the_limit_is_refused_before_it_is_all_read(store: ArtifactStore) -> None:
+def test_oversized_artifact_is_rejected_before_it_is_fully_read(store: ArtifactStore) -> None:
     read_bytes = 0
 
     def endless() -> Iterator[bytes]:
@@ -117,7 +117,7 @@ def test_larger_than_the_limit_is_refused_before_it_is_all_read(store: ArtifactS
         store.size_bytes(sha256_digest(b"x"))
 
 
-def test_reading_more_than_asked_for_is_refused(store: ArtifactStore) -> None:
+def test_read_over_the_size_limit_is_rejected(store: ArtifactStore) -> None:
     digest = sha256_digest(DATA)
     store.put(digest, [DATA])
     with pytest.raises(TooLargeError):
@@ -137,12 +137,12 @@ def test_an_interrupted_upload_leaves_nothing(store: ArtifactStore) -> None:
         store.size_bytes(digest)
 
 
-def test_missing_is_said_before_the_first_chunk(store: ArtifactStore) -> None:
+def test_missing_artifact_raises_before_the_first_chunk(store: ArtifactStore) -> None:
     with pytest.raises(NotFoundError):
         store.chunks(sha256_digest(DATA))
 
 
-def test_many_put_the_same_at_once(store: ArtifactStore) -> None:
+def test_concurrent_puts_of_the_same_artifact(store: ArtifactStore) -> None:
     digest = sha256_digest(DATA)
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(lambda _: store.put(digest, in_chunks(DATA, 10_000)), range(16)))
@@ -159,13 +159,13 @@ def test_the_folder_holds_finished_files_only(tmp_path: Path) -> None:
     assert files == [Path(digest[2:4]) / digest[2:]]
 
 
-# --- ranges and pieces
+# --- ranges and chunks
 
 
 @pytest.mark.parametrize(
     ("start", "stop"), [(0, 0), (0, 1), (5, 5), (255, 300_000), (511_999, None), (7, 10**9)]
 )
-def test_a_part_can_be_read(store: ArtifactStore, start: int, stop: int | None) -> None:
+def test_range_can_be_read(store: ArtifactStore, start: int, stop: int | None) -> None:
     digest = sha256_digest(DATA)
     store.put(digest, [DATA])
     assert b"".join(store.chunks(digest, start, stop)) == DATA[start:stop]
@@ -182,7 +182,7 @@ def get_progress(store: ArtifactStore, uploader: str = "a") -> UploadProgress:
     return store.append(sha256_digest(DATA), uploader, UploadRange(None, len(DATA), len(DATA)), [])
 
 
-def test_pieces_become_an_artifact(store: ArtifactStore) -> None:
+def test_chunks_are_assembled_into_an_artifact(store: ArtifactStore) -> None:
     digest = sha256_digest(DATA)
     assert get_progress(store) == UploadProgress(0, is_complete=False)
     assert send(store, 0, 1) == UploadProgress(1, is_complete=False)
@@ -195,7 +195,7 @@ def test_pieces_become_an_artifact(store: ArtifactStore) -> None:
     assert send(store, 0, 1) == get_progress(store) == UploadProgress(len(DATA), is_complete=True)
 
 
-def test_an_empty_artifact_has_no_pieces(store: ArtifactStore) -> None:
+def test_empty_artifact_has_no_chunks(store: ArtifactStore) -> None:
     digest = sha256_digest(b"")
     assert store.append(digest, "a", UploadRange(None, 0, 0), []) == UploadProgress(
         0, is_complete=True, is_new=True
@@ -203,7 +203,7 @@ def test_an_empty_artifact_has_no_pieces(store: ArtifactStore) -> None:
     assert store.read(digest, 0) == b""
 
 
-def test_a_broken_piece_is_kept_and_gone_on_with(store: ArtifactStore) -> None:
+def test_interrupted_chunk_is_kept_and_resumed(store: ArtifactStore) -> None:
     def broken() -> Iterator[bytes]:
         yield DATA[:1_000]
         raise ConnectionError("gone")
@@ -225,7 +225,7 @@ def test_uploaders_do_not_disturb_one_another(store: ArtifactStore) -> None:
     assert send(store, 2_000, len(DATA), "alice").is_complete
 
 
-def test_wrong_pieces_are_noticed_and_forgotten(store: ArtifactStore) -> None:
+def test_wrong_chunks_are_detected_and_discarded(store: ArtifactStore) -> None:
     send(store, 0, 1_000, data=b"\0" * len(DATA))
     with pytest.raises(DigestMismatchError):
         send(store, 1_000, len(DATA))
@@ -239,7 +239,7 @@ def test_wrong_pieces_are_noticed_and_forgotten(store: ArtifactStore) -> None:
         store.append("../../x", "a", UploadRange(0, 1, 1), [b"x"])
 
 
-def test_what_was_not_put_for_long_can_be_listed_and_removed(store: ArtifactStore) -> None:
+def test_stale_artifacts_can_be_listed_and_removed(store: ArtifactStore) -> None:
     digest = sha256_digest(DATA)
     store.put(digest, [DATA])
     assert list(store.list_unused_since(NOW - 1_000)) == []
@@ -259,14 +259,14 @@ def test_what_was_not_put_for_long_can_be_listed_and_removed(store: ArtifactStor
     assert store.append(digest, "a", how_far, []).offset_bytes == 0
 
 
-# --- the folder alone
+# --- folder store only
 
 
 def files_in(folder: Path) -> list[Path]:
     return [file for file in folder.rglob("*") if file.is_file()]
 
 
-def test_one_piece_of_an_upload_at_a_time(tmp_path: Path) -> None:
+def test_upload_accepts_one_chunk_at_a_time(tmp_path: Path) -> None:
     store, begun, go_on = FolderArtifactStore(tmp_path, LIMIT_BYTES), Event(), Event()
 
     def slow() -> Iterator[bytes]:
@@ -327,7 +327,7 @@ def test_the_disk_keeps_its_reserve(tmp_path: Path) -> None:
 
 @contextmanager
 def limit_file_size(size_bytes: int) -> Iterator[None]:
-    """The kernel refuses to write more into one file, as a full disk does."""
+    """Make the kernel reject writes beyond a file size, as a full disk does."""
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size_bytes, before[1]))
     try:
@@ -336,7 +336,7 @@ def limit_file_size(size_bytes: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, before)
 
 
-def test_a_disk_that_takes_no_more_is_full_and_nothing_is_left(tmp_path: Path) -> None:
+def test_write_failure_is_reported_as_full_and_leaves_nothing(tmp_path: Path) -> None:
     store = FolderArtifactStore(tmp_path, LIMIT_BYTES)
     with limit_file_size(300_000):
         with pytest.raises(StorageFullError):
@@ -349,7 +349,7 @@ def test_a_disk_that_takes_no_more_is_full_and_nothing_is_left(tmp_path: Path) -
     assert send(store, 0, len(DATA)).is_complete
 
 
-def test_an_artifact_that_is_put_while_it_is_removed_stays(tmp_path: Path) -> None:
+def test_artifact_put_during_its_removal_is_kept(tmp_path: Path) -> None:
     store, digest = FolderArtifactStore(tmp_path, LIMIT_BYTES), sha256_digest(DATA)
     store.put(digest, [DATA])
     (file,) = files_in(tmp_path)
@@ -361,10 +361,10 @@ def test_an_artifact_that_is_put_while_it_is_removed_stays(tmp_path: Path) -> No
     assert files_in(tmp_path) == [file]
 
 
-# --- the bucket alone
+# --- bucket store only
 
 
-def test_another_machine_goes_on_with_an_upload(s3: S3Server, tmp_path: Path) -> None:
+def test_upload_resumes_on_another_machine(s3: S3Server, tmp_path: Path) -> None:
     url = s3.new_bucket()
     one, other = (s3.store(url, Space(tmp_path / name, LIMIT_BYTES)) for name in ("one", "other"))
     send(one, 0, 1_000)
@@ -375,7 +375,7 @@ def test_another_machine_goes_on_with_an_upload(s3: S3Server, tmp_path: Path) ->
     assert [key.partition("/")[0] for key in s3.keys(url)] == ["stored", "wanted"]
 
 
-def test_what_was_copied_into_the_bucket_is_listed_for_a_backup(s3: S3Server, tmp_path: Path) -> None:
+def test_objects_copied_into_the_bucket_are_listed_for_backup(s3: S3Server, tmp_path: Path) -> None:
     store, digest = s3.store(s3.new_bucket(), Space(tmp_path, LIMIT_BYTES)), sha256_digest(DATA)
     store._call("put_object", Key=f"stored/{digest}", Body=DATA)
     assert (list(store.list_unused_since(NOW - 1_000)), list(store.list_unused_since(LATER))) == (
@@ -386,7 +386,7 @@ def test_what_was_copied_into_the_bucket_is_listed_for_a_backup(s3: S3Server, tm
 
 
 @pytest.mark.parametrize("is_killed", [False, True], ids=["put meanwhile", "killed meanwhile"])
-def test_what_is_set_aside_comes_back(
+def test_artifact_set_aside_for_removal_is_restored(
     s3: S3Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_killed: bool
 ) -> None:
     store, digest = s3.store(s3.new_bucket(), Space(tmp_path, LIMIT_BYTES)), sha256_digest(DATA)
@@ -410,7 +410,7 @@ def test_what_is_set_aside_comes_back(
 @pytest.mark.parametrize(
     ("fault", "remedy"), [("bucket", "make the bucket"), ("key", "give the hub a key"), ("server", "look at")]
 )
-def test_a_bucket_that_does_not_work_is_no_missing_artifact(
+def test_bucket_failure_is_not_reported_as_a_missing_artifact(
     s3: S3Server, tmp_path: Path, fault: str, remedy: str
 ) -> None:
     urls = {"bucket": f"{s3.url}/no-such", "server": f"http://127.0.0.1:{free_ports(1)[0]}/any"}

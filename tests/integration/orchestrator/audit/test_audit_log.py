@@ -1,4 +1,4 @@
-"""The audit log: what is in it, what never is, and that it is one chain whoever writes."""
+"""The audit log: what it records, what it never records, and one hash chain across writers."""
 
 import hashlib
 import json
@@ -50,7 +50,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 def read_log(rig: Rig) -> list[dict[str, Any]]:
-    """The whole log, as the API gives it."""
+    """Return the whole audit log from the API."""
     items: list[dict[str, Any]] = []
     query = "limit=200"
     while True:
@@ -71,7 +71,7 @@ def assert_is_one_chain(items: list[dict[str, Any]]) -> None:
         previous = row
 
 
-def test_a_whole_round_leaves_a_row_for_every_change_and_none_for_reading(rig: Rig) -> None:
+def test_round_logs_every_change_and_no_reads(rig: Rig) -> None:
     rig.start_task()
     state = rig.play_round()
     items = read_log(rig)
@@ -101,7 +101,7 @@ def test_a_whole_round_leaves_a_row_for_every_change_and_none_for_reading(rig: R
     assert read_log(rig) == items
 
 
-def test_the_same_again_changes_nothing_and_leaves_no_row(rig: Rig) -> None:
+def test_repeated_request_changes_nothing_and_logs_nothing(rig: Rig) -> None:
     rig.execute_admission(0)
     before = read_log(rig)
     rig.execute_admission(0)
@@ -113,7 +113,7 @@ def test_the_same_again_changes_nothing_and_leaves_no_row(rig: Rig) -> None:
     assert read_log(rig) == after
 
 
-def test_a_row_says_who_what_and_under_which_id(rig: Rig) -> None:
+def test_row_records_principal_operation_and_correlation_id(rig: Rig) -> None:
     network = NETWORKS[0]
     body = json.dumps(
         {"node": network.address, "signer": network.address, "group": 1, "name": network.name}
@@ -160,7 +160,7 @@ def test_refusals_are_recorded_with_their_reason(rig: Rig) -> None:
         ("admin", "admit_node", "too_large"),
     ]
     assert {item["outcome"] for item in items} == {"refused"}
-    # What a stranger says the request is about is not looked at; what the path says is.
+    # For an unauthenticated client, the subject comes from the path and never from the body.
     assert (items[0]["task"], items[0]["round"], items[0]["node"]) == (1, 1, None)
     assert items[2]["node"] == node.address
 
@@ -174,7 +174,7 @@ def test_reading_and_unknown_paths_leave_no_rows(rig: Rig) -> None:
     assert read_log(rig) == []
 
 
-def test_signing_in_and_out_and_failing_to(rig: Rig) -> None:
+def test_sign_in_sign_out_and_failed_sign_in_are_logged(rig: Rig) -> None:
     token = rig.admin.headers["Authorization"].removeprefix("Bearer ")
     browser, origin = rig.anonymous, {"Origin": "http://testserver"}
     browser.post("/login", data={"token": "collegium_wrong"}, headers=origin)
@@ -195,14 +195,14 @@ def test_signing_in_and_out_and_failing_to(rig: Rig) -> None:
         ("admin", "create_ticket", None),
         ("admin", "sign_in_by_link", None),
     ]
-    # Neither the secrets nor digests that a guess could be tried against.
+    # The log holds neither secrets nor digests that guesses could be tested against.
     assert {item["body_digest"] for item in read_log(rig)} == {None}
     text = json.dumps(read_log(rig))
     assert token not in text
     assert link.partition("ticket=")[2] not in text
 
 
-def test_only_auditors_and_admins_read_it_and_they_can_search(rig: Rig) -> None:
+def test_only_auditors_and_admins_can_read_and_search_the_log(rig: Rig) -> None:
     rig.draft_admission(0)
     rig.draft_admission(1)
     rig.auditor.post("/v1/nodes", json={})
@@ -222,7 +222,7 @@ def test_only_auditors_and_admins_read_it_and_they_can_search(rig: Rig) -> None:
         assert [item["number"] for item in rig.get(f"/v1/audit?{query}")["items"]] == numbers
     for query in ("limit=0", "limit=201", "cursor=1", "outcome=other", "node=0x12", "principal="):
         assert rig.admin.get(f"/v1/audit?{query}").status_code == 422
-    # Whoever may not read something and tries is in the log, which says what.
+    # A forbidden read is logged together with its target.
     for client in (rig.operator(NETWORKS[0].address), rig.coordinator):
         assert client.get("/v1/audit").status_code == 403
     tried = rig.operator(NETWORKS[0].address).get(f"/v1/nodes/{NETWORKS[1].address}/sites")
@@ -237,7 +237,7 @@ def test_only_auditors_and_admins_read_it_and_they_can_search(rig: Rig) -> None:
     ]
 
 
-def test_a_search_looks_at_so_many_rows_for_a_page(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_search_scans_a_limited_number_of_rows_per_page(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     with rig.database.write() as unit:
         for number in range(1, 26):
             unit[AuditRepository].append(
@@ -254,9 +254,7 @@ def test_a_search_looks_at_so_many_rows_for_a_page(rig: Rig, monkeypatch: pytest
     assert rig.get(f"/v1/audit?cursor={beyond}") == {"items": [], "next_cursor": None}
 
 
-def test_a_change_that_fails_leaves_no_row_and_without_its_row_no_change(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_change_and_its_audit_row_are_atomic(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     rig.draft_admission(0)
 
     def fail(self: object, entry: AuditEntry) -> AuditRow:
@@ -267,7 +265,7 @@ def test_a_change_that_fails_leaves_no_row_and_without_its_row_no_change(
         network = NETWORKS[1]
         body = {"node": network.address, "signer": network.address, "group": 2, "name": network.name}
         assert rig.admin.post("/v1/nodes", json=body).status_code == 503
-        # A refusal stays one when it cannot be recorded.
+        # A request is still refused when the refusal cannot be recorded.
         assert rig.auditor.post("/v1/nodes", json=body).status_code == 403
     assert len(rig.get("/v1/governance-actions")["items"]) == 1
     assert len(read_log(rig)) == 1
@@ -283,7 +281,7 @@ def read_rows(rig: Rig) -> list[tuple[str, int | None, str | None]]:
         return [(row.principal, row.task, row.reason) for row in unit[AuditRepository].rows(1, 10_000)]
 
 
-def test_strangers_cannot_fill_the_disk(rig: Rig) -> None:
+def test_unauthenticated_clients_cannot_fill_the_disk(rig: Rig) -> None:
     now_s = [0.0]
     refusals = RefusalLog(rig.database, rig.clock, lambda: now_s[0])
     audit = AuditService(rig.database, rig.clock, refusals)
@@ -301,7 +299,7 @@ def test_strangers_cannot_fill_the_disk(rig: Rig) -> None:
     assert read_rows(rig)[2:] == [(ANONYMOUS, 7, "unauthenticated")], "a new hour"
 
 
-def test_what_a_caller_was_refused_is_told_apart_up_to_a_bound(rig: Rig) -> None:
+def test_distinct_refusals_of_a_caller_are_logged_up_to_a_limit(rig: Rig) -> None:
     audit = AuditService(rig.database, rig.clock, RefusalLog(rig.database, rig.clock))
     for _ in range(3):
         for task in range(1, MAX_DISTINCT_REFUSALS + 6):
@@ -319,7 +317,7 @@ def test_what_a_caller_was_refused_is_told_apart_up_to_a_bound(rig: Rig) -> None
     assert len(rows) + sum(counts) == 3 * (MAX_DISTINCT_REFUSALS + 5) + 1, "nobody's refusal is lost"
 
 
-def test_a_token_named_like_strangers_is_no_strangers(rig: Rig) -> None:
+def test_token_named_anonymous_is_not_treated_as_unauthenticated(rig: Rig) -> None:
     node = NETWORKS[0].address
     request = {"name": ANONYMOUS, "role": "operator", "node": node, "ttl_s": 3600}
     secret = rig.operator(node).post("/v1/tokens", json=request).json()["secret"]
@@ -329,11 +327,11 @@ def test_a_token_named_like_strangers_is_no_strangers(rig: Rig) -> None:
     with rig.database.read() as unit:
         _, refused = unit[AuditRepository].rows(1, 10)
         assert (refused.principal, refused.task, refused.node) == (ANONYMOUS, 7, node)
-        # An epoch is closed for it in its time, not after a day.
+        # Its epoch is closed on the normal schedule, not after a day.
         assert unit[AuditRepository].first_with_other_role(NO_ROLE, refused.number) == refused
 
 
-def test_more_tokens_make_no_more_rows_of_refusals(rig: Rig) -> None:
+def test_more_tokens_do_not_produce_more_refusal_rows(rig: Rig) -> None:
     node = NETWORKS[0].address
     names = [f"token {place}" for place in range(4)]
     for name in names:
@@ -346,7 +344,7 @@ def test_more_tokens_make_no_more_rows_of_refusals(rig: Rig) -> None:
     assert len(rows) == MAX_DISTINCT_REFUSALS + 1
 
 
-def test_refusals_of_many_kinds_keep_nobody_from_writing(rig: Rig) -> None:
+def test_varied_refusals_do_not_block_writers(rig: Rig) -> None:
     writes = 0
 
     class CountingDatabase:
@@ -362,8 +360,8 @@ def test_refusals_of_many_kinds_keep_nobody_from_writing(rig: Rig) -> None:
     assert writes <= MAX_DISTINCT_REFUSALS + 1
 
 
-def test_who_was_refused_much_long_ago_is_told_of_at_once(rig: Rig) -> None:
-    """Two refusals at the same moment: the second had to wait for whoever was refused next."""
+def test_refusal_is_logged_at_once_after_an_old_burst(rig: Rig) -> None:
+    """Regression: of two simultaneous refusals, the second was only written with the next refusal."""
     passed_s = [0.0]
     audit = AuditService(
         rig.database, rig.clock, RefusalLog(rig.database, rig.clock, monotonic_s=lambda: passed_s[0])
@@ -378,7 +376,7 @@ def test_who_was_refused_much_long_ago_is_told_of_at_once(rig: Rig) -> None:
     assert [task for _, task, _ in read_rows(rig)] == [*tasks]
 
 
-def test_a_process_that_ends_writes_what_it_counted(rig: Rig) -> None:
+def test_pending_refusal_counts_are_flushed_on_shutdown(rig: Rig) -> None:
     for _ in range(5):
         rig.anonymous.post("/v1/nodes", json={})
     with TestClient(rig.app):
@@ -388,18 +386,18 @@ def test_a_process_that_ends_writes_what_it_counted(rig: Rig) -> None:
     assert read_rows(rig)[-1][2] == "unauthenticated, 4 more times"
 
 
-def test_the_log_can_only_grow(rig: Rig) -> None:
+def test_log_is_append_only(rig: Rig) -> None:
     public = {name for name in dir(AuditRepository) if not name.startswith("_")}
     writing = {"append"}
     assert public == writing | {"last", "search", "has_entry", "rows", "first_with_other_role", "last_epoch"}
     with rig.database.write() as unit:
         first = unit[AuditRepository].append(ENTRY)
-    # The schema itself lets nothing else follow the same row.
+    # The schema itself prevents a second successor of a row.
     with pytest.raises(IntegrityError), rig.database._writing.begin() as connection:
         connection.execute(AuditLogRow.__table__.insert().values(**{**first.model_dump(), "number": 2}))
 
 
-def test_a_unit_knows_whether_it_changed_anything(rig: Rig) -> None:
+def test_unit_of_work_tracks_whether_it_changed_anything(rig: Rig) -> None:
     def changes(work: Callable[[UnitOfWork], object]) -> bool:
         with rig.database.write() as unit:
             work(unit)

@@ -1,4 +1,4 @@
-"""One behaviour for the chain behind the ports: the double of the other tests, and a real Anvil."""
+"""Contract tests for the chain ports: the in-memory fake and a real Anvil behave the same."""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -62,7 +62,7 @@ SECONDS_TILL_EXPIRY = 10**9
 
 @dataclass(frozen=True)
 class Chain:
-    """A chain whose blocks a test makes."""
+    """A chain whose blocks are mined by the test."""
 
     reader: ChainReader
     lane: TransactionLane
@@ -73,7 +73,7 @@ class Chain:
     deployment: Deployment
 
     def signed_execution(self, call: GovernanceCall) -> ExecuteAction:
-        """A new order with enough signatures."""
+        """Return a new governance action with enough signatures."""
         action = GovernanceAction.draft(
             call, self.deployment, expiry_unix_s=self.reader.head().timestamp_unix_s + 3600
         )
@@ -88,7 +88,7 @@ class Chain:
             self.mine()
 
     def effects(self) -> list[IndexedEvent]:
-        """What happened since the deployment, without the orders that caused it."""
+        """Return the events since deployment, without those of the governance actions behind them."""
         found = self.reader.events(self.first_block, self.reader.head().number)
         return [each for each in found if not isinstance(each.event, ActionExecuted)]
 
@@ -135,7 +135,7 @@ def admission(index: int) -> Admit:
     return Admit(node=NETWORKS[index].address, signer=NETWORKS[index].address, group=index + 1)
 
 
-def test_a_transaction_from_signing_to_its_event(chain: Chain) -> None:
+def test_transaction_lifecycle_from_signing_to_event(chain: Chain) -> None:
     lane = chain.lane
     nonce = lane.next_nonce()
     signed = lane.sign(chain.signed_execution(admission(0)), nonce)
@@ -171,7 +171,7 @@ def test_broadcasting_twice_is_one_transaction(chain: Chain) -> None:
     assert len(chain.effects()) == 1
 
 
-def test_signing_sees_what_waits_in_the_pool(chain: Chain) -> None:
+def test_signing_accounts_for_pending_transactions(chain: Chain) -> None:
     lane = chain.lane
     nonce = lane.next_nonce()
     lane.broadcast(lane.sign(chain.signed_execution(admission(0)), nonce))
@@ -208,7 +208,7 @@ def test_refusals_carry_the_reason(chain: Chain) -> None:
     assert (chain.reader.is_due(1), chain.reader.seats(1)) == (False, ())
 
 
-def test_a_nonce_that_another_transaction_took(chain: Chain) -> None:
+def test_nonce_taken_by_another_transaction(chain: Chain) -> None:
     lane = chain.lane
     nonce = lane.next_nonce()
     late, first = (
@@ -222,7 +222,7 @@ def test_a_nonce_that_another_transaction_took(chain: Chain) -> None:
     assert lane.receipt(late.hash) is None
 
 
-def test_the_relayer_sends_what_nodes_signed(chain: Chain) -> None:
+def test_relayer_sends_messages_signed_by_nodes(chain: Chain) -> None:
     node = NETWORKS[0].address
     chain.send(chain.signed_execution(admission(0)), chain.signed_execution(CreateTask(terms=TERMS)))
     approval = Approval(
@@ -248,7 +248,7 @@ def test_the_relayer_sends_what_nodes_signed(chain: Chain) -> None:
     assert chain.reader.seats(1) == (node,)
 
 
-def test_a_task_is_paused_goes_on_and_ends(chain: Chain) -> None:
+def test_task_is_paused_resumed_and_ended(chain: Chain) -> None:
     chain.send(
         *map(
             chain.signed_execution, (CreateTask(terms=TERMS), Pause(task=1), Unpause(task=1), Cancel(task=1))
@@ -280,7 +280,7 @@ def test_blocks_link_and_unknown_ones_are_errors(chain: Chain) -> None:
             ask()
 
 
-def test_a_reorganisation_takes_events_and_receipts_away(chain: Chain) -> None:
+def test_reorganisation_removes_events_and_receipts(chain: Chain) -> None:
     chain.mine()
     lane = chain.lane
     signed = lane.sign(chain.signed_execution(admission(0)), lane.next_nonce())
@@ -292,13 +292,14 @@ def test_a_reorganisation_takes_events_and_receipts_away(chain: Chain) -> None:
     after = chain.reader.block(before.number)
     assert after.hash != before.hash
     events = chain.effects()
-    # A node may put the transaction back into its pool or forget it; the old block's are gone either way.
+    # An RPC node may return the transaction to its mempool or drop it; the old block's events are gone either
+    # way.
     assert all(indexed.block_hash != before.hash for indexed in events)
     receipt = lane.receipt(signed.hash)
     assert (receipt is None) == (not events)
 
 
-def test_a_replacement_takes_the_place_of_what_fees_outgrew(chain: Chain) -> None:
+def test_replacement_supersedes_an_underpriced_transaction(chain: Chain) -> None:
     lane = chain.lane
     nonce = lane.next_nonce()
     first = lane.sign(chain.signed_execution(admission(0)), nonce)
@@ -320,7 +321,7 @@ def test_a_replacement_takes_the_place_of_what_fees_outgrew(chain: Chain) -> Non
     assert len(chain.effects()) == 1
 
 
-def test_a_batch_of_calls_that_are_all_refused_is_no_transaction(chain: Chain) -> None:
+def test_batch_of_only_refused_calls_sends_no_transaction(chain: Chain) -> None:
     reveal = Reveal(
         node=NETWORKS[0].address,
         task=1,

@@ -1,6 +1,6 @@
-"""Tokens, a node's sign-in and watching at the command line, against a real server.
+"""CLI commands for tokens, node sign-in and watching, against a real server.
 
-Each answers one envelope, with the exit code that says what became of it, and shows no secret.
+Each command prints one JSON envelope, exits with the code for its outcome and shows no secret.
 """
 
 import json
@@ -53,7 +53,7 @@ def _no_environment(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class CommandRunner:
-    """Runs commands, and knows every secret that none of them may show."""
+    """Runs commands and checks that none of them prints a known secret."""
 
     def __init__(self, url: str, folder: Path) -> None:
         self.url = url
@@ -67,14 +67,14 @@ class CommandRunner:
         return file
 
     def written(self, file: Path) -> str:
-        """The secret that a command has written into a file of its own."""
+        """Return the secret that a command wrote to a file."""
         assert stat.S_IMODE(file.stat().st_mode) == 0o600
         secret = file.read_text().strip()
         self.secrets.append(secret)
         return secret
 
     def run(self, *arguments: str) -> tuple[int, Any]:
-        """The exit code, and the data or the error's code of the one envelope on stdout."""
+        """Run a command; return its exit code and the data or error code of its envelope."""
         done = CliRunner().invoke(app, [*arguments, "--json"])
         envelope = json.loads(done.stdout)
         assert set(envelope) == ({"ok", "data"} if envelope["ok"] else {"ok", "error"})
@@ -106,7 +106,7 @@ def get_status(url: str, secret: str) -> int:
     return httpx.get(f"{url}/v1/tasks", headers={"Authorization": f"Bearer {secret}"}).status_code
 
 
-def test_a_token_from_its_making_to_its_end(rig: Rig, runner: CommandRunner, tmp_path: Path) -> None:
+def test_token_lifecycle(rig: Rig, runner: CommandRunner, tmp_path: Path) -> None:
     admin = runner.token_file("admin", bearer(rig.admin))
     out = tmp_path / "export.token"
     create = ("tokens", "create", "--name", "export", "--role", "auditor", "--days", "7", "--out", str(out))
@@ -141,7 +141,7 @@ def test_a_token_from_its_making_to_its_end(rig: Rig, runner: CommandRunner, tmp
     assert runner.as_holder(rotated, "tokens", "list") == (ExitCode.REFUSED, "unauthenticated")
 
 
-def test_whoever_asks_replaces_its_own_token(rig: Rig, runner: CommandRunner, tmp_path: Path) -> None:
+def test_caller_rotates_its_own_token(rig: Rig, runner: CommandRunner, tmp_path: Path) -> None:
     auditor = runner.token_file("auditor", bearer(rig.auditor))
     code, _ = runner.as_holder(auditor, "tokens", "rotate", "--out", str(auditor))
     assert code == ExitCode.OK
@@ -150,7 +150,7 @@ def test_whoever_asks_replaces_its_own_token(rig: Rig, runner: CommandRunner, tm
     assert runner.as_holder(auditor, "tokens", "list")[0] == ExitCode.OK
 
 
-def test_what_is_refused_leaves_no_file(rig: Rig, runner: CommandRunner, tmp_path: Path) -> None:
+def test_refused_request_leaves_no_file(rig: Rig, runner: CommandRunner, tmp_path: Path) -> None:
     auditor, admin = (
         runner.token_file("auditor", bearer(rig.auditor)),
         runner.token_file("admin", bearer(rig.admin)),
@@ -195,7 +195,7 @@ def test_a_round_is_watched_to_its_end(rig: Rig, runner: CommandRunner) -> None:
     assert runner.as_holder(auditor, "rounds", "watch", "--task", "9")[0] == ExitCode.BAD_INPUT
 
 
-def test_a_hub_that_is_not_there_and_one_that_takes_too_long(
+def test_unreachable_hub_and_wait_timeout(
     rig: Rig, runner: CommandRunner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     admin = runner.token_file("admin", bearer(rig.admin))
@@ -203,7 +203,7 @@ def test_a_hub_that_is_not_there_and_one_that_takes_too_long(
     rig.step_until(lambda: rig.admin.get("/v1/tasks/1").is_success)
     watch = ("rounds", "watch", "--task", "1", "--timeout-s", "0.5")
     assert runner.as_holder(admin, *watch) == (ExitCode.TIMED_OUT, "timed_out")
-    # No member signs.
+    # No council member signs.
     assert runner.as_holder(admin, "task", "pause", "--task", "1", "--wait", "--timeout-s", "0.5") == (
         ExitCode.TIMED_OUT,
         "timed_out",
@@ -215,7 +215,7 @@ def test_a_hub_that_is_not_there_and_one_that_takes_too_long(
 
 @pytest.fixture
 def node_config(rig: Rig, url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A node's configuration; the hub calls itself by the address that the node dials."""
+    """A node's configuration, with the hub's public URL set to the one that the node connects to."""
     rig.admit_networks()
     rig.worker.run_once()
     object.__setattr__(rig.app.state.services[NodeSignInService], "public_url", url)
@@ -270,7 +270,7 @@ def test_a_node_signs_in(rig: Rig, runner: CommandRunner, node_config: Path, tmp
     assert runner.run(*login)[0] == ExitCode.BAD_INPUT
 
 
-def test_a_browser_is_signed_out_at_once(rig: Rig, runner: CommandRunner) -> None:
+def test_browser_session_is_revoked_immediately(rig: Rig, runner: CommandRunner) -> None:
     sessions = rig.app.state.services[SessionService]
     expires_unix_s = rig.clock.unix_s + 3_600
     secrets = [

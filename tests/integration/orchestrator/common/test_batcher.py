@@ -1,4 +1,4 @@
-"""Threads that ask at the same time are answered by one piece of work, and each gets its own answer."""
+"""Concurrent submissions are handled in one batch, and each caller gets its own result."""
 
 import threading
 from collections.abc import Sequence
@@ -12,14 +12,14 @@ from tests.support.waiting import DEADLINE_S, until
 
 
 class BlockingHandler:
-    """Squares numbers; the first piece of work waits until it is let go. Negative numbers are refused."""
+    """Squares numbers and rejects negative ones. The first batch blocks until it is released."""
 
     def __init__(self) -> None:
         self.begun, self.may_go_on = threading.Event(), threading.Event()
         self.groups: list[list[int]] = []
 
     def __call__(self, items: Sequence[int]) -> list[int | Exception]:
-        """The squares; RuntimeError where 13 is among them, DatabaseUnavailableError with 99."""
+        """Return the squares; raise RuntimeError for 13 and DatabaseUnavailableError for 99."""
         self.groups.append(list(items))
         self.begun.set()
         assert self.may_go_on.wait(DEADLINE_S)
@@ -33,7 +33,7 @@ class BlockingHandler:
 def submit_during_first_batch(
     work: BlockingHandler, max_size: int, items: Sequence[int]
 ) -> list[Future[int]]:
-    """What becomes of 1 and of what is asked while the work for that is going on."""
+    """Submit 1, then ``items`` while that batch is running; return all outcomes."""
     batcher = Batcher(work, max_size)
     with ThreadPoolExecutor(len(items) + 1) as threads:
         futures = [threads.submit(batcher.submit, 1)]
@@ -46,7 +46,7 @@ def submit_during_first_batch(
     return futures
 
 
-def test_who_comes_alone_is_answered_at_once() -> None:
+def test_single_submission_is_handled_immediately() -> None:
     work = BlockingHandler()
     work.may_go_on.set()
     batcher = Batcher(work, 10)
@@ -54,28 +54,28 @@ def test_who_comes_alone_is_answered_at_once() -> None:
     assert work.groups == [[2], [3]]
 
 
-def test_who_comes_meanwhile_shares_the_next_piece_of_work() -> None:
+def test_submissions_during_a_batch_share_the_next_batch() -> None:
     work = BlockingHandler()
     futures = submit_during_first_batch(work, 10, [2, 3, 4])
     assert [future.result() for future in futures] == [1, 4, 9, 16]
     assert work.groups == [[1], [2, 3, 4]]
 
 
-def test_no_group_is_larger_than_it_may_be() -> None:
+def test_batch_size_is_limited() -> None:
     work = BlockingHandler()
     futures = submit_during_first_batch(work, 2, [2, 3, 4])
     assert [future.result() for future in futures] == [1, 4, 9, 16]
     assert work.groups == [[1], [2, 3], [4]]
 
 
-def test_a_refusal_is_of_whoever_asked_for_it() -> None:
+def test_rejection_goes_only_to_its_submitter() -> None:
     futures = submit_during_first_batch(BlockingHandler(), 10, [2, -3, 4])
     with pytest.raises(ValueError, match="-3"):
         futures[2].result()
     assert [futures[place].result() for place in (0, 1, 3)] == [1, 4, 16]
 
 
-def test_nobody_pays_for_what_another_asked() -> None:
+def test_failing_item_does_not_fail_the_others() -> None:
     work = BlockingHandler()
     futures = submit_during_first_batch(work, 10, [2, 13, 4])
     with pytest.raises(RuntimeError, match="thirteen"):
@@ -84,7 +84,7 @@ def test_nobody_pays_for_what_another_asked() -> None:
     assert work.groups == [[1], [2, 13, 4], [2], [13], [4]]
 
 
-def test_a_database_that_is_gone_is_not_asked_once_for_each() -> None:
+def test_unavailable_database_is_not_retried_per_item() -> None:
     work = BlockingHandler()
     futures = submit_during_first_batch(work, 10, [2, 99, 4])
     for future in futures[1:]:
@@ -93,7 +93,7 @@ def test_a_database_that_is_gone_is_not_asked_once_for_each() -> None:
     assert work.groups == [[1], [2, 99, 4]]
 
 
-def test_nobody_waits_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("orchestrator.common.batcher.TIMEOUT_S", 0.01)
     work = BlockingHandler()
     batcher = Batcher(work, 10)
@@ -104,6 +104,6 @@ def test_nobody_waits_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
             batcher.submit(2)
         work.may_go_on.set()
         assert first.result(DEADLINE_S) == 1
-    # Who gave up is forgotten, and the next is served.
+    # The caller that timed out is dropped, and the next one is served.
     assert batcher.submit(3) == 9
     assert work.groups == [[1], [3]]

@@ -1,4 +1,4 @@
-"""Several workers on one database: one acts, and one that lost the lease does nothing more."""
+"""The worker lease: only its holder acts, and a worker that lost it does nothing more."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -33,7 +33,7 @@ def workers(rig: Rig) -> Iterator[tuple[Worker, Worker]]:
         worker.coordinators.close()
 
 
-def test_only_the_holder_acts_and_the_other_takes_over_when_it_is_silent(
+def test_only_the_holder_acts_and_another_worker_takes_over_on_expiry(
     rig: Rig, workers: tuple[Worker, Worker]
 ) -> None:
     first, second = workers
@@ -52,7 +52,7 @@ def test_only_the_holder_acts_and_the_other_takes_over_when_it_is_silent(
     assert sum(isinstance(event, TaskCreated) for event in rig.chain.all_events) == 1
 
 
-def test_a_dead_worker_whose_clock_was_ahead_is_named_and_not_waited_for(
+def test_dead_worker_with_a_fast_clock_is_logged_and_not_waited_for(
     rig: Rig, workers: tuple[Worker, Worker], caplog: pytest.LogCaptureFixture
 ) -> None:
     first, second = (worker.lease for worker in workers)
@@ -69,7 +69,7 @@ def test_a_dead_worker_whose_clock_was_ahead_is_named_and_not_waited_for(
     assert caplog.text.count("the clock of first is 3600 s ahead of that of second") == 1
 
 
-def test_a_worker_that_slept_through_its_lease_writes_and_sends_nothing(
+def test_worker_whose_lease_expired_writes_and_sends_nothing(
     rig: Rig, workers: tuple[Worker, Worker]
 ) -> None:
     first, second = workers
@@ -80,7 +80,7 @@ def test_a_worker_that_slept_through_its_lease_writes_and_sends_nothing(
     second.run_once()
     rig.chain.forget_pool()
     rig.chain.mine()
-    # It wakes up in the middle of a turn, behind the question whether it holds the lease.
+    # It wakes up in the middle of an iteration, after the lease check.
     for act in (first.indexer.run_once, first.outbox.run_once):
         with pytest.raises(LeaseLostError):
             act()
@@ -92,12 +92,10 @@ def test_a_worker_that_slept_through_its_lease_writes_and_sends_nothing(
     assert rig.chain.pool_size == 1
 
 
-def test_two_workers_in_turns_put_every_intent_on_chain_once(
-    rig: Rig, workers: tuple[Worker, Worker]
-) -> None:
+def test_alternating_workers_put_every_intent_on_chain_once(rig: Rig, workers: tuple[Worker, Worker]) -> None:
     rig.execute_create_task()
     for turn in range(12):
-        # Whoever is silent for long loses the lease: here they lose it to one another all the time.
+        # An inactive worker loses the lease; here the two keep losing it to each other.
         rig.clock.unix_s += LEASE_S
         workers[turn % 2].run_once()
         workers[turn % 2].run_once()
@@ -108,7 +106,7 @@ def test_two_workers_in_turns_put_every_intent_on_chain_once(
     assert statuses == {IntentStatus.FINAL}
 
 
-def test_a_worker_that_is_started_again_need_not_wait_for_itself(rig: Rig) -> None:
+def test_restarted_worker_does_not_wait_for_its_own_lease(rig: Rig) -> None:
     first = rig.new_worker_among_others("hub")
     first.run_once()
     again = rig.new_worker_among_others("hub")
@@ -123,7 +121,7 @@ def test_a_worker_that_is_started_again_need_not_wait_for_itself(rig: Rig) -> No
         worker.coordinators.close()
 
 
-def test_a_worker_that_stops_lets_the_next_begin_at_once(rig: Rig, workers: tuple[Worker, Worker]) -> None:
+def test_stopping_worker_releases_the_lease(rig: Rig, workers: tuple[Worker, Worker]) -> None:
     first, second = workers
     assert first.lease is not None
     assert second.lease is not None
@@ -149,5 +147,5 @@ def test_a_worker_that_stops_lets_the_next_begin_at_once(rig: Rig, workers: tupl
         (Lease("a", 4, 200), 3, None),
     ],
 )
-def test_who_gets_the_lease(known: Lease | None, fence: int | None, wanted: Lease | None) -> None:
+def test_claim_lease_rules(known: Lease | None, fence: int | None, wanted: Lease | None) -> None:
     assert claim_lease(known, "a", fence, now_unix_s=100, duration_s=15) == wanted

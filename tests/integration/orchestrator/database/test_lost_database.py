@@ -1,4 +1,4 @@
-"""A database that goes away in the middle of work: nothing is half done, and work goes on when it is back."""
+"""Database outages: nothing is left half done, and work resumes when the database is back."""
 
 import logging
 import threading
@@ -25,7 +25,7 @@ from tests.support.postgresql_pool import DatabasePool
 pytestmark = pytest.mark.both_databases
 
 MAX_CONNECTIONS = 15
-"""SQLAlchemy's own, of one process."""
+"""SQLAlchemy's default pool limit per process."""
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def database(database_url: str) -> Iterator[SqlDatabase]:
 
 @pytest.fixture
 def killable_server(postgresql: PostgresqlServer) -> Iterator[PostgresqlServer]:
-    """A server of its own, which a test may kill."""
+    """A dedicated PostgreSQL server that a test may kill."""
     with running_postgresql() as server:
         yield server
 
@@ -59,7 +59,7 @@ def count_rows(database: SqlDatabase) -> int:
         return len(unit[StreamRepository].after(0, 100))
 
 
-def test_a_connection_that_ended_between_two_units_is_not_noticed(
+def test_connection_lost_between_units_is_replaced_transparently(
     database: SqlDatabase, database_url: str, postgresql: PostgresqlServer
 ) -> None:
     assert count_rows(database) == 0
@@ -70,7 +70,7 @@ def test_a_connection_that_ended_between_two_units_is_not_noticed(
 
 
 @pytest.mark.parametrize("writes_after", [True, False])
-def test_a_connection_that_ends_within_a_unit_undoes_it(
+def test_connection_lost_within_a_unit_rolls_it_back(
     database: SqlDatabase, database_url: str, postgresql: PostgresqlServer, writes_after: bool
 ) -> None:
     def interrupted() -> None:
@@ -88,9 +88,7 @@ def test_a_connection_that_ends_within_a_unit_undoes_it(
     assert count_rows(database) == 1
 
 
-def test_nobody_waits_for_the_write_lock_without_an_end(
-    database_url: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_waiting_for_the_write_lock_times_out(database_url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("orchestrator.database.engine._LOCK_TIMEOUT_MS", 50)
     holder, hasty = connect_database(database_url), connect_database(database_url)
     with holder.write() as held:
@@ -104,7 +102,7 @@ def test_nobody_waits_for_the_write_lock_without_an_end(
     hasty.close()
 
 
-def test_who_waits_to_write_takes_no_connection_from_who_reads(
+def test_waiting_writers_do_not_take_connections_from_readers(
     database: SqlDatabase, database_url: str
 ) -> None:
     def write() -> None:
@@ -126,7 +124,7 @@ def test_who_waits_to_write_takes_no_connection_from_who_reads(
     holder.close()
 
 
-def test_who_finds_no_connection_is_told_so(database: SqlDatabase, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exhausted_connection_pool_raises(database: SqlDatabase, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(database._reading.pool, "_timeout", 0.01)
     with ExitStack() as readers:
         for _ in range(MAX_CONNECTIONS):
@@ -136,14 +134,14 @@ def test_who_finds_no_connection_is_told_so(database: SqlDatabase, monkeypatch: 
     assert count_rows(database) == 0
 
 
-def test_a_server_that_is_not_there_is_unavailable(tmp_path: Path) -> None:
+def test_unreachable_server_is_reported_as_unavailable(tmp_path: Path) -> None:
     database = connect_database(f"postgresql://nobody@/nothing?host={tmp_path}")
     with pytest.raises(DatabaseUnavailableError), database.read() as unit:
         unit[StreamRepository].last_id()
     database.close()
 
 
-def test_a_reading_unit_sees_one_state(tmp_path: Path, databases: Databases) -> None:
+def test_read_unit_sees_a_consistent_snapshot(tmp_path: Path, databases: Databases) -> None:
     database = connect_database(databases.new(tmp_path))
     with database.read() as before:
         assert before[StreamRepository].last_id() == 0
@@ -154,7 +152,7 @@ def test_a_reading_unit_sees_one_state(tmp_path: Path, databases: Databases) -> 
     database.close()
 
 
-def test_worker_and_api_outlive_a_killed_server(
+def test_worker_and_api_survive_a_killed_server(
     killable_server: PostgresqlServer, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING, "orchestrator.worker.loop")

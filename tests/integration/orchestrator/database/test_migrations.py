@@ -1,4 +1,4 @@
-"""Migrations make the schema of the models, and leave a database of another version alone."""
+"""Migrations produce the models' schema and leave a database of another version untouched."""
 
 import json
 from hashlib import sha256
@@ -20,7 +20,7 @@ from orchestrator.migrations.revision import UnknownSchemaError, is_migrated, re
 from tests.support.databases import Databases, all_rows
 
 SCHEMAS = {"0104": "7227d3348cb61b9f"}
-"""By revision. Once a version is released, its digest stays: a change gets a migration and a new entry."""
+"""Schema digests by revision. A released digest never changes: add a migration and a new entry."""
 
 
 def test_an_empty_database_gets_the_schema_of_the_models(tmp_path: Path, databases: Databases) -> None:
@@ -62,6 +62,6 @@ def test_no_table_changes_without_a_migration() -> None:
     assert sha256(str(schema).encode()).hexdigest()[:16] == SCHEMAS[revisions()[-1]]
 
 
-def test_every_table_stands_where_migrate_looks() -> None:
+def test_every_table_is_defined_in_a_tables_module() -> None:
     files = [*Path("orchestrator").glob("*/*.py"), *Path("orchestrator").glob("*/*/*.py")]
     assert {file.name for file in files if "__tablename__" in file.read_text()} == {"tables.py"}

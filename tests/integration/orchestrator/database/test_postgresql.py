@@ -1,4 +1,4 @@
-"""PostgreSQL behind a pooler, and a server that keeps its connections and says nothing any more."""
+"""PostgreSQL behind a connection pooler, and a server that hangs with its connections open."""
 
 import os
 import signal
@@ -50,12 +50,12 @@ def server_process(engine: Engine) -> int:
     return found
 
 
-def test_a_server_process_that_stopped_is_left_at_the_deadline(engine: Engine) -> None:
+def test_hung_server_process_is_abandoned_at_the_deadline(engine: Engine) -> None:
     stopped = server_process(engine)
     os.kill(stopped, signal.SIGSTOP)
     try:
         start_s = time.monotonic()
-        # The pool asks the old connection first, leaves it, and opens another.
+        # The pool pings the old connection first, discards it and opens another.
         assert server_process(engine) != stopped
         assert DEADLINE_S <= time.monotonic() - start_s < 30
     finally:
@@ -63,7 +63,7 @@ def test_a_server_process_that_stopped_is_left_at_the_deadline(engine: Engine) -
         engine.dispose()
 
 
-def test_a_unit_in_the_middle_is_given_up(engine: Engine) -> None:
+def test_unit_in_progress_times_out_when_the_server_hangs(engine: Engine) -> None:
     database = SqlDatabase(engine)
     stopped = server_process(engine)
 
@@ -86,7 +86,7 @@ def test_a_unit_in_the_middle_is_given_up(engine: Engine) -> None:
 
 @pytest.fixture
 def pooled_url(postgresql: PostgresqlServer) -> Iterator[str]:
-    """An empty database behind PgBouncer, which has two connections and hands them out by transaction."""
+    """An empty database behind PgBouncer, with two connections in transaction pooling mode."""
     if not PGBOUNCER.exists():
         pytest.skip("PgBouncer is not installed")
     name, port, settings = postgresql.create_database(), free_ports(1)[0], postgresql.folder / "pgbouncer.ini"

@@ -1,4 +1,4 @@
-"""A database that one test gives back is to the next one as good as new."""
+"""The pool of test databases resets a database before the next test gets it."""
 
 import pytest
 from sqlalchemy import create_engine, text
@@ -10,14 +10,14 @@ from tests.support.databases import all_rows
 from tests.support.postgresql_pool import DatabasePool
 
 
-def test_what_a_test_wrote_is_gone_and_numbers_begin_again(postgresql_pool: DatabasePool) -> None:
+def test_returned_database_is_emptied_and_its_sequences_are_reset(postgresql_pool: DatabasePool) -> None:
     url = postgresql_pool.server.url(name := postgresql_pool.take())
     fresh = all_rows(url)
     database = connect_database(url)
     for _ in range(2):
         with database.write() as unit:
             unit[StreamRepository].append(Announcement("something"), 0)
-        # Whoever still holds a connection does not keep the database from the next test.
+        # A connection that is still open does not keep the database from the next test.
         postgresql_pool.give_back(name)
         assert postgresql_pool.take() == name
         assert all_rows(url) == fresh
@@ -39,7 +39,7 @@ def test_what_a_test_wrote_is_gone_and_numbers_begin_again(postgresql_pool: Data
         "UPDATE alembic_version SET version_num = '0001'",
     ],
 )
-def test_a_changed_schema_is_nobodys(postgresql_pool: DatabasePool, change: str) -> None:
+def test_database_with_a_changed_schema_is_not_reused(postgresql_pool: DatabasePool, change: str) -> None:
     engine = create_engine(postgresql_pool.server.url(name := postgresql_pool.take()))
     with engine.begin() as connection:
         connection.execute(text(change))

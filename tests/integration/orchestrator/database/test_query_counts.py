@@ -1,4 +1,4 @@
-"""What the API lists is asked for in a bounded number of statements, however many rounds a task has."""
+"""List endpoints use a limited number of SQL statements, however many rounds a task has."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -47,7 +47,7 @@ def count_statements(rig: Rig, model: str) -> dict[str, int]:
 
 
 def repeat_first_round(rig: Rig) -> str:
-    """More final rounds, each with a fault and built on the one before; the last one's model."""
+    """Add final rounds, each with a fault and built on the previous one; return the last model."""
     with rig.database.write() as unit:
         (task,), (first,) = unit[ProjectionRepository].tasks(), unit[ProjectionRepository].final_rounds(1)
         model = task.parent_digest
@@ -72,14 +72,14 @@ def test_many_rounds_take_as_many_statements_as_one(rig: Rig) -> None:
     model = repeat_first_round(rig)
     assert count_statements(rig, model) == of_one
     assert len(rig.get(f"/v1/models/{model}")["lineage"]) == ROUNDS + 1
-    # Read together, each round still has what is its own.
+    # Although they are loaded together, each round still has its own data.
     listed = rig.get("/v1/tasks/1/rounds?limit=3")["items"]
     assert [bool(each["gas"]) for each in listed] == [True, False, False]
     assert [[fault["round"] for fault in each["faults"]] for each in listed] == [[1], [2], [3]]
 
 
-def test_a_round_is_read_without_the_others(rig: Rig) -> None:
-    """The coordinator asks several times a second."""
+def test_reading_one_round_does_not_load_the_others(rig: Rig) -> None:
+    """The coordinator polls several times a second."""
     rig.start_task(rounds=1)
     rig.play_round(1)
     repeat_first_round(rig)

@@ -1,4 +1,4 @@
-"""The schema, transactions, and what happens to a database in use by many."""
+"""The schema, transactions and concurrent use of the database."""
 
 import threading
 from collections.abc import Iterator
@@ -59,7 +59,7 @@ def test_sqlite_is_set_up_for_several_processes(tmp_path: Path) -> None:
     opened.dispose()
 
 
-def test_a_unit_is_all_or_nothing(database: SqlDatabase) -> None:
+def test_unit_of_work_is_atomic(database: SqlDatabase) -> None:
     def fail_halfway() -> None:
         with database.write() as unit:
             unit[OutboxRepository].add("a", RequestRound(1), 1, 0)
@@ -73,14 +73,14 @@ def test_a_unit_is_all_or_nothing(database: SqlDatabase) -> None:
         assert unit[StreamRepository].last_id() == 0
 
 
-def test_a_reading_unit_changes_nothing(database: SqlDatabase) -> None:
+def test_read_unit_changes_nothing(database: SqlDatabase) -> None:
     with database.read() as unit:
         unit[OutboxRepository].add("a", RequestRound(1), 1, 0)
     with database.read() as unit:
         assert unit[OutboxRepository].by_key("a") is None
 
 
-def test_a_key_is_taken_once(database: SqlDatabase) -> None:
+def test_key_is_unique(database: SqlDatabase) -> None:
     with database.write() as unit:
         unit[OutboxRepository].add("a", RequestRound(1), 1, 0)
     with pytest.raises(ConflictError), database.write() as unit:
@@ -97,7 +97,7 @@ def test_amounts_of_256_bits_survive(database: SqlDatabase) -> None:
         assert unit[ProjectionRepository].task(1) == state
 
 
-def test_the_newest_faults_are_by_block_and_not_by_task(database: SqlDatabase) -> None:
+def test_newest_faults_are_ordered_by_block_and_not_by_task(database: SqlDatabase) -> None:
     older = ResultState(2, 1, NODE, 1, 0, Fault.BROKEN, Fine(MAX_BASE_UNITS, 9), changed_block=1)
     newer = replace(older, task=1, changed_block=2)
     with database.write() as unit:
@@ -108,7 +108,7 @@ def test_the_newest_faults_are_by_block_and_not_by_task(database: SqlDatabase) -
         assert unit[ProjectionRepository].newest_faults(9, task=2) == [older]
 
 
-def test_a_rewind_takes_back_versions_and_what_they_are_found_by(database: SqlDatabase) -> None:
+def test_rewind_removes_versions_and_their_lookup_keys(database: SqlDatabase) -> None:
     first, second, third = (
         ApprovalState(1, NODE, f"policy {n}", DIGEST, block) for n, block in enumerate((5, 6, 6))
     )
@@ -124,7 +124,7 @@ def test_a_rewind_takes_back_versions_and_what_they_are_found_by(database: SqlDa
         assert list(unit[ProjectionRepository].rows()) == []
 
 
-def test_a_document_of_another_version_says_how_it_is_mended(database: SqlDatabase) -> None:
+def test_incompatible_document_error_names_the_rebuild_command(database: SqlDatabase) -> None:
     with database.write() as unit:
         unit[ProjectionRepository].save(NodeState(NODE, NODE, 1))
         (row,) = unit[ProjectionRepository].rows()
@@ -136,7 +136,7 @@ def test_a_document_of_another_version_says_how_it_is_mended(database: SqlDataba
         unit[ProjectionRepository].nodes()
 
 
-def test_a_process_is_not_kept_out_by_the_threads_of_another(tmp_path: Path) -> None:
+def test_process_is_not_starved_by_the_threads_of_another(tmp_path: Path) -> None:
     url = SqliteDatabases().new(tmp_path)
     busy, other = connect_database(url), connect_database(url)
     stop = threading.Event()
@@ -160,11 +160,12 @@ def test_a_process_is_not_kept_out_by_the_threads_of_another(tmp_path: Path) -> 
         of_busy = sum(writer.result() for writer in writers)
     busy.close()
     other.close()
-    # Eight threads are one process; of nine equal writers the others would have had eight writes to each.
+    # The eight threads count as one process. As nine equal writers, they would get eight writes to each of
+    # ours.
     assert of_busy < 20 * 8
 
 
-def test_nobody_waits_for_ever_to_write(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_to_write_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     url = SqliteDatabases().new(tmp_path)
     monkeypatch.setattr(engine, "LOCK_TIMEOUT_S", 0.05)
     monkeypatch.setattr(write_lock, "LOCK_TIMEOUT_S", 0.05)
@@ -180,7 +181,7 @@ def test_nobody_waits_for_ever_to_write(tmp_path: Path, monkeypatch: pytest.Monk
     other.close()
 
 
-def test_many_writers_wait_for_one_another(database: SqlDatabase) -> None:
+def test_concurrent_writers_are_serialised(database: SqlDatabase) -> None:
     def append(number: int) -> None:
         with database.write() as unit:
             # Reads first, then writes: without the lock taken at the start this would fail under contention.

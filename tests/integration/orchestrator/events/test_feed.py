@@ -1,4 +1,4 @@
-"""The feed: everybody gets everything in order, from memory or from the database, whoever came when."""
+"""The event feed: every subscriber gets every event in order, from memory or the database."""
 
 import asyncio
 import threading
@@ -45,7 +45,7 @@ def feed_rig(tmp_path: Path, databases: Databases) -> Iterator[FeedRig]:
 
 
 async def read(feed: EventFeed, after: int, count: int) -> list[int]:
-    """The numbers of the first events."""
+    """Return the ids of the first events."""
     got: list[int] = []
     follower = feed.follow(after, READER)
     async for events in follower:
@@ -67,7 +67,7 @@ def run(work: Callable[[], Awaitable[Result]]) -> Result:
     return asyncio.run(within())
 
 
-def test_followers_from_everywhere_get_everything_in_order(feed_rig: FeedRig) -> None:
+def test_subscribers_get_all_events_in_order_from_any_position(feed_rig: FeedRig) -> None:
     feed_rig.publish_events(300)
 
     async def work() -> list[list[int]]:
@@ -76,7 +76,7 @@ def test_followers_from_everywhere_get_everything_in_order(feed_rig: FeedRig) ->
         ]
         for _ in range(40):
             await asyncio.to_thread(feed_rig.publish_events, 10)
-        # One that comes late is served from the database first.
+        # A late subscriber is served from the database first.
         subscribers.append(asyncio.create_task(read(feed_rig.feed, 10, 690)))
         return await asyncio.gather(*subscribers)
 
@@ -85,7 +85,7 @@ def test_followers_from_everywhere_get_everything_in_order(feed_rig: FeedRig) ->
     assert feed_rig.feed.subscribers == 0
 
 
-def test_more_than_memory_holds_comes_from_the_database(
+def test_events_beyond_the_buffer_come_from_the_database(
     feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     feed_rig.feed._newest = type(feed_rig.feed._newest)(maxlen=5)
@@ -106,7 +106,7 @@ def test_more_than_memory_holds_comes_from_the_database(
     assert run(work) == list(range(1, 51))
 
 
-def test_from_now_on(feed_rig: FeedRig) -> None:
+def test_subscriber_can_start_at_the_newest_event(feed_rig: FeedRig) -> None:
     feed_rig.publish_events(5)
 
     async def work() -> list[int]:
@@ -120,7 +120,7 @@ def test_from_now_on(feed_rig: FeedRig) -> None:
     assert run(work) == [6, 7]
 
 
-def test_a_number_from_the_future_harms_nobody(feed_rig: FeedRig) -> None:
+def test_future_event_id_does_not_affect_others(feed_rig: FeedRig) -> None:
     async def work() -> list[int]:
         ahead = asyncio.create_task(read(feed_rig.feed, 1 << 40, 1))
         other = asyncio.create_task(read(feed_rig.feed, 0, 2))
@@ -132,7 +132,7 @@ def test_a_number_from_the_future_harms_nobody(feed_rig: FeedRig) -> None:
     assert run(work) == [1, 2]
 
 
-def test_a_database_that_is_away_for_a_while(feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_feed_survives_a_database_outage(feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch) -> None:
     async def work() -> list[int]:
         follower = asyncio.create_task(read(feed_rig.feed, 0, 1))
         while feed_rig.feed._polled_id is None:
@@ -153,9 +153,7 @@ def test_a_database_that_is_away_for_a_while(feed_rig: FeedRig, monkeypatch: pyt
     assert run(work) == [1]
 
 
-def test_an_error_that_nobody_foresaw_ends_nothing(
-    feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_feed_survives_an_unexpected_error(feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(feed_module, "_HEARTBEAT_S", 0.05)
 
     async def work() -> list[int]:
@@ -167,7 +165,7 @@ def test_an_error_that_nobody_foresaw_ends_nothing(
         with monkeypatch.context() as patched:
 
             def broken(*_: object) -> None:
-                # Once: who follows may look for itself before this test goes on.
+                # Fail only once: the subscriber may query the database itself before this test continues.
                 patched.undo()
                 raise ZeroDivisionError
 
@@ -179,7 +177,7 @@ def test_an_error_that_nobody_foresaw_ends_nothing(
     assert run(work) == [1]
 
 
-def test_signs_of_life_and_room(feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_heartbeats_and_subscriber_limit(feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(feed_module, "_HEARTBEAT_S", 0.01)
     feed_rig.feed.max_subscribers = 1
 
@@ -195,15 +193,13 @@ def test_signs_of_life_and_room(feed_rig: FeedRig, monkeypatch: pytest.MonkeyPat
     run(work)
 
 
-def test_one_member_follows_a_bounded_number_of_times(
-    feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_subscriptions_per_member_are_limited(feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(feed_module.MAX_PER_PRINCIPAL, "operator", 2)
     feed_rig.publish_events(1)
     node, other = "0x" + "11" * 20, "0x" + "22" * 20
 
     async def work() -> int:
-        # Whatever its tokens are called.
+        # The limit applies across all of its tokens.
         mine = [Principal(f"token {number}", "operator", 1 << 40, node, token=number) for number in range(5)]
         streams = [feed_rig.feed.follow(0, each) for each in mine]
         got = await asyncio.gather(*(anext(stream) for stream in streams), return_exceptions=True)
@@ -219,8 +215,10 @@ def test_one_member_follows_a_bounded_number_of_times(
     assert run(work) == 2
 
 
-def test_the_past_is_read_by_one_thread_at_a_time(feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Eight threads of one member made everybody else's requests take fifty times as long."""
+def test_history_is_replayed_by_one_thread_at_a_time(
+    feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Regression: eight threads of one member made all other requests fifty times slower."""
     feed_rig.publish_events(3)
     two_at_work, together = threading.Barrier(2), list[int]()
     events_after = EventFeed.events_after
@@ -241,8 +239,10 @@ def test_the_past_is_read_by_one_thread_at_a_time(feed_rig: FeedRig, monkeypatch
     assert not together
 
 
-def test_who_reads_the_past_again_and_again_waits(feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch) -> None:
-    """And nobody else."""
+def test_repeated_replays_are_rate_limited_per_principal(
+    feed_rig: FeedRig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Other principals are not delayed."""
     feed_rig.feed._replay_limiter = RateLimiter(2, 1000.0)
     monkeypatch.setattr(feed_module, "_HEARTBEAT_S", 5.0)
     feed_rig.publish_events(1)

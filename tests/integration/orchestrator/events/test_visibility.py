@@ -138,7 +138,7 @@ def test_streams_over_the_limit_are_refused_and_closed(rig: Rig, monkeypatch: py
         assert all(b"event: round.phase\n" in response for response in streams)
 
 
-def test_downloads_that_begin_together_respect_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_downloads_respect_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(downloads.MAX_PER_PRINCIPAL, "admin", 1)
     limiter = downloads.Downloads()
     first, second, third = (limiter.limit(ADMIN, (chunk for chunk in [b"data"])) for _ in range(3))

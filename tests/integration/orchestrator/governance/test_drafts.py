@@ -1,4 +1,4 @@
-"""Offers, and tasks that an admin drafts at the hub."""
+"""Task templates, and tasks that an admin drafts at the hub."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -50,7 +50,7 @@ def extract_error(rig: Rig, draft: dict[str, Any]) -> tuple[str, str]:
     return fault["field"], fault["code"]
 
 
-def test_a_preview_stores_nothing_and_says_what_is_created(rig: Rig) -> None:
+def test_preview_stores_nothing_and_shows_what_would_be_created(rig: Rig) -> None:
     rig.admit_networks()
     requested_nodes = sorted(network.address for network in NETWORKS[:3])
     draft = {
@@ -89,14 +89,14 @@ def test_a_preview_stores_nothing_and_says_what_is_created(rig: Rig) -> None:
     assert rig.post("/v1/drafts/preview", again)["fault"] is None
 
 
-def test_the_name_of_a_discarded_order_is_free(rig: Rig) -> None:
+def test_name_of_a_discarded_action_can_be_reused(rig: Rig) -> None:
     rig.admit_networks()
     draft = {"name": "wards", "task_template": task_template(rig).json()["task_template"]}
     rig.admin.delete(f"/v1/governance-actions/{rig.post('/v1/drafts', draft)['action']}")
     assert rig.post("/v1/drafts", draft | {"steps": 2})["status"] == "waiting"
 
 
-def test_an_offer_is_kept_until_it_is_withdrawn(rig: Rig) -> None:
+def test_task_template_is_kept_until_it_is_withdrawn(rig: Rig) -> None:
     rig.step()
     rig.put(TEMPLATE.canonical_bytes())
     assert rig.admin.put(f"/v1/task-templates/{TEMPLATE.digest}").json()["code"] == "artifact_missing"
@@ -114,7 +114,7 @@ def test_an_offer_is_kept_until_it_is_withdrawn(rig: Rig) -> None:
     assert set(retention(rig).sweep()) == {TEMPLATE.digest, TEMPLATE.initial_adapter_digest}
 
 
-def test_offers_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_number_of_task_templates_is_limited(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "MAX_TASK_TEMPLATES", 1)
     assert [task_template(rig, spec).status_code for spec in (TEMPLATE, task_spec("more"), TEMPLATE)] == [
         200,
@@ -123,7 +123,7 @@ def test_offers_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     ]
 
 
-def test_tasks_with_finished_specs_get_their_purpose_and_one_offer(
+def test_tasks_with_finished_specs_get_their_purpose_and_one_template(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rig.put(INITIAL_ADAPTER)
@@ -151,7 +151,7 @@ def test_tasks_with_finished_specs_get_their_purpose_and_one_offer(
     assert len([each for each in sent if "SELECT" in str(each)]) == 1
 
 
-def test_a_task_goes_on_from_a_model_without_its_momentum(rig: Rig) -> None:
+def test_task_continues_from_a_model_without_its_momentum(rig: Rig) -> None:
     rig.start_task(rounds=1)
     model = rig.play_round()["aggregate_digest"]
     draft = rig.get("/v1/tasks/1/draft")
@@ -176,7 +176,7 @@ def test_a_task_goes_on_from_a_model_without_its_momentum(rig: Rig) -> None:
         "other_layout",
     )
 
-    # The same task as if it had had an outer optimiser.
+    # Give the same task an outer optimiser.
     optimiser = {"name": "momentum", "momentum_millionths": 1, "learning_rate_millionths": 1}
     source = changed(task_spec(), outer_optimiser=optimiser)
     momentum = {MOMENTUM_PREFIX + name: tensor for name, tensor in tensors(3.0).items()}
@@ -194,7 +194,7 @@ def test_a_task_goes_on_from_a_model_without_its_momentum(rig: Rig) -> None:
         "momentum",
     )
     with rig.database.write() as unit:
-        # Although its first adapter has other bytes, the new task follows from what that model follows from.
+        # The new task's initial adapter has different bytes, but it inherits that model's lineage.
         continued = terms.model_copy(
             update={"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest}
         )

@@ -1,4 +1,4 @@
-"""Enrolment: an invite lets one network's statement in, and the council's word puts the node on chain."""
+"""Enrolment: an invite admits one network's statement, and the council puts the node on chain."""
 
 import json
 import stat
@@ -47,7 +47,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 def invite(rig: Rig, network: str = "aurora", **changes: Any) -> str:
-    """A new invite's secret."""
+    """Create an invite and return its secret."""
     response = rig.post("/v1/enrolments/invites", {"network": network, "group": 1, **changes})
     assert response["expires_unix_s"] == rig.clock.unix_s + changes.get("ttl_s", 72 * 3600)
     return str(response["secret"])
@@ -56,7 +56,7 @@ def invite(rig: Rig, network: str = "aurora", **changes: Any) -> str:
 def statement(
     secret: str, key: bytes = ACCOUNT_KEY, domain: Domain = DEPLOYMENT.registry_domain, **changes: str
 ) -> dict[str, Any]:
-    """A signed statement, as the API takes it."""
+    """Return a signed statement as an API request body."""
     fields = {
         "node": str(Account.from_key(key).address),
         "signer": SIGNER,
@@ -74,11 +74,11 @@ def statement(
 
 
 def enrol(rig: Rig, body: dict[str, Any]) -> Any:
-    """Hand a statement in, without any token."""
+    """Submit a statement without a token."""
     return rig.anonymous.post("/v1/enrolments", json=body)
 
 
-def test_from_the_invite_to_the_chain(rig: Rig) -> None:
+def test_enrolment_from_invite_to_chain(rig: Rig) -> None:
     secret = invite(rig)
     body = statement(secret)
     response = enrol(rig, body)
@@ -114,14 +114,14 @@ def test_from_the_invite_to_the_chain(rig: Rig) -> None:
     ]
 
 
-def test_the_secret_is_shown_once_and_kept_nowhere(rig: Rig) -> None:
+def test_invite_secret_is_shown_once_and_never_stored(rig: Rig) -> None:
     secret = invite(rig)
     enrol(rig, statement(secret))
     assert secret not in json.dumps([rig.get("/v1/enrolments"), rig.get("/v1/audit")])
     assert secret not in repr(all_rows(rig.database_url))
 
 
-def test_the_same_statement_again_changes_nothing(rig: Rig) -> None:
+def test_resubmitting_a_statement_changes_nothing(rig: Rig) -> None:
     body = statement(invite(rig))
     first = enrol(rig, body).json()
     again = enrol(rig, body)
@@ -129,7 +129,7 @@ def test_the_same_statement_again_changes_nothing(rig: Rig) -> None:
     assert len(rig.get("/v1/audit")["items"]) == 2
 
 
-def test_what_does_not_fit_is_refused_and_recorded(rig: Rig) -> None:
+def test_invalid_statements_are_refused_and_audited(rig: Rig) -> None:
     secret, foreign = invite(rig), invite(rig, "borealis")
     elsewhere = Domain(chain_id=1, verifying_contract=DEPLOYMENT.registry)
     forged = statement(secret) | {"signature": statement(secret, OTHER_KEY)["signature"]}
@@ -150,7 +150,7 @@ def test_what_does_not_fit_is_refused_and_recorded(rig: Rig) -> None:
         assert (response.status_code, response.json()["code"]) == (status, code), response.text
     assert rig.get("/v1/enrolments")["items"] == []
     rows = rig.get("/v1/audit?operation=enrol")["items"]
-    # Those that repeat are counted.
+    # Repeated refusals are only counted.
     assert [(row["principal"], row["reason"]) for row in rows] == [
         ("anonymous", "invite_unknown"),
         ("aurora", "foreign_invite"),
@@ -191,14 +191,14 @@ def test_no_key_is_taken_over_silently(rig: Rig, key: bytes, changes: dict[str, 
     assert shared in response.json()["detail"]
 
 
-def test_networks_without_flower_keys_and_certificates_do_not_share_them(rig: Rig) -> None:
+def test_missing_flower_keys_and_certificates_do_not_conflict(rig: Rig) -> None:
     none = {"flower_key": "", "certificate": ZERO_DIGEST}
     assert enrol(rig, statement(invite(rig), **none)).status_code == 201
     body = statement(invite(rig, "borealis"), OTHER_KEY, network="borealis", signer=OTHER, **none)
     assert enrol(rig, body).status_code == 201
 
 
-def test_who_is_refused_may_come_again_with_another_invite(rig: Rig) -> None:
+def test_rejected_network_can_enrol_again_with_a_new_invite(rig: Rig) -> None:
     enrol(rig, statement(invite(rig)))
     refused = rig.post("/v1/enrolments/1/refusal", {"reason": "the account is not the one on paper"})
     assert (refused["status"], refused["reason"]) == ("refused", "the account is not the one on paper")
@@ -210,7 +210,7 @@ def test_who_is_refused_may_come_again_with_another_invite(rig: Rig) -> None:
     assert rig.get("/v1/enrolments/1")["status"] == "refused"
 
 
-def test_a_node_that_was_admitted_otherwise_is_not_replaced(rig: Rig) -> None:
+def test_node_admitted_without_enrolment_is_not_replaced(rig: Rig) -> None:
     enrol(rig, statement(invite(rig)))
     rig.post("/v1/nodes", {"node": ACCOUNT, "signer": OTHER, "group": 1, "name": "aurora"})
     response = rig.admin.post("/v1/enrolments/1/approval")
@@ -248,8 +248,8 @@ def test_only_an_admin_invites_reads_and_decides(rig: Rig) -> None:
         assert rig.admin.post("/v1/enrolments/invites", json=body).status_code == 422
 
 
-def test_a_copied_invite_is_no_race(rig: Rig) -> None:
-    """Two statements at once for one invite: one comes in."""
+def test_concurrent_use_of_an_invite_admits_only_one(rig: Rig) -> None:
+    """Of two simultaneous statements for one invite, exactly one is accepted."""
     secret = invite(rig)
     bodies = [
         statement(secret),
@@ -265,7 +265,7 @@ def test_a_copied_invite_is_no_race(rig: Rig) -> None:
 
 @pytest.fixture
 def hub_url(rig: Rig) -> Iterator[str]:
-    """The rig's API behind a socket."""
+    """The URL of the rig's API, served on a real socket."""
     (port,) = free_ports(1)
     server = uvicorn.Server(uvicorn.Config(rig.app, host="127.0.0.1", port=port, log_level="error"))
     thread = threading.Thread(target=server.run)
@@ -280,13 +280,13 @@ def hub_url(rig: Rig) -> Iterator[str]:
 
 
 def run_hub_command(url: str, rig: Rig, folder: Path, *arguments: str) -> Result:
-    """A command of the council's."""
+    """Run one of the council's CLI commands."""
     token = folder / "admin-token"
     token.write_text(rig.admin.headers["Authorization"].removeprefix("Bearer "))
     return run.invoke(hub_app, ["enrolment", *arguments, "--url", url, "--token-file", str(token), "--json"])
 
 
-def test_both_sides_by_their_commands(
+def test_enrolment_through_the_hub_and_node_commands(
     rig: Rig, hub_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "deployment.json").write_bytes(DEPLOYMENT.to_json())
@@ -342,7 +342,7 @@ def test_both_sides_by_their_commands(
     assert again.exit_code == 2
     assert Invite.parse(invite_file.read_text()) == invite
 
-    # The network has lost its keys, and begins anew: in a new group, since it cannot sign for the old one.
+    # The network has lost its keys and starts over in a new group, since it cannot sign for the old one.
     inviting = ("invite", "--name", "aurora", "--group", "2", "--out", str(tmp_path / "second"))
     assert run_hub_command(hub_url, rig, tmp_path, *inviting).exit_code == 3
     ended = run_hub_command(hub_url, rig, tmp_path, "end", "1")

@@ -1,4 +1,4 @@
-"""Nodes approve, revoke and rotate keys; tasks pause and end; faults and points: over REST."""
+"""Membership over REST: approvals, revocations, key rotation, pausing, faults and points."""
 
 import json
 import os
@@ -64,10 +64,10 @@ def rotation(signer: str = NEW_KEY.address, **changes: Any) -> Rotation:
     return Rotation(**header(**changes), signer=signer)
 
 
-# --- what nodes say
+# --- node messages
 
 
-def test_an_operator_hands_in_what_its_node_signs(rig: Rig) -> None:
+def test_operator_submits_messages_signed_by_its_node(rig: Rig) -> None:
     rig.admit_networks()
     operator, body = rig.operator(NODE.address), signed(rotation())
     response = operator.post(path("rotations"), json=body)
@@ -77,7 +77,7 @@ def test_an_operator_hands_in_what_its_node_signs(rig: Rig) -> None:
     assert operator.post(path("rotations"), json=body).json()["status"] == "mined", "again is harmless"
 
 
-def test_a_message_that_does_not_fit_is_refused_early(rig: Rig) -> None:
+def test_invalid_message_is_refused_early(rig: Rig) -> None:
     rig.start_task()
     rig.round_in("training")
     other = NETWORKS[1]
@@ -105,13 +105,13 @@ def test_a_message_that_does_not_fit_is_refused_early(rig: Rig) -> None:
         assert not unit[OutboxRepository].open_slots()
 
 
-def test_one_nonce_is_one_message(rig: Rig) -> None:
+def test_nonce_is_valid_for_one_message(rig: Rig) -> None:
     rig.admit_networks()
     rig.post(path("rotations"), signed(rotation()))
     assert status_and_code(rig, path("rotations"), signed(rotation(NETWORKS[1].address))) == (409, "conflict")
 
 
-def test_an_approval_is_taken_back_and_given_again(rig: Rig) -> None:
+def test_approval_can_be_revoked_and_given_again(rig: Rig) -> None:
     rig.start_task()
     rig.step_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == 4)
     rig.post("/v1/tasks/1/revocations", signed(Revocation(**header(nonce=1), task=1)))
@@ -127,7 +127,7 @@ def test_an_approval_is_taken_back_and_given_again(rig: Rig) -> None:
     assert status_and_code(rig, "/v1/tasks/1/approvals", body) == (409, "node_dismissed")
 
 
-def test_a_rotated_key_signs_from_then_on_and_the_old_one_no_more(rig: Rig) -> None:
+def test_rotation_activates_the_new_key_and_invalidates_the_old_one(rig: Rig) -> None:
     rig.start_task()
     state = rig.round_in("training")
     proposer = BY_ADDRESS[state["proposers"][0]]
@@ -138,7 +138,7 @@ def test_a_rotated_key_signs_from_then_on_and_the_old_one_no_more(rig: Rig) -> N
     assert status_and_code(rig, "/v1/tasks/1/rounds/1/proposals", body) == (422, "bad_signature")
     by_new_key = NEW_KEY.proposal(DOMAIN, state, node=proposer.address, adapter_digest=digest)
     rig.post("/v1/tasks/1/rounds/1/proposals", by_new_key)
-    # The account itself still signs for its key.
+    # The node's account can still sign a rotation.
     rig.post(
         path("rotations", proposer), signed(rotation(proposer.address, nonce=1, node=proposer), by=proposer)
     )
@@ -147,7 +147,7 @@ def test_a_rotated_key_signs_from_then_on_and_the_old_one_no_more(rig: Rig) -> N
 # --- faults
 
 
-def test_an_adapter_that_all_call_broken_is_a_fault(rig: Rig) -> None:
+def test_adapter_that_all_voters_report_invalid_is_a_fault(rig: Rig) -> None:
     rig.start_task()
     rig.propose_all()
     state = rig.round_in("committing")
@@ -179,7 +179,7 @@ def test_an_adapter_that_all_call_broken_is_a_fault(rig: Rig) -> None:
 # --- pause and cancel
 
 
-def test_a_pause_aborts_the_round_without_faults_and_a_cancelled_task_ends_with_its_round(rig: Rig) -> None:
+def test_pause_aborts_the_round_without_faults_and_cancel_ends_after_it(rig: Rig) -> None:
     rig.start_task()
     rig.round_in("training")
     rig.execute_action(Pause(task=1))
@@ -240,7 +240,7 @@ def test_a_voided_round_keeps_its_faults_and_loses_its_points(
     assert [each.node for each in events if each.kind == "fault.recorded"] == [silent]
 
 
-def test_the_approvals_that_stand_say_what_was_approved_and_where(rig: Rig) -> None:
+def test_active_approvals_show_what_was_approved_and_where(rig: Rig) -> None:
     rig.start_task()
     assert rig.get("/v1/tasks/1/approvals")["items"] == []
     rig.step_until(lambda: len(rig.get("/v1/tasks/1")["approved"]) == 4)

@@ -1,4 +1,4 @@
-"""Sites and policies: declared by their network alone, and no edit is lost."""
+"""Sites and policies: only their own network reports them, and no edit is lost."""
 
 import json
 from collections.abc import Iterator
@@ -30,12 +30,12 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 def put(rig: Rig, path: str, body: Any, **headers: str) -> Any:
-    """The answer to the operator of the first network."""
+    """Send a PUT as the first network's operator."""
     names = {name.replace("_", "-"): value for name, value in headers.items()}
     return rig.operator(NODE).put(path, json=body, headers=names)
 
 
-def test_a_network_declares_its_sites_and_replaces_them(rig: Rig) -> None:
+def test_network_reports_and_replaces_its_sites(rig: Rig) -> None:
     declared = put(rig, SITES, TWO_SITES)
     assert declared.status_code == 200, declared.text
     assert [site["name"] for site in declared.json()["sites"]] == ["clinic a", "clinic b"]
@@ -47,7 +47,7 @@ def test_a_network_declares_its_sites_and_replaces_them(rig: Rig) -> None:
     assert rig.get(f"/v1/nodes/{OTHER}/sites")["sites"] == []
 
 
-def test_an_operator_sees_its_own_network_and_nobody_else_declares_for_it(rig: Rig) -> None:
+def test_operator_sees_its_own_network_and_nobody_else_reports_for_it(rig: Rig) -> None:
     put(rig, SITES, TWO_SITES)
     other_operator = rig.operator(OTHER)
     for path, body in ((SITES, TWO_SITES), (POLICY, {"document": DOCUMENT})):
@@ -65,7 +65,7 @@ def test_an_operator_sees_its_own_network_and_nobody_else_declares_for_it(rig: R
     assert rig.get(SITES)["sites"][0]["state"] == "paused"
 
 
-def test_two_people_who_edit_do_not_overwrite_each_other(rig: Rig) -> None:
+def test_concurrent_edits_do_not_overwrite_each_other(rig: Rig) -> None:
     one = {"document": DOCUMENT}
     tag = put(rig, POLICY, one).headers["ETag"]
     assert rig.operator(NODE).get(POLICY).headers["ETag"] == tag
@@ -106,7 +106,7 @@ def test_policies_that_have_no_canonical_form_are_refused(rig: Rig, content: byt
     assert rig.admin.get(POLICY).status_code == 404
 
 
-def test_a_policy_may_be_deep_but_not_too_deep(rig: Rig) -> None:
+def test_policy_nesting_depth_is_limited(rig: Rig) -> None:
     deep: dict[str, Any] = {}
     for _ in range(30):
         deep = {"a": deep}
@@ -117,13 +117,13 @@ def test_a_policy_may_be_deep_but_not_too_deep(rig: Rig) -> None:
     assert response.status_code == 422
 
 
-def test_a_node_that_was_never_admitted_has_neither(rig: Rig) -> None:
+def test_unadmitted_node_has_no_sites_or_policy(rig: Rig) -> None:
     nobody = "0x" + "99" * 20
     for path in (f"/v1/nodes/{nobody}/sites", f"/v1/nodes/{nobody}/policy"):
         assert rig.admin.get(path).json()["code"] == "unknown_node"
 
 
-def test_what_was_declared_is_in_the_audit_log_and_in_the_stream(rig: Rig) -> None:
+def test_reports_appear_in_the_audit_log_and_the_event_stream(rig: Rig) -> None:
     put(rig, SITES, TWO_SITES)
     put(rig, SITES, TWO_SITES)
     put(rig, POLICY, {"document": DOCUMENT})

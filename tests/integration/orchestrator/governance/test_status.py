@@ -1,4 +1,4 @@
-"""A node declares how its sites are and what left them; the hub keeps the newest, and sums up privacy."""
+"""Site status and egress reports: the hub keeps the newest and summarises the privacy spent."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -70,7 +70,7 @@ def report(rig: Rig, node: str, **summaries: dict[str, Any] | None) -> None:
 
 
 def changes(rig: Rig) -> tuple[int, int]:
-    """Rows of the audit log, and events."""
+    """Count the audit log rows and the events."""
     rows = [
         row
         for row in rig.get("/v1/audit?limit=200")["items"]
@@ -81,7 +81,7 @@ def changes(rig: Rig) -> tuple[int, int]:
     return len(rows), kinds.count("sites.reported")
 
 
-def test_the_same_again_is_a_contact_and_no_change(rig: Rig) -> None:
+def test_unchanged_report_counts_as_contact_but_not_as_a_change(rig: Rig) -> None:
     assert rig.get(SITES) == {"last_contact_unix_s": None, "certificate_expires_unix_s": None, "sites": []}
     first_unix_s = rig.clock.unix_s
     report(rig, NODE, b=summary(1.0), a=None)
@@ -103,14 +103,14 @@ def test_the_same_again_is_a_contact_and_no_change(rig: Rig) -> None:
     assert rig.get(SITES)["certificate_expires_unix_s"] == 7
 
 
-def test_summaries_are_their_networks_own(rig: Rig) -> None:
+def test_summaries_are_scoped_to_their_network(rig: Rig) -> None:
     report(rig, NODE, a=summary(1.0))
     assert rig.operator(NODE).get(EGRESS).json()["items"][0]["tasks"] == summary(1.0)["tasks"]
     assert rig.operator(OTHER).get(EGRESS).status_code == 403
     assert rig.operator(OTHER).put(f"{SITES}/a/egress", json=summary(2.0)).status_code == 403
 
 
-def test_sites_and_summaries_are_bounded(rig: Rig) -> None:
+def test_sites_and_summaries_are_limited(rig: Rig) -> None:
     report(rig, NODE, a=None)
     operator, (task,) = rig.operator(NODE), summary(1.0)["tasks"]
     for sites in (
@@ -126,7 +126,7 @@ def test_sites_and_summaries_are_bounded(rig: Rig) -> None:
     assert operator.put(f"{SITES}/b/egress", json=summary(1.0)).status_code == 404
 
 
-def test_privacy_spent_is_that_of_the_hospital_that_spent_most(rig: Rig) -> None:
+def test_privacy_spent_is_the_maximum_over_hospitals(rig: Rig) -> None:
     one, two, three, four = (network.address for network in NETWORKS)
     report(rig, one, a=summary(1.5), b=summary(2.5), c=None)
     report(rig, two, a=summary(1.5), b=summary(None))
@@ -143,7 +143,7 @@ def test_privacy_spent_is_that_of_the_hospital_that_spent_most(rig: Rig) -> None
 
 @dataclass
 class RunningReporter:
-    """A node's declarer at the rig's hub, with an inner tier that a test sets."""
+    """A node's status reporter connected to the rig's hub, with a fake inner tier."""
 
     rig: Rig
     folder: Path
@@ -181,7 +181,7 @@ class RunningReporter:
         return self.rig.client_of(NODE)
 
 
-def test_a_running_node_declares_what_it_sees_and_hears(rig: Rig, tmp_path: Path) -> None:
+def test_running_node_reports_its_status(rig: Rig, tmp_path: Path) -> None:
     node = RunningReporter(rig, tmp_path, is_hub_away=True)
     node.sleep(POLL_INTERVAL_S)
     node.is_hub_away = False
@@ -210,7 +210,7 @@ def test_a_running_node_declares_what_it_sees_and_hears(rig: Rig, tmp_path: Path
     assert node.ailments() == [None, "not_connected"]
 
 
-def test_the_inner_tier_is_asked_and_cannot_read_the_key(tmp_path: Path) -> None:
+def test_inner_tier_is_queried_and_cannot_read_the_key(tmp_path: Path) -> None:
     network = {"name": "n", "model_cache": "models", "sites": [{"name": "one", "data_folder": "records"}]}
     settings = {"address": NODE, "rpc_url": "http://localhost:1", "hub_url": "http://localhost:1"}
     file = set_settings(

@@ -1,4 +1,4 @@
-"""A task with money: the hub books its rounds and has everybody paid, by itself and once."""
+"""Funded tasks: the hub books each round and triggers payouts automatically, exactly once."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -66,7 +66,7 @@ def test_held_pay_is_claimed_once_it_is_released(rig: Rig) -> None:
     rig.step_until(lambda: str(group) in get_treasury(rig)["claimed"])
 
 
-def test_no_round_is_requested_until_the_collaterals_make_enough_seats(rig: Rig) -> None:
+def test_no_round_is_requested_until_collateral_covers_enough_seats(rig: Rig) -> None:
     rig.start_task(gate=DEPLOYMENT.treasury)
     rig.step()
     rig.step()

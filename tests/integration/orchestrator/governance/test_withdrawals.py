@@ -1,4 +1,4 @@
-"""Withdrawals of consent at the hub: which models follow, who sees it, and what may be recorded as done."""
+"""Consent withdrawals at the hub: affected models, visibility and valid remedies."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -34,7 +34,7 @@ def model(task: int, number: int) -> str:
 
 
 def final(task: int, number: int, parent: str, accepted: str) -> RoundState:
-    """A round to which both networks proposed."""
+    """Return a final round in which both networks proposed."""
     proposals = tuple(
         ProposalState(
             node, model(0, 0), model(0, 0), Standing.ACCEPTED if node == accepted else Standing.NONE
@@ -56,7 +56,10 @@ def final(task: int, number: int, parent: str, accepted: str) -> RoundState:
 
 @pytest.fixture
 def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
-    """Task 1 took NODE's updates in rounds 1 and 3. 2 goes on from its end, 3 from that, 4 from round 2."""
+    """A hub where task 1 accepted NODE's updates in rounds 1 and 3.
+
+    Task 2 continues from the end of task 1, task 3 from task 2, and task 4 from round 2 of task 1.
+    """
     rig = Rig(tmp_path, databases.new(tmp_path))
     with rig.database.write() as unit:
         save = unit[ProjectionRepository].save
@@ -85,7 +88,7 @@ def task_rounds(response: Any) -> list[tuple[int, int]]:
     return [(each["task"], each["round"]) for each in response["models"]]
 
 
-def test_models_follow_from_the_first_update_that_was_accepted(rig: Rig) -> None:
+def test_models_are_affected_from_the_first_accepted_update(rig: Rig) -> None:
     found = report_withdrawal(rig, 2).json()
     assert task_rounds(found) == [(1, 3), (1, 4), (2, 0), (2, 1), (3, 0)]
     assert found["last_model_before"] == {"task": 1, "round": 2, "digest": model(1, 2)}
@@ -118,7 +121,7 @@ def test_proposals_that_were_not_accepted_are_reported_as_published(rig: Rig) ->
     )
 
 
-def test_a_network_declares_and_sees_its_own_only(rig: Rig) -> None:
+def test_network_reports_and_sees_only_its_own_withdrawals(rig: Rig) -> None:
     report_withdrawal(rig, 2)
     report_withdrawal(rig, 2, OTHER)
     body = {"task": 1, "first_round": 1, "records": 1}
@@ -131,7 +134,7 @@ def test_a_network_declares_and_sees_its_own_only(rig: Rig) -> None:
     assert rig.get(f"/v1/withdrawals?cursor={first['next_cursor']}")["items"][0]["id"] == 2
 
 
-def test_a_remedy_must_not_begin_with_a_model_that_follows(rig: Rig) -> None:
+def test_remedy_must_not_start_from_an_affected_model(rig: Rig) -> None:
     report_withdrawal(rig, 2)
 
     def record(**body: Any) -> Any:
@@ -149,7 +152,7 @@ def test_a_remedy_must_not_begin_with_a_model_that_follows(rig: Rig) -> None:
     assert (found.remedy, found.next_task, found.reason) == ("continued", 4, None)
 
 
-def test_open_withdrawals_are_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_open_withdrawals_are_limited(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(withdrawals, "MAX_OPEN", 1)
     assert [report_withdrawal(rig, 1, node).status_code for node in (NODE, NODE, OTHER)] == [201, 409, 201]
     rig.admin.put("/v1/withdrawals/1/remedy", json={"remedy": "kept", "reason": "why not"})

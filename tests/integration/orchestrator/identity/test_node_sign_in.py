@@ -1,4 +1,4 @@
-"""Nodes sign in: the node's own code against the hub's, and everything that must not work."""
+"""Node sign-in: the node's client against the hub, and the attacks that must fail."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -39,7 +39,7 @@ def rig(tmp_path: Path, databases: Databases, monkeypatch: pytest.MonkeyPatch) -
 
 
 def in_process_client(client: TestClient) -> httpx.MockTransport:
-    """The node's HTTP client talks to the hub in this process."""
+    """Route the node's HTTP client to the in-process hub."""
 
     def handle(request: httpx.Request) -> httpx.Response:
         response = client.request(
@@ -91,7 +91,7 @@ def test_a_node_signs_in_for_an_hour(rig: Rig) -> None:
     assert whoami(rig, token).status_code == 401
 
 
-def test_the_text_names_all_that_it_is_good_for(rig: Rig) -> None:
+def test_signed_text_states_its_full_scope(rig: Rig) -> None:
     lines = challenge(rig).text.splitlines()
     assert lines[0] == "127.0.0.1:8080 wants you to sign in with your Ethereum account:"
     assert lines[1] == NODE.address
@@ -109,15 +109,15 @@ def test_a_challenge_works_once(rig: Rig) -> None:
     assert (status, problem["code"]) == (401, "unauthenticated")
 
 
-def test_a_wrong_answer_spoils_nobodys_challenge(rig: Rig) -> None:
+def test_wrong_signature_does_not_invalidate_the_challenge(rig: Rig) -> None:
     sign_in_request = challenge(rig)
     assert redeem(rig, sign_in_request.nonce, sign_in_request.sign("0x" + NEW_KEY.key.hex()))[0] == 401
     assert redeem(rig, sign_in_request.nonce, sign_in_request.sign(KEY))[0] == 201
 
 
 @pytest.mark.parametrize("change", ["node", "time", "mark", "case", "length"])
-def test_a_challenge_that_the_hub_did_not_make_is_worth_nothing(rig: Rig, change: str) -> None:
-    """Or a node could be made to sign today what is used next year."""
+def test_challenge_not_issued_by_the_hub_is_rejected(rig: Rig, change: str) -> None:
+    """Otherwise a node could be tricked into signing today what is used next year."""
     sign_in_request = challenge(rig)
     made = new_nonce("another key", Challenge(NODE.address, sign_in_request.expires_unix_s))
     place = {"node": 3, "time": 35, "mark": 60}.get(change)
@@ -131,7 +131,7 @@ def test_a_challenge_that_the_hub_did_not_make_is_worth_nothing(rig: Rig, change
     assert redeem(rig, made, replace(sign_in_request, nonce=made).sign(KEY))[0] == 401
 
 
-def test_a_challenge_ends(rig: Rig) -> None:
+def test_challenge_expires(rig: Rig) -> None:
     sign_in_request = challenge(rig)
     rig.clock.unix_s += CHALLENGE_S
     assert redeem(rig, sign_in_request.nonce, sign_in_request.sign(KEY))[0] == 401
@@ -149,7 +149,7 @@ def test_a_challenge_ends(rig: Rig) -> None:
         {"expires_unix_s": 1},
     ],
 )
-def test_a_signature_for_elsewhere_is_refused(rig: Rig, change: dict[str, Any]) -> None:
+def test_signature_for_another_scope_is_rejected(rig: Rig, change: dict[str, Any]) -> None:
     sign_in_request = challenge(rig)
     if "expires_unix_s" in change:
         change = {"expires_unix_s": sign_in_request.expires_unix_s - 1}
@@ -166,11 +166,11 @@ def test_a_signature_for_elsewhere_is_refused(rig: Rig, change: dict[str, Any]) 
         ("0" * 32, "not hex", 422),
     ],
 )
-def test_nonsense_is_refused(rig: Rig, nonce: str, signature: str, status: int) -> None:
+def test_malformed_sign_in_is_rejected(rig: Rig, nonce: str, signature: str, status: int) -> None:
     assert redeem(rig, nonce, signature)[0] == status
 
 
-def test_a_signature_that_no_account_could_have_made(rig: Rig) -> None:
+def test_impossible_signature_is_rejected(rig: Rig) -> None:
     status, problem = redeem(rig, challenge(rig).nonce, "0x" + "ff" * 65)
     assert (status, problem["code"]) == (401, "unauthenticated")
 
@@ -193,25 +193,27 @@ def test_a_replaced_key_is_refused_at_once(rig: Rig) -> None:
     assert whoami(rig, sign_in(rig, key=NEW_KEY.key)).status_code == 200
 
 
-def test_strangers_get_no_challenge(rig: Rig) -> None:
+def test_unknown_nodes_get_no_challenge(rig: Rig) -> None:
     key = bytes(Account.create().key)
     with pytest.raises(HubRejectedError, match="never admitted"):
         sign_in(rig, key=key, node=Account.from_key(key).address)
 
 
-def test_a_node_signs_for_the_hub_that_it_dialled_only(rig: Rig) -> None:
+def test_node_signs_only_for_the_hub_it_connected_to(rig: Rig) -> None:
     with pytest.raises(NodeRefusalError, match="identifies itself"):
         sign_in(rig, url="http://other.test")
 
 
-def test_a_node_does_not_sign_into_the_future(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_refuses_a_challenge_that_expires_too_far_ahead(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(node_side.time, "time", lambda: 0.0)
     with pytest.raises(NodeRefusalError, match="clock"):
         sign_in(rig)
 
 
-def test_strangers_keep_no_node_from_signing_in(rig: Rig) -> None:
-    """A challenge is kept by nobody, so there is nothing to fill up, and no others to push out."""
+def test_unauthenticated_clients_cannot_block_node_sign_in(rig: Rig) -> None:
+    """Challenges are stateless, so there is no storage to fill and nothing to evict."""
     sign_in_request, before = challenge(rig), all_rows(rig.database_url)
     nonces = {challenge(rig).nonce for _ in range(50)}
     for nonce in nonces:

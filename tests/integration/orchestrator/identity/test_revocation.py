@@ -123,7 +123,7 @@ def test_revoking_a_token_revokes_everything_derived_from_it(hub: Hub) -> None:
 
 
 @pytest.mark.parametrize("revoked", ["user", "passkey", "session"])
-def test_revoking_a_persons_credential_revokes_everything_derived_from_it(hub: Hub, revoked: str) -> None:
+def test_revoking_a_users_credential_revokes_everything_derived_from_it(hub: Hub, revoked: str) -> None:
     ada = hub.onboard(ADMIN, "Ada")
     derived = hub.derive_all(ada)
     path = {
@@ -158,7 +158,7 @@ def test_a_token_that_renews_itself_does_not_accumulate_issuers(hub: Hub) -> Non
         assert len(unit.get_one(TokenRecord, token.token).issuers) <= 2
 
 
-def test_who_rotates_another_token_does_not_keep_access_through_it(hub: Hub) -> None:
+def test_rotating_another_token_does_not_preserve_access_after_revocation(hub: Hub) -> None:
     ben = hub.onboard(ADMIN, "Ben")
     ada, bens = hub.onboard(ben, "Ada"), hub.create_token(ben)
     assert bens.token is not None
@@ -169,7 +169,7 @@ def test_who_rotates_another_token_does_not_keep_access_through_it(hub: Hub) -> 
     assert (hub.count_valid(taken, made), hub.count_valid(ben)) == (0, 1)
 
 
-def test_a_token_that_is_revoked_with_its_rotator_takes_its_earlier_descendants_along(hub: Hub) -> None:
+def test_token_revoked_with_its_rotator_also_revokes_its_earlier_descendants(hub: Hub) -> None:
     stolen, unrelated = hub.create_token(ADMIN), hub.create_token(ADMIN)
     hidden, decoy = hub.derive_all(stolen), hub.create_token(stolen)
     assert stolen.token is not None
@@ -181,7 +181,7 @@ def test_a_token_that_is_revoked_with_its_rotator_takes_its_earlier_descendants_
 
 
 @pytest.mark.parametrize("command", ["serve", "worker"])
-def test_no_part_of_the_hub_starts_on_half_a_restore(tmp_path: Path, command: str) -> None:
+def test_no_hub_component_starts_after_an_incomplete_restore(tmp_path: Path, command: str) -> None:
     (tmp_path / "restoring").touch()
     (config := tmp_path / "hub.toml").write_text(f'state_folder = "{tmp_path}"')
     result = CliRunner().invoke(app, [command, "--config", str(config)])
@@ -197,7 +197,7 @@ def test_an_admin_who_removes_their_inviter_keeps_only_their_own_passkey(hub: Hu
     assert hub.count_valid(ben, hub.create_token(ben)) == 2
 
 
-def test_a_person_replaces_their_passkey(hub: Hub) -> None:
+def test_user_replaces_their_passkey(hub: Hub) -> None:
     ada = hub.onboard(ADMIN, "Ada")
     assert ada.user is not None
     assert ada.passkey is not None
@@ -286,7 +286,7 @@ def test_going_back_to_an_old_signing_key_revives_no_token(hub: Hub) -> None:
     assert hub.count_valid(old) == 0
 
 
-def test_grants_end_with_the_coordinators_token_and_with_a_dismissal(hub: Hub) -> None:
+def test_grants_are_revoked_with_the_coordinator_token_and_on_dismissal(hub: Hub) -> None:
     rig = hub.rig
     rig.start_task()
     dismissed, other = rig.round_in("training")["proposers"][:2]

@@ -1,4 +1,4 @@
-"""Single sign-on against a real OpenID provider (npm's oidc-provider), and against one that lies."""
+"""Single sign-on against a real OpenID provider (npm's oidc-provider) and a malicious fake."""
 
 import json
 import re
@@ -51,7 +51,7 @@ class Hub:
     database: Any
 
     def begin(self) -> str:
-        """Where the browser is sent."""
+        """Start a sign-in and return the URL that the browser is redirected to."""
         response = self.browser.post("/login/sso", headers={"origin": ORIGIN})
         assert response.status_code == 200, response.text
         assert self.browser.cookies[ATTEMPT_COOKIE]
@@ -81,7 +81,7 @@ def hub_at(issuer: str, folder: Path, database_url: str) -> Iterator[Hub]:
 
 
 def sign_in_at_provider(url: str, name: str) -> str:
-    """A user at the provider's own pages; the address that the provider sends the browser back to."""
+    """Sign in on the provider's pages and return the callback URL that it redirects to."""
     with httpx.Client(timeout=30) as browser:
         response = browser.get(url)
         for _ in range(12):
@@ -124,14 +124,14 @@ def test_an_operator_is_bound_to_its_node(hub: Hub) -> None:
     assert (session.role, session.node) == ("operator", NODE)
 
 
-def test_somebody_without_a_group_gets_no_role(hub: Hub) -> None:
+def test_user_without_a_group_gets_no_role(hub: Hub) -> None:
     response = follow_callback(hub, sign_in_at_provider(hub.begin(), "carl"))
     assert response.status_code == 401
     assert "no role" in response.text
     assert SESSION_COOKIE not in hub.browser.cookies
 
 
-def test_a_person_who_has_lost_their_role_loses_their_sessions(hub: Hub) -> None:
+def test_user_who_lost_their_role_loses_their_sessions(hub: Hub) -> None:
     services = hub.browser.app.state.services  # type: ignore[attr-defined]
     earlier = services[UserService].record_sso_sign_in(
         OidcIdentity("carl", "carl", frozenset()), RoleGrant("admin")
@@ -141,7 +141,7 @@ def test_a_person_who_has_lost_their_role_loses_their_sessions(hub: Hub) -> None
     assert services[SessionService].authenticate(cookie) is None
 
 
-def test_the_browser_is_sent_with_pkce_state_and_nonce(hub: Hub, issuer: str) -> None:
+def test_redirect_includes_pkce_state_and_nonce(hub: Hub, issuer: str) -> None:
     url = hub.begin()
     query = {name: values[0] for name, values in parse_qs(urlsplit(url).query).items()}
     assert url.startswith(f"{issuer}/")
@@ -153,7 +153,7 @@ def test_the_browser_is_sent_with_pkce_state_and_nonce(hub: Hub, issuer: str) ->
     assert hub.browser.cookies[ATTEMPT_COOKIE] not in url
 
 
-def test_the_way_back_needs_the_browser_that_began(hub: Hub) -> None:
+def test_callback_requires_the_browser_that_started_the_sign_in(hub: Hub) -> None:
     url = sign_in_at_provider(hub.begin(), "ada")
     mine = hub.browser.cookies[ATTEMPT_COOKIE]
     for cookie in (None, secrets.token_urlsafe(32)):
@@ -173,13 +173,13 @@ def test_the_way_back_needs_the_browser_that_began(hub: Hub) -> None:
     "query",
     ["", "?code=x", "?state=x", "?code=x&state=x", "?error=access_denied&state=x", "?code=" + "x" * 3000],
 )
-def test_a_way_back_with_nonsense_is_refused(hub: Hub, query: str) -> None:
+def test_malformed_callback_is_rejected(hub: Hub, query: str) -> None:
     hub.begin()
     assert hub.browser.get("/login/sso/done" + query).status_code in (401, 404)
     assert SESSION_COOKIE not in hub.browser.cookies
 
 
-def test_nobody_is_sent_elsewhere(hub: Hub) -> None:
+def test_no_open_redirect(hub: Hub) -> None:
     url = sign_in_at_provider(hub.begin(), "ada") + "&next=https://evil.test&redirect_uri=https://evil.test"
     response = follow_callback(hub, url)
     assert response.status_code == 200
@@ -188,24 +188,24 @@ def test_nobody_is_sent_elsewhere(hub: Hub) -> None:
     assert "evil.test" not in response.text
 
 
-def test_another_sites_page_cannot_begin(hub: Hub) -> None:
+def test_cross_site_request_cannot_start_a_sign_in(hub: Hub) -> None:
     assert hub.browser.post("/login/sso", headers={"origin": "http://evil.test"}).status_code == 403
     assert ATTEMPT_COOKIE not in hub.browser.cookies
 
 
-def test_a_provider_that_is_down_is_said_so(tmp_path: Path) -> None:
+def test_provider_outage_is_reported(tmp_path: Path) -> None:
     with hub_at("http://127.0.0.1:9", tmp_path, new_database(tmp_path)) as hub:
         response = hub.browser.post("/login/sso", headers={"origin": ORIGIN})
         assert response.status_code == 401
         assert "not responding" in response.text
 
 
-# --- a provider that lies
+# --- a malicious provider
 
 
 @dataclass
 class FakeProvider:
-    """Says what a test wants it to say; signs with a key of its own."""
+    """An OpenID provider whose responses the test controls. It signs with its own key."""
 
     claims: dict[str, Any]
     discovery: dict[str, str]
@@ -230,7 +230,7 @@ def fake_issuer(change: Callable[[FakeProvider], None]) -> Iterator[str]:
             self._respond()
 
         def log_message(self, *_: object) -> None:
-            """Keep quiet."""
+            """Suppress logging."""
 
         def _respond(self) -> None:
             if liar.redirects and self.path == "/keys":
@@ -306,7 +306,7 @@ def without(name: str) -> Callable[[FakeProvider], None]:
     return lambda liar: liar.claims.pop(name) and None
 
 
-def test_the_double_is_believed_when_it_does_not_lie() -> None:
+def test_honest_fake_provider_is_accepted() -> None:
     with fake_issuer(lambda liar: None) as url:
         user = finish(url)
         assert (user.subject, user.values) == ("ada", {"consortium-admins"})
@@ -329,12 +329,14 @@ def test_the_double_is_believed_when_it_does_not_lie() -> None:
         (lambda liar: liar.discovery.pop("jwks_uri") and None, UnavailableError),
     ],
 )
-def test_a_lie_is_not_believed(lie: Callable[[FakeProvider], None], error: type[OrchestratorError]) -> None:
+def test_tampered_provider_response_is_rejected(
+    lie: Callable[[FakeProvider], None], error: type[OrchestratorError]
+) -> None:
     with fake_issuer(lie) as url, pytest.raises(error):
         finish(url)
 
 
-def test_another_issuer_in_the_answer_is_refused() -> None:
+def test_different_issuer_in_the_response_is_rejected() -> None:
     with fake_issuer(lambda liar: None) as url, pytest.raises(UnauthenticatedError):
         provider_at(url).finish(OidcAttempt.from_secret("mine"), DONE, "code", "http://evil.test")
 
@@ -346,11 +348,11 @@ def test_plain_http_is_refused_in_production() -> None:
             strict.begin(OidcAttempt.from_secret("mine"), DONE)
 
 
-def test_the_clients_secret_does_not_show() -> None:
+def test_client_secret_is_not_exposed() -> None:
     assert CLIENT_SECRET not in repr(provider_at("http://127.0.0.1:9"))
 
 
 @pytest.mark.parametrize("grant", ["coordinator", "operator", "operator:0x12", "root", ""])
-def test_a_role_that_nobody_may_get_by_a_group(grant: str) -> None:
+def test_forbidden_role_cannot_be_mapped_from_a_group(grant: str) -> None:
     with pytest.raises(ValueError, match="is none of"):
         RoleMap.parse({"group": grant})

@@ -1,4 +1,4 @@
-"""Tokens: who may make, see, replace and revoke which; and what becomes of the stored ones in a migration."""
+"""API tokens: who may create, list, rotate and revoke which token."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -44,7 +44,7 @@ def client_with(rig: Rig, secret: str) -> TestClient:
     return client
 
 
-def test_a_token_is_made_listed_used_and_revoked_at_once(rig: Rig) -> None:
+def test_token_is_created_listed_used_and_revoked_immediately(rig: Rig) -> None:
     token = create_token(rig.admin)
     assert token["expires_unix_s"] == rig.clock.unix_s + DEFAULT_LIFETIME_S
     assert (token["issued_by"], token["node"], token["operations"]) == ("admin", None, None)
@@ -59,7 +59,7 @@ def test_a_token_is_made_listed_used_and_revoked_at_once(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("role", ["admin", "auditor", "coordinator"])
-def test_whoever_holds_a_token_may_end_it_without_its_number(rig: Rig, role: str) -> None:
+def test_holder_can_revoke_a_token_without_its_id(rig: Rig, role: str) -> None:
     secret = create_token(rig.admin, role=role)["secret"]
     assert status_with(rig, secret, "/v1/tokens/current", "DELETE") == 204
     assert status_with(rig, secret, "/v1/tokens/current", "DELETE") == 401
@@ -67,8 +67,8 @@ def test_whoever_holds_a_token_may_end_it_without_its_number(rig: Rig, role: str
 
 
 @pytest.mark.parametrize("is_replaced", [False, True], ids=["revoked", "replaced"])
-def test_a_token_that_just_ended_makes_no_other(rig: Rig, is_replaced: bool) -> None:
-    """Also for a request that had shown it a moment before."""
+def test_just_revoked_token_cannot_create_another(rig: Rig, is_replaced: bool) -> None:
+    """This also holds for a request that was authenticated a moment earlier."""
     tokens = TokenService(rig.database, rig.clock)
     secret = create_token(rig.admin, role="admin", ttl_s=600)["secret"]
     caller = tokens.authenticate(secret)
@@ -90,14 +90,14 @@ def test_a_token_that_just_ended_makes_no_other(rig: Rig, is_replaced: bool) -> 
     assert rig.get("/v1/tokens")["items"] == listed
 
 
-def test_an_admin_makes_operators_although_it_does_not_do_their_work(rig: Rig) -> None:
+def test_admin_can_create_operator_tokens_without_having_their_rights(rig: Rig) -> None:
     assert create_token(rig.admin, role="operator", node=NODE)["node"] == NODE
     narrow = create_token(rig.admin, role="operator", node=NODE, operations=["report_sites"])
     assert narrow["operations"] == ["report_sites"]
     assert status_and_code(rig.admin, role="admin", operations=["report_sites"])[0] == 422
 
 
-def test_a_token_ends(rig: Rig) -> None:
+def test_token_expires(rig: Rig) -> None:
     secret = create_token(rig.admin, ttl_s=60)["secret"]
     rig.clock.unix_s += 59
     assert status_with(rig, secret) == 200
@@ -105,7 +105,7 @@ def test_a_token_ends(rig: Rig) -> None:
     assert status_with(rig, secret) == 401
 
 
-def test_a_replaced_token_is_worthless_at_once(rig: Rig) -> None:
+def test_rotated_token_is_invalid_immediately(rig: Rig) -> None:
     token = create_token(rig.admin, ttl_s=1000)
     rig.clock.unix_s += 500
     again = client_with(rig, token["secret"]).post(f"/v1/tokens/{token['token']}/rotation").json()
@@ -115,7 +115,7 @@ def test_a_replaced_token_is_worthless_at_once(rig: Rig) -> None:
     assert status_with(rig, again["secret"]) == 200
 
 
-def test_a_narrowed_token_does_nothing_else(rig: Rig) -> None:
+def test_scoped_token_is_limited_to_its_operations(rig: Rig) -> None:
     secret = create_token(rig.admin, role="admin", operations=["list_tasks", "create_token"])["secret"]
     assert status_with(rig, secret) == 200
     for method, path in (("GET", "/v1/nodes"), ("POST", "/v1/tasks"), ("GET", "/v1/tokens")):
@@ -126,7 +126,7 @@ def test_a_narrowed_token_does_nothing_else(rig: Rig) -> None:
     assert create_token(narrowed, operations=["list_tasks"])["operations"] == ["list_tasks"]
 
 
-def test_nobody_makes_a_token_with_more_rights_than_their_own(rig: Rig) -> None:
+def test_token_cannot_have_more_rights_than_its_creator(rig: Rig) -> None:
     operator = rig.operator(NODE)
     for role in ("admin", "auditor", "coordinator"):
         assert status_and_code(operator, role=role) == (403, "not_allowed")
@@ -142,7 +142,7 @@ def test_nobody_makes_a_token_with_more_rights_than_their_own(rig: Rig) -> None:
     assert status_with(rig, own["secret"]) == 200
 
 
-def test_an_operator_sees_and_touches_its_own_nodes_tokens_only(rig: Rig) -> None:
+def test_operator_manages_only_its_own_nodes_tokens(rig: Rig) -> None:
     operator = rig.operator(NODE)
     of_another = create_token(rig.admin, role="operator", node=OTHER_NODE)["token"]
     of_admin = rig.get("/v1/tokens/current")["token"]
@@ -158,8 +158,8 @@ def test_an_operator_sees_and_touches_its_own_nodes_tokens_only(rig: Rig) -> Non
     assert status_with(rig, colleague["secret"]) == 401
 
 
-def test_a_short_token_is_not_turned_into_a_long_one(rig: Rig) -> None:
-    """Whoever steals an hour must not get the 90 days of a colleague's token."""
+def test_short_lived_token_cannot_obtain_a_long_lived_one(rig: Rig) -> None:
+    """Stealing a one-hour token must not yield the 90 days of a colleague's token."""
     short = client_with(rig, create_token(rig.admin, role="operator", node=NODE, ttl_s=3600)["secret"])
     colleague = create_token(rig.admin, role="operator", node=NODE)
     response = short.post(f"/v1/tokens/{colleague['token']}/rotation")
@@ -171,7 +171,7 @@ def test_a_short_token_is_not_turned_into_a_long_one(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("role", ["auditor", "coordinator"])
-def test_whoever_holds_a_token_may_replace_and_revoke_it_and_no_other(rig: Rig, role: str) -> None:
+def test_holder_can_rotate_and_revoke_only_its_own_token(rig: Rig, role: str) -> None:
     client, admins = rig.clients[role], rig.get("/v1/tokens/current")["token"]
     assert client.post(f"/v1/tokens/{admins}/rotation").status_code == 404
     assert client.delete(f"/v1/tokens/{admins}").status_code == 404
@@ -198,7 +198,7 @@ def test_whoever_holds_a_token_may_replace_and_revoke_it_and_no_other(rig: Rig, 
         {"more": 1},
     ],
 )
-def test_an_order_that_makes_no_sense_is_refused(rig: Rig, request: dict[str, Any]) -> None:
+def test_invalid_token_request_is_rejected(rig: Rig, request: dict[str, Any]) -> None:
     assert status_and_code(rig.admin, **request)[0] == 422
 
 

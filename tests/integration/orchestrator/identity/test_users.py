@@ -1,4 +1,4 @@
-"""People, comments, check numbers, orders of any kind, and the log's search and self-check, by the API."""
+"""API tests for users, comments, check numbers, governance actions and audit log checks."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -27,7 +27,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
     rig.close()
 
 
-def test_a_person_comes_by_a_link_and_goes_with_their_sessions(rig: Rig) -> None:
+def test_user_joins_by_link_and_removal_ends_their_sessions(rig: Rig) -> None:
     sessions = SessionService(rig.database, rig.clock)
     ada = rig.post("/v1/users", {"name": "Ada", "role": "auditor"})["user"]
     used, unused = (rig.post(f"/v1/users/{ada}/links", {})["url"].partition("=")[2] for _ in range(2))
@@ -39,7 +39,7 @@ def test_a_person_comes_by_a_link_and_goes_with_their_sessions(rig: Rig) -> None
     assert rig.anonymous.get(f"/login?ticket={unused}").status_code == 401
 
 
-def test_a_link_ends_with_the_token_that_made_it(rig: Rig) -> None:
+def test_link_is_revoked_with_the_token_that_created_it(rig: Rig) -> None:
     rig.post("/v1/users", {"name": "Ada", "role": "admin"})
     stolen = rig.post("/v1/tokens", {"name": "stolen", "role": "admin"})
     url = rig.post("/v1/users/1/links", {}, {"Authorization": f"Bearer {stolen['secret']}"})["url"]
@@ -47,7 +47,7 @@ def test_a_link_ends_with_the_token_that_made_it(rig: Rig) -> None:
     assert rig.anonymous.get(url).status_code == 401
 
 
-def test_with_a_passkey_its_owners_sessions_go(rig: Rig) -> None:
+def test_deleting_a_passkey_ends_its_owners_sessions(rig: Rig) -> None:
     sessions = SessionService(rig.database, rig.clock)
     rig.post("/v1/users", {"name": "Ada", "role": "auditor"})
     cookie = sessions.redeem_ticket(rig.post("/v1/users/1/links", {})["url"].partition("=")[2])
@@ -59,7 +59,7 @@ def test_with_a_passkey_its_owners_sessions_go(rig: Rig) -> None:
     assert sessions.authenticate(cookie) is None
 
 
-def test_people_are_checked_and_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_users_are_validated_and_limited(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(users, "MAX_USERS", 2)
     bodies = [("a", "admin", None), ("a", "auditor", None), ("b", "operator", None), ("b", "operator", ONE)]
     bodies += [("b", "coordinator", None), ("\u0430", "auditor", None)]
@@ -71,7 +71,7 @@ def test_people_are_checked_and_bounded(rig: Rig, monkeypatch: pytest.MonkeyPatc
     assert [each.status_code for each in responses] == [201, 409, 422, 404, 422, 422, 201, 409]
 
 
-def test_a_narrowed_token_lets_nobody_in(rig: Rig) -> None:
+def test_scoped_token_cannot_add_users(rig: Rig) -> None:
     rig.post("/v1/users", {"name": "Ada", "role": "admin"})
     request = {"name": "narrow", "role": "admin", "operations": ["create_user", "create_user_link"]}
     headers = {"Authorization": f"Bearer {rig.post('/v1/tokens', request)['secret']}"}
@@ -81,7 +81,7 @@ def test_a_narrowed_token_lets_nobody_in(rig: Rig) -> None:
     assert rig.admin.post("/v1/users/1/links", headers=headers).status_code == 403
 
 
-def test_a_network_has_one_remark_of_a_kind_and_reads_only_its_own(rig: Rig) -> None:
+def test_network_has_one_comment_per_kind_and_reads_only_its_own(rig: Rig) -> None:
     rig.admit_networks()
     rig.execute_create_task()
     rig.step_until(lambda: rig.chain.state.tasks)
@@ -108,7 +108,7 @@ def test_the_check_number_covers_every_key(rig: Rig) -> None:
         assert rig.admin.post("/v1/enrolments/1/approval", json=confirmation).status_code == status
 
 
-def test_any_order_is_drafted_once(rig: Rig) -> None:
+def test_any_action_is_drafted_once(rig: Rig) -> None:
     rig.admit_networks()
     body = {"call": {"kind": "dismiss", "node": ONE}}
     assert rig.post("/v1/governance-action-drafts", body) == rig.post("/v1/governance-action-drafts", body)
@@ -132,7 +132,7 @@ def test_the_log_is_read_backwards_in_windows(rig: Rig, monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize(("last", "fault"), [(2, ("changed", 1)), (9, ("missing", 4))])
-def test_the_self_check_holds_the_rows_against_the_roots(rig: Rig, last: int, fault: tuple[str, int]) -> None:
+def test_audit_self_check_compares_rows_with_epoch_roots(rig: Rig, last: int, fault: tuple[str, int]) -> None:
     for name in "ab":
         rig.post("/v1/users", {"name": name, "role": "auditor"})
     rig.post("/v1/audit/checks", {})

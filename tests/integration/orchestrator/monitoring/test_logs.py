@@ -1,4 +1,4 @@
-"""From a request to its transaction by one id; what processes write holds no secret that they were given."""
+"""Logging: one correlation id from request to transaction, and no secrets in the logs."""
 
 import json
 import logging
@@ -39,7 +39,7 @@ def rig(tmp_path: Path) -> Iterator[Rig]:
 
 
 class ContextRecorder(logging.Handler):
-    """What the log's lines belong to."""
+    """A log handler that records each line with its correlation context."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -49,7 +49,7 @@ class ContextRecorder(logging.Handler):
         self.lines.append((record.getMessage(), correlation_id()))
 
 
-def test_strangers_cannot_fill_the_log(
+def test_unauthenticated_clients_cannot_fill_the_log(
     rig: Rig, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(request_metrics, "MAX_ANONYMOUS_LOG_LINES", 3)
@@ -67,7 +67,7 @@ def test_strangers_cannot_fill_the_log(
     assert max(len(str(record.__dict__)) for record in caplog.records) < 2000
 
 
-def test_an_intent_and_the_lines_about_it_carry_the_id_of_their_request(rig: Rig) -> None:
+def test_intent_and_its_log_lines_carry_the_request_correlation_id(rig: Rig) -> None:
     set_correlation_id("of the worker itself")
     recorder, logger = ContextRecorder(), logging.getLogger("orchestrator.chain.outbox.service")
     logger.addHandler(recorder)
@@ -90,7 +90,7 @@ def test_an_intent_and_the_lines_about_it_carry_the_id_of_their_request(rig: Rig
     assert {identifier for _, identifier in recorder.lines} >= {"ticket-0", "ticket-1"}
 
 
-def test_what_the_hub_decides_by_itself_has_an_id_too(rig: Rig) -> None:
+def test_intents_started_by_the_hub_have_a_correlation_id(rig: Rig) -> None:
     rig.start_task()
     rig.round_in("training")
     with rig.database.read() as unit:
@@ -102,7 +102,7 @@ def test_what_the_hub_decides_by_itself_has_an_id_too(rig: Rig) -> None:
     assert len(set(identifiers)) == len(identifiers)
 
 
-def test_who_asks_again_is_who_it_is_for(rig: Rig) -> None:
+def test_requeued_intent_takes_the_new_correlation_id(rig: Rig) -> None:
     rig.execute_admission(0)
     with rig.database.write() as unit:
         intent = unit[OutboxRepository].queued()[0]
@@ -138,7 +138,7 @@ class Process:
         return self.log.read_text()
 
 
-def test_processes_write_json_without_the_secrets_that_they_were_given(tmp_path: Path) -> None:
+def test_processes_log_json_without_secrets(tmp_path: Path) -> None:
     port = free_ports(1)[0]
     (tmp_path / "relayer").touch(mode=0o600)
     (tmp_path / "relayer").write_text(KEY)
@@ -163,7 +163,7 @@ def test_processes_write_json_without_the_secrets_that_they_were_given(tmp_path:
         server.eventually(lambda: _is_up(url))
         with httpx.Client(base_url=url, headers={"Authorization": f"Bearer {token}"}) as session:
             assert session.get(f"/v1/nodes?token={token}").is_success
-            # What is wrong in a request may be a secret that went to the wrong place.
+            # An invalid value in a request may be a secret that was put in the wrong field.
             assert session.post("/v1/nodes", json={"node": KEY, "token": token}).status_code == 422
             assert session.get(f"/v1/{token}").status_code == 404
         worker.eventually(lambda: "will be retried" in worker.log.read_text())

@@ -1,4 +1,4 @@
-"""What Prometheus is told, by a live app and worker; and that rules and dashboard ask for nothing else."""
+"""Prometheus metrics of a live app and worker, and the rules and dashboard that query them."""
 
 import json
 import re
@@ -36,7 +36,7 @@ DEADLINE_S = 60.0
 
 @dataclass(frozen=True)
 class Sample:
-    """One line of an answer to a scrape."""
+    """One line of a scrape response."""
 
     name: str
     labels: dict[str, str]
@@ -70,7 +70,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
     rig.close()
 
 
-def test_who_scrapes_at_the_same_time_shares_one_look(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_scrapes_share_one_collection(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     collections, goes_on, hub = [0], threading.Event(), HubCollector.collect_database
 
     def slow_hub(collector: HubCollector) -> object:
@@ -119,7 +119,7 @@ def test_the_outbox_has_depth_and_age(rig: Rig) -> None:
     assert value(found, "collegium_outbox_oldest_seconds", status="queued") == 0
 
 
-def test_what_is_wrong_with_the_chains_nodes_is_a_figure(rig: Rig) -> None:
+def test_rpc_health_problems_are_exported_as_metrics(rig: Rig) -> None:
     assert value(scrape(rig), "collegium_chain_disputed") == 0
     lagging = EndpointHealth(
         "second RPC endpoint", 90, 1, "the second RPC endpoint is 10 blocks behind another"
@@ -147,7 +147,7 @@ def test_artifacts_are_counted_at_most_once_a_minute(rig: Rig) -> None:
     assert value(scrape(rig), "collegium_artifacts_bytes") == 10
 
 
-def test_what_is_coming_in_is_not_stored_yet(tmp_path: Path) -> None:
+def test_upload_in_progress_is_not_counted_as_stored(tmp_path: Path) -> None:
     store = FolderArtifactStore(tmp_path / "store", 100)
     assert store.usage().artifacts == 0
 
@@ -178,7 +178,7 @@ def test_requests_are_counted_by_operation_and_never_by_path(rig: Rig) -> None:
         ("list_nodes", "4xx"): counted["list_nodes", "4xx"],
         ("unmatched", "4xx"): counted["unmatched", "4xx"],
     }
-    # A method that a path does not know may be counted with either.
+    # A method that a path does not support may be counted under either label.
     assert counted["list_nodes", "4xx"] + counted["unmatched", "4xx"] == 4
     timed = {each.labels["operation"] for each in found if each.name.endswith("request_seconds_count")}
     assert timed == {operation for operation, _ in counted}
@@ -193,7 +193,7 @@ def test_an_unexpected_error_is_counted(rig: Rig, monkeypatch: pytest.MonkeyPatc
     assert value(scrape(rig), "collegium_http_requests_total", operation="list_faults", status="5xx") == 1
 
 
-def test_a_database_that_is_down_is_a_figure(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_database_outage_is_exported_as_a_metric(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     def down(_: HubCollector) -> None:
         raise DatabaseUnavailableError("down")
 
@@ -203,13 +203,13 @@ def test_a_database_that_is_down_is_a_figure(rig: Rig, monkeypatch: pytest.Monke
     assert not [each for each in found if each.name == "collegium_rounds"]
 
 
-def test_a_worker_tells_of_its_turns_and_of_the_chain(rig: Rig) -> None:
+def test_worker_exports_loop_and_chain_metrics(rig: Rig) -> None:
     worker = rig.new_worker()
     server = worker.metrics.serve("127.0.0.1", 0)
     url = f"http://127.0.0.1:{server.server_port}/metrics"
     stop = threading.Event()
     thread = threading.Thread(target=worker.run, args=[stop])
-    # Before the first turn, so that it has a block to index: until then no lag is told.
+    # Mine before the first iteration, so that there is a block to index; no lag is exported until then.
     rig.chain.mine()
     began_s = time.time()
     try:
@@ -239,14 +239,14 @@ def _eventually(condition: Any) -> None:
 
 
 def queries() -> list[tuple[str, str]]:
-    """Every query of the rules and of the dashboard, with where it stands."""
+    """Return every query of the rules and the dashboard, with its location."""
     rules = yaml.safe_load((MONITORING / "rules.yml").read_text())
     found = [(rule["alert"], rule["expr"]) for group in rules["groups"] for rule in group["rules"]]
     panels = json.loads((MONITORING / "grafana.json").read_text())["panels"]
     return found + [(panel["title"], target["expr"]) for panel in panels for target in panel["targets"]]
 
 
-def test_rules_and_dashboard_ask_only_for_what_there_is(rig: Rig) -> None:
+def test_rules_and_dashboard_query_only_existing_metrics(rig: Rig) -> None:
     rig.start_task()
     rig.play_round()
     rig.auditor.get("/v1/tasks/9")
@@ -261,7 +261,7 @@ def test_rules_and_dashboard_ask_only_for_what_there_is(rig: Rig) -> None:
     finally:
         server.shutdown()
         server.server_close()
-    # What Prometheus adds by itself.
+    # Series that Prometheus adds itself.
     own = [Sample("up", {"job": job, "instance": "127.0.0.1"}, 1) for job in JOBS]
     jobs = dict(zip(JOBS, (scrape(rig), exported), strict=True))
     present = [
@@ -269,7 +269,7 @@ def test_rules_and_dashboard_ask_only_for_what_there_is(rig: Rig) -> None:
         for job, found in jobs.items()
         for each in found
     ] + own
-    # An app that has just been started has answered little; what else the label may say is a closed set.
+    # A freshly started app has served few requests; the label's other values are a closed set.
     closed = {"collegium_http_requests_total": {f"{hundreds}xx" for hundreds in range(1, 6)}}
     for where, query in queries():
         selectors = parse_selectors(query)
@@ -288,8 +288,8 @@ def test_rules_and_dashboard_ask_only_for_what_there_is(rig: Rig) -> None:
                 assert any(re.fullmatch(pattern, each) for each in values), f"{where}: {label} {wanted}"
 
 
-def test_every_metric_of_ours_is_looked_at_and_explained(rig: Rig) -> None:
-    """A metric that no rule and no panel asks for is one too many, or a panel too few."""
+def test_every_metric_is_queried_and_documented(rig: Rig) -> None:
+    """A metric that no rule or panel queries is either unnecessary or lacks a panel."""
     rig.start_task()
     rig.play_round()
     with rig.database.write() as unit:
@@ -317,13 +317,13 @@ def test_legends_name_labels_that_the_query_keeps() -> None:
                 assert not selector.grouped_by or label in selector.grouped_by, panel["title"]
 
 
-def test_the_scrape_example_is_of_our_jobs_and_rules() -> None:
+def test_scrape_example_matches_our_jobs_and_rules() -> None:
     scraped = yaml.safe_load((MONITORING / "prometheus.yml").read_text())
     assert tuple(job["job_name"] for job in scraped["scrape_configs"]) == JOBS
     assert all((MONITORING / name).is_file() for name in scraped["rule_files"])
 
 
-def test_every_alert_is_explained() -> None:
+def test_every_alert_is_documented() -> None:
     page = (REPOSITORY / "docs/how-to/operations.md").read_text()
     rules = yaml.safe_load((MONITORING / "rules.yml").read_text())
     for group in rules["groups"]:
@@ -346,12 +346,12 @@ def test_every_alert_is_explained() -> None:
         "",
     ],
 )
-def test_what_is_not_understood_is_refused(query: str) -> None:
+def test_unsupported_query_syntax_is_rejected(query: str) -> None:
     with pytest.raises(UnsupportedQueryError):
         parse_selectors(query)
 
 
-def test_what_a_query_asks_for() -> None:
+def test_selectors_are_extracted_from_a_query() -> None:
     (first, second) = parse_selectors('sum by (a, b) (rate(x_total{s="5xx",t!~"u|v"}[5m])) / max(y) > 0.01')
     assert (first.metric, first.grouped_by) == ("x_total", {"a", "b"})
     assert first.matchers == (("s", "=", "5xx"), ("t", "!~", "u|v"))

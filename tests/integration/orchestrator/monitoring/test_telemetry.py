@@ -1,4 +1,4 @@
-"""Traces: off without a setting; with one, requests and sends to the chain are spans, without secrets."""
+"""Tracing: off by default; when enabled, requests and chain sends become spans without secrets."""
 
 import sys
 from collections.abc import Iterator

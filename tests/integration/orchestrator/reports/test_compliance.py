@@ -1,4 +1,4 @@
-"""What the hub hands out: bundles, the audit log, the record of processing; and what cards and lists cost."""
+"""Compliance exports (bundles, audit log, record of processing) and their query cost."""
 
 import asyncio
 import io
@@ -34,7 +34,7 @@ from tests.support.orchestrator_rig import BY_ADDRESS, NETWORKS, task_spec
 
 @pytest.fixture(scope="module")
 def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -> Iterator[Rig]:
-    """One final round, and one in which the first proposer has sealed. Only to be read."""
+    """A read-only hub with one final round and one in which the first proposer has sealed."""
     folder = tmp_path_factory.mktemp("papers")
     rig = Rig(folder, module_databases.new(folder))
     rig.start_task()
@@ -48,7 +48,7 @@ def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -
     rig.close()
 
 
-def test_a_bundle_holds_what_is_public_and_the_whole_log(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bundle_contains_the_public_data_and_the_whole_log(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(export, "_CHUNK_ROWS", 3)
     response = rig.auditor.get("/v1/tasks/1/evidence")
     assert response.headers["content-disposition"] == 'attachment; filename="evidence-task-1.zip"'
@@ -65,7 +65,7 @@ def test_a_bundle_holds_what_is_public_and_the_whole_log(rig: Rig, monkeypatch: 
     assert rig.auditor.get("/v1/tasks/2/evidence").json()["code"] == "not_found"
 
 
-def test_a_bundle_is_never_in_memory(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bundle_is_streamed_and_never_held_in_memory(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(rig.artifacts, "chunks", lambda _: (bytes(1 << 18) for _ in range(32)))
     chunks = rig.app.state.services[EvidenceService].bundle(1)
     tracemalloc.start()
@@ -107,7 +107,7 @@ def test_the_commands_fetch_bundle_and_log(rig: Rig, tmp_path: Path, monkeypatch
         assert bundle.read(evidence.AUDIT_LOG) == (tmp_path / "log").read_bytes()
 
 
-def test_the_record_of_processing_has_what_the_chain_says(rig: Rig) -> None:
+def test_record_of_processing_matches_the_chain(rig: Rig) -> None:
     record, played = rig.get("/v1/tasks/1/processing-record"), rig.get("/v1/tasks/1/rounds/1")
     sealed = [*played["sealed"], *rig.get("/v1/tasks/1/rounds/2")["sealed"]]
     assert {each["node"] for each in record["participants"]} == {each.address for each in NETWORKS}
@@ -152,7 +152,7 @@ def test_many_rounds_cost_few_statements_and_one_report_of_each_network(
             page(unit)
         assert len([each for each in sent if "SELECT" in each.text]) <= limit
         assert len(files) <= 1 + len(proposers)
-    # Newest is by the block that closed the round, not by the task's number.
+    # "Newest" is decided by the block that closed the round, not by the task's number.
     with rig.database.write() as unit:
         task, first = unit[ProjectionRepository].task(1), unit[ProjectionRepository].round(1, 1)
         assert task is not None

@@ -1,4 +1,4 @@
-"""Who did not take part in a round: the chain says who, the coordinator explanation, and both in words for people."""
+"""Absences from a round: the chain says who was absent, and the coordinator reports why."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -26,14 +26,14 @@ def note(node: str, reason: str) -> dict[str, object]:
     return {"node": node, "reason": reason, "since_unix_s": SINCE_UNIX_S}
 
 
-def test_who_is_kept_from_a_phase_is_told_with_the_reason(rig: Rig) -> None:
+def test_absence_from_a_phase_is_reported_with_its_reason(rig: Rig) -> None:
     first, second = rig.get("/v1/tasks/1/rounds/1")["proposers"][:2]
     notes = {"items": [note(first, "policy_refused"), note(second, "no_reply")]}
 
     response = rig.coordinator.put(f"{ABSENCES}/training", json=notes)
 
     assert response.status_code == 200, response.text
-    # The other one may still be at work.
+    # The other node may still be working.
     (absence,) = rig.auditor.get(ABSENCES).json()["items"]
     assert absence == response.json()["items"][0]
     assert absence == {
@@ -47,7 +47,7 @@ def test_who_is_kept_from_a_phase_is_told_with_the_reason(rig: Rig) -> None:
     assert rig.coordinator.put(f"{ABSENCES}/training", json={"items": []}).json() == {"items": []}
 
 
-def test_only_drawn_nodes_are_noted_once_each(rig: Rig) -> None:
+def test_only_drawn_nodes_are_recorded_once_each(rig: Rig) -> None:
     state = rig.get("/v1/tasks/1/rounds/1")
     drawn = state["proposers"][0]
     outside = next(

@@ -1,4 +1,4 @@
-"""Contract wallets (ERC-1271) speak for nodes: the double and a real chain behave alike, and over REST."""
+"""Contract wallets (ERC-1271) as node signers: the fake, a real chain and the REST API."""
 
 import socket
 from collections.abc import Callable, Iterator
@@ -44,7 +44,7 @@ DIGEST = personal_digest("anything")
 
 @dataclass(frozen=True)
 class Chain:
-    """Who answers, where there is a wallet of OWNER, and the same chain when it does not answer."""
+    """A signature checker, the address of OWNER's wallet, and a checker whose chain is down."""
 
     signers: ContractSigners
     wallet: str
@@ -79,44 +79,42 @@ def chain(request: pytest.FixtureRequest) -> Chain:
 
 
 def claim(account: str, key: Any = OWNER) -> SignatureClaim:
-    """That the account signed DIGEST; the key did."""
+    """Return a claim that the account signed DIGEST, with a signature made by the key."""
     return SignatureClaim(account, format_digest(DIGEST), sign(DIGEST, bytes(key.key)))
 
 
-def test_a_wallet_has_signed_what_its_owner_signed(chain: Chain) -> None:
+def test_wallet_accepts_its_owners_signature(chain: Chain) -> None:
     assert chain.signers.have_signed(claim(chain.wallet))
     assert not chain.signers.have_signed(claim(chain.wallet, OTHER_KEY))
     assert not chain.signers.have_signed(replace(claim(chain.wallet), digest="0x" + "11" * 32))
 
 
-def test_an_account_without_code_has_signed_what_its_key_signed(chain: Chain) -> None:
+def test_account_without_code_accepts_its_keys_signature(chain: Chain) -> None:
     assert chain.signers.have_signed(claim(OWNER.address))
     assert not chain.signers.have_signed(claim(OTHER_KEY.address))
 
 
 @pytest.mark.parametrize("signature", ["0x" + "11" * 65, "0x" + "ff" * 65, "0x" + "00" * 1024])
-def test_nonsense_is_no_signature(chain: Chain, signature: str) -> None:
+def test_malformed_signature_is_rejected(chain: Chain, signature: str) -> None:
     for account in (chain.wallet, OWNER.address, "0x" + "00" * 20):
         assert not chain.signers.have_signed(replace(claim(account), signature=signature))
 
 
-def test_a_chain_that_does_not_answer(chain: Chain) -> None:
+def test_unreachable_chain(chain: Chain) -> None:
     with pytest.raises(ChainError):
         chain.down.have_signed(claim(chain.wallet))
 
 
 @pytest.mark.parametrize("response", HOSTILE)
-def test_a_wallet_that_misbehaves_has_signed_nothing(
-    real: Chain, anvil: Anvil, response: WalletBehaviour
-) -> None:
+def test_misbehaving_wallet_is_rejected(real: Chain, anvil: Anvil, response: WalletBehaviour) -> None:
     assert not real.signers.have_signed(claim(deploy_wallet(anvil, OWNER.address, response)))
 
 
-def test_a_wallet_that_answers_at_length_is_believed(real: Chain, anvil: Anvil) -> None:
+def test_wallet_with_oversized_return_data_is_accepted(real: Chain, anvil: Anvil) -> None:
     assert real.signers.have_signed(claim(deploy_wallet(anvil, OWNER.address, WalletBehaviour.HUGE)))
 
 
-# --- what it costs the hub
+# --- limits on the hub's cost
 
 
 def raise_unproven(_: SignatureClaim | None) -> None:
@@ -124,20 +122,20 @@ def raise_unproven(_: SignatureClaim | None) -> None:
 
 
 class ReentrantSigners:
-    """``ContractSigners`` that are asked again while they are asked."""
+    """``ContractSigners`` that start another check while one is in progress."""
 
     def __init__(self) -> None:
         self.service = SignatureService(self, Throttle(NO_LIMITS))
         self.depth = 0
 
     def have_signed(self, _: SignatureClaim) -> bool:
-        """Ask once more."""
+        """Start a nested check."""
         self.depth += 1
         self.service.run_verified(raise_unproven)
         return True
 
 
-def test_few_questions_wait_at_a_time() -> None:
+def test_concurrent_checks_are_limited() -> None:
     nested = ReentrantSigners()
     with pytest.raises(UnavailableError, match="too many"):
         nested.service.run_verified(raise_unproven)
@@ -147,7 +145,7 @@ def test_few_questions_wait_at_a_time() -> None:
     assert nested.depth == 2 * MAX_CONCURRENT_CHECKS, "the places are free again"
 
 
-def test_questions_of_one_asker_are_bounded(tmp_path: Path) -> None:
+def test_checks_per_caller_are_limited(tmp_path: Path) -> None:
     rig = Rig(tmp_path, options=AppOptions(limits=replace(NO_LIMITS, contract_signatures="2/hour")))
     try:
         admit(rig, WALLET)
@@ -160,7 +158,7 @@ def test_questions_of_one_asker_are_bounded(tmp_path: Path) -> None:
         rig.close()
 
 
-def test_strangers_at_one_address_leave_others_their_questions() -> None:
+def test_unauthenticated_clients_at_one_address_do_not_use_up_others_checks() -> None:
     throttle = Throttle(Limits(contract_signatures="100/hour"))
     for _ in range(100 // ANONYMOUS_SHARES):
         throttle.check_contract_signature("a node there", anonymous_address="there")
@@ -186,14 +184,14 @@ def path(kind: str, node: str = NODE.address) -> str:
 
 
 def admit(rig: Rig, signer: str, node: str = NODE.address) -> None:
-    """Admit a node and create a task; its owner's key belongs to NODE, whose wallets the double knows."""
+    """Admit a node and create a task. The fake knows the wallets of NODE, whose key is the owner's."""
     rig.signers.owners |= {WALLET: NODE.address}
     rig.execute_action(Admit(node=node, signer=signer, group=1))
     rig.execute_action(CreateTask(terms=task_terms()))
 
 
 def approval(by: Network = NODE, **changes: Any) -> dict[str, Any]:
-    """What a node's signing key signs."""
+    """Return an approval signed by a node's signing key."""
     digests = {"terms_digest": task_terms().digest, "policy_digest": format_digest(DIGEST)}
     return by.signed(Approval(**header(**changes), task=1, **digests), DEPLOYMENT.tasks_domain)
 
@@ -215,7 +213,7 @@ def test_a_wallet_as_the_nodes_own_account(rig: Rig) -> None:
     rig.step_until(lambda: rig.get(f"/v1/nodes/{WALLET}")["signer"] == NETWORKS[2].address)
 
 
-def test_what_no_wallet_accepts_is_refused(rig: Rig) -> None:
+def test_signature_that_no_wallet_accepts_is_rejected(rig: Rig) -> None:
     admit(rig, WALLET)
     other = NETWORKS[1]
     for where, body in ((APPROVALS, approval(other)), (path("rotations"), signed(rotation(), other))):
@@ -224,7 +222,7 @@ def test_what_no_wallet_accepts_is_refused(rig: Rig) -> None:
         assert "no contract at that account accepts it" in response.json()["detail"]
 
 
-def test_the_chain_is_asked_last(rig: Rig) -> None:
+def test_chain_is_queried_only_after_all_other_checks(rig: Rig) -> None:
     admit(rig, WALLET)
     for body in (approval(nonce=7), approval(expiry_unix_s=1)):
         assert rig.admin.post(APPROVALS, json=body).status_code in {409, 422}
@@ -233,7 +231,7 @@ def test_the_chain_is_asked_last(rig: Rig) -> None:
     assert rig.signers.calls == 0
 
 
-def test_without_the_chain_there_is_no_verdict(rig: Rig) -> None:
+def test_signature_is_neither_accepted_nor_rejected_without_the_chain(rig: Rig) -> None:
     admit(rig, WALLET)
     rig.signers.is_down = True
     response = rig.admin.post(APPROVALS, json=approval())
@@ -242,7 +240,7 @@ def test_without_the_chain_there_is_no_verdict(rig: Rig) -> None:
     rig.post(APPROVALS, approval())
 
 
-def test_a_hub_that_cannot_ask_takes_keys_only(rig: Rig) -> None:
+def test_hub_without_wallet_checks_accepts_only_key_signatures(rig: Rig) -> None:
     admit(rig, WALLET)
     services = rig.app.state.services
     options = AppOptions(limits=NO_LIMITS)
@@ -254,7 +252,7 @@ def test_a_hub_that_cannot_ask_takes_keys_only(rig: Rig) -> None:
     rig.app.state.services = services
 
 
-def test_the_coordinator_asks_for_a_signature(rig: Rig) -> None:
+def test_coordinator_can_request_a_signature_check(rig: Rig) -> None:
     admit(rig, WALLET)
 
     def answer(key: Any, node: str = NODE.address) -> tuple[int, Any]:
@@ -306,6 +304,6 @@ def test_a_wallet_enrols(rig: Rig) -> None:
     assert response.status_code == 201, response.text
 
 
-def test_limits_that_cannot_be_read_are_named() -> None:
+def test_invalid_limit_settings_are_named() -> None:
     with pytest.raises(ValueError, match="often"):
         Limits(contract_signatures="often").check()

@@ -1,4 +1,4 @@
-"""Messages that come in at the same time share a transaction: each has its own intent, row and answer."""
+"""Concurrent messages share a database transaction; each has its own intent, row and response."""
 
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -32,7 +32,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 class ConcurrentSender:
-    """Sends messages while the database is locked, so that all but the first come in together."""
+    """Sends messages while the database is locked, so that all but the first are batched."""
 
     def __init__(self, rig: Rig) -> None:
         self.rig = rig
@@ -47,7 +47,7 @@ class ConcurrentSender:
         self.service._sent._work = counted
 
     def send(self, calls: Sequence[RelayCommit]) -> list[Future[Intent]]:
-        """What becomes of each, all sent by people of their own."""
+        """Send each message as a different principal and return the outcomes."""
         waiting = self.service._sent._waiting
         with ThreadPoolExecutor(len(calls)) as threads, self.rig.database.write() as unit:
             unit[ProjectionRepository].last_block()
@@ -75,20 +75,20 @@ def concurrent_sender(rig: Rig) -> ConcurrentSender:
 
 
 def commits(rig: Rig) -> list[RelayCommit]:
-    """What the drawn voters of the open round sign."""
+    """Return the signed commits of the open round's voters."""
     state = rig.get("/v1/tasks/1/rounds/1")
     bodies = [BY_ADDRESS[node].commit(DOMAIN, state) for node in state["voters"]]
     return [RelayCommit(Commit.parse(body["message"]), body["signature"]) for body in bodies]
 
 
 def rows(rig: Rig) -> list[tuple[str, str]]:
-    """Who committed, by the audit log: principals and correlation ids."""
+    """Return the principals and correlation ids of the commits in the audit log."""
     with rig.database.read() as unit:
         found = search_log(unit, None, 1000, AuditFilter()).items
     return [(row.principal, row.correlation_id) for row in found if row.operation == "commit"]
 
 
-def test_each_has_its_own_intent_and_row(rig: Rig, concurrent_sender: ConcurrentSender) -> None:
+def test_each_message_has_its_own_intent_and_audit_row(rig: Rig, concurrent_sender: ConcurrentSender) -> None:
     calls = commits(rig)
     intents = [future.result() for future in concurrent_sender.send(calls)]
     assert concurrent_sender.sizes == [1, len(calls) - 1]
@@ -102,9 +102,7 @@ def test_each_has_its_own_intent_and_row(rig: Rig, concurrent_sender: Concurrent
     assert rig.round_in("revealing")["votes"][0]["committed"]
 
 
-def test_what_is_wrong_with_one_is_told_to_its_sender_only(
-    rig: Rig, concurrent_sender: ConcurrentSender
-) -> None:
+def test_invalid_message_fails_only_for_its_sender(rig: Rig, concurrent_sender: ConcurrentSender) -> None:
     first, second, third, fourth = commits(rig)
     forged = RelayCommit(second.message, third.signature)
     outsider = next(network for network in NETWORKS if network.address == third.message.node)
@@ -119,7 +117,7 @@ def test_what_is_wrong_with_one_is_told_to_its_sender_only(
     assert [principal for principal, _ in rows(rig)] == ["person 0", "person 3"]
 
 
-def test_the_same_message_twice_is_one_intent_and_another_in_its_place_a_conflict(
+def test_duplicate_message_is_one_intent_and_a_different_one_conflicts(
     rig: Rig, concurrent_sender: ConcurrentSender
 ) -> None:
     first, second, *_ = commits(rig)

@@ -1,4 +1,4 @@
-"""A task from order to finish over the API, a real database and a chain in memory."""
+"""A task from creation to completion through the API, a real database and an in-memory chain."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -60,7 +60,7 @@ def test_a_round_waits_for_enough_approved_nodes(rig: Rig) -> None:
         assert "refused" not in {each.status for each in unit[OutboxRepository].backlog()}
 
 
-def test_silent_proposers_are_waited_for_until_the_deadline_and_the_round_is_played_again(rig: Rig) -> None:
+def test_round_with_silent_proposers_times_out_and_is_repeated(rig: Rig) -> None:
     rig.start_task(rounds=1)
     rig.round_in("training")
     rig.chain.mine(seconds=200)
@@ -85,7 +85,7 @@ def test_a_coordinator_is_started_once_for_a_round_and_again_when_it_ended(rig: 
     assert rig.flower.submitted == [(1, 1), (1, 1)]
 
 
-def test_a_coordinator_that_cannot_be_started_is_tried_again_ever_more_slowly(rig: Rig) -> None:
+def test_failed_coordinator_start_is_retried_with_backoff(rig: Rig) -> None:
     rig.flower.is_down = True
     rig.start_task()
     rig.round_in("training")
@@ -109,7 +109,7 @@ def test_a_worker_that_was_killed_while_it_submitted_submits_again(rig: Rig) -> 
         assert list_round_runs(unit, 1, 1)[0].status == "lost"
 
 
-def test_a_coordinator_whose_superlink_forgot_it_is_followed_by_another(rig: Rig) -> None:
+def test_coordinator_lost_by_the_superlink_is_replaced(rig: Rig) -> None:
     rig.start_task()
     rig.round_in("training")
     rig.step_until(lambda: rig.flower.submitted)
@@ -120,7 +120,7 @@ def test_a_coordinator_whose_superlink_forgot_it_is_followed_by_another(rig: Rig
         assert list_round_runs(unit, 1, 1)[0].status == "lost"
 
 
-def test_two_workers_do_not_call_each_others_submissions_lost(rig: Rig) -> None:
+def test_two_workers_do_not_treat_each_others_submissions_as_lost(rig: Rig) -> None:
     other = rig.new_worker().coordinators
     assert other is not None
     with rig.database.write() as unit:
@@ -136,7 +136,7 @@ def test_two_workers_do_not_call_each_others_submissions_lost(rig: Rig) -> None:
     other.close()
 
 
-def test_a_request_waits_for_its_time_and_is_repeated_slowly_while_it_is_refused(rig: Rig) -> None:
+def test_round_request_waits_until_due_and_backs_off_while_refused(rig: Rig) -> None:
     def attempts() -> int:
         with rig.database.read() as unit:
             intent = unit[OutboxRepository].by_key("request:1:1")

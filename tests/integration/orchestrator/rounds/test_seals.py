@@ -1,4 +1,4 @@
-"""Sealed proposals: the hub holds their digests, tells nobody, and opens them when Training is over."""
+"""Sealed proposals: the hub keeps their digests secret and opens them when Training ends."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -26,7 +26,7 @@ ROUND = "/v1/tasks/1/rounds/1"
 
 
 def collect_auditor_view(rig: Rig, node: str) -> str:
-    """Every answer that an auditor can get of the round and the node, and every line of the stream."""
+    """Return everything an auditor can read about the round and the node, including all events."""
     with rig.database.read() as unit:
         visible = [
             repr(unit[StreamRepository].newest(ADMIN, 1_000)),
@@ -46,7 +46,7 @@ def collect_auditor_view(rig: Rig, node: str) -> str:
     return "".join(visible)
 
 
-def test_no_route_tells_a_sealed_digest_and_a_new_worker_opens_it(rig: Rig) -> None:
+def test_no_route_reveals_a_sealed_digest_and_a_new_worker_opens_it(rig: Rig) -> None:
     rig.start_task()
     state = rig.round_in("training")
     first = BY_ADDRESS[state["proposers"][0]]
@@ -64,7 +64,7 @@ def test_no_route_tells_a_sealed_digest_and_a_new_worker_opens_it(rig: Rig) -> N
         assert rival.get(f"/v1/artifacts/{digest}").status_code == 403
         assert rival.head(f"/v1/artifacts/{digest}").status_code == 403
 
-    # The round goes on only with a majority of the proposals.
+    # The round continues only with a majority of the proposals.
     second = BY_ADDRESS[state["proposers"][1]]
     rig.put(second.adapter(1))
     rig.post(f"{ROUND}/proposals", second.proposal(DOMAIN, state))
@@ -77,7 +77,7 @@ def test_no_route_tells_a_sealed_digest_and_a_new_worker_opens_it(rig: Rig) -> N
     assert rival.get(f"/v1/artifacts/{secrets[0]}").content == first.adapter(1)
 
 
-def test_a_seal_that_went_past_the_hub_is_opened_by_who_knows_its_digests(rig: Rig) -> None:
+def test_seal_that_bypassed_the_hub_is_opened_by_whoever_knows_its_digests(rig: Rig) -> None:
     rig.start_task()
     state = rig.propose_all()
     # It reaches the chain before the other seal of the same node, which the hub holds.

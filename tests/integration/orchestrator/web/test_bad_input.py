@@ -24,15 +24,15 @@ HEADER_OF_A_PICKLE = b"\x80\x04\x95"
 
 @dataclass
 class PhaseRig:
-    """A rig whose first round waits in a phase; tests send it what it must refuse."""
+    """A rig whose first round is held in one phase, for sending it invalid messages."""
 
     rig: Rig
     state: dict[str, Any]
     sender: Network
-    """A node whose message is missing."""
+    """A node that has not sent its message yet."""
 
     def refused(self, path: str, body: dict[str, Any], status: int, code: str) -> str:
-        """Post what must be refused and must change nothing; the sentence of the refusal."""
+        """Post a message, assert that it is refused and changes nothing, and return the error text."""
         before = self.everything()
         response = self.rig.coordinator.post(path, json=body)
         assert (response.status_code, response.json()["code"]) == (status, code), response.text
@@ -41,12 +41,12 @@ class PhaseRig:
         return str(response.json()["detail"])
 
     def everything(self) -> dict[str, list[tuple[Any, ...]]]:
-        """All rows of the database, but for the log of refusals."""
+        """Return all database rows except the audit log."""
         rows = all_rows(self.rig.database_url)
         return {name: of_table for name, of_table in rows.items() if not name.startswith("audit")}
 
     def proposal(self, data: bytes | None = None, **changes: Any) -> dict[str, Any]:
-        """A proposal of the sender with other bytes or other fields."""
+        """Return the sender's proposal with different bytes or fields."""
         if data is not None:
             changes["adapter_digest"] = self.rig.put(data)
         return self.sender.proposal(DOMAIN, self.state, **changes)
@@ -186,7 +186,7 @@ def test_signature_in_another_domain(training: PhaseRig) -> None:
     training.refused(PROPOSALS, body, 422, "bad_signature")
 
 
-def test_signature_that_is_none(training: PhaseRig) -> None:
+def test_malformed_signature(training: PhaseRig) -> None:
     body = training.proposal() | {"signature": "0x" + "ff" * 65}
     training.refused(PROPOSALS, body, 422, "bad_signature")
     body = training.proposal() | {"signature": "0x1234"}
@@ -296,7 +296,7 @@ def test_reveal_with_a_score_too_few_for_its_own_commitment(tmp_path: Path, data
     few.rig.close()
 
 
-# --- approvals and orders
+# --- approvals and governance actions
 
 
 def test_approval_of_other_terms_expired_or_by_another_key(training: PhaseRig) -> None:

@@ -1,4 +1,4 @@
-"""What somebody may leave half done on a connection, and who gives way when there are too many of them."""
+"""Incomplete requests on a connection, and which connections are evicted at the limit."""
 
 import socket
 import threading
@@ -37,7 +37,7 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
 
 @pytest.fixture(scope="module")
 def port(rig: Rig) -> Iterator[int]:
-    """A hub whose times are short, and which has few connections."""
+    """The port of a hub with short timeouts and a low connection limit."""
     with pytest.MonkeyPatch.context() as patch, serving(rig, Connections(MAX_CONNECTIONS)) as url:
         patch.setattr(connections, "HEADER_TIMEOUT_S", 0.5)
         patch.setattr(connections, "IDLE_S", 0.5)
@@ -50,12 +50,12 @@ def port(rig: Rig) -> Iterator[int]:
 
 
 def connect(port: int, source: str = "127.0.0.1") -> socket.socket:
-    """A connection from an address of this machine."""
+    """Open a connection from one of this machine's addresses."""
     return socket.create_connection(("127.0.0.1", port), DEADLINE_S, (source, 0))
 
 
 def read_until_closed(connection: socket.socket) -> bytes:
-    """All that comes until the hub ends the connection."""
+    """Read until the hub closes the connection."""
     received = b""
     with suppress(ConnectionResetError):
         while chunk := connection.recv(1 << 16):
@@ -83,7 +83,7 @@ def eventually(condition: Callable[[], bool]) -> None:
 
 
 def read_status(connection: socket.socket) -> int:
-    """Reads all of it: the body may come apart from the head, and with unread bytes a socket looks open."""
+    """Read a whole response and return its status; with unread bytes, a socket would look open."""
     with HTTPResponse(connection) as response:
         response.begin()
         response.read()
@@ -91,18 +91,18 @@ def read_status(connection: socket.socket) -> int:
 
 
 def send_valid_request(connection: socket.socket, rig: Rig) -> None:
-    """Somebody with a good token is answered."""
+    """Send a request with a valid token and check that it is served."""
     token = rig.auditor.headers["Authorization"]
     connection.sendall(HEAD + f"Authorization: {token}\r\n\r\n".encode())
     assert read_status(connection) == 200
 
 
-def test_a_connection_that_says_nothing_is_ended(port: int) -> None:
+def test_idle_connection_is_closed(port: int) -> None:
     with connect(port) as connection:
         assert read_until_closed(connection) == b""
 
 
-def test_a_head_that_trickles_is_ended(port: int) -> None:
+def test_trickling_headers_time_out(port: int) -> None:
     with connect(port) as connection:
         connection.sendall(HEAD)
         with suppress(OSError):
@@ -113,7 +113,7 @@ def test_a_head_that_trickles_is_ended(port: int) -> None:
     assert response == b"" or b"too_slow" in response
 
 
-def test_a_head_that_does_not_end_is_told_so(port: int) -> None:
+def test_incomplete_headers_get_an_error_response(port: int) -> None:
     with connect(port) as connection:
         connection.sendall(HEAD + b"X-A: b")
         response = read_until_closed(connection)
@@ -129,7 +129,7 @@ def test_a_head_that_does_not_end_is_told_so(port: int) -> None:
         HEAD + b"X-A: b\r\n" * 1000,
     ],
 )
-def test_a_head_without_end_is_not_kept(port: int, sent: bytes) -> None:
+def test_endless_headers_are_not_buffered(port: int, sent: bytes) -> None:
     with connect(port) as connection:
         connection.sendall(sent)
         response = read_until_closed(connection)
@@ -139,9 +139,7 @@ def test_a_head_without_end_is_not_kept(port: int, sent: bytes) -> None:
 @pytest.mark.parametrize(
     ("begun", "endless"), [(b"1;", b"x"), (b"0\r\nX-A: ", b"x"), (b"0\r\n", b"X-A: b\r\n")]
 )
-def test_a_chunk_or_a_trailer_without_end_is_not_kept(
-    port: int, rig: Rig, begun: bytes, endless: bytes
-) -> None:
+def test_endless_chunk_or_trailer_is_not_buffered(port: int, rig: Rig, begun: bytes, endless: bytes) -> None:
     token = rig.admin.headers["Authorization"]
     head = f"POST /v1/nodes HTTP/1.1\r\nHost: hub\r\nAuthorization: {token}\r\n".encode()
     head += b"Content-Type: application/json\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -155,7 +153,7 @@ def test_a_chunk_or_a_trailer_without_end_is_not_kept(
     assert sent_bytes < 1 << 24, "what lies in the buffers of two sockets, and little more"
 
 
-def test_the_rest_of_a_body_that_nobody_wants_is_not_waited_for(port: int) -> None:
+def test_unneeded_request_body_is_not_waited_for(port: int) -> None:
     with connect(port) as connection:
         connection.sendall(b"POST /v1/nodes HTTP/1.1\r\nHost: hub\r\nContent-Length: 1000000\r\n\r\n{")
         with suppress(OSError):
@@ -164,13 +162,13 @@ def test_the_rest_of_a_body_that_nobody_wants_is_not_waited_for(port: int) -> No
                 time.sleep(0.05)
 
 
-def test_requests_that_are_sent_ahead_are_few(port: int) -> None:
+def test_pipelined_requests_are_limited(port: int) -> None:
     with connect(port) as connection:
         connection.sendall((HEAD + b"\r\n") * 1000)
         assert read_until_closed(connection).count(b"HTTP/1.1 ") <= connections.MAX_PIPELINED + 1
 
 
-def test_nonsense_is_told_so(port: int) -> None:
+def test_malformed_request_gets_an_error_response(port: int) -> None:
     with connect(port) as connection:
         connection.sendall(b"\x16\x03\x01\x00\xff nonsense\r\n\r\n")
         response = read_until_closed(connection)
@@ -178,8 +176,8 @@ def test_nonsense_is_told_so(port: int) -> None:
     assert b"application/problem+json" in response
 
 
-def test_an_address_with_too_many_connections_keeps_none_of_its_others_out(port: int, rig: Rig) -> None:
-    """The oldest that has shown nothing gives way: a good token is served, whoever else has its address."""
+def test_address_at_its_connection_limit_still_serves_valid_tokens(port: int, rig: Rig) -> None:
+    """The oldest unauthenticated connection is evicted, whoever else shares the address."""
     with ExitStack() as stack:
         member = stack.enter_context(connect(port))
         send_valid_request(member, rig)
@@ -189,7 +187,7 @@ def test_an_address_with_too_many_connections_keeps_none_of_its_others_out(port:
         send_valid_request(stack.enter_context(connect(port)), rig)
 
 
-def test_strangers_with_many_addresses_give_way_to_members(port: int, rig: Rig) -> None:
+def test_unauthenticated_clients_on_many_addresses_are_evicted_for_members(port: int, rig: Rig) -> None:
     with ExitStack() as stack:
         member = stack.enter_context(connect(port))
         send_valid_request(member, rig)
@@ -202,7 +200,7 @@ def test_strangers_with_many_addresses_give_way_to_members(port: int, rig: Rig) 
         send_valid_request(stack.enter_context(connect(port)), rig)
 
 
-def test_a_member_with_too_many_connections_loses_its_own(port: int, rig: Rig) -> None:
+def test_member_over_its_connection_limit_loses_its_oldest_connection(port: int, rig: Rig) -> None:
     with ExitStack() as stack:
         mine = [stack.enter_context(connect(port)) for _ in range(MAX_PER_CLIENT)]
         for connection in mine:
@@ -211,8 +209,8 @@ def test_a_member_with_too_many_connections_loses_its_own(port: int, rig: Rig) -
         eventually(lambda: not is_open(mine[0]))
 
 
-def test_behind_a_proxy_strangers_give_way_too(rig: Rig) -> None:
-    """There each request can be somebody else's, and all have one address."""
+def test_unauthenticated_clients_are_also_evicted_behind_a_proxy(rig: Rig) -> None:
+    """Behind a proxy, all clients share one address and each request may be from a different one."""
     proxies = [ip_network("127.0.0.0/8")]
     slow = b"POST /v1/sign-in/challenges HTTP/1.1\r\nHost: hub\r\nContent-Length: 100\r\n\r\n{"
     with serving(rig, Connections(MAX_CONNECTIONS, proxies)) as url, ExitStack() as stack:
@@ -223,10 +221,10 @@ def test_behind_a_proxy_strangers_give_way_too(rig: Rig) -> None:
         for _ in range(3 * MAX_CONNECTIONS):
             unauthenticated.append(stack.enter_context(connect(port)))
             unauthenticated[-1].sendall(slow)
-        # Half of the places, because each takes two of the proxy's.
+        # Half of the limit, because each connection takes two of the proxy's.
         eventually(lambda: sum(map(is_open, unauthenticated)) <= MAX_CONNECTIONS // 2)
         send_valid_request(stack.enter_context(connect(port)), rig)
-        # A member's: until somebody else asks over it.
+        # The connection counts as a member's until another client sends a request over it.
         assert is_open(kept)
         kept.sendall(b"GET /healthz HTTP/1.1\r\nHost: hub\r\n\r\n")
         assert read_status(kept) == 200
@@ -235,15 +233,17 @@ def test_behind_a_proxy_strangers_give_way_too(rig: Rig) -> None:
         eventually(lambda: not is_open(kept))
 
 
-def test_an_honest_client_notices_nothing(port: int, rig: Rig) -> None:
+def test_well_behaved_client_is_unaffected(port: int, rig: Rig) -> None:
     with httpx.Client(base_url=f"http://127.0.0.1:{port}", headers=rig.auditor.headers) as client:
         for _ in range(3):
             assert client.get("/v1/tasks").status_code == 200
             time.sleep(0)
 
 
-def test_who_leaves_before_its_turn_is_not_waited_for(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else a stranger would have the hub keep as many requests as it can send in a minute."""
+def test_queued_request_is_dropped_when_its_client_disconnects(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise an unauthenticated client could make the hub hold a minute's worth of requests."""
     go_on, waiting = threading.Event(), 30
     entered = list[str]()
 
@@ -264,7 +264,7 @@ def test_who_leaves_before_its_turn_is_not_waited_for(rig: Rig, monkeypatch: pyt
     assert len(entered) == MAX_PER_ADDRESS["request"]
 
 
-def test_a_wrong_token_is_recorded_although_its_sender_leaves(
+def test_invalid_token_is_audited_even_if_the_client_disconnects(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     refused = threading.Event()

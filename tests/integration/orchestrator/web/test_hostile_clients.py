@@ -1,4 +1,4 @@
-"""What strangers and broken clients send to the hub's process: it refuses, and still answers afterwards."""
+"""Hostile and broken clients against a hub process: it rejects them and stays responsive."""
 
 import os
 import select
@@ -92,7 +92,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
 
 
 @pytest.mark.parametrize("body", [b"[" * LEVELS, b"[" * LEVELS + b"]" * LEVELS, b'{"a":' * (LEVELS // 4)])
-def test_deeply_nested_json_does_not_end_the_process(server: Server, body: bytes) -> None:
+def test_deeply_nested_json_does_not_crash_the_process(server: Server, body: bytes) -> None:
     assert server.anonymous.post(COMMITS, content=body, headers=JSON).status_code == 401
     assert server.coordinator.post(COMMITS, content=body, headers=JSON).status_code in (400, 422)
     assert is_responsive(server)
@@ -108,7 +108,7 @@ def test_slow_uploads_do_not_keep_others_waiting(server: Server) -> None:
             path = f"/v1/artifacts/0x{number:064x}"
             head = f"PUT {path} HTTP/1.1\r\nHost: hub\r\nAuthorization: {token}\r\nContent-Length: 1000000"
             connection.sendall(f"{head}\r\n\r\nx".encode())
-        # All that have no place are told so; then the others hold what they can hold.
+        # Uploads over the concurrency limit are rejected; the others then hold their slots.
         eventually(lambda: len(readable(slow)) >= SLOW_UPLOADS - MAX_PER_PRINCIPAL)
         responses = [connection.recv(100) for connection in readable(slow)]
         assert (
@@ -129,6 +129,6 @@ def readable(connections: list[socket.socket]) -> list[socket.socket]:
 
 
 @pytest.mark.parametrize("body", [b"{", b"", b"\xff", b"[]"])
-def test_a_strangers_body_is_not_parsed(server: Server, body: bytes) -> None:
+def test_unauthenticated_request_body_is_not_parsed(server: Server, body: bytes) -> None:
     response = server.anonymous.post(COMMITS, content=body, headers=JSON)
     assert (response.status_code, response.json()["code"]) == (401, "unauthenticated")

@@ -1,8 +1,8 @@
-"""A corpus of hostile requests, each with the answer that it must get; none changes anything or is repeated.
+"""A corpus of hostile requests with their expected responses; none changes state or is echoed.
 
-``hostile_requests.json`` holds them: who asks what, and the status and code of the answer. ``json`` is a body
-as JSON, ``body`` one as text, ``latin_1_body`` one byte by byte, ``repeated_body`` a text and how often.
-Asked on each database: what one of them takes as text, the other may not.
+``hostile_requests.json`` gives each request's caller and content, and the expected status and error code. The
+body is ``json`` (JSON), ``body`` (text), ``latin_1_body`` (raw bytes) or ``repeated_body`` (a text and a
+count). The corpus runs on each database, because they differ in the text that they accept.
 """
 
 import json
@@ -35,7 +35,7 @@ def rows_before(rig: Rig) -> dict[str, list[Any]]:
 
 
 def state(rig: Rig) -> dict[str, list[Any]]:
-    """Everything but the audit log, which says that they were refused."""
+    """Return all rows except the audit log, which records the refusals."""
     return {name: rows for name, rows in all_rows(rig.database_url).items() if not name.startswith("audit")}
 
 
@@ -53,7 +53,7 @@ def build_body(request: dict[str, Any]) -> bytes | None:
 
 
 @pytest.mark.parametrize("request_", CORPUS, ids=[each["name"][:60] for each in CORPUS])
-def test_a_hostile_request_gets_its_answer(rig: Rig, request_: dict[str, Any]) -> None:
+def test_hostile_request_gets_the_expected_response(rig: Rig, request_: dict[str, Any]) -> None:
     client = rig.anonymous if request_["role"] == "nobody" else rig.clients[request_["role"]]
     headers = dict(request_.get("headers", {}))
     if "json" in request_:
@@ -73,9 +73,9 @@ def test_a_hostile_request_gets_its_answer(rig: Rig, request_: dict[str, Any]) -
         assert response.headers["www-authenticate"] == "Bearer"
 
 
-def test_none_of_them_has_changed_anything(rig: Rig, rows_before: dict[str, list[Any]]) -> None:
+def test_hostile_requests_changed_nothing(rig: Rig, rows_before: dict[str, list[Any]]) -> None:
     for request in CORPUS:
-        test_a_hostile_request_gets_its_answer(rig, request)
+        test_hostile_request_gets_the_expected_response(rig, request)
     assert state(rig) == rows_before
 
 

@@ -1,4 +1,4 @@
-"""``Idempotency-Key``: the same request is answered again, another one is refused, a dead one is let go."""
+"""``Idempotency-Key``: repeats are replayed, other requests are rejected, stale claims expire."""
 
 import threading
 from collections.abc import Iterator
@@ -43,7 +43,7 @@ def status_and_code(response: Response) -> tuple[int, str]:
     return response.status_code, response.json()["code"]
 
 
-def test_the_same_request_is_answered_again(rig: Rig) -> None:
+def test_repeated_request_replays_the_response(rig: Rig) -> None:
     first = admit(rig.admin, "k")
     rig.sign_action(first.json())
     rig.step()
@@ -56,14 +56,14 @@ def test_the_same_request_is_answered_again(rig: Rig) -> None:
     assert rig.get("/v1/intents/1")["status"] == "mined"
 
 
-def test_another_request_with_the_key_is_refused_and_not_done(rig: Rig) -> None:
+def test_different_request_with_the_same_key_is_rejected(rig: Rig) -> None:
     admit(rig.admin, "k")
     assert status_and_code(admit(rig.admin, "k", node(1))) == (422, "idempotency_key_reused")
     assert len(rig.get("/v1/governance-actions")["items"]) == 1
     assert admit(rig.admin, "other", node(1)).status_code == 202
 
 
-def test_another_path_of_the_operation_is_another_request(rig: Rig) -> None:
+def test_different_path_counts_as_a_different_request(rig: Rig) -> None:
     headers = {"Idempotency-Key": "k"}
     first = rig.admin.post("/v1/tasks/1/pause", headers=headers)
     assert status_and_code(first) == (404, "not_found")
@@ -71,7 +71,7 @@ def test_another_path_of_the_operation_is_another_request(rig: Rig) -> None:
     assert status_and_code(second) == (422, "idempotency_key_reused")
 
 
-def test_a_refusal_is_an_answer_too(rig: Rig) -> None:
+def test_error_response_is_replayed_too(rig: Rig) -> None:
     path, headers = "/v1/tasks/1/pause", {"Idempotency-Key": "k"}
     first = rig.admin.post(path, headers=headers)
     rig.start_task()
@@ -92,21 +92,21 @@ def test_keys_belong_to_the_caller_and_the_operation(rig: Rig) -> None:
     assert rig.admin.post("/v1/tasks/1/pause", headers={"Idempotency-Key": "k"}).status_code == 404
 
 
-def test_a_stranger_learns_nothing_from_a_key(rig: Rig) -> None:
+def test_unauthenticated_client_learns_nothing_from_a_key(rig: Rig) -> None:
     admit(rig.admin, "k")
     assert status_and_code(admit(rig.anonymous, "k")) == (401, "unauthenticated")
     assert status_and_code(admit(rig.auditor, "k")) == (403, "not_allowed")
-    # A refusal for want of a role is not kept: the role may be given.
+    # A refusal for a missing role is not stored, because the role may be granted later.
     assert status_and_code(admit(rig.auditor, "k")) == (403, "not_allowed")
 
 
 @pytest.mark.parametrize("key", ["", "a b", "x" * 201, "ä".encode("latin-1")])
-def test_keys_that_are_none(rig: Rig, key: str | bytes) -> None:
+def test_malformed_keys_are_rejected(rig: Rig, key: str | bytes) -> None:
     response = rig.admin.post("/v1/nodes", json=node(), headers=[(b"Idempotency-Key", key)])  # type: ignore[arg-type, list-item]
     assert status_and_code(response) == (422, "invalid_idempotency_key")
 
 
-def test_while_it_runs_the_same_is_a_conflict(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeat_of_a_request_in_progress_conflicts(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     inside, go_on = threading.Event(), threading.Event()
     real = GovernanceActionService.admit
 
@@ -126,7 +126,7 @@ def test_while_it_runs_the_same_is_a_conflict(rig: Rig, monkeypatch: pytest.Monk
     assert admit(rig.admin, "k").headers["idempotency-replayed"] == "true"
 
 
-def test_many_at_once_are_done_once(rig: Rig) -> None:
+def test_concurrent_repeats_are_executed_once(rig: Rig) -> None:
     with ThreadPoolExecutor(8) as threads:
         responses = list(threads.map(lambda _: admit(rig.admin, "k"), range(16)))
     assert {response.status_code for response in responses} <= {202, 409}
@@ -135,10 +135,10 @@ def test_many_at_once_are_done_once(rig: Rig) -> None:
     assert sum("idempotency-replayed" not in response.headers for response in done) == 1
 
 
-def test_what_a_dead_process_left_behind_is_released_after_its_deadline(
+def test_claim_of_a_dead_process_is_released_after_its_deadline(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # Killed after the change was committed: nobody keeps an answer or gives the claim back.
+    # Killed after the change was committed, so no response is stored and the claim is not released.
     with monkeypatch.context() as patch:
         patch.setattr(IdempotencyService, "finish", lambda *_: None)
         assert admit(rig.admin, "k").status_code == 202
@@ -152,7 +152,7 @@ def test_what_a_dead_process_left_behind_is_released_after_its_deadline(
     assert len(rig.get("/v1/governance-actions")["items"]) == 1
 
 
-def test_the_hubs_own_failure_frees_the_key(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_internal_error_releases_the_key(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(*_: object) -> None:
         raise RuntimeError
 
@@ -162,7 +162,7 @@ def test_the_hubs_own_failure_frees_the_key(rig: Rig, monkeypatch: pytest.Monkey
     assert admit(rig.admin, "k").status_code == 202
 
 
-def test_a_key_is_forgotten_after_a_day(rig: Rig) -> None:
+def test_key_expires_after_a_day(rig: Rig) -> None:
     admit(rig.admin, "k")
     rig.clock.unix_s += RETENTION_S - 1
     assert admit(rig.admin, "k").headers["idempotency-replayed"] == "true"

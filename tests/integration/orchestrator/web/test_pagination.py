@@ -1,4 +1,4 @@
-"""Lists page by page: every item once and in order, also while others are added; bad cursors are refused."""
+"""Pagination: every item once and in order, even while items are added; bad cursors are rejected."""
 
 import base64
 import json
@@ -66,7 +66,7 @@ def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -
 
 
 def address(number: int) -> str:
-    # As checksums their first letters are of both cases: text order is not the order of numbers.
+    # Checksummed, their first letters have mixed case, so text order differs from numeric order.
     start = ("1c", "ba", "fa", "ea", "9f", "cb", "cb", "aa", "1d")[number % 9]
     return str(to_checksum_address("0x" + start + f"{number:038x}"))
 
@@ -79,7 +79,7 @@ def add_one_of_each(unit: UnitOfWork, number: int) -> None:
     unit[ProjectionRepository].save(
         RoundState(1, number, Phase.FINAL, DIGEST, (), (PhaseStart(Phase.FINAL, 1),))
     )
-    # Names that sort otherwise by case, two to a round.
+    # Names whose order depends on case sensitivity, two per round.
     name = ("a", "B", "c", "D", "e", "F", "g", "H")[number]
     unit.merge(EvaluationRecord(1, number // 2, name, DIGEST, 1, 1, 0.5))
     unit.merge(EvaluationRecord(2, 0, name, DIGEST, 1, 1, 0.5))
@@ -91,7 +91,7 @@ def add_one_of_each(unit: UnitOfWork, number: int) -> None:
 
 
 def add_enrolment(unit: UnitOfWork, number: int) -> None:
-    """A network's statement."""
+    """Add a network's enrolment statement."""
     fields = {
         "node": address(number),
         "signer": address(number),
@@ -104,7 +104,7 @@ def add_enrolment(unit: UnitOfWork, number: int) -> None:
 
 
 def add_full_round(unit: UnitOfWork) -> None:
-    """A round of another task with proposals and votes, drawn in another order than that of the addresses."""
+    """Add a round of another task with proposals and votes, not drawn in address order."""
     unit[ProjectionRepository].save(TaskState(9, task_terms(spec_digest=sha256_digest(b"nine")), DIGEST))
     nodes = [address(number) for number in range(1, COUNT + 1)]
     ascending = sorted(nodes, key=str.lower)
@@ -125,7 +125,7 @@ def add_full_round(unit: UnitOfWork) -> None:
 
 
 def add_deliveries(unit: UnitOfWork) -> None:
-    """Deliveries of one webhook, and one of another."""
+    """Add deliveries for one webhook, and a single one for another."""
     first, second = unit.scalars(select(Subscription.id).order_by(Subscription.id).limit(2))
     for _ in range(COUNT):
         unit[StreamRepository].append(Announcement("round.training"), 1)
@@ -149,7 +149,7 @@ LISTS: dict[str, Callable[[Any], Any]] = {
     "/v1/webhooks/1/deliveries": lambda item: -item["id"],
 }
 BEFORE = {"/v1/tokens": 3, "/v1/tasks": 1}
-"""What is in a list beside."""
+"""Items that a list contains besides those that the test adds."""
 
 
 def pages(rig: Rig, path: str, limit: int) -> list[list[Any]]:
@@ -180,14 +180,14 @@ def test_pages_hold_every_item_once_and_in_order(rig: Rig, path: str, limit: int
     assert keys == sorted(keys)
 
 
-def test_a_page_has_few_rounds_whatever_is_asked(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_page_of_rounds_is_capped_regardless_of_the_limit(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("orchestrator.rounds.routes.MAX_ROUNDS", 3)
-    # A limit of its own: answers are cached.
+    # Use a distinct limit, because responses are cached.
     found = pages(rig, "/v1/tasks/1/rounds", MAX_ITEMS - 1)
     assert [[item["round"] for item in page] for page in found] == [[1, 2, 3], [4, 5, 6], [7]]
 
 
-def test_a_list_that_grows_meanwhile_shows_nothing_twice(tmp_path: Path, databases: Databases) -> None:
+def test_list_that_grows_during_paging_repeats_nothing(tmp_path: Path, databases: Databases) -> None:
     rig = Rig(tmp_path, databases.new(tmp_path))
     with rig.database.write() as unit:
         for number in (2, 4, 6):
@@ -257,18 +257,18 @@ HOSTILE = (
 
 
 @pytest.mark.parametrize("cursor", HOSTILE)
-def test_cursors_that_no_page_has_given_are_refused(rig: Rig, cursor: str) -> None:
+def test_forged_cursors_are_rejected(rig: Rig, cursor: str) -> None:
     for path in LISTS:
         response = rig.admin.get(path, params={"cursor": cursor})
         if (path, cursor) == ("/v1/nodes", NODES_CURSOR):
-            # A well-formed cursor of this very list: it only says where to begin.
+            # A well-formed cursor for this list is accepted: it only gives the start position.
             assert response.status_code == 200
             continue
         assert response.status_code == 422, response.text
         assert response.json()["code"] in ("invalid_cursor", "invalid_request")
 
 
-def test_a_cursor_is_for_its_own_list(rig: Rig) -> None:
+def test_cursor_is_valid_only_for_its_own_list(rig: Rig) -> None:
     cursor = rig.get("/v1/tasks/1/rounds?limit=1")["next_cursor"]
     for path in ("/v1/tasks/2/rounds", "/v1/faults", "/v1/tasks/1/evaluations"):
         response = rig.admin.get(path, params={"cursor": cursor})
@@ -276,6 +276,6 @@ def test_a_cursor_is_for_its_own_list(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("limit", ["0", "-1", str(MAX_ITEMS + 1), "1.5", "x", "", "9" * 5_000])
-def test_limits_that_are_none(rig: Rig, limit: str) -> None:
+def test_invalid_limits_are_rejected(rig: Rig, limit: str) -> None:
     response = rig.admin.get("/v1/nodes", params={"limit": limit})
     assert (response.status_code, response.json()["code"]) == (422, "invalid_request")

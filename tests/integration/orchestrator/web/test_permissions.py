@@ -1,4 +1,4 @@
-"""Every operation of the API is tried as every role; what must come out stands in ``permissions`` alone."""
+"""Every API operation is called as every role and checked against the ``permissions`` table."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,12 +16,12 @@ from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS
 
 NOT_ROUTES = {"get_unpublished_artifact", "open_dashboard", "add_passkey"}
-"""Rights that have a row and no route in the API. A passkey is made by a browser."""
+"""Permissions that have a row but no API route. Passkeys are created by a browser."""
 IN_PATHS = {"digest": "0x" + "00" * 32, "node": NETWORKS[0].address}
 ARTIFACT_OPERATIONS = ("get_artifact", "get_artifact_size")
-"""For all roles, once the chain has made the artifact public."""
+"""Allowed for all roles once the chain has made the artifact public."""
 HARMLESS_QUERIES = {"follow_events": {"after": "-1"}}
-"""Refused after the role was looked at: a stream would never end."""
+"""Queries that are rejected after the role check; a valid stream request would never end."""
 ROLES_DOCUMENT = Path("docs/reference/roles.md")
 
 
@@ -33,7 +33,7 @@ def rig(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Rig]:
 
 
 def operations(rig: Rig) -> list[tuple[str, str, str]]:
-    """Operation id, method and path of all that the API describes, and of what describes it."""
+    """Return the id, method and path of every operation, including the documentation routes."""
     described = api_operations.operations(rig.app.openapi(), IN_PATHS)
     return [(operation.name, operation.method, operation.path) for operation in described]
 
@@ -63,7 +63,8 @@ def test_every_route_outside_the_dashboard_is_described(rig: Rig) -> None:
 @pytest.mark.parametrize("role", ROLES)
 def test_every_operation_as_every_role(rig: Rig, role: Role) -> None:
     client = make_client(rig, role)
-    # What would end the token that asks is done by the tests of tokens; the admin may touch every token.
+    # Operations that would revoke the calling token are covered by the token tests; an admin may manage every
+    # token.
     for operation, method, path in operations(rig):
         if operation in (*permissions.OPEN_OPERATIONS, "revoke_current_token") or (operation, role) in (
             ("revoke_token", "admin"),
@@ -93,7 +94,7 @@ def test_every_operation_without_a_token(rig: Rig) -> None:
 
 
 def test_rows_that_must_never_change() -> None:
-    """Written by hand: the table is not its own judge."""
+    """Written by hand, so that the table is not checked only against itself."""
     writing_for_the_consortium = ("admit_node", "create_task", "pause_task", "cancel_task")
     for operation in writing_for_the_consortium:
         assert permissions.ALLOWED[operation] == ("admin",)
@@ -109,7 +110,7 @@ def test_rows_that_must_never_change() -> None:
         "open_dashboard",
         "add_passkey",
         "remove_passkey",
-        # They only carry what a member of the council signed.
+        # These only relay what a council member signed.
         "sign_action",
         "submit_action",
         "rotate_token",
@@ -130,7 +131,7 @@ def test_rows_that_must_never_change() -> None:
         )
 
 
-def test_a_route_without_a_row_cannot_be_made() -> None:
+def test_route_without_a_row_cannot_be_created() -> None:
     with pytest.raises(LookupError, match="no_such_operation"):
         permissions.get_allowed_roles("no_such_operation")
 

@@ -1,4 +1,4 @@
-"""Conditional requests: 304 for what the caller has, 412 for an edit of what was changed meanwhile."""
+"""Conditional requests: 304 for an unchanged resource, 412 for an edit of a stale version."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -34,7 +34,7 @@ def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -
 
 
 @pytest.mark.parametrize("path", READS)
-def test_what_the_caller_has_is_not_sent_again(rig: Rig, path: str) -> None:
+def test_matching_etag_returns_not_modified(rig: Rig, path: str) -> None:
     first = rig.auditor.get(path)
     tag = first.headers["etag"]
     assert tag.startswith('"')
@@ -46,20 +46,20 @@ def test_what_the_caller_has_is_not_sent_again(rig: Rig, path: str) -> None:
 
 
 @pytest.mark.parametrize("value", ["x", '"', '"a" "b"', '"a",', "W/x", '"a\x7f"', '"' + "a" * 200 + '"'])
-def test_tags_that_are_none(rig: Rig, value: str) -> None:
+def test_malformed_etags(rig: Rig, value: str) -> None:
     response = rig.auditor.get("/v1/tasks/1", headers={"If-None-Match": value})
     assert (response.status_code, response.json()["code"]) == (422, "invalid_entity_tag")
     response = rig.admin.post("/v1/tasks/1/pause", headers={"If-Match": value})
     assert (response.status_code, response.json()["code"]) == (422, "invalid_entity_tag")
 
 
-def test_a_tag_is_no_way_around_the_token(rig: Rig) -> None:
+def test_etag_does_not_bypass_authentication(rig: Rig) -> None:
     assert rig.anonymous.get("/v1/tasks/1", headers={"If-None-Match": "*"}).status_code == 401
     assert rig.auditor.get("/v1/tasks/77", headers={"If-None-Match": "*"}).status_code == 404
 
 
 @pytest.mark.parametrize(("method", "path", "body"), EDITS)
-def test_an_edit_of_another_version_is_refused(
+def test_edit_of_a_stale_version_is_rejected(
     rig: Rig, method: str, path: str, body: dict[str, str] | None
 ) -> None:
     tag = rig.admin.get("/v1/tasks/1").headers["etag"]
@@ -72,7 +72,7 @@ def test_an_edit_of_another_version_is_refused(
         assert response.json().get("code") != "precondition_failed"
 
 
-def test_the_second_of_two_editors_is_told(tmp_path: Path, databases: Databases) -> None:
+def test_second_of_two_concurrent_edits_is_rejected(tmp_path: Path, databases: Databases) -> None:
     rig = Rig(tmp_path, databases.new(tmp_path))
     rig.start_task()
     rig.round_in("training")
@@ -88,7 +88,7 @@ def test_the_second_of_two_editors_is_told(tmp_path: Path, databases: Databases)
     rig.close()
 
 
-def test_a_round_has_another_tag_when_it_moves(tmp_path: Path, databases: Databases) -> None:
+def test_round_etag_changes_when_the_round_advances(tmp_path: Path, databases: Databases) -> None:
     rig = Rig(tmp_path, databases.new(tmp_path))
     rig.start_task()
     rig.round_in("training")

@@ -1,4 +1,4 @@
-"""Bounds belong to who causes the cost: strangers take nothing from members, and no member from another."""
+"""Rate and concurrency limits apply per caller, so no client can use up another's share."""
 
 import asyncio
 import http.cookies
@@ -60,10 +60,10 @@ def make_client(rig: Rig, limits: Limits, like: TestClient | None = None) -> Tes
     return client
 
 
-# --- how often
+# --- rate limits
 
 
-def test_a_principal_that_asks_too_often_is_told_when_to_come_back(rig: Rig) -> None:
+def test_rate_limited_principal_gets_retry_after(rig: Rig) -> None:
     client = make_client(rig, replace(NO_LIMITS, requests="3/minute"), rig.auditor)
     assert [client.get("/v1/tokens/current").status_code for _ in range(4)] == [200, 200, 200, 429]
     response = client.get("/v1/tokens/current")
@@ -74,7 +74,7 @@ def test_a_principal_that_asks_too_often_is_told_when_to_come_back(rig: Rig) -> 
 
 
 def test_all_tokens_of_a_network_are_one_principal(rig: Rig) -> None:
-    """An operator makes as many tokens as it likes: they must not multiply what it may do."""
+    """An operator can create many tokens, which must not multiply its limits."""
     node = NETWORKS[0].address
     tokens = TokenService(rig.database, rig.clock)
     client = make_client(rig, replace(NO_LIMITS, requests="3/minute"))
@@ -86,7 +86,7 @@ def test_all_tokens_of_a_network_are_one_principal(rig: Rig) -> None:
     assert responses == [200, 200, 200, 429]
 
 
-def test_a_thief_that_asks_without_end_cannot_keep_its_token_from_being_ended(rig: Rig) -> None:
+def test_flooding_with_a_stolen_token_cannot_block_its_revocation(rig: Rig) -> None:
     node = NETWORKS[0].address
     tokens = TokenService(rig.database, rig.clock)
     client = make_client(rig, replace(NO_LIMITS, requests="2/minute"))
@@ -123,18 +123,18 @@ def test_several_processes_allow_no_more_together_than_one() -> None:
 
 
 @pytest.mark.parametrize("limit", ["a lot", "0/minute", "3/fortnight", "-1/minute", "3 / minute", ""])
-def test_a_limit_that_cannot_be_read_is_refused(limit: str) -> None:
+def test_invalid_limit_setting_is_rejected(limit: str) -> None:
     with pytest.raises(SettingsError):
         Settings(rate_limit=limit).app_options()
 
 
-# --- wrong tokens
+# --- invalid tokens
 
 
-def test_a_good_token_is_never_refused_for_others_wrong_ones(
+def test_valid_token_is_never_throttled_for_others_invalid_tokens(
     rig: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Hundreds of hospitals may share an address with somebody who shows nonsense."""
+    """Hundreds of hospitals may share an address with a client that sends invalid tokens."""
     monkeypatch.setattr(throttles, "MAX_AUTH_FAILURE_DELAY_S", 0.01)
     client = make_client(rig, replace(Limits(), auth_failure_interval_s=0.001))
     good = {"Authorization": rig.auditor.headers["Authorization"]}
@@ -144,7 +144,7 @@ def test_a_good_token_is_never_refused_for_others_wrong_ones(
     assert client.get("/v1/tasks", headers=good).status_code == 200
 
 
-def test_answers_to_many_wrong_tokens_come_late_but_soon_enough() -> None:
+def test_responses_to_repeated_invalid_tokens_are_delayed_up_to_a_limit() -> None:
     throttle = Throttle(Limits())
     waits_s = [throttle.auth_failure_delay_s("192.0.2.1") for _ in range(10 * throttles.AUTH_FAILURE_BURST)]
     assert set(waits_s[: throttles.AUTH_FAILURE_BURST]) == {0.0}
@@ -152,8 +152,10 @@ def test_answers_to_many_wrong_tokens_come_late_but_soon_enough() -> None:
     assert throttle.auth_failure_delay_s("192.0.2.2") == 0.0
 
 
-def test_wrong_tokens_take_no_thread_from_who_is_at_work(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Looking tokens up has threads of its own, which wrong ones may fill; the rest goes on."""
+def test_invalid_tokens_do_not_take_threads_from_other_requests(
+    rig: Rig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Token lookups have their own threads. Invalid tokens may fill those, but other work continues."""
     go_on = threading.Event()
     real = TokenService.authenticate
 
@@ -187,7 +189,7 @@ def test_wrong_tokens_take_no_thread_from_who_is_at_work(rig: Rig, monkeypatch: 
         ("testclient", "testclient"),
     ],
 )
-def test_an_address_of_ipv6_counts_by_its_64_bits(address: str, network: str) -> None:
+def test_ipv6_addresses_are_grouped_by_64_bit_prefix(address: str, network: str) -> None:
     assert normalize_address(address) == network
 
 
@@ -200,10 +202,10 @@ def test_the_throttles_memory_is_bounded() -> None:
     assert limiter.take("invented 999") == 60, "the newest are known"
 
 
-# --- at a time
+# --- concurrency limits
 
 
-def test_one_member_at_work_keeps_no_other_waiting(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_busy_member_does_not_delay_other_members(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     go_on, at_work = threading.Event(), threading.Semaphore(0)
     real = require_task
 
@@ -226,7 +228,7 @@ def test_one_member_at_work_keeps_no_other_waiting(rig: Rig, monkeypatch: pytest
         assert {response.result().status_code for response in pending} == {404}
 
 
-def test_strangers_at_work_keep_no_member_waiting(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_busy_unauthenticated_clients_do_not_delay_members(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     go_on, at_work = threading.Event(), threading.Semaphore(0)
     real = NodeSignInService.challenge
 
@@ -250,7 +252,7 @@ def test_strangers_at_work_keep_no_member_waiting(rig: Rig, monkeypatch: pytest.
         assert {response.result().status_code for response in (*pending, from_elsewhere)} == {201}
 
 
-def test_a_place_that_becomes_free_goes_to_each_in_turn() -> None:
+def test_free_slots_are_assigned_round_robin() -> None:
     served = list[str]()
 
     async def work(turns: ConcurrencyLimiter, name: str) -> None:
@@ -268,7 +270,7 @@ def test_a_place_that_becomes_free_goes_to_each_in_turn() -> None:
     assert served == ["first", "greedy", "modest", "shy", "greedy", "greedy", "greedy"]
 
 
-def test_who_gives_up_waiting_leaves_no_place_taken() -> None:
+def test_cancelled_waiter_does_not_leak_a_slot() -> None:
     async def scenario() -> None:
         turns = ConcurrencyLimiter(1)
         async with turns.slot("a", 1):
@@ -276,7 +278,7 @@ def test_who_gives_up_waiting_leaves_no_place_taken() -> None:
             await asyncio.sleep(0)
             waiting[0].cancel()
             waiting[2].cancel()
-        # One was let in at the moment at which it gives up.
+        # This waiter is admitted at the moment it is cancelled.
         waiting[1].cancel()
         await asyncio.gather(*waiting, return_exceptions=True)
         async with asyncio.timeout(DEADLINE_S), turns.slot("d", 1):
@@ -288,14 +290,14 @@ def test_who_gives_up_waiting_leaves_no_place_taken() -> None:
 # --- bodies
 
 
-def test_strangers_send_little(rig: Rig) -> None:
+def test_unauthenticated_body_size_is_limited(rig: Rig) -> None:
     body = b" " * ANONYMOUS_BODY_LIMIT_BYTES + b"{}"
     for path in ("/v1/sign-in/challenges", "/v1/sign-in/tokens", "/v1/enrolments"):
         response = rig.anonymous.post(path, content=body, headers=JSON)
         assert (response.status_code, response.json()["code"]) == (413, "too_large")
 
 
-def test_a_members_body_has_a_bound(rig: Rig) -> None:
+def test_member_body_size_is_limited(rig: Rig) -> None:
     def chunks() -> Iterator[bytes]:
         for _ in range(3):
             yield b" " * (BODY_LIMIT_BYTES // 2)
@@ -307,7 +309,7 @@ def test_a_members_body_has_a_bound(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("path", ["/v1/nodes", "/v1/enrolments", "/login"])
-def test_a_body_that_does_not_come_is_given_up(rig: Rig, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
+def test_stalled_body_times_out(rig: Rig, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
     monkeypatch.setattr(body_limits, "BODY_TIMEOUT_S", 0.01)
     first = [{"type": "http.request", "body": b"{", "more_body": True}]
 
@@ -321,8 +323,8 @@ def test_a_body_that_does_not_come_is_given_up(rig: Rig, monkeypatch: pytest.Mon
     assert (b"connection", b"close") in headers
 
 
-def test_a_body_without_a_good_token_is_not_read(rig: Rig) -> None:
-    """Whoever shows nothing makes the hub hold nothing."""
+def test_body_is_not_read_without_a_valid_token(rig: Rig) -> None:
+    """An unauthenticated client cannot make the hub buffer anything."""
 
     async def receive() -> Any:
         raise AssertionError("the body was read")
@@ -333,7 +335,7 @@ def test_a_body_without_a_good_token_is_not_read(rig: Rig) -> None:
 async def asgi_post(
     rig: Rig, path: str, receive: Callable[[], Awaitable[Any]], authorization: str = ""
 ) -> tuple[int, list[tuple[bytes, bytes]]]:
-    """Status and headers of the answer to a POST whose body comes, or not, from ``receive``."""
+    """POST with a body supplied by ``receive``; return the response's status and headers."""
     started: list[Any] = []
 
     async def send(message: Any) -> None:
@@ -365,10 +367,8 @@ def make_scope(method: str, path: str, authorization: str) -> dict[str, Any]:
     }
 
 
-def test_a_member_that_takes_many_artifacts_slowly_has_a_few(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Each holds a file and a connection, which behind a proxy is the proxy's."""
+def test_concurrent_downloads_per_member_are_limited(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each download holds a file and a connection, which behind a proxy is one of the proxy's."""
     monkeypatch.setitem(downloads.MAX_PER_PRINCIPAL, "coordinator", 1)
     path = f"/v1/artifacts/{rig.put(b'an artifact')}"
     authorization = rig.coordinator.headers["Authorization"]
@@ -399,7 +399,7 @@ def test_a_member_that_takes_many_artifacts_slowly_has_a_few(
     assert asyncio.run(asyncio.wait_for(work(), DEADLINE_S)) == [200, 429, 200]
 
 
-def test_a_large_answer_waits_for_its_reader_in_pieces() -> None:
+def test_large_response_is_sent_in_chunks() -> None:
     sent: list[Any] = []
     whole = bytes(range(256)) * 1000
 
@@ -421,11 +421,11 @@ def test_a_large_answer_waits_for_its_reader_in_pieces() -> None:
     assert [each.get("more_body", False) for each in bodies] == [True] * (len(bodies) - 1) + [False]
 
 
-# --- heads
+# --- headers
 
 
-def test_a_cookie_of_backslashes_costs_nothing(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Python takes seconds to undo the quoting of one, and a stranger may send as many as it likes."""
+def test_cookie_of_backslashes_is_not_unquoted(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Python takes seconds to unquote one, and an unauthenticated client can send any number."""
     real = http.cookies._unquote  # type: ignore[attr-defined]
 
     def unquote(text: str) -> str:
@@ -448,7 +448,7 @@ def test_a_cookie_of_backslashes_costs_nothing(rig: Rig, monkeypatch: pytest.Mon
         ("/v1/tasks", {f"X-{number}": "" for number in range(MAX_HEADERS)}, 431),
     ],
 )
-def test_a_head_has_bounds(rig: Rig, path: str, headers: dict[str, str], status: int) -> None:
+def test_request_head_size_is_limited(rig: Rig, path: str, headers: dict[str, str], status: int) -> None:
     response = rig.auditor.get(path, headers=headers)
     assert (response.status_code, response.json()["code"]) == (status, "head_too_large")
     assert response.headers["content-type"] == "application/problem+json"

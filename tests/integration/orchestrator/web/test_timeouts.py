@@ -1,4 +1,4 @@
-"""Nobody holds the hub up: what takes too long is ended, streams that are read go on."""
+"""Request timeouts: slow requests are ended, while streams that are being read continue."""
 
 import gc
 import json
@@ -70,7 +70,7 @@ def eventually(condition: Callable[[], bool]) -> None:
 
 @contextmanager
 def never_reading(url: str, rig: Rig, path: str) -> Iterator[socket.socket]:
-    """Somebody who asks for something and reads nothing of it."""
+    """Send a request and never read the response."""
     host, _, port = url.removeprefix("http://").rpartition(":")
     with socket.socket() as connection:
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
@@ -100,7 +100,7 @@ def large_artifact(rig: Rig) -> tuple[str, Path]:
     return digest, file
 
 
-def test_what_hangs_is_told_after_its_deadline_and_others_are_served(
+def test_hanging_request_times_out_and_others_are_served(
     rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     go_on = threading.Event()
@@ -123,7 +123,7 @@ def test_what_hangs_is_told_after_its_deadline_and_others_are_served(
     assert response.headers["x-content-type-options"] == "nosniff"
 
 
-def test_who_asks_again_after_the_deadline_has_no_more_at_work(
+def test_timed_out_requests_still_count_against_the_concurrency_limit(
     rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     at_work, go_on = [], threading.Event()
@@ -149,7 +149,7 @@ def test_who_asks_again_after_the_deadline_has_no_more_at_work(
     eventually(lambda: send_request(0) == 404)
 
 
-def test_an_error_after_the_deadline_is_in_the_log_and_a_refusal_is_not(
+def test_error_after_the_timeout_is_logged_but_a_refusal_is_not(
     rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     go_on, errors = threading.Event(), {1: NotFoundError("a refusal"), 2: ZeroDivisionError("an error")}
@@ -172,7 +172,9 @@ def test_an_error_after_the_deadline_is_in_the_log_and_a_refusal_is_not(
     assert "a refusal" not in caplog.text
 
 
-def test_what_was_done_late_is_not_done_twice(rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_change_completed_after_the_timeout_is_not_repeated(
+    rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     go_on, done = threading.Event(), threading.Event()
     real = GovernanceActionService.admit
 
@@ -198,7 +200,7 @@ def test_what_was_done_late_is_not_done_twice(rig: Rig, url: str, monkeypatch: p
         assert rig.get("/v1/governance-actions")["items"] == [again.json()]
 
 
-def test_a_secret_that_was_made_late_is_not_made_twice(
+def test_secret_created_after_the_timeout_is_not_created_twice(
     rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     go_on = threading.Event()
@@ -221,14 +223,14 @@ def test_a_secret_that_was_made_late_is_not_made_twice(
     assert len(rig.get("/v1/tokens")["items"]) == before + 1
 
 
-def test_a_download_that_nobody_reads_is_ended(rig: Rig, url: str) -> None:
+def test_unread_download_is_closed(rig: Rig, url: str) -> None:
     digest, file = large_artifact(rig)
     with never_reading(url, rig, f"/v1/artifacts/{digest}"):
         eventually(lambda: is_open(file))
         eventually(lambda: not is_open(file))
 
 
-def test_a_download_that_is_read_lasts_as_long_as_it_takes(rig: Rig, url: str) -> None:
+def test_download_that_is_being_read_does_not_time_out(rig: Rig, url: str) -> None:
     digest, _ = large_artifact(rig)
     started_s, read_bytes = time.monotonic(), 0
     with (
@@ -237,25 +239,27 @@ def test_a_download_that_is_read_lasts_as_long_as_it_takes(rig: Rig, url: str) -
     ):
         for chunk in response.iter_raw(1 << 20):
             read_bytes += len(chunk)
-            # Evenly spread over more than a request may take.
+            # Spread the reads evenly over more than the request timeout.
             due_s = started_s + 2 * REQUEST_TIMEOUT_S * read_bytes / ARTIFACT_BYTES
             eventually(lambda due_s=due_s: time.monotonic() >= due_s)  # type: ignore[misc]
     assert read_bytes == ARTIFACT_BYTES
     assert time.monotonic() - started_s > REQUEST_TIMEOUT_S
 
 
-def test_a_stream_of_events_that_nobody_reads_is_ended(rig: Rig, url: str) -> None:
+def test_unread_event_stream_is_closed(rig: Rig, url: str) -> None:
     with rig.database.write() as unit:
         for _ in range(4_000):
             unit[StreamRepository].append(Announcement("round.training", facts={"text": "x" * 4_000}), 0)
     subscribers = rig.app.state.services[EventFeed]
     with never_reading(url, rig, "/v1/events?after=0") as connection:
-        # Looked at, and not taken out: it has begun.
+        # Peek without consuming: the response has started.
         assert connection.recv(12, socket.MSG_PEEK) == b"HTTP/1.1 200"
         eventually(lambda: subscribers.subscribers == 0)
 
 
-def test_a_stream_of_events_that_is_read_lasts(rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_event_stream_that_is_being_read_stays_open(
+    rig: Rig, url: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(feed, "_HEARTBEAT_S", 0.2)
     started_s = time.monotonic()
     with (

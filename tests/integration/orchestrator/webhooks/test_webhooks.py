@@ -1,4 +1,4 @@
-"""Webhooks: subscriptions, signed deliveries to a real receiver, retries, replay, and where they never go."""
+"""Webhooks: subscriptions, signed deliveries, retries, replay and SSRF protection."""
 
 import ipaddress
 import json
@@ -43,10 +43,10 @@ LOOPBACK = ipaddress.ip_address("127.0.0.1")
 
 @dataclass
 class Receiver:
-    """A real HTTP server on this machine that keeps what it gets and answers as it is told."""
+    """A real local HTTP server that records requests and returns scripted statuses."""
 
     statuses: list[int] = field(default_factory=list)
-    """What to answer next; 204 when there is nothing left."""
+    """The statuses of the next responses; 204 once the list is empty."""
     got: list[tuple[dict[str, str], bytes]] = field(default_factory=list)
     hang: threading.Event | None = None
 
@@ -96,7 +96,7 @@ def receiver() -> Iterator[Receiver]:
 @pytest.fixture
 def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
     rig = Rig(tmp_path, databases.new(tmp_path), webhooks=WebhookConfig(HttpReceivers(development=True), KEY))
-    # The standard's library compares with this machine's clock.
+    # The Standard Webhooks library checks timestamps against the real clock.
     rig.clock.unix_s = int(time.time())
     yield rig
     rig.close()
@@ -129,7 +129,7 @@ def work_until(rig: Rig, condition: Callable[[], object]) -> None:
         time.sleep(0.005)
 
 
-def test_a_receiver_gets_what_it_asked_for_signed(rig: Rig, receiver: Receiver) -> None:
+def test_receiver_gets_subscribed_events_with_a_signature(rig: Rig, receiver: Receiver) -> None:
     publish_event(rig, "round.final")
     made = subscribe(rig, receiver.url, "round.*", "task.created")
     publish_event(rig, "node.admitted")
@@ -168,7 +168,7 @@ def test_the_secret_is_shown_once_and_is_not_in_the_database(rig: Rig, receiver:
     assert "kkkk" not in repr(KEY)
 
 
-def test_what_fails_is_tried_again_under_the_same_id(rig: Rig, receiver: Receiver) -> None:
+def test_failed_delivery_is_retried_with_the_same_id(rig: Rig, receiver: Receiver) -> None:
     receiver.statuses = [500, 404]
     made = subscribe(rig, receiver.url)
     publish_event(rig, "round.final")
@@ -192,7 +192,7 @@ def _tried(rig: Rig, made: Any, attempts: int) -> bool:
     return bool(delivery["attempts"] == attempts and not is_under_way)
 
 
-def test_what_keeps_failing_dies_and_can_be_replayed(rig: Rig, receiver: Receiver) -> None:
+def test_delivery_that_keeps_failing_is_marked_dead_and_can_be_replayed(rig: Rig, receiver: Receiver) -> None:
     receiver.statuses = [503] * MAX_ATTEMPTS
     made = subscribe(rig, receiver.url)
     publish_event(rig, "round.final")
@@ -224,7 +224,7 @@ def test_a_redirect_is_not_followed(rig: Rig, receiver: Receiver) -> None:
     assert len(receiver.got) == 1
 
 
-def test_a_receiver_that_is_gone_holds_up_nobody(rig: Rig, receiver: Receiver) -> None:
+def test_unreachable_receiver_does_not_block_others(rig: Rig, receiver: Receiver) -> None:
     gone = Receiver()
     gone.close()
     made, other = subscribe(rig, gone.url), subscribe(rig, receiver.url)
@@ -234,7 +234,7 @@ def test_a_receiver_that_is_gone_holds_up_nobody(rig: Rig, receiver: Receiver) -
     work_until(rig, lambda: list_deliveries(rig, other["id"])[0]["status"] == "delivered")
 
 
-def test_a_receiver_that_hangs_holds_up_nobody(rig: Rig, receiver: Receiver) -> None:
+def test_hanging_receiver_does_not_block_others(rig: Rig, receiver: Receiver) -> None:
     slow = Receiver()
     slow.hang = threading.Event()
     subscribe(rig, slow.url)
@@ -249,8 +249,8 @@ def test_a_receiver_that_hangs_holds_up_nobody(rig: Rig, receiver: Receiver) -> 
     assert time.monotonic() - began_s < 5, "before the slow one's first deadline"
 
 
-def test_deliveries_leave_the_records_to_the_chains_work(rig: Rig, receiver: Receiver) -> None:
-    """Two hundred threads at them would keep the worker's own waiting for seconds."""
+def test_delivery_threads_use_the_database_one_at_a_time(rig: Rig, receiver: Receiver) -> None:
+    """Two hundred threads on the database would delay the worker's chain work by seconds."""
     deliveries, here = make_deliveries(rig), threading.current_thread()
     two, met = threading.Barrier(2), []
 
@@ -272,7 +272,7 @@ def test_deliveries_leave_the_records_to_the_chains_work(rig: Rig, receiver: Rec
     assert met == []
 
 
-def test_a_worker_that_died_leaves_its_delivery_to_the_next(rig: Rig, receiver: Receiver) -> None:
+def test_delivery_of_a_dead_worker_is_taken_over(rig: Rig, receiver: Receiver) -> None:
     made = subscribe(rig, receiver.url)
     publish_event(rig, "round.final")
     make_deliveries(rig)._queue_new()
@@ -286,7 +286,7 @@ def test_a_worker_that_died_leaves_its_delivery_to_the_next(rig: Rig, receiver: 
     assert list_deliveries(rig, made["id"])[0]["attempts"] == 2
 
 
-def test_two_workers_make_one_delivery_of_one_event(rig: Rig, receiver: Receiver) -> None:
+def test_two_workers_deliver_an_event_once(rig: Rig, receiver: Receiver) -> None:
     made = subscribe(rig, receiver.url)
     other = rig.new_worker().webhooks
     assert other is not None
@@ -304,7 +304,7 @@ def test_two_workers_make_one_delivery_of_one_event(rig: Rig, receiver: Receiver
 
 @pytest.fixture
 def leased(rig: Rig) -> Iterator[tuple[Worker, Worker]]:
-    """Two workers of which one acts; the first has the lease."""
+    """Two workers, of which the first holds the lease."""
     pair = rig.new_worker_among_others("first"), rig.new_worker_among_others("second")
     pair[0].run_once()
     yield pair
@@ -319,7 +319,7 @@ def worker_deliveries(worker: Worker) -> WebhookDeliveries:
     return worker.webhooks
 
 
-def test_a_worker_without_the_lease_queues_claims_and_forgets_nothing(
+def test_worker_without_the_lease_queues_claims_and_prunes_nothing(
     rig: Rig, receiver: Receiver, leased: tuple[Worker, Worker]
 ) -> None:
     first, second = leased
@@ -337,7 +337,7 @@ def test_a_worker_without_the_lease_queues_claims_and_forgets_nothing(
     assert (list_deliveries(rig, made["id"])[0]["status"], len(receiver.got)) == ("delivered", 1)
 
 
-def test_a_worker_that_lost_the_lease_tells_nobody_what_it_had_claimed(
+def test_worker_that_lost_the_lease_does_not_send_claimed_deliveries(
     rig: Rig, receiver: Receiver, leased: tuple[Worker, Worker]
 ) -> None:
     first, second = leased
@@ -357,7 +357,7 @@ def test_a_worker_that_lost_the_lease_tells_nobody_what_it_had_claimed(
     assert (delivery["status"], delivery["attempts"], len(receiver.got)) == ("delivered", 2, 1)
 
 
-def test_a_worker_whose_lease_ends_while_a_receiver_hangs_overwrites_nothing(
+def test_worker_whose_lease_expires_mid_delivery_overwrites_nothing(
     rig: Rig, receiver: Receiver, leased: tuple[Worker, Worker]
 ) -> None:
     first, second = leased
@@ -385,7 +385,7 @@ def test_a_worker_whose_lease_ends_while_a_receiver_hangs_overwrites_nothing(
     assert len({headers["webhook-id"] for headers, _ in receiver.got}) == 1
 
 
-def test_what_was_removed_is_told_nothing(rig: Rig, receiver: Receiver) -> None:
+def test_deleted_webhook_receives_nothing(rig: Rig, receiver: Receiver) -> None:
     made = subscribe(rig, receiver.url)
     publish_event(rig, "round.final")
     make_deliveries(rig)._queue_new()
@@ -398,7 +398,7 @@ def test_what_was_removed_is_told_nothing(rig: Rig, receiver: Receiver) -> None:
     assert subscribe(rig, receiver.url)["id"] != made["id"]
 
 
-def test_old_deliveries_are_forgotten(rig: Rig, receiver: Receiver) -> None:
+def test_old_deliveries_are_pruned(rig: Rig, receiver: Receiver) -> None:
     made = subscribe(rig, receiver.url)
     publish_event(rig, "round.final")
     work_until(
@@ -425,7 +425,7 @@ def test_deliveries_are_listed_in_pages(rig: Rig, receiver: Receiver) -> None:
 
 
 @pytest.mark.parametrize("role", ["coordinator", "auditor"])
-def test_only_an_admin_may(rig: Rig, receiver: Receiver, role: str) -> None:
+def test_only_an_admin_can_manage_webhooks(rig: Rig, receiver: Receiver, role: str) -> None:
     made = subscribe(rig, receiver.url)
     client = rig.clients[role]
     one = f"/v1/webhooks/{made['id']}"
@@ -436,7 +436,7 @@ def test_only_an_admin_may(rig: Rig, receiver: Receiver, role: str) -> None:
     assert client.post(f"{one}/deliveries/1/replay", json={}).status_code == 403
 
 
-def test_without_a_key_there_are_none(tmp_path: Path) -> None:
+def test_webhooks_are_disabled_without_a_key(tmp_path: Path) -> None:
     rig = Rig(tmp_path)
     try:
         response = rig.admin.post("/v1/webhooks", json={"url": "https://example.org/"})
@@ -547,7 +547,7 @@ def test_hostile_addresses_are_refused(url: str) -> None:
         "http://user@127.0.0.1/",
     ],
 )
-def test_development_lets_in_this_machine_and_nothing_else(url: str) -> None:
+def test_development_mode_additionally_allows_only_loopback(url: str) -> None:
     receivers = HttpReceivers(development=True)
     receivers.check("http://127.0.0.1:8000/hook")
     receivers.check("http://[::1]:8000/hook")
@@ -571,23 +571,23 @@ def test_development_lets_in_this_machine_and_nothing_else(url: str) -> None:
         ("192.88.99.1", False),
     ],
 )
-def test_what_is_public(text: str, public: bool) -> None:
+def test_public_address_classification(text: str, public: bool) -> None:
     assert is_public(ipaddress.ip_address(text)) is public
 
 
 def fake_resolver(*responses: list[Address]) -> Callable[[str, int], list[Address]]:
-    """A name server that gives these answers, one after the other, and the last for ever."""
+    """Return a resolver that gives these results in turn and then repeats the last one."""
     left = list(responses)
     return lambda host, port: left.pop(0) if len(left) > 1 else left[0]
 
 
-def test_one_private_address_among_public_ones_is_enough() -> None:
+def test_one_private_address_among_public_ones_is_rejected() -> None:
     for addresses in ([PUBLIC, LOOPBACK], [LOOPBACK, PUBLIC], []):
         with pytest.raises(WebhookRefusedError):
             HttpReceivers(False, resolve=fake_resolver(addresses)).check("https://receiver.test/")
 
 
-def test_a_name_that_changes_its_mind_gains_nothing() -> None:
+def test_dns_rebinding_is_ineffective() -> None:
     receivers = HttpReceivers(False, resolve=fake_resolver([PUBLIC], [LOOPBACK]))
     receivers.check("https://receiver.test/")
     with pytest.raises(WebhookRefusedError):
@@ -605,7 +605,7 @@ def test_a_name_that_does_not_resolve_is_refused() -> None:
 def test_the_connection_goes_to_the_checked_address(
     receiver: Receiver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # A proxy of the environment would resolve the name again.
+    # A proxy from the environment would resolve the name again.
     monkeypatch.setenv("HTTP_PROXY", "http://127.0.0.1:1")
     lookups: list[str] = []
 
@@ -620,7 +620,7 @@ def test_the_connection_goes_to_the_checked_address(
     assert lookups == ["receiver.test"]
 
 
-def test_a_receiver_that_hangs_is_left(receiver: Receiver) -> None:
+def test_hanging_receiver_times_out(receiver: Receiver) -> None:
     receiver.hang = threading.Event()
     receivers = HttpReceivers(True, timeout_s=0.3)
     with pytest.raises(WebhookDeliveryError, match="no response within"):
@@ -644,7 +644,7 @@ def test_the_certificate_is_checked_against_the_name(tmp_path: Path) -> None:
     assert receiver.got == []
 
 
-def test_who_wants_what() -> None:
+def test_subscription_patterns_match_event_kinds() -> None:
     def wants(*kinds: str) -> list[bool]:
         subscription = Subscription("", [*kinds], b"", 0, 0)
         return [subscription.wants(kind) for kind in ("round.final", "round.draw", "rounds.x", "round")]
@@ -658,14 +658,14 @@ def test_who_wants_what() -> None:
     ]
 
 
-def test_pauses_grow_and_are_bounded() -> None:
+def test_backoff_grows_up_to_a_limit() -> None:
     pauses = [backoff_s(attempt) for attempt in range(1, 1000)]
     assert pauses[:4] == [5, 20, 80, 320]
     assert pauses == sorted(pauses)
     assert pauses[-1] == 6 * 3600
 
 
-def test_the_commands(rig: Rig, receiver: Receiver, tmp_path: Path) -> None:
+def test_webhook_commands(rig: Rig, receiver: Receiver, tmp_path: Path) -> None:
     secret_file, token_file = tmp_path / "secret", tmp_path / "token"
     token_file.write_text(rig.admin.headers["Authorization"].removeprefix("Bearer "))
 
@@ -704,7 +704,7 @@ def test_the_commands(rig: Rig, receiver: Receiver, tmp_path: Path) -> None:
         command(url, "delete", *webhook, exit_code=2)
 
 
-def test_a_replay_meanwhile_is_not_lost(rig: Rig, receiver: Receiver) -> None:
+def test_replay_during_a_delivery_is_not_lost(rig: Rig, receiver: Receiver) -> None:
     receiver.hang = threading.Event()
     made = subscribe(rig, receiver.url)
     publish_event(rig, "round.final")

@@ -1,4 +1,4 @@
-"""The projection after restarts, failures and reorganisations is always what the chain says."""
+"""The projection matches the chain after restarts, failures and reorganisations."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
@@ -32,7 +32,7 @@ def rig(tmp_path: Path, databases: Databases) -> Iterator[Rig]:
 
 
 def projection(rig: Rig) -> object:
-    """All rows of all tables that are projected."""
+    """Return all rows of the projection's tables."""
     with rig.database.read() as unit:
         session = unit[ProjectionRepository]._session
         return {
@@ -42,7 +42,7 @@ def projection(rig: Rig) -> object:
 
 
 def projection_from_scratch(rig: Rig, folder: Path) -> object:
-    """The same, read by a hub that never saw the chain before."""
+    """Return the projection as indexed by a fresh hub."""
     folder.mkdir(exist_ok=True)
     fresh = Rig(folder)
     Indexer(fresh.database, rig.chain, rig.clock, 1, RULES.confirmations).run_once()
@@ -76,7 +76,7 @@ def test_an_index_from_scratch_after_faults_pauses_and_waivers_is_the_same(rig: 
     assert projection(rig) == projection_from_scratch(rig, tmp_path / "fresh")
 
 
-def test_messages_that_vanished_are_sent_again_with_the_same_bytes(rig: Rig, tmp_path: Path) -> None:
+def test_reorged_messages_are_resent_with_the_same_bytes(rig: Rig, tmp_path: Path) -> None:
     rig.start_task()
     state = rig.round_in("training")
     node = BY_ADDRESS[state["proposers"][0]]
@@ -101,7 +101,7 @@ def test_messages_that_vanished_are_sent_again_with_the_same_bytes(rig: Rig, tmp
     assert projection(rig) == projection_from_scratch(rig, tmp_path / "fresh")
 
 
-def test_a_message_for_the_old_fork_does_not_hit_the_new_one(rig: Rig) -> None:
+def test_message_for_the_old_fork_is_not_applied_to_the_new_one(rig: Rig) -> None:
     rig.start_task()
     rig.propose_all()
     old = rig.round_in("committing")
@@ -123,7 +123,7 @@ def test_a_message_for_the_old_fork_does_not_hit_the_new_one(rig: Rig) -> None:
     assert len(closed["proposals"]) == 3
 
 
-def test_a_task_whose_creation_vanished_is_created_once(rig: Rig) -> None:
+def test_task_whose_creation_was_reorged_is_created_once(rig: Rig) -> None:
     rig.execute_create_task()
     rig.step_until(lambda: rig.chain.state.tasks)
     rig.step()
@@ -157,7 +157,7 @@ def test_approvals_that_come_back_with_their_task_still_count(
     assert projection(rig) == projection_from_scratch(rig, tmp_path / "fresh")
 
 
-def test_an_approval_that_is_tried_before_the_reorganisation_is_indexed_waits(rig: Rig) -> None:
+def test_approval_tried_before_the_reorg_is_indexed_waits(rig: Rig) -> None:
     rig.admit_networks()
     rig.execute_create_task()
     rig.step_until(lambda: rig.chain.state.tasks)
@@ -175,7 +175,7 @@ def test_an_approval_that_is_tried_before_the_reorganisation_is_indexed_waits(ri
     rig.chain.reorganise(rig.chain.head().number - created.block_number + 1)
     rig.chain.forget_pool()
     assert not rig.chain.state.tasks
-    # The outbox comes first: the chain that it asks is not the one that was indexed.
+    # The outbox runs first, so it queries a different fork than the one that was indexed.
     rig.worker.outbox.run_once(finalises=False)
     assert not rig.get("/v1/intents?status=refused")["items"]
     rig.step_until(lambda: rig.chain.state.tasks and rig.chain.state.tasks[1].approved)
@@ -184,7 +184,7 @@ def test_an_approval_that_is_tried_before_the_reorganisation_is_indexed_waits(ri
     assert not rig.get("/v1/intents?status=refused")["items"]
 
 
-def test_a_reorganisation_of_nothing_but_empty_blocks(rig: Rig, tmp_path: Path) -> None:
+def test_reorganisation_of_only_empty_blocks(rig: Rig, tmp_path: Path) -> None:
     rig.start_task()
     rig.round_in("training")
     rig.chain.mine(3)
@@ -195,7 +195,7 @@ def test_a_reorganisation_of_nothing_but_empty_blocks(rig: Rig, tmp_path: Path) 
     assert sum(isinstance(event, RoundRequested) for event in rig.chain.all_events) == 1
 
 
-def test_a_chain_that_moves_while_it_is_read_changes_nothing(rig: Rig) -> None:
+def test_reorg_during_a_read_changes_nothing(rig: Rig) -> None:
     rig.admit_networks()
     rig.worker.indexer.run_once()
     rig.chain.mine(2)
@@ -229,7 +229,7 @@ def test_a_head_that_lags_is_waited_for(rig: Rig, monkeypatch: pytest.MonkeyPatc
     before = projection(rig)
     lagging = rig.chain.block(rig.chain.head().number - 2)
     for _ in range(3):
-        # The head comes back in between, so that the waits do not add up.
+        # The head recovers in between, so that the waits do not add up.
         with monkeypatch.context() as patch:
             patch.setattr(rig.chain, "head", lambda: lagging)
             assert indexer.run_once() is False
@@ -280,7 +280,7 @@ def test_two_indexers_do_not_apply_the_same_blocks_twice(rig: Rig) -> None:
 
 
 def steps_of_a_round(rig: Rig) -> Iterator[str]:
-    """Plays a round, and stops wherever something was just indexed."""
+    """Play a round, yielding each time something has been indexed."""
     rig.start_task()
     rig.round_in("training")
     yield "training"
@@ -301,15 +301,13 @@ def steps_of_a_round(rig: Rig) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("depth", [1, 10])
-def test_a_rewind_in_any_phase_leaves_the_tables_of_an_index_from_scratch(
-    rig: Rig, tmp_path: Path, depth: int
-) -> None:
+def test_rewind_in_any_phase_matches_an_index_from_scratch(rig: Rig, tmp_path: Path, depth: int) -> None:
     for step in steps_of_a_round(rig):
         blocks, pool = list(rig.chain._blocks), dict(rig.chain._pool)
         rig.chain.reorganise(min(depth, rig.chain.head().number - 1))
         rig.worker.indexer.run_once()
         assert projection(rig) == projection_from_scratch(rig, tmp_path / step), step
-        # The first chain wins after all, so that the round goes on.
+        # The original fork wins after all, so that the round continues.
         rig.chain._blocks, rig.chain._pool = blocks, pool
         rig.chain.mine(3)
         rig.worker.indexer.run_once()
@@ -332,8 +330,8 @@ def test_a_rebuild_gives_the_same_tables(rig: Rig) -> None:
         assert unit[OutboxRepository].settled_from_block(0) == intents, "what is mined stays so"
 
 
-def test_a_reorganisation_of_one_block_costs_one_block(rig: Rig) -> None:
-    """However long the chain is: anybody may pay for events, and nobody else writes meanwhile."""
+def test_reorg_cost_does_not_depend_on_chain_length(rig: Rig) -> None:
+    """Anyone can pay to emit events, and a rewind blocks all other writers."""
     rig.start_task(rounds=1)
     rig.play_round(1)
     before = rig.get("/v1/nodes")["items"]
@@ -347,12 +345,12 @@ def test_a_reorganisation_of_one_block_costs_one_block(rig: Rig) -> None:
     assert min(call.args[0] for call in reader.mock_calls if call.args) == fork
     assert [call.args[0] for call in reader.events.mock_calls] == [fork + 1]
     of_documents = [(each.verb, each.rows) for each in sent if "chain_documents" in each.text]
-    # The node's last version goes, and the one before counts again. Nothing is read.
+    # The node's last version is deleted and the previous one becomes current. Nothing is read.
     assert of_documents == [("DELETE", 1), ("UPDATE", 1), ("DELETE", 0)]
     assert [node["signer"] for node in rig.get("/v1/nodes")["items"]] == [node["signer"] for node in before]
 
 
-def test_old_versions_go_with_the_hashes_of_their_blocks(
+def test_old_versions_are_pruned_with_their_block_hashes(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     kept = 4
@@ -370,7 +368,7 @@ def test_old_versions_go_with_the_hashes_of_their_blocks(
         assert projection(rig) == projection_from_scratch(rig, tmp_path / str(depth))
 
 
-def test_others_write_while_much_is_indexed(
+def test_long_indexing_does_not_block_other_writers(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     rig.admit_networks()
@@ -393,7 +391,7 @@ def test_others_write_while_much_is_indexed(
     assert projection(rig) == projection_from_scratch(rig, tmp_path / "fresh")
 
 
-def test_a_rewind_that_dies_changes_nothing(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_rewind_changes_nothing(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     rig.start_task()
     rig.propose_all()
     rig.step()
@@ -412,9 +410,7 @@ def test_a_rewind_that_dies_changes_nothing(rig: Rig, monkeypatch: pytest.Monkey
     assert projection(rig) != before
 
 
-def test_what_is_delivered_twice_counts_once(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_duplicate_events_are_applied_once(rig: Rig, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     honest = rig.chain.events
 
     def twice(first_block: int, last_block: int) -> Sequence[IndexedEvent]:
@@ -428,7 +424,7 @@ def test_what_is_delivered_twice_counts_once(
     assert projection(rig) == projection_from_scratch(rig, tmp_path / "fresh")
 
 
-def test_one_log_with_two_meanings_is_refused(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_conflicting_events_for_one_log_are_rejected(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     rig.admit_networks()
     rig.worker.indexer.run_once()
     rig.chain.rotate(NETWORKS[0].address)
@@ -445,7 +441,7 @@ def test_one_log_with_two_meanings_is_refused(rig: Rig, monkeypatch: pytest.Monk
     assert projection(rig) == before
 
 
-def test_what_is_shown_is_final_when_its_block_is(rig: Rig) -> None:
+def test_resource_is_final_when_its_block_is(rig: Rig) -> None:
     rig.start_task()
     rig.play_round(1)
     rig.worker.indexer.run_once()
@@ -461,7 +457,7 @@ def test_what_is_shown_is_final_when_its_block_is(rig: Rig) -> None:
     assert is_final == {network.address: network != NETWORKS[0] for network in NETWORKS}
 
 
-def test_a_reorganisation_below_what_was_final_is_undone_too(
+def test_reorg_below_the_finalised_block_is_also_undone(
     rig: Rig, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     for index in range(len(NETWORKS)):
@@ -479,7 +475,7 @@ def test_a_reorganisation_below_what_was_final_is_undone_too(
     rig.step_until(lambda: len(rig.get("/v1/nodes")["items"]) == len(NETWORKS))
 
 
-def test_an_intent_in_a_block_that_left_the_chain_unindexed_is_noticed(rig: Rig) -> None:
+def test_intent_in_a_block_reorged_before_indexing_is_detected(rig: Rig) -> None:
     rig.admit_networks()
     rig.worker.indexer.run_once()
     rig.execute_create_task()
@@ -492,7 +488,7 @@ def test_an_intent_in_a_block_that_left_the_chain_unindexed_is_noticed(rig: Rig)
     rig.step_until(lambda: rig.chain.state.tasks)
 
 
-def test_an_advance_that_came_back_and_ended_an_earlier_phase_is_asked_for_again(rig: Rig) -> None:
+def test_reorged_advance_that_ended_an_earlier_phase_is_requested_again(rig: Rig) -> None:
     rig.start_task()
     rig.propose_all()
     rig.worker.outbox.run_once()
@@ -501,7 +497,7 @@ def test_an_advance_that_came_back_and_ended_an_earlier_phase_is_asked_for_again
     rig.chain.send(Advance(1))
     rig.round_in("committing")
 
-    # The stranger's advance is gone, so the one that the hub sent for Opening ends Training.
+    # The third party's advance is gone, so the one that the hub sent for Opening ends Training.
     rig.chain.reorganise(rig.chain.head().number - all_sealed)
     rig.round_in("opening")
     assert len(rig.round_in("committing")["proposals"]) == 3

@@ -1,4 +1,4 @@
-"""The worker's loop: it outlives a chain that is down and a locked database, and stops when asked."""
+"""The worker loop survives chain outages and a locked database, and stops on request."""
 
 import threading
 import time
@@ -54,7 +54,7 @@ def indexed(rig: Rig) -> int | None:
     return None if last is None else last.number
 
 
-def test_it_follows_the_chain_until_it_is_stopped(rig: Rig) -> None:
+def test_worker_follows_the_chain_until_stopped(rig: Rig) -> None:
     with Running(rig.new_worker()):
         rig.chain.mine()
         eventually(lambda: indexed(rig) == 1)
@@ -64,7 +64,7 @@ def test_it_follows_the_chain_until_it_is_stopped(rig: Rig) -> None:
         eventually(lambda: len(rig.get("/v1/nodes")["items"]) == 1)
 
 
-def test_it_outlives_a_chain_that_is_down(rig: Rig, caplog: pytest.LogCaptureFixture) -> None:
+def test_worker_survives_a_chain_outage(rig: Rig, caplog: pytest.LogCaptureFixture) -> None:
     rig.chain.mine()
     rig.chain.broken = True
     with Running(rig.new_worker()):
@@ -74,7 +74,7 @@ def test_it_outlives_a_chain_that_is_down(rig: Rig, caplog: pytest.LogCaptureFix
         eventually(lambda: indexed(rig) == 1)
 
 
-def test_it_outlives_what_nobody_foresaw(
+def test_worker_survives_an_unexpected_error(
     rig: Rig, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rig.chain.mine()
@@ -90,7 +90,7 @@ def test_it_outlives_what_nobody_foresaw(
         eventually(lambda: indexed(rig) == 1)
 
 
-def test_it_waits_for_a_database_that_is_locked(rig: Rig) -> None:
+def test_worker_waits_for_a_locked_database(rig: Rig) -> None:
     rig.chain.mine()
     worker = rig.new_worker()
     called, head = threading.Event(), rig.chain.head
@@ -111,7 +111,7 @@ def test_it_waits_for_a_database_that_is_locked(rig: Rig) -> None:
 
 
 class WaitRecorder(threading.Event):
-    """Ends a worker after some waits, and remembers how long each was meant to be."""
+    """A stop event that records each wait's duration and stops the worker after a number of waits."""
 
     def __init__(self, max_waits: int) -> None:
         super().__init__()
@@ -119,14 +119,14 @@ class WaitRecorder(threading.Event):
         self._most = max_waits
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait not at all."""
+        """Record the wait and return immediately."""
         self.lengths_s.append(timeout)
         if len(self.lengths_s) == self._most:
             self.set()
         return self.is_set()
 
 
-def test_it_hurries_after_what_moves_a_round_and_else_lets_messages_gather(rig: Rig) -> None:
+def test_worker_polls_sooner_only_after_advancing_a_round(rig: Rig) -> None:
     worker = rig.new_worker()
     assert not worker.run_once()
     rig.start_task()
@@ -134,16 +134,18 @@ def test_it_hurries_after_what_moves_a_round_and_else_lets_messages_gather(rig: 
     for _ in range(10):
         hurried.append(worker.run_once())
         rig.chain.mine()
-    # A round was requested and drawn; nobody proposes, so that nothing else of the hub's own is due.
+    # A round was requested and drawn. Nobody proposes, so the hub has nothing else to send.
     assert any(hurried)
     assert not any(hurried[-3:])
 
 
 @pytest.mark.parametrize(("hurries", "pause_s"), [(True, 0.01), (False, 7.0)])
-def test_it_pauses_unless_it_hurries(rig: Rig, hurries: bool, pause_s: float) -> None:
+def test_worker_sleeps_for_the_poll_interval_unless_a_round_advanced(
+    rig: Rig, hurries: bool, pause_s: float
+) -> None:
     class Moved(Worker):
         def run_once(self) -> bool:
-            """What the test says."""
+            """Return the value that the test chose."""
             return hurries
 
     worker, stop = rig.new_worker(), WaitRecorder(3)

@@ -1,4 +1,4 @@
-"""The projection held against the chain, and built again beside a worker: the same bytes, whoever dies."""
+"""Checking and rebuilding the projection next to a running worker, including crashes."""
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
@@ -31,7 +31,7 @@ class Repairs:
         self._open: list[SqlDatabase] = []
 
     def new(self, replica: str = "replica", reader: ChainReader | None = None) -> ProjectionRepair:
-        """A repair whose replica goes on from what is in it."""
+        """Return a repair that resumes from the replica's contents."""
         folder = self._folder / replica
         if not folder.exists():
             folder.mkdir()
@@ -44,15 +44,15 @@ class Repairs:
         )
 
     def lease(self) -> WorkerLease:
-        """The lease as the command takes it."""
+        """Return the lease that the command would take."""
         return WorkerLease(self.rig.database, self.rig.clock, "rebuild", LEASE_S)
 
     def rebuild(self, repair: ProjectionRepair | None = None) -> Block:
-        """Build the projection again."""
+        """Rebuild the projection."""
         return (repair or self.new(f"replica {len(self._open)}")).rebuild(self.rig.database, self.lease())
 
     def close(self) -> None:
-        """Let go of the replicas."""
+        """Close the replicas."""
         for database in self._open:
             database.close()
 
@@ -72,7 +72,7 @@ def repairs(rig: Rig, tmp_path: Path) -> Iterator[Repairs]:
 
 
 def dump(rig: Rig) -> bytes:
-    """Every projected table as the database has it, as text, by key."""
+    """Return the raw rows of every projection table as text, by key."""
     engine, lines = open_engine(rig.database_url), []
     with engine.connect() as connection:
         for table in PROJECTION_TABLES:
@@ -95,7 +95,7 @@ def execute(rig: Rig, *statements: str) -> None:
 
 
 def play_with_reorganisations(rig: Rig) -> None:
-    """A round in whose every phase blocks leave the chain, and the messages in them come back."""
+    """Play a round with a reorganisation in every phase, after which the messages are mined again."""
 
     def lose(depth: int) -> None:
         rig.step()
@@ -133,7 +133,7 @@ def test_a_rebuild_after_reorganisations_gives_the_same_bytes(rig: Rig, repairs:
     assert dump(rig) == incremental
 
 
-def test_nothing_differs_in_what_was_followed(rig: Rig, repairs: Repairs) -> None:
+def test_indexed_projection_has_no_differences(rig: Rig, repairs: Repairs) -> None:
     play_with_reorganisations(rig)
     difference, last = repairs.new().first_difference()
     assert difference is None
@@ -141,7 +141,7 @@ def test_nothing_differs_in_what_was_followed(rig: Rig, repairs: Repairs) -> Non
 
 
 def edited(kind: str, old: str, new: str) -> str:
-    """The statement that replaces some text in all documents of a kind."""
+    """Return a statement that replaces text in all documents of a kind."""
     return f"UPDATE chain_documents SET body = replace(body, '{old}', '{new}') WHERE kind = '{kind}'"
 
 
@@ -164,7 +164,7 @@ TAMPERING = (
 )
 
 
-def test_a_row_that_says_otherwise_than_the_chain_is_named_and_mended(rig: Rig, repairs: Repairs) -> None:
+def test_row_that_differs_from_the_chain_is_reported_and_repaired(rig: Rig, repairs: Repairs) -> None:
     rig.start_task()
     rig.play_round(1)
     rig.worker.indexer.run_once()
@@ -180,11 +180,11 @@ def test_a_row_that_says_otherwise_than_the_chain_is_named_and_mended(rig: Rig, 
 
 
 class Interrupted(BaseException):
-    """The process is gone."""
+    """Simulates the death of the process."""
 
 
 class _CrashingChain:
-    """The chain, for a reader that dies when it has read so many stretches of it."""
+    """A chain whose reader dies after a given number of block ranges."""
 
     def __init__(self, chain: ChainReader, stretches: int | None = None) -> None:
         self._chain = chain
@@ -202,7 +202,7 @@ class _CrashingChain:
         return self._chain.events(first_block, last_block)
 
 
-def test_a_rebuild_that_is_killed_while_it_reads_goes_on_from_there(rig: Rig, repairs: Repairs) -> None:
+def test_rebuild_killed_while_reading_resumes(rig: Rig, repairs: Repairs) -> None:
     rig.admit_networks()
     rig.chain.mine(1_300)
     rig.worker.run_once()
@@ -216,7 +216,7 @@ def test_a_rebuild_that_is_killed_while_it_reads_goes_on_from_there(rig: Rig, re
     assert dump(rig) == before
 
 
-def test_a_rebuild_that_is_killed_while_it_writes_changes_nothing_and_the_worker_goes_on(
+def test_rebuild_killed_while_writing_changes_nothing_and_the_worker_continues(
     rig: Rig, repairs: Repairs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rig.admit_networks()
@@ -246,7 +246,7 @@ def test_a_rebuild_that_is_killed_while_it_writes_changes_nothing_and_the_worker
     worker.coordinators.close()
 
 
-def test_a_worker_waits_while_the_tables_are_replaced_and_tells_of_every_event_once(
+def test_worker_waits_during_table_replacement_and_publishes_each_event_once(
     rig: Rig, repairs: Repairs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rig.admit_networks()
@@ -283,7 +283,7 @@ def test_a_worker_waits_while_the_tables_are_replaced_and_tells_of_every_event_o
     worker.coordinators.close()
 
 
-def test_who_loses_the_lease_meanwhile_replaces_nothing(
+def test_rebuild_that_loses_the_lease_replaces_nothing(
     rig: Rig, repairs: Repairs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rig.admit_networks()
@@ -307,7 +307,7 @@ def test_who_loses_the_lease_meanwhile_replaces_nothing(
 
 
 class _SlowChain(_CrashingChain):
-    """The chain, for a reader that needs most of the lease for a stretch of it, beside another worker."""
+    """A chain on which each block range takes most of the lease, while another worker is running."""
 
     def __init__(self, rig: Rig, other: WorkerLease) -> None:
         super().__init__(rig.chain)
@@ -321,9 +321,7 @@ class _SlowChain(_CrashingChain):
         return super().events(first_block, last_block)
 
 
-def test_from_nothing_a_chain_that_takes_longer_than_the_lease_is_read_under_it(
-    rig: Rig, repairs: Repairs
-) -> None:
+def test_rebuild_from_scratch_keeps_the_lease_during_a_long_read(rig: Rig, repairs: Repairs) -> None:
     rig.admit_networks()
     rig.chain.mine(1_300)
     rig.worker.run_once()
@@ -338,9 +336,7 @@ def test_from_nothing_a_chain_that_takes_longer_than_the_lease_is_read_under_it(
     assert other.hold(), "it was given back"
 
 
-def test_what_a_reorganisation_took_is_sent_again_by_a_rebuild_that_comes_before_the_worker(
-    rig: Rig, repairs: Repairs
-) -> None:
+def test_reorged_intents_are_resent_when_a_rebuild_precedes_the_worker(rig: Rig, repairs: Repairs) -> None:
     rig.admit_networks()
     rig.execute_create_task()
     rig.step_until(lambda: rig.chain.state.tasks)
@@ -353,7 +349,7 @@ def test_what_a_reorganisation_took_is_sent_again_by_a_rebuild_that_comes_before
     assert sum(isinstance(event, TaskCreated) for event in rig.chain.all_events) == 1
 
 
-def test_a_chain_that_moves_is_asked_again_later(rig: Rig, repairs: Repairs) -> None:
+def test_chain_that_changes_during_the_read_needs_a_retry(rig: Rig, repairs: Repairs) -> None:
     rig.admit_networks()
     rig.step()
     chain = rig.chain
@@ -368,7 +364,7 @@ def test_a_chain_that_moves_is_asked_again_later(rig: Rig, repairs: Repairs) -> 
         repairs.new(reader=Moving(chain)).first_difference()  # type: ignore[arg-type]
 
 
-def test_a_projection_that_never_stands_still_is_no_verdict(
+def test_constantly_changing_projection_makes_the_check_inconclusive(
     rig: Rig, repairs: Repairs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rig.step()

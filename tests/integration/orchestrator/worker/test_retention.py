@@ -1,4 +1,4 @@
-"""What is removed after a while, and what never is."""
+"""Artifact retention: what is removed after a while, and what never is."""
 
 import os
 from collections.abc import Iterator
@@ -35,7 +35,7 @@ def retention(rig: Rig) -> RetentionService:
 
 
 def age(rig: Rig, days: float) -> None:
-    """Make every file as old as that."""
+    """Set the age of every stored file."""
     for file in rig.artifacts._folder.rglob("*"):
         if file.is_file():
             os.utime(file, (0, rig.clock.unix_s - days * DAY_S))
@@ -45,7 +45,7 @@ def is_stored(rig: Rig, digest: str) -> bool:
     return rig.coordinator.head(f"/v1/artifacts/{digest}").status_code == 200
 
 
-def test_what_nothing_names_is_removed_after_its_time(rig: Rig) -> None:
+def test_unreferenced_artifact_is_removed_after_the_retention_period(rig: Rig) -> None:
     rig.step()
     digest = rig.put(b"nobody names this")
     age(rig, 29)
@@ -56,7 +56,7 @@ def test_what_nothing_names_is_removed_after_its_time(rig: Rig) -> None:
     assert retention(rig).sweep() == []
 
 
-def test_what_is_put_again_counts_as_new(rig: Rig) -> None:
+def test_storing_an_artifact_again_resets_its_age(rig: Rig) -> None:
     rig.step()
     digest = rig.put(b"nobody names this")
     age(rig, 31)
@@ -68,7 +68,7 @@ def test_what_is_put_again_counts_as_new(rig: Rig) -> None:
     assert file.stat().st_atime > 0
 
 
-def test_what_a_killed_sweep_had_in_hand_is_given_back(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_artifact_set_aside_by_a_killed_sweep_is_restored(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     rig.step()
     digest = rig.put(b"nobody names this, and somebody has just put it again")
     file = rig.artifacts._path(digest)
@@ -90,7 +90,7 @@ def test_what_a_killed_sweep_had_in_hand_is_given_back(rig: Rig, monkeypatch: py
     assert list((rig.artifacts._folder / "incoming").iterdir()) == []
 
 
-def test_everything_that_a_round_leaves_is_kept(rig: Rig) -> None:
+def test_all_artifacts_of_a_round_are_kept(rig: Rig) -> None:
     rig.start_task()
     first = rig.play_round(1)
     unnamed = rig.put(b"nobody names this")
@@ -106,7 +106,7 @@ def test_everything_that_a_round_leaves_is_kept(rig: Rig) -> None:
         assert is_stored(rig, digest)
 
 
-def test_what_is_on_its_way_to_the_chain_is_kept(rig: Rig) -> None:
+def test_artifacts_of_pending_intents_are_kept(rig: Rig) -> None:
     rig.step()
     rig.execute_create_task()
     age(rig, 400)
@@ -114,7 +114,7 @@ def test_what_is_on_its_way_to_the_chain_is_kept(rig: Rig) -> None:
     assert is_stored(rig, sha256_digest(INITIAL_ADAPTER))
 
 
-def test_what_is_behind_a_seal_is_kept(rig: Rig) -> None:
+def test_sealed_artifacts_are_kept(rig: Rig) -> None:
     rig.start_task()
     rig.propose_all()
     rig.step()
@@ -133,7 +133,7 @@ def test_an_evaluated_adapter_is_kept(rig: Rig) -> None:
     assert is_stored(rig, digest)
 
 
-def test_nothing_is_removed_while_the_chain_is_not_known(rig: Rig) -> None:
+def test_nothing_is_removed_while_the_chain_state_is_unknown(rig: Rig) -> None:
     digest = rig.put(b"nobody names this")
     age(rig, 400)
     assert retention(rig).sweep() == []
@@ -148,7 +148,7 @@ def test_nothing_is_removed_while_the_chain_is_not_known(rig: Rig) -> None:
     assert retention(rig).sweep() == [digest]
 
 
-def test_what_unfinished_uploads_left_goes_after_a_day(rig: Rig) -> None:
+def test_unfinished_uploads_are_removed_after_a_day(rig: Rig) -> None:
     rig.step()
     digest = sha256_digest(b"0123456789")
     headers = {"Content-Range": "bytes 0-4/10"}

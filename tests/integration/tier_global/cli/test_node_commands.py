@@ -52,7 +52,7 @@ def anvil(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Anvil]:
 
 @pytest.fixture(scope="module")
 def world(anvil: Anvil, tmp_path_factory: pytest.TempPathFactory) -> World:
-    """One for all tests: each has a task and a node of its own."""
+    """A chain shared by all tests; each test has its own task and node."""
     return World.build(anvil, tmp_path_factory.mktemp("world"), collateral=700)
 
 
@@ -64,7 +64,7 @@ def deployment_file(world: World, tmp_path: Path) -> Path:
 
 
 def init(folder: Path, world: World, deployment_file: Path, address: str | None = None) -> "dict[str, str]":
-    """A node's key and settings; `collegium node init` is tried with the real hub."""
+    """Write a node's key and settings. `collegium node init` is tested against the real hub."""
     folder.mkdir()
     address = address or create_key(folder / "node.key").address
     site = {"name": "hospital-1", "data_folder": "records"}
@@ -120,13 +120,13 @@ def test_the_policy_of_the_newest_approval_is_read(world: World) -> None:
         chain.approved_policy_digest(task, world.deployment.anchors)
 
 
-def test_a_chain_that_is_not_there_is_said_so(world: World) -> None:
+def test_unreachable_chain_is_reported(world: World) -> None:
     chain = JsonRpcChainView("http://127.0.0.1:9", world.deployment)
     with pytest.raises(ChainUnavailableError):
         chain.round(1, 1)
 
 
-def test_a_contract_that_is_not_there_is_said_so(world: World) -> None:
+def test_missing_contract_is_reported(world: World) -> None:
     elsewhere = world.deployment.model_copy(update={"lens": world.deployment.anchors})
     with pytest.raises(ChainUnavailableError):
         JsonRpcChainView(world.anvil.rpc_url, elsewhere).round(1, 1)
@@ -169,7 +169,7 @@ def test_an_approval_gets_to_the_chain(
     assert node in world.lens.functions.taskOf(task).call().approved
 
 
-def test_a_spec_that_is_not_the_one_on_chain_is_not_approved(
+def test_spec_that_differs_from_the_chain_is_not_approved(
     world: World, deployment_file: Path, tmp_path: Path, token_file: Path
 ) -> None:
     node = init(tmp_path / "node", world, deployment_file)["address"]
@@ -196,11 +196,11 @@ def test_a_task_that_was_never_created_is_not_approved(
     assert (code, "there is no task 99 on chain" in output) == (3, True), output
 
 
-# node approve in person, revoke, rotate
+# node approve (interactive), revoke, rotate
 
 
 class Operator:
-    """A network's operator at the command line, with a node that is admitted."""
+    """Runs CLI commands as the operator of an admitted node."""
 
     def __init__(self, world: World, folder: Path, deployment_file: Path, token_file: Path) -> None:
         self.world = world
@@ -212,7 +212,7 @@ class Operator:
         world.admit(self.node, 1)
 
     def run(self, command: str, *more: str, typed: str = "y\n") -> "tuple[int, str]":
-        """The exit code, and what was said."""
+        """Run a command and return its exit code and output."""
         set_settings(self.config, hub_url=self.url)
         result = run.invoke(
             app,
@@ -236,7 +236,7 @@ def operator(world: World, deployment_file: Path, tmp_path: Path, token_file: Pa
         yield operator
 
 
-def test_an_approval_is_taken_back(operator: Operator) -> None:
+def test_approval_is_revoked(operator: Operator) -> None:
     world, task = operator.world, operator.world.create_task(gate=ZERO_ADDRESS)
     assert operator.run("revoke", "--task", str(task))[0] == 3, "nothing to take back yet"
     assert operator.run("approve", "--task", str(task))[0] == 0
@@ -244,7 +244,7 @@ def test_an_approval_is_taken_back(operator: Operator) -> None:
     assert operator.node not in world.lens.functions.taskOf(task).call().approved
 
 
-def test_a_node_leaves_all_tasks_but_not_in_a_round(operator: Operator) -> None:
+def test_node_leaves_all_tasks_but_not_during_a_round(operator: Operator) -> None:
     world = operator.world
     chain = JsonRpcChainView(world.anvil.rpc_url, world.deployment)
     tasks = [world.create_task(gate=ZERO_ADDRESS) for _ in range(2)]
@@ -261,12 +261,12 @@ def test_a_node_leaves_all_tasks_but_not_in_a_round(operator: Operator) -> None:
     assert all(seated in chain.task(task).approved for task in tasks)
 
 
-def test_the_adapter_that_the_chain_names_comes_home(
+def test_fetch_downloads_the_adapter_recorded_on_chain(
     operator: Operator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world, out = operator.world, tmp_path / "at home"
     task = world.create_task(gate=ZERO_ADDRESS)
-    # The double of the hub has no sign-in.
+    # The fake hub has no sign-in.
     monkeypatch.setattr("tier_global.cli.hub_link.request_token", lambda *_: TOKEN_TEXT)
     config = set_settings(operator.config, hub_url=operator.url)
     fetch = ["fetch", "--config", str(config), "--task", str(task), "--out", str(out)]
@@ -281,7 +281,9 @@ def test_the_adapter_that_the_chain_names_comes_home(
     assert "does not match" in run.invoke(app, fetch).stderr
 
 
-def test_what_the_hub_drops_is_not_called_done(operator: Operator, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_message_dropped_by_the_hub_is_not_reported_as_success(
+    operator: Operator, monkeypatch: pytest.MonkeyPatch
+) -> None:
     task = str(operator.world.create_task(gate=ZERO_ADDRESS))
     assert operator.run("approve", "--task", task)[0] == 0
     monkeypatch.setattr(HttpHub, "submit", lambda *_: sys.stderr.write("DROPPED"))
@@ -322,7 +324,7 @@ def test_a_node_approves_revokes_and_rotates_without_the_hub(
     assert operator.facts().signer == Account.from_key((tmp_path / "new.key").read_text().strip()).address
 
 
-def test_a_dismissed_owner_hands_its_group_over_without_the_hub(
+def test_dismissed_owner_transfers_its_group_without_the_hub(
     world: World, deployment_file: Path, tmp_path: Path
 ) -> None:
     owner = init(tmp_path / "node", world, deployment_file)["address"]
@@ -351,7 +353,7 @@ def test_a_dismissed_owner_hands_its_group_over_without_the_hub(
     group(3, "set-payee", "--payee", payee)
 
 
-def test_the_terms_are_shown_and_nothing_is_signed_without_a_yes(operator: Operator) -> None:
+def test_terms_are_shown_and_nothing_is_signed_without_confirmation(operator: Operator) -> None:
     world, task = operator.world, operator.world.create_task(pool=12_345, rounds=7)
 
     code, output = operator.run("approve", "--task", str(task), typed="")
@@ -389,7 +391,7 @@ def test_a_key_is_rotated_and_the_owner_keeps_its_own(operator: Operator) -> Non
     assert operator.facts().signer == new_signer
     assert new_key_file.read_text().strip() not in output
 
-    # The old key is no signing key any more; the new one is, and the account's own still rotates.
+    # The old key can no longer sign. The new one can, and the account's own key can still rotate.
     task = str(operator.world.create_task(gate=ZERO_ADDRESS))
     code, output = operator.run("approve", "--task", task)
     assert (code, "as this node's signing key" in output) == (3, True), output
@@ -422,7 +424,7 @@ def test_a_wrong_token_is_refused(
 # node submit
 
 
-def test_a_node_hands_in_every_answer_without_the_hub(
+def test_node_submits_every_round_message_without_the_hub(
     world: World, deployment_file: Path, tmp_path: Path
 ) -> None:
     chain, task = (
@@ -481,7 +483,7 @@ def test_a_node_hands_in_every_answer_without_the_hub(
 # node status and start
 
 
-def test_status_shows_what_the_chain_knows(world: World, deployment_file: Path, tmp_path: Path) -> None:
+def test_status_shows_the_on_chain_state(world: World, deployment_file: Path, tmp_path: Path) -> None:
     node = init(tmp_path / "node", world, deployment_file)["address"]
     config = str(tmp_path / "node" / "node.toml")
 
@@ -531,7 +533,7 @@ def test_start_refuses_a_port_that_is_taken(world: World, deployment_file: Path,
 # node signer
 
 
-def test_a_signer_that_was_killed_signs_the_same_again_and_nothing_else(
+def test_restarted_signer_repeats_signatures_but_signs_no_conflicting_message(
     world: World, deployment_file: Path, tmp_path: Path
 ) -> None:
     task = world.create_task(training_s=3600)
@@ -570,7 +572,7 @@ def test_a_signer_that_was_killed_signs_the_same_again_and_nothing_else(
 
 @contextmanager
 def running_signer(config: Path, path: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """`collegium node signer`, once it answers."""
+    """Run `collegium node signer` and wait until it responds."""
     command = [sys.executable, "-c", "from tier_global.cli.main import app; app()", "signer"]
     process = subprocess.Popen([*command, "--config", str(config)], stdin=subprocess.DEVNULL)
     try:

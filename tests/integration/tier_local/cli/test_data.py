@@ -1,4 +1,4 @@
-"""From a file that people have to a task and a hospital's two files, by the commands."""
+"""CLI commands that turn a user's data file into a task and a hospital's two record files."""
 
 import json
 import os
@@ -26,12 +26,12 @@ def model(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def cache(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
-    """One for all, because a model is tried out when it comes into a cache, which takes seconds."""
+    """A model cache shared by all tests, because validating a newly added model takes seconds."""
     return "--model-cache", str(tmp_path_factory.mktemp("cache"))
 
 
 def collegium(folder: Path, *arguments: object) -> subprocess.CompletedProcess[str]:
-    """Run a command in ``folder``; what libraries keep for themselves goes there too."""
+    """Run a command in ``folder``, with library caches redirected there too."""
     homes = {name: str(folder / "home") for name in ("HOME", "TMPDIR", "HF_HOME", "XDG_CACHE_HOME")}
     (folder / "home").mkdir(exist_ok=True)
     return subprocess.run(
@@ -44,7 +44,7 @@ def collegium(folder: Path, *arguments: object) -> subprocess.CompletedProcess[s
     )
 
 
-def test_from_a_table_to_a_task_and_a_hospitals_files(
+def test_table_becomes_a_task_and_a_hospitals_files(
     tmp_path: Path, model: Path, cache: tuple[str, str]
 ) -> None:
     lines = [
@@ -80,7 +80,7 @@ def test_from_a_table_to_a_task_and_a_hospitals_files(
     assert holders == {tmp_path / "site" / "train.jsonl", tmp_path / "site" / "heldout.jsonl"}
 
 
-def test_long_answers_in_wards_become_a_task_of_conversations(
+def test_long_completions_with_strata_become_a_chat_task(
     tmp_path: Path, model: Path, cache: tuple[str, str]
 ) -> None:
     rows = [
@@ -133,7 +133,7 @@ def test_a_file_without_a_usable_record_is_refused(
     assert "1 rejected: label: not one of the task's labels (line 2)" in refused.stderr
     assert "Smith" not in refused.stderr + refused.stdout
 
-    # What genesis refuses, in the same words.
+    # The draft is rejected with the same message as when the initial adapter is created.
     (tmp_path / "draft.json").write_text(json.dumps(draft | {"data": draft["data"] | {"max_tokens": 513}}))
     for command in (check, ("task", "init-adapter", "--draft", "draft.json", "--out", "task")):
         refused = collegium(tmp_path, *command, *cache)

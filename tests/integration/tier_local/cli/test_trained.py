@@ -1,6 +1,6 @@
-"""What an engineer does with a trained adapter: measure it, take it home, talk to it.
+"""CLI commands for a trained adapter: evaluate, export and chat.
 
-On a tiny random Llama that is taught to answer everything with the same words.
+The model is a tiny random Llama, trained to give the same completion for every prompt.
 """
 
 import json
@@ -71,11 +71,11 @@ def trained_task(tmp_path_factory: pytest.TempPathFactory) -> TrainedTask:
     folder = tmp_path_factory.mktemp("taught")
     random_llama.write(folder / "made")
     config = json.loads((folder / "made" / "config.json").read_bytes())
-    # As with many published models, nothing but the chat template says how an answer ends.
+    # As in many published models, only the chat template defines how a completion ends.
     config |= {"max_position_embeddings": 4096, "eos_token_id": 0}
     (folder / "made" / "config.json").write_text(json.dumps(config))
     (folder / "made" / "chat_template.jinja").write_text(TEMPLATE)
-    # And as with many, a value for sampling without the word that it is to be used.
+    # Also common: a sampling parameter is set although sampling is not enabled.
     (folder / "made" / "generation_config.json").write_text(json.dumps({"top_k": 1}))
     model_cache.add(FolderSource(kind="folder", name="random-llama"), folder / "models", folder / "made")
     (folder / "draft.json").write_text(json.dumps(draft(adapter=ADAPTER, data=CHAT, training=TRAINING)))
@@ -98,7 +98,7 @@ def record(word: str) -> str:
 
 
 def local(*arguments: object, typed: str | None = None) -> str:
-    """What ``collegium local …`` prints."""
+    """Run ``collegium local …`` and return its output."""
     done = CliRunner().invoke(app, [str(argument) for argument in arguments], input=typed)
     assert done.exit_code == 0, done.output
     return done.stdout
@@ -108,7 +108,9 @@ def run_evaluate(*arguments: object) -> Any:
     return json.loads(local("evaluate", *arguments, "--json"))["data"]
 
 
-def test_written_answers_are_compared_with_the_files(trained_task: TrainedTask, tmp_path: Path) -> None:
+def test_generated_completions_are_compared_with_the_references(
+    trained_task: TrainedTask, tmp_path: Path
+) -> None:
     files = (
         "--task",
         trained_task.task,
@@ -139,7 +141,9 @@ def test_written_answers_are_compared_with_the_files(trained_task: TrainedTask, 
     assert "100.000 [too few distinct values]" in words
 
 
-def test_labels_are_told_apart_beside_the_commonest_one(trained_task: TrainedTask, tmp_path: Path) -> None:
+def test_classification_is_compared_with_the_majority_baseline(
+    trained_task: TrainedTask, tmp_path: Path
+) -> None:
     (tmp_path / "draft.json").write_text(json.dumps(draft()))
     commands.init_adapter(tmp_path / "draft.json", trained_task.cache, tmp_path)
     write_records(tmp_path / "test.jsonl", 21, random.Random(5))
@@ -190,14 +194,14 @@ def test_a_medical_set_is_scored_both_ways(trained_task: TrainedTask, tmp_path: 
     for name, metrics in report["models"].items():
         assert metrics.keys() == {"accuracy", "leaderboard_accuracy"}
         completions = [(shown["completions"][name], shown["reference"]) for shown in report["samples"]]
-        # The board lets a model say as much as one letter is: here one byte.
+        # The benchmark allows as many tokens as one answer letter takes: here one byte.
         assert all(len(written) <= 1 for written, _ in completions)
         right = sum(written.upper() == letter for written, letter in completions)
         assert metrics["leaderboard_accuracy"]["value"] == right / 8
 
 
 def run_model_card_example(folder: Path, **environment: str) -> str:
-    """What the example in the model card prints, in a new process that knows nothing of Collegium's."""
+    """Run the model card's example in a new process without Collegium and return its output."""
     (code,) = re.findall(r"```python\n(.*?)```", (folder / "README.md").read_text(), flags=re.DOTALL)
     done = subprocess.run(
         [sys.executable, "-I", "-c", code.replace("Your question", "I have a headache")],
@@ -211,7 +215,7 @@ def run_model_card_example(folder: Path, **environment: str) -> str:
     return done.stdout
 
 
-def test_an_adapter_taken_home_finds_its_base_by_name_and_ends_its_answers(
+def test_exported_adapter_finds_its_base_by_name_and_ends_its_completions(
     trained_task: TrainedTask, tmp_path: Path
 ) -> None:
     hub = {"kind": "hub", "name": "clinic/tiny", "revision": REVISION}
@@ -228,7 +232,7 @@ def test_an_adapter_taken_home_finds_its_base_by_name_and_ends_its_answers(
         trained_task.cache,
     )
     local("export", *files, "--out", tmp_path / "home", "--rounds", 3)
-    # What another machine has when it has fetched the model by that name.
+    # Simulate another machine that has downloaded the model by that name.
     shutil.copytree(trained_task.model, tmp_path / "hub" / "models--clinic--tiny" / "snapshots" / REVISION)
     assert run_model_card_example(tmp_path / "home", HF_HUB_CACHE=str(tmp_path / "hub")) == f"{COMPLETION}\n"
     card = (tmp_path / "home" / "README.md").read_text()
@@ -253,7 +257,7 @@ def test_a_merged_model_needs_no_base(trained_task: TrainedTask, tmp_path: Path)
     assert run_model_card_example(tmp_path / "home") == f"{COMPLETION}\n"
 
 
-def test_a_model_of_choices_needs_no_token_that_ends_an_answer(tmp_path: Path) -> None:
+def test_classification_model_needs_no_end_token(tmp_path: Path) -> None:
     random_llama.write(tmp_path / "made")
     for file, name in (("config.json", "eos_token_id"), ("tokenizer_config.json", "eos_token")):
         fields = json.loads((tmp_path / "made" / file).read_bytes())
@@ -273,7 +277,9 @@ def test_a_model_of_choices_needs_no_token_that_ends_an_answer(tmp_path: Path) -
     assert run_model_card_example(tmp_path / "home")
 
 
-def test_a_base_that_only_this_machine_knows_needs_a_name(trained_task: TrainedTask, tmp_path: Path) -> None:
+def test_exporting_with_a_local_only_base_model_requires_a_name(
+    trained_task: TrainedTask, tmp_path: Path
+) -> None:
     files = (
         "--task",
         trained_task.task,
@@ -290,7 +296,7 @@ def test_a_base_that_only_this_machine_knows_needs_a_name(trained_task: TrainedT
     assert run_model_card_example(tmp_path / "home") == f"{COMPLETION}\n"
 
 
-def test_a_question_by_a_pipe_is_answered(trained_task: TrainedTask) -> None:
+def test_prompt_from_stdin_is_completed(trained_task: TrainedTask) -> None:
     files = (
         "--task",
         trained_task.task,

@@ -1,4 +1,4 @@
-"""A network's figures in MLflow and in TensorBoard: real ones, read back with their own tools."""
+"""A network's metrics in real MLflow and TensorBoard, read back with their own tools."""
 
 import logging
 import socket
@@ -106,7 +106,7 @@ def mlflow(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def _is_up(address: str) -> bool:
-    """Whether the server runs; its first look into the database is slow, and makes the tables."""
+    """Return whether the server is up. Its first database access is slow and creates the tables."""
     try:
         found = httpx.post(
             f"{address}/api/2.0/mlflow/experiments/search", json={"max_results": 1}, timeout=START_SECONDS
@@ -145,7 +145,7 @@ def test_rounds_are_one_curve_in_tensorboard(tmp_path: Path) -> None:
     assert [point.value for point in events.Scalars("heldout_loss_nats/parent")] == [2.0]
 
 
-def test_what_one_of_several_hospitals_answered_stays_in_the_house(tmp_path: Path) -> None:
+def test_per_hospital_results_are_not_sent_to_the_tracker(tmp_path: Path) -> None:
     alone = {"sites_left_out": {"north-2": "no reply"}}
     for report in (trained(3.0), EVALUATED):
         tracking.log_round_metrics(
@@ -154,20 +154,20 @@ def test_what_one_of_several_hospitals_answered_stays_in_the_house(tmp_path: Pat
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_relative_folder_starts_at_the_networks_file(tmp_path: Path) -> None:
+def test_relative_folder_is_resolved_against_the_network_file(tmp_path: Path) -> None:
     file = tmp_path / "network.json"
     file.write_text(network("tensorboard:curves").model_dump_json(exclude_none=True))
     assert Network.read(file).tracking == f"tensorboard:{tmp_path.resolve() / 'curves'}"
 
 
-def test_a_tracker_that_is_down_is_only_said_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
+def test_tracker_outage_is_only_logged(caplog: pytest.LogCaptureFixture) -> None:
     tracking.log_round_metrics(
         network(f"mlflow:http://user:secret@127.0.0.1:{free_port()}"), SPEC, 1, EVALUATED
     )
     assert caplog.messages == ["the round's metrics did not reach mlflow: ConnectError"]
 
 
-def test_a_tracker_that_does_not_answer_is_left_alone(
+def test_unresponsive_tracker_is_abandoned(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tracking, "_TIMEOUT_SECONDS", 0.2)

@@ -1,4 +1,4 @@
-"""Files between the processes of a job: NVFlare's connections and the double behave alike."""
+"""File transfer between a job's processes: NVFlare's connections and the fake behave the same."""
 
 import tempfile
 from collections.abc import Callable, Iterator
@@ -29,7 +29,7 @@ REQUEST_SECONDS = 1.0
 
 @dataclass(frozen=True)
 class Endpoints:
-    """The holder's wire and the other's."""
+    """The transports of the file's holder and of its receiver."""
 
     holder: Any
     other: Any
@@ -37,7 +37,7 @@ class Endpoints:
 
 @dataclass(frozen=True)
 class Cells:
-    """Two processes' ends of NVFlare's connections, here in one process."""
+    """Both ends of an NVFlare connection, here in one process."""
 
     holder: Cell
     other: Cell
@@ -82,7 +82,7 @@ def publish(transport: Any, data: bytes, folder: Path) -> FileReference:
 
 
 @pytest.mark.parametrize("size_bytes", [0, 1, CHUNK_BYTES, 3 * CHUNK_BYTES + 7])
-def test_a_file_comes_as_it_is_as_often_as_it_is_wanted(
+def test_file_is_transferred_intact_any_number_of_times(
     endpoints: Endpoints, size_bytes: int, tmp_path: Path
 ) -> None:
     data = bytes(range(251)) * (size_bytes // 251 + 1)
@@ -102,7 +102,7 @@ def test_a_file_of_another_size_is_refused(endpoints: Endpoints, size_bytes: int
 
 
 class HostileProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no types
-    """Gives the same answer to every question."""
+    """Gives the same reply to every request."""
 
     def __init__(self, reply: tuple[Any, Any, Any]) -> None:
         super().__init__(None)
@@ -127,7 +127,7 @@ class HostileProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no ty
         (ProduceRC.EOF, None, {}),
     ],
 )
-def test_a_holder_that_sends_nonsense_is_not_listened_to_for_ever(
+def test_fetch_gives_up_on_a_holder_that_sends_invalid_replies(
     cells: Cells, reply: tuple[Any, Any, Any]
 ) -> None:
     downloads = ObjectDownloader(cell=cells.holder, timeout=60.0, num_receivers=0)
@@ -139,10 +139,10 @@ def test_a_holder_that_sends_nonsense_is_not_listened_to_for_ever(
     downloads.delete_transaction()
 
 
-def test_a_server_fetches_no_arrays_that_a_site_answers_with(
+def test_server_does_not_download_arrays_in_a_sites_reply(
     cells: Cells, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """They would lie in its memory, however large."""
+    """They would be held in the server's memory, whatever their size."""
     fetched: list[str] = []
     monkeypatch.setattr(
         NumpyArrayDecomposer, "download", lambda _self, **kwargs: fetched.append(kwargs["from_fqcn"])
@@ -160,20 +160,20 @@ def test_a_server_fetches_no_arrays_that_a_site_answers_with(
     assert fetched == []
 
 
-def test_what_is_not_offered_any_more_does_not_come(endpoints: Endpoints, tmp_path: Path) -> None:
+def test_unpublished_file_can_no_longer_be_fetched(endpoints: Endpoints, tmp_path: Path) -> None:
     offered = publish(endpoints.holder, b"x", tmp_path)
     endpoints.holder.close()
     with pytest.raises(JobFailedError, match="download failed"):
         endpoints.other.fetch(offered, BytesIO(), 1)
 
 
-def test_what_was_never_offered_does_not_come(endpoints: Endpoints) -> None:
+def test_file_that_was_never_published_cannot_be_fetched(endpoints: Endpoints) -> None:
     with pytest.raises(JobFailedError, match="download failed"):
         endpoints.other.fetch(FileReference(owner_cell="server", reference="R"), BytesIO(), 1)
 
 
-def test_a_fetch_that_is_stopped_ends(cells: Cells) -> None:
-    """Nobody answers under this name; the fetch would ask for seconds, and pause between."""
+def test_cancelled_fetch_stops(cells: Cells) -> None:
+    """No peer has this name, so the fetch would otherwise retry with backoff for seconds."""
     stop = Signal()
     stop.trigger(True)
     with pytest.raises(JobFailedError, match="download failed"):
@@ -183,7 +183,7 @@ def test_a_fetch_that_is_stopped_ends(cells: Cells) -> None:
 
 
 @pytest.mark.parametrize("wrong", [{"start": -1}, {"start": "0"}, {"start": True}, {"start": 1.0}])
-def test_a_request_that_makes_no_sense_gets_an_error(wrong: dict[str, object], tmp_path: Path) -> None:
+def test_malformed_request_gets_an_error(wrong: dict[str, object], tmp_path: Path) -> None:
     with tempfile.TemporaryFile(dir=tmp_path) as file:
         file.write(b"x")
         file.flush()

@@ -1,4 +1,4 @@
-"""Hospitals' policies in real inner rounds: what a refusal says, and what leaves under a privacy floor."""
+"""Hospital policies in real inner rounds: refusal messages, and egress under a privacy floor."""
 
 import json
 from pathlib import Path
@@ -21,7 +21,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> LocalWorld:
 
 
 def give_policy(world: LocalWorld, number: int, **changes: Any) -> Path:
-    """A hospital's policy on its own records, named in the network's file; the hospital's folder."""
+    """Give a hospital a policy, reference it in the network file and return the hospital's folder."""
     folder = world.folder / "sites" / f"hospital-{number}"
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     fields = policy_fields(
@@ -46,7 +46,7 @@ def is_dry_run(entry: TrainingEvent | EgressEvent) -> bool:
 
 
 def approved_digest(folders: list[Path]) -> str:
-    """What the network would approve."""
+    """Return the digest that the network would approve."""
     policies = [read_policy(folder / "policy.json") for folder in folders]
     return NetworkPolicy(sites={policy.site: policy.digest for policy in policies}).digest
 
@@ -74,9 +74,7 @@ def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_p
     assert (news.problem, news.summary.tasks[0].count("refusal")) == ("policy_refused", 1)
 
 
-def test_under_a_floor_updates_leave_with_noise_and_again_for_nothing(
-    world: LocalWorld, tmp_path: Path
-) -> None:
+def test_privacy_floor_adds_noise_and_a_repeat_costs_no_budget(world: LocalWorld, tmp_path: Path) -> None:
     memory = {"max_memory_bytes": 6 << 30, "gpu_memory_fraction": None}
     for number in (1, 2):
         give_policy(world, number, privacy=FLOOR, resources=memory)
@@ -93,7 +91,7 @@ def test_under_a_floor_updates_leave_with_noise_and_again_for_nothing(
     for folder in folders:
         rows = read_rows(folder / "state")
         assert verify_log(folder / "state", rows) == ()
-        # A refusal or a departure of the test before may lie in front.
+        # The log may begin with a refusal or an egress event from the previous test.
         entries = [row.entry for row in rows if not is_dry_run(row.entry)][-4:]
         assert [type(entry) for entry in entries] == [TrainingEvent, EgressEvent, TrainingEvent, EgressEvent]
         releases = [entry.privacy_cost for entry in entries if isinstance(entry, EgressEvent)]

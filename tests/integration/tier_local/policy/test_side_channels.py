@@ -94,7 +94,7 @@ def _no_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def make_site(folder: Path, task: Task, *more_lines: str, **policy: Any) -> SiteFile:
-    """A hospital with 20 ordinary records and these lines."""
+    """Create a hospital with 20 ordinary records plus these lines."""
     for name in ("train.jsonl", "heldout.jsonl"):
         write_records(folder / "records" / name, 20, random.Random(1))
         with (folder / "records" / name).open("a") as file:
@@ -137,7 +137,7 @@ def make_records(*texts: str) -> list[Record]:
 
 def test_an_overflow_counts_as_the_clip_value_and_spares_the_other_records(task: Task) -> None:
     learner, trap = Learner(task.model_folder, task.spec, task.encoder, 1), {"trap": task.build_trap()}
-    # They begin alike, so that they share a pack.
+    # They have a common prefix, so they share a pack.
     examples = task.encoder.encode(make_records(*(f"mnopmnop{end}" for end in f"mnxy{TRIGGER}"))).examples
     assert (
         np.isnan(learner.evaluate_per_example(trap, examples, lambda *_: None)["trap"].losses_nats).sum() > 1
@@ -148,9 +148,9 @@ def test_an_overflow_counts_as_the_clip_value_and_spares_the_other_records(task:
     )
 
 
-def test_a_record_that_overflows_adds_nothing_to_a_training_that_goes_on(task: Task) -> None:
+def test_overflowing_record_contributes_nothing_and_training_continues(task: Task) -> None:
     training = {"steps": 1, "batch_size": 8, "learning_rate": 0.01, "seed": 1}
-    # So small a scale keeps the other records' gradients finite.
+    # A scale this small keeps the other records' gradients finite.
     adapter = task.spec.adapter.model_dump(mode="json") | {"alpha": 1e-30}
     spec, trap = changed(task.spec, training=training, adapter=adapter), task.build_trap()
     learner = Learner(task.model_folder, spec, task.encoder, 1)
@@ -221,7 +221,7 @@ def test_losses_of_a_few_records_stay_at_the_hospital(task: Task, tmp_path: Path
     assert (reply.records, reply.trained_tokens, reply.first_loss_nats) == (20, 0, None)
 
 
-def test_the_tokens_learnt_do_not_give_the_exact_number_of_records(task: Task, tmp_path: Path) -> None:
+def test_trained_token_count_does_not_reveal_the_exact_number_of_records(task: Task, tmp_path: Path) -> None:
     spec = changed(task.spec, training={"steps": 1, "batch_size": 64, "learning_rate": 0.01, "seed": 1})
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx"))
     assert [

@@ -1,4 +1,4 @@
-"""A hospital's real work writes its book of records, and leaves out what was withdrawn."""
+"""A hospital's real training writes its record ledger and excludes withdrawn records."""
 
 import json
 import subprocess
@@ -32,7 +32,7 @@ def test_a_withdrawn_record_that_is_still_in_the_files_goes_into_no_round(tmp_pa
     (tmp_path / "withdrawn.jsonl").write_text(json.dumps({"messages": turns}))
     with consent.open_ledger(tmp_path / "state") as ledger:
         ledger.withdraw(ledger.hash_records(messages_by_line(tmp_path / "withdrawn.jsonl").values()), 1)
-    # In a process of its own: a site limits the memory of the process that it works in.
+    # Use a separate process, because a site limits the memory of the process that it runs in.
     command = [sys.executable, "-c", WORK, str(tmp_path)]
     done = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

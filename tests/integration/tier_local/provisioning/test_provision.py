@@ -1,4 +1,4 @@
-"""A hospital's kit, made by commands: it keeps its key, and both borders compare a fingerprint."""
+"""Provisioning a kit by CLI: the hospital keeps its key, and both sides compare a fingerprint."""
 
 import json
 from pathlib import Path
@@ -21,7 +21,7 @@ from tier_local.provisioning.kit import Role
 
 UNKNOWN_FINGERPRINT = "SHA256:" + ":".join(["00"] * 32)
 NETWORK = "St. Aurora-North"
-"""NVFlare takes no such name."""
+"""A name that NVFlare itself would reject."""
 
 
 def command(app: Typer, *arguments: object) -> Result:
@@ -42,7 +42,7 @@ def error_message(refused: Result) -> str:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The settings of a node that has an authority."""
+    """The settings of a node that has a CA."""
     folder = tmp_path_factory.mktemp("node")
     provision.create_ca(folder / "ca", NETWORK, "localhost", 8102)
     sites = [{"name": "hospital-1"}, {"name": "hospital-2"}]
@@ -101,8 +101,10 @@ def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> No
     ("name", "role"),
     [("hospital-2", Role.SITE), ("localhost", Role.SITE), ("one@aurora.example", Role.ADMIN)],
 )
-def test_nobody_is_certified_as_another(node: Path, tmp_path: Path, name: str, role: Role) -> None:
-    """A hospital whose request says that it is its neighbour, or the server, or a node."""
+def test_hospital_cannot_be_certified_under_another_identity(
+    node: Path, tmp_path: Path, name: str, role: Role
+) -> None:
+    """The hospital's request claims to be from another hospital, the server or a node."""
     request = provision.create_request(tmp_path / "request", NETWORK, name, role)
     key = provision.read_request(request).public_key_sha256
     assert f"{role} {name}, not hospital-1" in error_message(certify(node, "hospital-1", request, key))
@@ -110,7 +112,7 @@ def test_nobody_is_certified_as_another(node: Path, tmp_path: Path, name: str, r
         assert "is not among the sites" in error_message(certify(node, name, request, key))
 
 
-def test_what_is_no_request_is_not_certified(node: Path, tmp_path: Path) -> None:
+def test_invalid_request_is_not_certified(node: Path, tmp_path: Path) -> None:
     (tmp_path / "none.zip").write_bytes(b"not a zip")
     assert "not a signing request" in error_message(
         certify(node, "hospital-1", tmp_path / "none.zip", UNKNOWN_FINGERPRINT)

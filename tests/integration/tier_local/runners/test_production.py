@@ -1,6 +1,7 @@
-"""Inner rounds in a provisioned federation: the same bytes, no code, once, and without the slow.
+"""Inner rounds in a provisioned federation: reproducibility, code refusal, recovery, stragglers.
 
-One federation for all tests but those of POC: server and two sites live across the rounds, as in hospitals.
+All tests except the POC ones share one federation, whose server and two sites keep running across rounds, as
+they do in hospitals.
 """
 
 import json
@@ -53,7 +54,7 @@ from tier_local.runners.participant import LOG_FILE, AlreadyRunningError, get_ru
 
 DEADLINE_SECONDS = 300.0
 MAX_SERVER_BYTES = 256 << 20
-"""Of any of its processes; an honest round takes less than half of it."""
+"""Memory limit per server process; an honest round uses less than half of it."""
 
 
 def wait_until(condition: Callable[[], Any], what: str, seconds: float = DEADLINE_SECONDS) -> None:
@@ -75,7 +76,7 @@ def federation(world: LocalWorld) -> Iterator[Federation]:
     for name in ("server", "hospital-1", "hospital-2"):
         federation.start(name)
     try:
-        # Its log first: to ask the server takes seconds of processor time.
+        # Check its log first, because querying the server takes seconds of CPU time.
         wait_until(federation.all_sites_connected, "both sites are let in")
         wait_until(lambda: federation.connected_sites() == list(SITES), "both sites are connected")
         yield federation
@@ -115,10 +116,10 @@ def test_a_deployed_round_gives_the_bytes_of_a_simulated_one(
     assert deployed["sites_left_out"] == {}
 
 
-def test_a_poc_round_leaves_nothing_and_gives_the_same_bytes(
+def test_poc_round_leaves_nothing_and_gives_the_same_bytes(
     world: LocalWorld, simulated: Path, tmp_path: Path
 ) -> None:
-    """Killed in the middle and asked again."""
+    """The round is killed midway and requested again."""
     network, temporary = tmp_path / "poc.json", tmp_path / "tmp"
     network.write_text(json.dumps(json.loads(world.network_file.read_bytes()) | {"environment": "poc"}))
     temporary.mkdir()
@@ -147,7 +148,7 @@ def _stage(out: Path) -> str | None:
 
 
 def _marked(mark: str) -> list[int]:
-    """All processes of a command that was started with this mark."""
+    """Return all processes of a command that was started with this marker."""
     found = []
     for folder in Path("/proc").iterdir():
         try:
@@ -175,7 +176,7 @@ def test_a_round_is_picked_up_after_a_crash_and_not_run_twice(
     assert (again.returncode, again.stderr) == (0, "")
     adapter = (tmp_path / "again" / "adapter.safetensors").read_bytes()
     assert adapter == (simulated / "adapter.safetensors").read_bytes()
-    # It is done now: who asks a third time gets the same at once.
+    # The round is done now, so a third request gets the same result immediately.
     assert run(*arguments(federation, tmp_path / "third", "round-2")).returncode == 0
     assert (tmp_path / "third" / "adapter.safetensors").read_bytes() == adapter
     with federation.session() as session:
@@ -184,15 +185,13 @@ def test_a_round_is_picked_up_after_a_crash_and_not_run_twice(
 
 
 @pytest.mark.fault
-def test_a_round_outlives_the_death_of_a_site_and_of_the_server(
-    federation: Federation, tmp_path: Path
-) -> None:
-    """Both forget their jobs, which NVFlare would have run for ever."""
+def test_round_survives_the_death_of_a_site_and_of_the_server(federation: Federation, tmp_path: Path) -> None:
+    """Both lose their jobs, which NVFlare would otherwise treat as running forever."""
     without = start(arguments(federation, tmp_path / "without", "round-8"))
     kill_during_job(federation, "hospital-2")
     assert without.wait(DEADLINE_SECONDS) == 1, without.stderr and without.stderr.read()
 
-    # The node asks again, once.
+    # The node retries once.
     again = start(arguments(federation, tmp_path / "again", "round-8"))
     kill_during_job(federation, "server")
     assert again.wait(DEADLINE_SECONDS) == 0, again.stderr and again.stderr.read()
@@ -202,7 +201,7 @@ def test_a_round_outlives_the_death_of_a_site_and_of_the_server(
 
 
 def kill_during_job(federation: Federation, name: str) -> None:
-    """Kill NVFlare's processes of a kit while hospital-2 works on a job; ``serve`` starts them again."""
+    """Kill a kit's NVFlare processes while hospital-2 runs a job; ``serve`` restarts them."""
     process_file = federation.site_file("hospital-2").process_file
     process_file.unlink(missing_ok=True)
     wait_until(lambda: process_file.exists() and process_file.read_text(), "hospital-2 works")
@@ -230,7 +229,7 @@ def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: P
         for process in frozen:
             os.kill(process, signal.SIGSTOP)
         assert job.wait(DEADLINE_SECONDS) == 0, job.stderr and job.stderr.read()
-        # It is still frozen: the next round does not even begin with it.
+        # It is still frozen, so the next round starts without it.
         again = run(*arguments(federation, tmp_path / "again", "round-3-again", network))
     finally:
         for process in frozen:
@@ -243,8 +242,8 @@ def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: P
 
 
 @pytest.mark.fault
-def test_a_site_whose_work_dies_is_left_out_of_the_one_job(federation: Federation, tmp_path: Path) -> None:
-    """NVFlare would end the job, which the other site can do alone."""
+def test_site_whose_job_process_dies_is_left_out_of_that_job(federation: Federation, tmp_path: Path) -> None:
+    """NVFlare would abort the job, although the other site can finish it alone."""
     network = federation.network_file("patient.json", min_sites=1, reply_timeout_seconds=90)
     with federation.session() as session:
         jobs_before = len(session.list_jobs())
@@ -261,8 +260,8 @@ def test_a_site_whose_work_dies_is_left_out_of_the_one_job(federation: Federatio
 
 
 @pytest.mark.fault
-def test_a_finished_job_whose_files_are_lost_is_run_again(federation: Federation, tmp_path: Path) -> None:
-    """NVFlare calls a job finished also when it could not keep what came of it."""
+def test_finished_job_whose_files_are_lost_is_run_again(federation: Federation, tmp_path: Path) -> None:
+    """NVFlare reports a job as finished even when it could not store the results."""
     first = run(*arguments(federation, tmp_path / "first", "lost-1"))
     assert (first.returncode, first.stderr) == (0, "")
     stored = [path for path in federation.kits["server"].folder.rglob("workspace") if path.is_file()]
@@ -274,8 +273,8 @@ def test_a_finished_job_whose_files_are_lost_is_run_again(federation: Federation
     assert report_in(tmp_path / "again")["sites"] == 2
 
 
-def test_a_deployed_site_keeps_its_own_policy(federation: Federation, tmp_path: Path) -> None:
-    """Refused by a rule, refused without a policy, and permitted again under what the network approved."""
+def test_deployed_site_enforces_its_own_policy(federation: Federation, tmp_path: Path) -> None:
+    """Refused by a rule, refused without a policy, and permitted again under the approved policy."""
     federation.change_policy("hospital-2", min_records=25)
     refused = run(*arguments(federation, tmp_path / "refused", "round-4"))
     expected = (
@@ -301,7 +300,7 @@ def test_a_deployed_site_keeps_its_own_policy(federation: Federation, tmp_path: 
         "approved.json", sites=[{"name": name, "policy_digest": digests[name]} for name in SITES]
     )
     approved = ("--policy-digest", NetworkPolicy(sites=digests).digest)
-    # For the same purpose: what was refused before is asked again.
+    # For the same purpose, so the request that was refused before is repeated.
     done = run(*arguments(federation, tmp_path / "done", "round-4", network), *approved)
     assert (done.returncode, done.stderr) == (0, "")
     egress_event = _last_egress_event(federation, "hospital-2")
@@ -327,14 +326,14 @@ def _last_egress_event(federation: Federation, site: str) -> EgressEvent:
     return egress_event
 
 
-def test_all_processes_of_nvflare_are_confined(federation: Federation) -> None:
+def test_all_nvflare_processes_are_sandboxed(federation: Federation) -> None:
     for name in ("server", *SITES):
         for process in federation.processes_of(name):
             status = Path(f"/proc/{process}/status").read_text().split("\n")
             assert {"NoNewPrivs:\t1", "Seccomp:\t2"} <= set(status), name
 
 
-def test_the_doctors_find_the_server_and_its_certificate(federation: Federation) -> None:
+def test_doctor_commands_find_the_server_and_its_certificate(federation: Federation) -> None:
     for name in ("hospital-1", "admin"):
         found = check_server(federation.kits[name], datetime.now(UTC), must_run=True)
         assert [(check.name, check.state) for check in found] == [
@@ -343,7 +342,7 @@ def test_the_doctors_find_the_server_and_its_certificate(federation: Federation)
         ]
 
 
-def test_the_status_says_who_is_connected(federation: Federation) -> None:
+def test_status_lists_the_connected_sites(federation: Federation) -> None:
     sites = [{"name": "hospital-1"}, {"name": "away"}]
     status = get_network_status(Network.read(federation.network_file("status.json", sites=sites)))
     assert [site.problem for site in status.sites] == [None, "not_connected"]
@@ -351,8 +350,8 @@ def test_the_status_says_who_is_connected(federation: Federation) -> None:
     assert time.time() < (status.certificate_expires_unix_s or 0) <= expires.timestamp()
 
 
-def test_a_server_that_is_not_there_is_one_sentence(world: LocalWorld, tmp_path: Path) -> None:
-    """The admin's kit of a federation whose server was never started."""
+def test_unreachable_server_gives_a_one_line_error(world: LocalWorld, tmp_path: Path) -> None:
+    """Uses the admin kit of a federation whose server was never started."""
     folder = tmp_path / "other"
     provision_locally(folder, "boreas", "localhost", free_port(), [])
     network = tmp_path / "network.json"
@@ -376,7 +375,7 @@ def test_a_job_is_aborted_at_its_deadline(federation: Federation, tmp_path: Path
         )
 
 
-def test_a_kit_is_served_once(federation: Federation) -> None:
+def test_kit_cannot_be_served_twice_at_once(federation: Federation) -> None:
     kit = federation.kits["hospital-1"]
     assert get_running_pid(kit) == federation.processes["hospital-1"].pid
     with pytest.raises(AlreadyRunningError, match="already running"):
@@ -409,10 +408,10 @@ def test_a_certificate_is_renewed_with_a_new_key(federation: Federation, world: 
     assert Kit.load(kit.folder) == kit
 
 
-def test_a_hostile_hospital_is_refused_and_ends_no_round(
+def test_hostile_hospital_is_refused_and_cannot_abort_a_round(
     federation: Federation, simulated: Path, tmp_path: Path
 ) -> None:
-    """It is to take part in a round; one of the others is held up until it has tried everything."""
+    """It attacks during a round; one honest site is held back until it has tried everything."""
     kit = another_kit(federation.world.folder / "federation", "aurora", "hospital-3")
     sites = [{"name": site} for site in (*SITES, kit.name)]
     network = federation.network_file("hostile.json", sites=sites, min_sites=2, reply_timeout_seconds=200)
@@ -456,13 +455,13 @@ def test_a_hostile_hospital_is_refused_and_ends_no_round(
 
 @pytest.fixture(scope="module")
 def hostile_participant(federation: Federation) -> Kit:
-    """Of a hospital that takes part, and is up to something."""
+    """The kit of a hostile hospital that takes part in rounds."""
     return another_kit(federation.world.folder / "federation", "aurora", "hospital-4")
 
 
 @pytest.mark.fault
 @pytest.mark.parametrize("attack", ATTACKS)
-def test_a_hostile_hospital_ends_no_round_that_it_takes_part_in(
+def test_hostile_participant_cannot_abort_its_round(
     federation: Federation, hostile_participant: Kit, simulated: Path, tmp_path: Path, attack: str
 ) -> None:
     sites = [{"name": site} for site in (*SITES, hostile_participant.name)]
@@ -501,16 +500,16 @@ def test_a_hostile_hospital_ends_no_round_that_it_takes_part_in(
     assert [line for line in federation.logged_lines("server") if line.startswith(ended)] == []
 
 
-def test_nvflare_answers_nothing_that_nobody_has_judged(federation: Federation) -> None:
-    """Of all processes of the federation, those of jobs included."""
+def test_nvflare_handles_only_allowlisted_messages(federation: Federation) -> None:
+    """Covers all processes of the federation, including job processes."""
     logs = "".join((federation.kits[name].folder / LOG_FILE).read_text() for name in ("server", *SITES))
     assert re.findall("unlisted message: .*", logs) == []
     topics = set(re.findall("registered aux handler for topic (.*)", logs))
     assert "__end_run__" in topics
     assert {topic for topic in topics if not is_listed("aux_communication", topic)} == set()
-    # And none of them is refused what a round needs.
+    # No message that a round needs is refused.
     refusals = re.findall("refused(?: from|:) .*", logs)
-    # An answer that comes after its asker has given up, or died, is one that no round needs.
+    # A reply that arrives after its requester has timed out or died is not needed by any round.
     expected = re.compile(
         "refused from (hospital-[34]: |.*: no request is waiting)|refused: the job contains something other"
     )
@@ -532,7 +531,7 @@ def _job(federation: Federation, folder: Path) -> Path:
 
 
 def _submit(federation: Federation, job: Path) -> tuple[str, str]:
-    """Submit as the network's own admin; the final status and what the server says of the deployment."""
+    """Submit a job as the network's admin; return its final status and deployment details."""
     with federation.session() as session:
         job_id = session.submit_job(str(job))
         wait_until(lambda: session.get_job_status(job_id).startswith("FINISHED"), "the job is over")

@@ -1,6 +1,6 @@
-"""Inner rounds through NVFlare's simulator: what comes out, and that nothing stays behind.
+"""Inner rounds in NVFlare's simulator: their results, and that no process is left behind.
 
-Each job starts a server and two sites as processes; their imports are most of the time it takes.
+Each job starts a server and two sites as processes; their imports take most of the time.
 """
 
 import json
@@ -22,7 +22,7 @@ from tests.support.local_world import LocalWorld, draft, make_world, run, start
 
 DEADLINE_SECONDS = 300.0
 SERVER_AND_SITES = 4
-"""Processes that carry the mark in mid-job, at least: NVFlare's main process, its server, two sites."""
+"""Minimum number of marked processes during a job: NVFlare's main process, server and two sites."""
 
 
 @pytest.fixture(scope="module")
@@ -59,7 +59,7 @@ def wait_until(condition: Callable[[], bool], what: str) -> None:
 
 
 class RunningJob:
-    """A job that runs until it is stopped; its processes are known by a variable in their environment."""
+    """A job that runs until stopped. Its processes are identified by an environment variable."""
 
     def __init__(self, world: LocalWorld, out: Path, *more: str) -> None:
         self.out = out
@@ -72,7 +72,7 @@ class RunningJob:
         return [pid for pid in map(int, filter(str.isdigit, os.listdir("/proc"))) if self._is_member(pid)]
 
     def sites(self) -> list[int]:
-        """The processes in which hospitals work."""
+        """Return the hospitals' processes."""
         working = {file.read_text() for file in Path(gettempdir()).glob("collegium-inner-*/process-*")}
         return [pid for pid in self.members() if str(pid) in working]
 
@@ -127,9 +127,7 @@ def test_the_same_inputs_give_the_same_adapter(world: LocalWorld, trained: Path,
     assert again == (trained / "adapter.safetensors").read_bytes()
 
 
-def test_an_evaluate_job_measures_parent_and_candidates(
-    world: LocalWorld, trained: Path, tmp_path: Path
-) -> None:
+def test_evaluate_job_scores_parent_and_candidates(world: LocalWorld, trained: Path, tmp_path: Path) -> None:
     candidate = trained / "adapter.safetensors"
     done = run(
         *world.job("evaluate", tmp_path),
@@ -142,11 +140,11 @@ def test_an_evaluate_job_measures_parent_and_candidates(
     assert losses.keys() == {"parent", "all", "without-0"}
     assert losses["parent"] == losses["without-0"] != losses["all"]
     assert (report["sites"], report["records"], report["strata"]) == (2, 16, 2)
-    # What a hospital counted is nowhere in what leaves the network.
+    # No per-hospital count appears in what leaves the network.
     assert "hospital" not in json.dumps(report)
 
 
-def test_a_hospitals_wrong_record_is_bad_input_and_is_not_quoted(tmp_path: Path) -> None:
+def test_invalid_record_is_bad_input_and_is_not_quoted(tmp_path: Path) -> None:
     world = make_world(tmp_path)
     with (world.hospital(2) / "train.jsonl").open("a") as records:
         records.write('{"text": "patient Smith", "label": "z"}\n')
@@ -176,7 +174,7 @@ def test_a_deadline_ends_the_job(endless: LocalWorld, tmp_path: Path) -> None:
         *(pytest.param(each, marks=pytest.mark.fault) for each in (signal.SIGTERM, signal.SIGINT)),
     ],
 )
-def test_whatever_ends_the_supervisor_nothing_stays(
+def test_no_process_is_left_however_the_supervisor_ends(
     endless: LocalWorld, tmp_path: Path, signal_number: signal.Signals
 ) -> None:
     job = RunningJob(endless, tmp_path)
@@ -195,7 +193,7 @@ def test_when_a_hospitals_process_is_killed_the_job_fails(endless: LocalWorld, t
     job.wait_until_gone()
 
 
-def test_a_job_ends_with_its_parent_if_asked(endless: LocalWorld, tmp_path: Path) -> None:
+def test_job_optionally_exits_with_its_parent(endless: LocalWorld, tmp_path: Path) -> None:
     mark = f"TEST_PARENT={uuid.uuid4().hex}"
     name, _, value = mark.partition("=")
     out = tmp_path / "out"

@@ -1,4 +1,4 @@
-"""Every adapter method on several families: it goes on from its file as if it had never been written."""
+"""Every adapter method on several model families resumes exactly from its saved file."""
 
 import json
 from collections.abc import Iterator, Mapping
@@ -41,12 +41,12 @@ METHODS: dict[str, dict[str, Any]] = {
     "full": {},
 }
 IDENTITY_AT_INIT = ("lora", "rslora", "dora", "ia3", "full")
-"""Methods whose first adapter leaves the base model as it is."""
+"""Methods whose initial adapter does not change the base model's output."""
 
 
 @pytest.fixture(scope="module", autouse=True)
 def _one_thread() -> Iterator[None]:
-    """For products this small a second thread is only waited for."""
+    """Use one thread: for matrices this small, a second one only adds overhead."""
     before = torch.get_num_threads()
     torch.set_num_threads(1)
     yield
@@ -60,7 +60,8 @@ def folders(tmp_path_factory: pytest.TempPathFactory) -> Mapping[str, Path]:
     for family, folder in folders.items():
         model = build_model(family)
         if family == "gpt2":
-            # The tiny families' common settings have it, a GPT-2 does not, and PEFT would believe it.
+            # The tiny families' shared config sets this attribute. A real GPT-2 lacks it, and PEFT would use
+            # it.
             del model.config.num_key_value_heads
         model.save_pretrained(folder)
     return folders
@@ -78,7 +79,7 @@ def base(folder: Path, precision: Precision = "float32") -> PreTrainedModel:
 def adapted(
     folder: Path, method: str, tensors: Tensors, precision: Precision = "float32"
 ) -> tuple[AttachedAdapter, LanguageModel]:
-    """The model with an adapter of these values."""
+    """Return the model with an adapter of these values."""
     model = base(folder, precision)
     attached = attach(model, make_spec(method, tensors).adapter)
     attached.load(tensors)
@@ -99,7 +100,7 @@ def logits(model: LanguageModel) -> torch.Tensor:
 
 
 def train(attached: AttachedAdapter, model: LanguageModel) -> None:
-    """Two steps, as a round has them: the optimiser remembers nothing of earlier ones."""
+    """Train two steps as a round does, with a fresh optimiser state."""
     optimizer = torch.optim.AdamW(list(attached.parameters.values()), lr=0.01)
     for _ in range(2):
         optimizer.zero_grad()
@@ -109,7 +110,7 @@ def train(attached: AttachedAdapter, model: LanguageModel) -> None:
 
 @pytest.mark.parametrize("family", ONE_PER_KIND)
 @pytest.mark.parametrize("method", METHODS)
-def test_it_goes_on_from_its_file_as_if_without_a_break(
+def test_training_resumes_exactly_from_the_saved_adapter(
     folders: Mapping[str, Path], family: str, method: str, tmp_path: Path
 ) -> None:
     begun = make_initial_adapter(folders[family], method)
@@ -138,8 +139,10 @@ def test_it_goes_on_from_its_file_as_if_without_a_break(
 
 
 @pytest.mark.parametrize("method", sorted(METHODS.keys() - {"full"}))
-def test_it_learns_beside_a_base_in_4_bits(llama: Path, method: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    # As on the newest processors, whichever this one is.
+def test_adapter_trains_on_a_4_bit_base_model(
+    llama: Path, method: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # Behave as on the newest CPUs, whichever CPU runs the test.
     monkeypatch.setattr("bitsandbytes.nn.modules.has_avx512bf16", lambda: True)
     spec = task_spec(adapter={"method": method} | METHODS[method])
     begun = create_initial_adapter(spec.adapter, base(llama, "nf4"), seed=1)
@@ -149,7 +152,7 @@ def test_it_learns_beside_a_base_in_4_bits(llama: Path, method: str, monkeypatch
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_the_base_model_alone_is_the_adapter_switched_off(llama: Path, method: str) -> None:
+def test_disabling_the_adapter_gives_the_base_model(llama: Path, method: str) -> None:
     begun = make_initial_adapter(llama, method)
     attached, model = adapted(llama, method, begun)
     with torch.inference_mode():
@@ -166,7 +169,7 @@ def test_the_base_model_alone_is_the_adapter_switched_off(llama: Path, method: s
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_the_seed_decides_how_a_task_begins(llama: Path, method: str) -> None:
+def test_seed_determines_the_initial_adapter(llama: Path, method: str) -> None:
     one, again, other = (serialize(make_initial_adapter(llama, method, seed)) for seed in (1, 1, 2))
     assert one == again
     assert (one != other) is (method not in ("ia3", "full"))
@@ -194,7 +197,7 @@ def serialize(tensors: Tensors) -> bytes:
         ),
     ],
 )
-def test_what_would_not_go_on_exactly_is_no_task(parts: Mapping[str, Any], reason: str) -> None:
+def test_spec_that_cannot_resume_exactly_is_rejected(parts: Mapping[str, Any], reason: str) -> None:
     fields = document()
     for name, part in parts.items():
         fields[name] = part if name == "adapter" else fields[name] | part
@@ -215,7 +218,7 @@ def test_layers_that_peft_refuses_are_not_adapted() -> None:
     assert adapted == {"dt_proj", "in_proj", "x_proj"}
 
 
-def test_too_little_memory_is_no_fault_of_the_method(llama: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_out_of_memory_is_not_blamed_on_the_method(llama: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     model = base(llama)
 
     def allocate(*_: object, **__: object) -> None:
@@ -245,13 +248,13 @@ def test_ia3_finds_its_layers_whatever_their_names(family: str, options: dict[st
 
 
 @pytest.mark.parametrize("family", ["mamba", "falcon_h1"])
-def test_a_method_by_which_a_family_cannot_learn_is_bad_input(family: str) -> None:
-    """One has no keys and values, the other has them in some blocks."""
+def test_method_unsupported_by_a_model_family_is_bad_input(family: str) -> None:
+    """One family has no keys and values; the other has them only in some blocks."""
     model = AutoModelForCausalLM.from_config(AutoConfig.for_model(family, **TINY)).requires_grad_(False)
     with pytest.raises(InvalidInputError, match=f"the method prefix_tuning does not support {family} "):
         create_initial_adapter(PrefixTuning(method="prefix_tuning", num_virtual_tokens=3), model, 1)
 
 
-def test_the_difference_of_all_weights_is_not_in_memory(llama: Path) -> None:
+def test_full_fine_tuning_delta_is_not_held_in_memory(llama: Path) -> None:
     attached, _ = adapted(llama, "full", make_initial_adapter(llama, "full"))
     assert peak_bytes(attached.extract) < sum(weight.nbytes for weight in attached.parameters.values()) / 2

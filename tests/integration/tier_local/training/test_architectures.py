@@ -1,4 +1,4 @@
-"""Tiny random models of many families: the halves of a forward pass give the very bits of the whole."""
+"""Tiny random models of many families: a split forward pass is bit-identical to a whole one."""
 
 from typing import Any
 
@@ -24,7 +24,7 @@ TINY = {
 }
 GPT = {"n_embd": 32, "n_layer": 4, "n_head": 4, "n_positions": 64}
 MIXED = {"head_dim": 8, "sliding_window": 4}
-"""Of two kinds of attention in turn, the local one sees four tokens."""
+"""Alternates two kinds of attention; the local one sees four tokens."""
 
 FAMILIES: dict[str, dict[str, Any]] = {
     "llama": {},
@@ -52,7 +52,7 @@ FAMILIES: dict[str, dict[str, Any]] = {
         "v_head_dim": 8,
         "num_key_value_heads": 4,
     },
-    # Beside its experts, and in its first block, are layers that are called as experts once were.
+    # Its shared experts and its first block have layers with the names that expert layers used to have.
     "deepseek_v3": {
         "first_k_dense_replace": 1,
         "n_routed_experts": 4,
@@ -86,7 +86,7 @@ def build_model(family: str) -> PreTrainedModel:
 
 
 @pytest.mark.parametrize("family", FAMILIES)
-def test_both_halves_give_the_bits_of_the_whole(family: str) -> None:
+def test_split_forward_pass_is_bit_identical_to_the_whole(family: str) -> None:
     model = build_model(family)
     with torch.inference_mode():
         whole = model(input_ids=TOKENS_BT, use_cache=False).logits
@@ -109,8 +109,8 @@ def test_both_halves_give_the_bits_of_the_whole(family: str) -> None:
 
 
 @pytest.mark.parametrize("family", FAMILIES)
-def test_rows_that_begin_alike_are_read_as_one(family: str) -> None:
-    """Hidden states and gradients are those of rows read alone, but for rounding."""
+def test_rows_with_a_common_prefix_are_packed(family: str) -> None:
+    """Hidden states and gradients match those of unpacked rows, up to rounding."""
     beginnings_BT = TOKENS_BT[:1, :5].expand(7, -1)
     own_BT = torch.randint(1, 127, (7, 4), generator=torch.Generator().manual_seed(2))
     tokens_BT = torch.cat([beginnings_BT, own_BT], dim=1)
@@ -120,7 +120,7 @@ def test_rows_that_begin_alike_are_read_as_one(family: str) -> None:
 
     def hidden_and_gradients() -> list[torch.Tensor]:
         hidden_BTH = language_model.hidden_states(tokens_BT)
-        # Not a plain sum: that of a normalised state is always the same.
+        # Not a plain sum, which is constant for a normalised state.
         weights_H = torch.linspace(-1, 1, hidden_BTH.shape[-1])
         parameters = list(adapted.parameters.values())
         return [hidden_BTH, *torch.autograd.grad((hidden_BTH * weights_H).sum(), parameters)]
@@ -131,7 +131,7 @@ def test_rows_that_begin_alike_are_read_as_one(family: str) -> None:
     language_model.enable_packing()
     read.clear()
     together = hidden_and_gradients()
-    # A pack is no longer than the window of the families that have one: of four tokens here.
+    # For families with a sliding window, a pack is no longer than the window (four tokens here).
     has_window = "sliding_window" in FAMILIES[family]
     assert read[0].numel() == 7 * 9 if has_window else read[0].numel() < 7 * 9
     for one, other in zip(alone, together, strict=True):

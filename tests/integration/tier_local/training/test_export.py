@@ -1,4 +1,4 @@
-"""What is taken home computes what was trained, for every method; loaded by PEFT and transformers alone."""
+"""Exports of every method match the trained model when loaded by PEFT and transformers alone."""
 
 import re
 from pathlib import Path
@@ -46,7 +46,7 @@ def model(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 class Trained:
-    """A task with an adapter that changes something, and what the model computes with it."""
+    """A task with a non-trivial adapter, and the model's output with that adapter."""
 
     def __init__(self, method: Adapter, model: Path) -> None:
         begin = adapters.create_initial_adapter(method, load_model_as_stored(model), seed=1)
@@ -72,7 +72,7 @@ def logits(model: torch.nn.Module) -> torch.Tensor:
 
 
 @pytest.mark.parametrize("method", [*WEIGHTS, *BEFORE_RECORDS], ids=lambda method: method.method)
-def test_an_adapter(method: Adapter, model: Path, tmp_path: Path) -> None:
+def test_exported_adapter_matches_the_trained_model(method: Adapter, model: Path, tmp_path: Path) -> None:
     trained = Trained(method, model)
     export_adapter(trained.spec, trained.tensors, model, BaseModelName(str(model)), None, tmp_path)
     loaded = peft.AutoPeftModelForCausalLM.from_pretrained(tmp_path)
@@ -81,7 +81,7 @@ def test_an_adapter(method: Adapter, model: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("method", [*WEIGHTS, FULL], ids=lambda method: method.method)
-def test_a_merged_model(method: Adapter, model: Path, tmp_path: Path) -> None:
+def test_merged_export_matches_the_trained_model(method: Adapter, model: Path, tmp_path: Path) -> None:
     trained = Trained(method, model)
     export_merged(trained.spec, trained.tensors, model, None, tmp_path)
     loaded = AutoModelForCausalLM.from_pretrained(tmp_path)
@@ -89,7 +89,7 @@ def test_a_merged_model(method: Adapter, model: Path, tmp_path: Path) -> None:
     assert (tmp_path / "LICENSE.md").read_text() == "Only for research."
 
 
-def test_a_model_that_reads_pictures_too_is_taken_and_loads_as_its_card_says(
+def test_vision_language_model_is_accepted_and_loads_as_its_card_says(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     text = TINY | {"vocab_size": 300, "model_type": "mistral", "head_dim": 8, "max_position_embeddings": 128}
@@ -113,7 +113,7 @@ def test_a_model_that_reads_pictures_too_is_taken_and_loads_as_its_card_says(
         torch.testing.assert_close(logits(names["model"]), trained.logits, atol=1e-4, rtol=1e-4)
 
 
-def test_what_cannot_be_is_said_with_a_way_out(model: Path, tmp_path: Path) -> None:
+def test_unsupported_export_error_names_the_alternative(model: Path, tmp_path: Path) -> None:
     full = Trained(FULL, model)
     with pytest.raises(InvalidInputError, match="use --merged"):
         export_adapter(full.spec, full.tensors, model, BaseModelName("x"), None, tmp_path)

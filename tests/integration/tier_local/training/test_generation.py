@@ -1,4 +1,4 @@
-"""Answers that a model writes: many at a time as each alone, up to the token that ends them."""
+"""Text generation: batching does not change completions, which stop at an end token."""
 
 import numpy as np
 import pytest
@@ -18,14 +18,14 @@ def model(tmp_path_factory: pytest.TempPathFactory) -> PreTrainedModel:
     return load_model_as_stored(folder)
 
 
-def test_an_answer_does_not_depend_on_what_shares_the_batch(model: PreTrainedModel) -> None:
+def test_completion_does_not_depend_on_the_rest_of_the_batch(model: PreTrainedModel) -> None:
     how = greedy_config(12, stop_token_ids=[256])
     together = generate_completions(model, PROMPTS, how)
     assert together == [generate_completions(model, [prompt], how)[0] for prompt in PROMPTS]
     assert len({tuple(completion) for completion in together}) == len(PROMPTS)
 
 
-def test_an_answer_is_over_where_a_token_ends_it(model: PreTrainedModel) -> None:
+def test_completion_stops_at_an_end_token(model: PreTrainedModel) -> None:
     whole = generate_completions(model, PROMPTS, greedy_config(12, stop_token_ids=[]))
     assert [len(completion) for completion in whole] == [12] * len(PROMPTS)
     end = whole[1][5]
@@ -33,7 +33,7 @@ def test_an_answer_is_over_where_a_token_ends_it(model: PreTrainedModel) -> None
     assert cut[1] == whole[1][: whole[1].index(end)]
 
 
-def test_all_questions_are_answered_and_counted(
+def test_all_prompts_are_completed_and_counted(
     model: PreTrainedModel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tier_local.training.generation._BATCH_ROWS", 2)

@@ -1,4 +1,4 @@
-"""What a hospital says and leaves behind when a task, a library or a trainer does not do as it should."""
+"""What a hospital reports and leaves behind when a task, a library or a trainer misbehaves."""
 
 import logging
 from pathlib import Path
@@ -26,8 +26,8 @@ def site(task: tuple[Path, TaskSpec]) -> SiteFile:
     return make_site(task[0], "builtin")
 
 
-def test_a_manifest_of_another_adapter_is_said(task: tuple[Path, TaskSpec], site: SiteFile) -> None:
-    """Who writes a task can say any manifest; only the hospitals have the model that it must fit."""
+def test_mismatched_manifest_is_reported(task: tuple[Path, TaskSpec], site: SiteFile) -> None:
+    """A task's author can claim any manifest; only the hospitals have the model that it must fit."""
     _, spec = task
     tensors = {tensor.name: np.zeros((1, *tensor.shape), np.float32) for tensor in spec.manifest.tensors}
     manifest = Manifest.from_tensors(tensors)
@@ -37,10 +37,8 @@ def test_a_manifest_of_another_adapter_is_said(task: tuple[Path, TaskSpec], site
     assert "manifest does not match" in failure[1]
 
 
-def test_a_hospital_works_with_the_parent_that_its_log_names(
-    task: tuple[Path, TaskSpec], site: SiteFile
-) -> None:
-    """A server that sends another, to find out more of the records, would leave no trace."""
+def test_hospital_uses_only_the_parent_named_in_its_log(task: tuple[Path, TaskSpec], site: SiteFile) -> None:
+    """Otherwise a server could send a different parent to probe the records and leave no trace."""
     _, spec = task
     other = {tensor.name: np.full(tensor.shape, 0.01, np.float32) for tensor in spec.manifest.tensors}
     for kind in ("train", "evaluate"):
@@ -51,7 +49,7 @@ def test_a_hospital_works_with_the_parent_that_its_log_names(
         assert "do not have the digest" in failure[1]
 
 
-def test_what_a_library_says_of_a_record_stays_out_of_answers_and_logs(
+def test_record_text_in_library_errors_stays_out_of_replies_and_logs(
     task: tuple[Path, TaskSpec],
     site: SiteFile,
     monkeypatch: pytest.MonkeyPatch,
@@ -73,7 +71,7 @@ def test_what_a_library_says_of_a_record_stays_out_of_answers_and_logs(
     assert WORD not in caplog.text + (folder / "state" / "site.log").read_text()
 
 
-def test_what_a_killed_trainer_left_goes_with_the_next_work(
+def test_files_of_a_killed_trainer_are_removed_by_the_next_job(
     task: tuple[Path, TaskSpec], site: SiteFile
 ) -> None:
     folder, spec = task

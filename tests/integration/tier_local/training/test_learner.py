@@ -1,4 +1,4 @@
-"""The model at work: PEFT, shared blocks, determinism. On the tiny random Llama, no federation."""
+"""The learner on a tiny random Llama, without a federation: PEFT, shared blocks, determinism."""
 
 import json
 from collections.abc import Mapping
@@ -63,7 +63,7 @@ def base(folder: Path) -> PreTrainedModel:
 
 
 def make_nonzero_adapter(tensors: Mapping[str, FloatArray], seed: int) -> dict[str, FloatArray]:
-    """An adapter with something in all of its tensors."""
+    """Return an adapter in which every tensor is non-zero."""
     random = np.random.RandomState(seed)
     return {
         name: random.uniform(-0.3, 0.3, array.shape).astype(np.float32) for name, array in tensors.items()
@@ -71,13 +71,13 @@ def make_nonzero_adapter(tensors: Mapping[str, FloatArray], seed: int) -> dict[s
 
 
 def make_records(count: int) -> list[Record]:
-    """What the text's last letter says is the answer."""
+    """Return records whose label is determined by the last letter of the text."""
     texts = [("mno"[: 1 + i % 3] + "xy"[i % 2], i % 2) for i in range(count)]
     return [Record((Message(role="user", content=text),), label) for text, label in texts]
 
 
 def make_conversations(records: list[Record], completions: tuple[str, str]) -> list[Record]:
-    """The same questions as conversations."""
+    """Return the same records as conversations."""
     return [
         Record((*record.messages, Message(role="assistant", content=completions[record.stratum])), 0)
         for record in records
@@ -90,11 +90,11 @@ def make_learner(folder: Path, spec: TaskSpec) -> tuple[Learner, Encoder]:
 
 
 def test_the_random_llama_is_the_same_everywhere(digest: str) -> None:
-    # Recorded once: whoever changes the recipe changes the digest of every task that uses it.
+    # Pinned: changing the recipe changes the digest of every task that uses this model.
     assert digest == "0x8230cd87d3a3934ca8ab80d9e186877f2af2ecff279d98cd9f784d8ccebc7a1e"
 
 
-def test_a_model_that_is_not_there_is_refused_with_the_command_that_gets_it(cache: Path) -> None:
+def test_missing_model_error_names_the_download_command(cache: Path) -> None:
     wanted = BaseModelSpec(source=SOURCE, digest="0x" + "00" * 32)
     with pytest.raises(
         InvalidInputError, match="collegium local model add folder:random-llama --path FOLDER"
@@ -102,7 +102,7 @@ def test_a_model_that_is_not_there_is_refused_with_the_command_that_gets_it(cach
         model_cache.find(wanted, cache)
 
 
-def test_a_site_that_may_only_read_the_cache_says_how_to_get_a_package(tmp_path: Path) -> None:
+def test_site_with_a_read_only_cache_says_how_to_get_a_package(tmp_path: Path) -> None:
     # Nobody can take this lock, not even root.
     (tmp_path / ".lock").mkdir()
     wanted = BaseModelSpec(source=PackageSource(kind="package", name="numpy"), digest="0x" + "00" * 32)
@@ -110,15 +110,15 @@ def test_a_site_that_may_only_read_the_cache_says_how_to_get_a_package(tmp_path:
         model_cache.find(wanted, tmp_path)
 
 
-def test_a_models_files_are_its_own(tmp_path: Path) -> None:
-    """An unpacked archive can hold links: what they name would lie in the cache, a hospital's records say."""
+def test_model_files_cannot_link_outside_the_model(tmp_path: Path) -> None:
+    """Symlinks in an unpacked archive could pull other files, such as records, into the cache."""
     random_llama.write(tmp_path / "snapshots" / "made")
     elsewhere = tmp_path / "blobs"
     elsewhere.mkdir()
     for name in ("tokenizer.json", "config.json"):
         file = (tmp_path / "snapshots" / "made" / name).rename(elsewhere / name)
         (tmp_path / "snapshots" / "made" / name).symlink_to(file)
-    # So does a hub's own cache hold a model.
+    # The Hugging Face cache stores models in this layout.
     model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "snapshots" / "made")
     with pytest.raises(InvalidInputError, match="symlink"):
         model_cache.add(
@@ -126,7 +126,7 @@ def test_a_models_files_are_its_own(tmp_path: Path) -> None:
         )
 
 
-def test_who_goes_on_with_their_own_model_changes_no_tasks(tmp_path: Path) -> None:
+def test_changing_the_source_folder_does_not_affect_the_cached_model(tmp_path: Path) -> None:
     random_llama.write(tmp_path / "made")
     digest = model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
     for file in (tmp_path / "made").iterdir():
@@ -137,7 +137,7 @@ def test_who_goes_on_with_their_own_model_changes_no_tasks(tmp_path: Path) -> No
 @pytest.mark.parametrize(
     "name", ["model.safetensors", "tokenizer.json", "tokenizer_config.json", "config.json"]
 )
-def test_any_changed_file_is_noticed_although_its_digest_is_remembered(tmp_path: Path, name: str) -> None:
+def test_changed_file_is_detected_despite_the_cached_digest(tmp_path: Path, name: str) -> None:
     random_llama.write(tmp_path / "made")
     digest = model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
     wanted = BaseModelSpec(source=SOURCE, digest=digest)
@@ -164,7 +164,7 @@ def test_initial_adapter_is_reproducible_and_changes_nothing(folder: Path) -> No
         torch.testing.assert_close(adapted.module(TOKENS_BT).logits, plain, rtol=0, atol=0)
 
 
-def test_names_and_values_go_out_as_they_came_in(folder: Path) -> None:
+def test_tensor_names_and_values_round_trip(folder: Path) -> None:
     tensors = make_nonzero_adapter(adapters.create_initial_adapter(LORA, base(folder), seed=1), seed=3)
     adapted = attach(base(folder), LORA)
     adapted.load(tensors)
@@ -188,7 +188,7 @@ def test_an_adapter_that_does_not_fit_the_model_is_refused(
         attach(base(folder), LORA.model_copy(update=change))
 
 
-def test_losses_do_not_depend_on_what_shares_the_batch(folder: Path, spec: TaskSpec) -> None:
+def test_losses_do_not_depend_on_the_rest_of_the_batch(folder: Path, spec: TaskSpec) -> None:
     learner, encoder = make_learner(folder, spec)
     adapter = {
         "x": make_nonzero_adapter(adapters.create_initial_adapter(spec.adapter, base(folder), seed=1), seed=5)
@@ -237,10 +237,10 @@ def test_training_learns_and_the_same_seed_gives_the_same_bytes(
 
 
 @pytest.mark.parametrize("option", [{"micro_batch_size": 3}, {"gradient_checkpointing": True}])
-def test_what_saves_memory_changes_no_result_but_by_rounding(
+def test_memory_saving_options_change_results_only_by_rounding(
     folder: Path, spec: TaskSpec, option: dict[str, object]
 ) -> None:
-    """Answers of different lengths: a mean of the parts' means would be another loss."""
+    """Completions differ in length, so a mean of micro-batch means would give a different loss."""
     parent = adapters.create_initial_adapter(spec.adapter, base(folder), seed=1)
     records = make_conversations(make_records(12), ("no", "yes, surely"))
 
@@ -257,7 +257,7 @@ def test_what_saves_memory_changes_no_result_but_by_rounding(
 
 @pytest.mark.parametrize("precision", ["bfloat16", "nf4"])
 @pytest.mark.parametrize("gradient_checkpointing", [False, True])
-def test_a_smaller_precision_learns_too(
+def test_training_works_in_lower_precision(
     folder: Path, spec: TaskSpec, precision: str, gradient_checkpointing: bool
 ) -> None:
     base_model = spec.base_model.model_dump(mode="json") | {"precision": precision}
@@ -273,8 +273,8 @@ def test_a_smaller_precision_learns_too(
     assert all(tensor.dtype == np.float32 for tensor in trained.tensors.values())
 
 
-def test_a_hospital_can_end_the_work_within_a_batch(folder: Path, spec: TaskSpec) -> None:
-    """A task may ask for batches of 4096 records that each take a second."""
+def test_hospital_can_cancel_within_a_batch(folder: Path, spec: TaskSpec) -> None:
+    """A task may request batches of 4096 records that each take a second."""
     training = {"steps": 1, "batch_size": 4, "micro_batch_size": 1, "learning_rate": 0.1, "seed": 1}
     learner, encoder = make_learner(folder, changed(spec, training=training))
     parent = adapters.create_initial_adapter(spec.adapter, base(folder), seed=1)
@@ -298,7 +298,7 @@ def example(stratum: int, length: int = 1) -> Example:
     return Example(np.arange(length, dtype=np.int32), np.zeros(length, dtype=np.bool_), stratum)
 
 
-def test_every_example_comes_once_per_pass() -> None:
+def test_every_example_is_seen_once_per_epoch() -> None:
     batches = infinite_batches([example(i, 1 + i % 5) for i in range(32)], 4, "seed")
     seen = [each.stratum for _ in range(8) for each in next(batches)]
     assert sorted(seen) == list(range(32))
@@ -310,7 +310,7 @@ def test_fewer_examples_than_a_batch_make_a_smaller_batch() -> None:
     assert sorted(each.stratum for each in batch) == [0, 1, 2]
 
 
-def test_the_learning_rate_goes_over_the_whole_task() -> None:
+def test_learning_rate_schedule_spans_the_whole_task() -> None:
     def rates(schedule: Schedule) -> list[float]:
         training = Training(steps=5, batch_size=1, learning_rate=0.1, schedule=schedule, seed=1)
         return [learning_rate(training, step) for step in (0, 1, 2, 6, 10, 50)]
@@ -321,7 +321,9 @@ def test_the_learning_rate_goes_over_the_whole_task() -> None:
     assert cosine == pytest.approx([0.05, 0.1, 0.1, 0.055, 0.01, 0.01])
 
 
-def test_all_weights_keep_no_gradients_and_a_result_outlasts_the_next(folder: Path, spec: TaskSpec) -> None:
+def test_full_fine_tuning_frees_gradients_and_does_not_overwrite_results(
+    folder: Path, spec: TaskSpec
+) -> None:
     spec = changed(spec, adapter={"method": "full"}, aggregation={"rule": "mean"})
     parent = adapters.create_initial_adapter(spec.adapter, base(folder), seed=1)
     learner, encoder = make_learner(folder, spec)

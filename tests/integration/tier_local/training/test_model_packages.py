@@ -1,4 +1,4 @@
-"""Models that Python packages carry: as a folder, or as a quantised file in pieces."""
+"""Models shipped in Python packages, as a folder or as a quantised file in chunks."""
 
 from collections.abc import Mapping
 from pathlib import Path
@@ -24,7 +24,7 @@ VOCABULARY = [*ALPHABET, "he", "<|end|>"]
 
 
 def install(site: Path, name: str, files: Mapping[str, bytes], requires: str = "") -> None:
-    """What pip leaves of a package in the folder ``site``."""
+    """Create the files that pip would install for a package in the folder ``site``."""
     about = site / f"{name.replace('-', '_')}-1.0.dist-info"
     for file, data in files.items():
         (site / file).parent.mkdir(parents=True, exist_ok=True)
@@ -36,7 +36,7 @@ def install(site: Path, name: str, files: Mapping[str, bytes], requires: str = "
 
 
 def quantised(file: Path) -> PreTrainedModel:
-    """Write a tiny random Qwen 2 in eight bits; the model as it was before."""
+    """Write a tiny random Qwen 2 in 8 bits and return the unquantised model."""
     torch.manual_seed(1)
     config = AutoConfig.for_model("qwen2", **(TINY | {"vocab_size": len(VOCABULARY)}))
     model = AutoModelForCausalLM.from_config(config).eval()
@@ -66,9 +66,7 @@ def quantised(file: Path) -> PreTrainedModel:
     return model
 
 
-def test_a_quantised_file_in_the_pieces_of_two_packages(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_quantised_file_split_across_two_packages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     model = quantised(tmp_path / "whole.gguf")
     data = (tmp_path / "whole.gguf").read_bytes()
     site, half = tmp_path / "site", len(data) // 2
@@ -84,7 +82,7 @@ def test_a_quantised_file_in_the_pieces_of_two_packages(
         torch.testing.assert_close(read, model(tokens).logits, atol=5e-3, rtol=0)
 
 
-def test_a_folder_in_a_package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_model_folder_in_a_package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     random_llama.write(tmp_path / "made")
     files = {f"tiny/model/{file.name}": file.read_bytes() for file in (tmp_path / "made").iterdir()}
     install(tmp_path / "site", NAME, files)

@@ -1,4 +1,4 @@
-"""Models that cannot be trained, or would learn nothing, are refused when they come to a machine."""
+"""Models that cannot be trained, or would learn nothing, are rejected when they enter the cache."""
 
 import json
 from collections.abc import Callable
@@ -25,7 +25,7 @@ SOURCE = FolderSource(kind="folder", name="random-llama")
 
 
 def write(folder: Path, family: str, **options: object) -> None:
-    """A tiny random model of a family, with a tokenizer of bytes."""
+    """Write a tiny random model of a family, with a byte-level tokenizer."""
     torch.manual_seed(1)
     config = AutoConfig.for_model(family, **(TINY | {"vocab_size": 300} | options))
     AutoModelForCausalLM.from_config(config).save_pretrained(folder)
@@ -88,7 +88,7 @@ def with_half_a_template(folder: Path) -> None:
         (with_half_a_template, "template is invalid"),
     ],
 )
-def test_a_spoilt_model_is_refused(tmp_path: Path, spoil: Callable[[Path], None], reason: str) -> None:
+def test_corrupt_model_is_rejected(tmp_path: Path, spoil: Callable[[Path], None], reason: str) -> None:
     random_llama.write(tmp_path / "made")
     spoil(tmp_path / "made")
     with pytest.raises(InvalidInputError, match=reason):
@@ -96,13 +96,13 @@ def test_a_spoilt_model_is_refused(tmp_path: Path, spoil: Callable[[Path], None]
     assert model_cache.known_sources(tmp_path / "cache") == {}
 
 
-def test_a_model_that_reads_ahead_is_refused(tmp_path: Path) -> None:
+def test_non_causal_model_is_rejected(tmp_path: Path) -> None:
     write(tmp_path / "made", "bert")
     with pytest.raises(InvalidInputError, match="bert model attends to later"):
         model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
 
 
-def test_a_name_stands_for_one_model(tmp_path: Path) -> None:
+def test_model_name_cannot_be_reused_for_another_model(tmp_path: Path) -> None:
     for number in (1, 2):
         folder = tmp_path / str(number) / "my model"
         random_llama.write(folder)
@@ -114,7 +114,7 @@ def test_a_name_stands_for_one_model(tmp_path: Path) -> None:
         model_cache.resolve_source(str(tmp_path / "2" / "my model"), tmp_path / "cache")
 
 
-def test_a_model_with_dropout_learns_the_same_each_time(tmp_path: Path) -> None:
+def test_model_with_dropout_trains_deterministically(tmp_path: Path) -> None:
     write(tmp_path / "made", "gpt2", **GPT, resid_pdrop=0.5)
     model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
     chat = {"kind": "chat", "template": "plain", "max_tokens": 64}

@@ -1,4 +1,4 @@
-"""Real models from the hub, each at one commit: a GPT-2, and of other families in ``make check-deep``."""
+"""Real Hugging Face models at pinned commits: GPT-2, and other families in ``make check-deep``."""
 
 import json
 import os
@@ -43,7 +43,7 @@ COMPLETIONS = {
 
 
 @pytest.mark.parametrize("source", MODELS, ids=lambda source: source.name)
-def test_it_writes_english_and_learns(tmp_path: Path, source: HubSource) -> None:
+def test_model_generates_english_and_learns(tmp_path: Path, source: HubSource) -> None:
     folder = model_cache.model_path(model_cache.add(source, tmp_path), tmp_path)
     tokenizer, blocks = load_tokenizer(folder), AutoConfig.from_pretrained(folder).num_hidden_layers
     template = "plain" if tokenizer.chat_template is None else "model"
@@ -62,7 +62,7 @@ def test_it_writes_english_and_learns(tmp_path: Path, source: HubSource) -> None
     examples = encoder.encode(records).examples
     trained = learner.train(parent, examples, "1", 1, lambda *_: None)
     found = learner.evaluate({"base": None, "trained": trained.tensors}, examples, lambda *_: None)
-    # By chance it would be the logarithm of some 50,000 tokens: 10.8 nats.
+    # Random guessing would give the logarithm of about 50,000 tokens: 10.8 nats.
     assert found["base"].loss_nats(1) < 4
     assert found["trained"].loss_nats(1) < found["base"].loss_nats(1) / 2
     assert Manifest.from_tensors(trained.tensors) == Manifest.from_tensors(parent)
@@ -74,14 +74,14 @@ def test_it_writes_english_and_learns(tmp_path: Path, source: HubSource) -> None
         assert shared.is_exact_for(torch.from_numpy(Batch.collate(examples).input_ids))
 
 
-def test_a_hubs_model_is_taken_at_its_newest_commit(tmp_path: Path) -> None:
+def test_hugging_face_model_resolves_to_its_newest_commit(tmp_path: Path) -> None:
     source = model_cache.parse_model_name(f"hub:{MODEL.name}", tmp_path)
     assert isinstance(source, HubSource)
     (tmp_path / "sources.json").write_text(json.dumps({str(MODEL): "0x"}))
     assert model_cache.parse_model_name(f"hub:{MODEL.name}", tmp_path) == MODEL
 
 
-def test_a_model_of_a_wrong_kind_is_refused_before_its_weights_come(
+def test_unsupported_model_is_rejected_before_its_weights_are_downloaded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked, get = [], model_sources._download_file

@@ -1,4 +1,4 @@
-"""Nothing of a record stays outside the hospital's folders, the caches of libraries included."""
+"""No copy of a record is left outside the hospital's folders, including in library caches."""
 
 import json
 import os
@@ -17,7 +17,7 @@ CACHES = ("HOME", "TMPDIR", "XDG_CACHE_HOME", "HF_HOME", "HF_DATASETS_CACHE", "T
 
 @pytest.fixture(scope="module")
 def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The example of a trainer of one's own, installed into this folder."""
+    """The example trainer plugin, installed into this folder."""
     folder = tmp_path_factory.mktemp("site-packages")
     install_trl_example(folder)
     return folder
@@ -44,7 +44,7 @@ def test_no_copy_of_a_record_is_left(tmp_path: Path, package: Path, trainer: str
     assert (trained["records"], trained["adapter"] is None) == (RECORDS, False)
     assert evaluated["sums"]["parent"]["records"] == [RECORDS]
 
-    # A copy could be compressed, or tokens: there may be no new file at all where libraries keep theirs.
+    # A copy could be compressed or tokenised, so the library caches must contain no new file at all.
     assert [file for file in watched.rglob("*") if not file.is_dir()] == []
     others = [file for file in hospital.rglob("*") if file.is_file() and file.parent.name != "records"]
     assert [file for file in others if WORD.encode() in file.read_bytes()] == []

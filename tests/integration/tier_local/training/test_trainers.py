@@ -19,7 +19,9 @@ def context(tmp_path: Path) -> TrainingContext:
     return build_training_context(tmp_path)
 
 
-def test_only_the_tasks_adapter_is_taken(context: TrainingContext, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_an_adapter_matching_the_task_is_accepted(
+    context: TrainingContext, monkeypatch: pytest.MonkeyPatch
+) -> None:
     entry = SimpleNamespace(load=lambda: SimpleNamespace(train=lambda _: {"a": np.zeros(3, np.float32)}))
     monkeypatch.setattr(trainers, "_entry_point", lambda _: entry)
     with pytest.raises(InvalidAdapterError):
@@ -27,7 +29,7 @@ def test_only_the_tasks_adapter_is_taken(context: TrainingContext, monkeypatch: 
 
 
 @pytest.mark.parametrize("space", ["factors", "updates"])
-def test_where_updates_are_folded_a_small_machine_may_train_a_lower_rank(
+def test_small_site_may_train_a_lower_rank_unless_factors_are_aggregated(
     space: str, context: TrainingContext, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     of_one = {
@@ -47,7 +49,7 @@ def test_where_updates_are_folded_a_small_machine_may_train_a_lower_rank(
         np.testing.assert_array_equal(trained[other] @ trained[name], of_one[other] @ of_one[name])
 
 
-def test_an_errors_words_are_not_said() -> None:
+def test_error_message_is_redacted() -> None:
     try:
         raise ValueError("Mrs Example, born 1950")
     except ValueError as error:

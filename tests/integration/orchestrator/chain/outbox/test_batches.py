@@ -1,4 +1,4 @@
-"""Messages of one round that wait together ride in one transaction; each settles by itself."""
+"""Queued messages of one round are batched into one transaction and settle individually."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -31,7 +31,7 @@ def proposals(rig: Rig) -> list[Intent]:
 
 
 def broadcast_proposals(rig: Rig) -> Any:
-    """All proposals are in the pool, and no block is made yet."""
+    """Broadcast all proposals to the mempool without mining a block."""
     rig.start_task()
     state = rig.propose_all()
     rig.worker.outbox.run_once()
@@ -43,7 +43,7 @@ def end(rig: Rig) -> None:
         rig.step()
 
 
-def test_what_waits_together_is_one_transaction_and_settles_apart(rig: Rig) -> None:
+def test_queued_messages_share_a_transaction_and_settle_individually(rig: Rig) -> None:
     broadcast_proposals(rig)
     assert rig.chain.pool_size == 1
     rig.chain.mine()
@@ -55,7 +55,7 @@ def test_what_waits_together_is_one_transaction_and_settles_apart(rig: Rig) -> N
     assert rig.get("/v1/tasks/1/rounds/1")["gas"]["proposal"] == MAX_IN_A_BATCH * GAS
 
 
-def test_what_does_not_fit_goes_into_the_next_transaction(rig: Rig) -> None:
+def test_overflow_goes_into_the_next_transaction(rig: Rig) -> None:
     rig.start_task()
     rig.propose_all()
     rig.commit_all()
@@ -77,7 +77,7 @@ def test_a_message_that_the_batch_skips_is_refused_with_its_reason(rig: Rig) -> 
     assert rig.get(f"/v1/intents/{second.id}")["final"] is True
 
 
-def test_a_message_that_the_contract_refuses_now_is_left_out(rig: Rig) -> None:
+def test_message_that_would_revert_is_left_out_of_the_batch(rig: Rig) -> None:
     rig.start_task()
     state = rig.round_in("training")
     node = BY_ADDRESS[state["proposers"][0]]
@@ -93,7 +93,7 @@ def test_a_message_that_the_contract_refuses_now_is_left_out(rig: Rig) -> None:
     assert (sent.status, sent.position) == (IntentStatus.SENT, 0)
 
 
-def test_a_message_that_ran_out_of_gas_in_a_batch_goes_alone(rig: Rig) -> None:
+def test_message_that_ran_out_of_gas_in_a_batch_is_resent_alone(rig: Rig) -> None:
     rig.chain.starves_batches = True
     broadcast_proposals(rig)
     rig.chain.mine()
@@ -107,7 +107,7 @@ def test_a_message_that_ran_out_of_gas_in_a_batch_goes_alone(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("depth", [1, 3, 10])
-def test_a_batch_that_left_its_block_is_sent_again_with_the_same_bytes(rig: Rig, depth: int) -> None:
+def test_reorged_batch_is_resent_with_the_same_bytes(rig: Rig, depth: int) -> None:
     broadcast_proposals(rig)
     rig.chain.mine()
     rig.worker.outbox.run_once()

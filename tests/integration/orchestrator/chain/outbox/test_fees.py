@@ -1,4 +1,4 @@
-"""Transactions that fees outgrew are replaced at their own nonce; whichever is mined settles the intent."""
+"""Underpriced transactions are replaced at the same nonce; whichever is mined settles the intent."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -33,7 +33,7 @@ def outbox_rig(tmp_path: Path, databases: Databases) -> Iterator[OutboxRig]:
 
 
 def make_stuck_intent(outbox_rig: OutboxRig, processor: OutboxProcessor) -> Intent:
-    """One intent whose transaction pays too little, for longer than it should wait."""
+    """Create an intent whose transaction is underpriced and overdue."""
     outbox_rig.queue("create_task:x", create_task())
     processor.run_once()
     (sent,) = outbox_rig.intents()
@@ -60,7 +60,7 @@ def test_a_stuck_transaction_is_replaced_at_its_nonce(outbox_rig: OutboxRig) -> 
     assert effects(outbox_rig, TaskCreated) == 1
 
 
-def test_it_waits_for_the_deadline_and_for_fees_that_grew(outbox_rig: OutboxRig) -> None:
+def test_replacement_waits_for_the_deadline_and_for_higher_fees(outbox_rig: OutboxRig) -> None:
     processor = outbox_rig.processor()
     sent = make_stuck_intent(outbox_rig, processor)
     outbox_rig.clock.unix_s -= 1
@@ -78,7 +78,7 @@ def test_the_first_transaction_may_still_be_the_one_that_is_mined(outbox_rig: Ou
     sent = make_stuck_intent(outbox_rig, processor)
     processor.run_once()
     first, second = outbox_rig.transactions(sent)
-    # The node lost the replacement, another one still had the first, and fees fell.
+    # The RPC node lost the replacement, another node still had the original, and fees fell.
     outbox_rig.chain.forget_pool()
     LaneDouble(outbox_rig.chain).broadcast(first)
     outbox_rig.chain.base_fee_wei = 100
@@ -102,7 +102,7 @@ def test_after_a_reorganisation_either_transaction_settles_the_intent(outbox_rig
     outbox_rig.settle(processor)
     outbox_rig.chain.reorganise(outbox_rig.chain.head().number)
     outbox_rig.chain.mine(CONFIRMATIONS)
-    # What was mined is sent again, but the pool has the one that pays more and will not take it.
+    # The mined transaction is resent, but the mempool rejects it because it holds the higher-paying one.
     LaneDouble(outbox_rig.chain).broadcast(second)
     processor.run_once()
     processor.run_once()
@@ -150,7 +150,7 @@ def test_killed_at_any_step_of_a_replacement_each_intent_has_one_effect(
             outbox_rig.finish(outbox_rig.processor(KillSwitch(kill_at)))
             killed = False
         except Killed:
-            # The next process comes when fees are low again: the first bytes may be mined now.
+            # The next process starts when fees are low again, so the original transaction may now be mined.
             outbox_rig.chain.base_fee_wei = 100 if kill_at % 2 else 1_000
             outbox_rig.finish(outbox_rig.processor())
         assert effects(outbox_rig, TaskCreated) == 2, f"killed at step {kill_at}"
@@ -174,7 +174,7 @@ def test_killed_at_any_step_of_a_replacement_each_intent_has_one_effect(
         (Fees(100, 100), 150, 1, 120, None),
     ],
 )
-def test_what_a_replacement_pays(
+def test_replacement_fees(
     paid: Fees, base_fee_wei: int, tip_wei: int, max_wei: int, wanted: Fees | None
 ) -> None:
     assert replacement_fees(paid, FeeEstimate(base_fee_wei, tip_wei), max_wei) == wanted

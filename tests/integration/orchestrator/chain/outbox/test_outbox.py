@@ -73,7 +73,7 @@ def test_killed_at_any_step_each_intent_has_one_effect(tmp_path: Path, databases
         queue_two(outbox_rig)
         with pytest.raises(Killed):
             outbox_rig.finish(outbox_rig.processor(KillSwitch(kill_at)))
-        # A block may be made while no process is there.
+        # A block may be mined while no process is running.
         outbox_rig.chain.mine(kill_at % 2)
         outbox_rig.finish(outbox_rig.processor())
         assert effects(outbox_rig, TaskCreated) == LaneDouble(outbox_rig.chain).next_nonce() == 2, (
@@ -126,7 +126,7 @@ def test_a_mined_intent_is_final_only_when_its_block_is_deep_enough(outbox_rig: 
     assert (after.status, after.is_final) == (IntentStatus.FINAL, True)
 
 
-def test_an_intent_that_left_its_block_is_sent_again_with_the_same_bytes(outbox_rig: OutboxRig) -> None:
+def test_reorged_intent_is_resent_with_the_same_bytes(outbox_rig: OutboxRig) -> None:
     outbox_rig.queue("create_task:x", create_task())
     processor = outbox_rig.processor()
     outbox_rig.settle(processor)
@@ -147,7 +147,7 @@ def test_an_intent_that_left_its_block_is_sent_again_with_the_same_bytes(outbox_
     assert effects(outbox_rig, TaskCreated) == 1
 
 
-def test_a_reverted_transaction_keeps_its_place_in_the_lane_after_a_reorganisation(
+def test_reverted_transaction_keeps_its_nonce_after_a_reorganisation(
     outbox_rig: OutboxRig,
 ) -> None:
     outbox_rig.queue("anchor:1", ANCHOR)
@@ -156,7 +156,8 @@ def test_a_reverted_transaction_keeps_its_place_in_the_lane_after_a_reorganisati
     outbox_rig.chain.send(ANCHOR)
     outbox_rig.settle(processor)
     outbox_rig.chain.state.anchored.clear()
-    # Asked for again, it rides in another slot: the first has no intent any more, and then loses its block.
+    # Queued again, the intent uses a new slot. The first slot has no intent any more and then loses its
+    # block.
     outbox_rig.queue("anchor:1", ANCHOR)
     processor.run_once()
     (again,) = outbox_rig.intents()
@@ -180,7 +181,7 @@ def approval_of_task_1() -> RelayApproval:
     return RelayApproval(message, message.sign(DEPLOYMENT.tasks_domain, node.key))
 
 
-def test_an_approval_that_comes_back_before_its_task_is_sent_anew(outbox_rig: OutboxRig) -> None:
+def test_approval_mined_before_its_task_after_a_reorg_is_resent(outbox_rig: OutboxRig) -> None:
     processor = outbox_rig.processor()
     outbox_rig.chain.send(admission())
     outbox_rig.chain.send(create_task())
@@ -190,7 +191,7 @@ def test_an_approval_that_comes_back_before_its_task_is_sent_anew(outbox_rig: Ou
     for _ in range(2):
         outbox_rig.chain.mine(CONFIRMATIONS)
         processor.run_once()
-    # The task went past the hub, and comes back a block after the approval.
+    # The task bypassed the hub, and is mined again one block after the approval.
     outbox_rig.chain.mine()
     outbox_rig.chain.send(create_task())
     outbox_rig.finish(processor)
@@ -199,7 +200,7 @@ def test_an_approval_that_comes_back_before_its_task_is_sent_anew(outbox_rig: Ou
     assert effects(outbox_rig, Approved) == 1
 
 
-def test_an_approval_waits_for_its_task_to_come_back(outbox_rig: OutboxRig) -> None:
+def test_approval_waits_for_its_reorged_task(outbox_rig: OutboxRig) -> None:
     processor = outbox_rig.processor()
     outbox_rig.chain.send(admission())
     outbox_rig.queue("create_task:x", create_task())
@@ -217,7 +218,7 @@ def test_an_approval_waits_for_its_task_to_come_back(outbox_rig: OutboxRig) -> N
     assert effects(outbox_rig, Approved) == 1
 
 
-def test_an_approval_that_reverts_because_it_was_there_already_is_refused_with_the_reason(
+def test_duplicate_approval_that_reverts_is_refused_with_the_reason(
     outbox_rig: OutboxRig,
 ) -> None:
     processor = outbox_rig.processor()
@@ -249,7 +250,7 @@ def test_a_restart_sends_the_same_bytes(outbox_rig: OutboxRig) -> None:
     assert mined.gas_used > 0
 
 
-def test_a_node_that_forgets_its_pool_gets_the_same_bytes_again(outbox_rig: OutboxRig) -> None:
+def test_transaction_dropped_from_the_mempool_is_resent_unchanged(outbox_rig: OutboxRig) -> None:
     outbox_rig.queue("create_task:x", create_task())
     processor = outbox_rig.processor()
     processor.run_once()
@@ -286,7 +287,7 @@ def test_a_call_that_reverts_in_its_block_is_refused_and_its_gas_counted(outbox_
     outbox_rig.queue("anchor:1", ANCHOR)
     processor = outbox_rig.processor()
     processor.run_once()
-    # Somebody else is first, in the same block.
+    # Another sender gets there first, in the same block.
     outbox_rig.chain.send(ANCHOR)
     outbox_rig.settle(processor)
     (intent,) = outbox_rig.intents()
@@ -294,7 +295,7 @@ def test_a_call_that_reverts_in_its_block_is_refused_and_its_gas_counted(outbox_
     assert intent.gas_used > 0
 
 
-def test_a_refused_intent_may_be_asked_for_again(outbox_rig: OutboxRig) -> None:
+def test_refused_intent_can_be_queued_again(outbox_rig: OutboxRig) -> None:
     outbox_rig.queue("pause:x", pause(1))
     processor = outbox_rig.processor()
     outbox_rig.settle(processor)
@@ -306,7 +307,7 @@ def test_a_refused_intent_may_be_asked_for_again(outbox_rig: OutboxRig) -> None:
     assert outbox_rig.intents()[0].attempts == 2
 
 
-def test_the_same_key_with_another_call_is_a_conflict_and_the_same_call_is_not(outbox_rig: OutboxRig) -> None:
+def test_reusing_a_key_conflicts_only_for_a_different_call(outbox_rig: OutboxRig) -> None:
     first = outbox_rig.queue("pause:x", pause(1))
     assert outbox_rig.queue("pause:x", pause(1)).id == first.id
     with pytest.raises(ConflictError):
@@ -314,10 +315,10 @@ def test_the_same_key_with_another_call_is_a_conflict_and_the_same_call_is_not(o
 
 
 @pytest.mark.parametrize("swallows", [False, True])
-def test_a_nonce_taken_by_another_program_is_replaced(
+def test_nonce_taken_by_another_program_is_replaced(
     outbox_rig: OutboxRig, swallows: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Also where one of several endpoints takes every transaction, and refuses none."""
+    """This also holds when one of several endpoints accepts every transaction."""
     if swallows:
         take = LaneDouble.broadcast
 
@@ -337,7 +338,7 @@ def test_a_nonce_taken_by_another_program_is_replaced(
     assert effects(outbox_rig, TaskCreated) == 1
 
 
-def test_two_workers_at_once_do_not_double_an_effect(outbox_rig: OutboxRig) -> None:
+def test_concurrent_workers_do_not_duplicate_an_effect(outbox_rig: OutboxRig) -> None:
     queue_two(outbox_rig)
     first, second = outbox_rig.processor(), outbox_rig.processor()
     with outbox_rig.database.read() as unit:
@@ -351,7 +352,7 @@ def test_two_workers_at_once_do_not_double_an_effect(outbox_rig: OutboxRig) -> N
     assert effects(outbox_rig, TaskCreated) == LaneDouble(outbox_rig.chain).next_nonce() == 2
 
 
-def test_a_node_that_is_down_delays_and_loses_nothing(outbox_rig: OutboxRig) -> None:
+def test_rpc_outage_delays_intents_but_loses_none(outbox_rig: OutboxRig) -> None:
     queue_two(outbox_rig)
     processor = outbox_rig.processor()
     outbox_rig.chain.broken = True

@@ -1,4 +1,4 @@
-"""One behaviour for coordinators' runs: the double of the other tests, and ``flwr`` with a real SuperLink."""
+"""Contract tests for coordinator runs: the fake, and ``flwr`` with a real SuperLink."""
 
 import stat
 import sys
@@ -51,7 +51,7 @@ def main(grid, context):
 
 @dataclass
 class RunsRig:
-    """Runs, and a way to let them end."""
+    """A runs implementation and a way to finish its runs."""
 
     runs: FlowerRuns
     end: Callable[[str, RunStatus], None]
@@ -70,7 +70,7 @@ def command_runs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FlowerCom
     app.mkdir()
     (app / "pyproject.toml").write_text(APP_TOML)
     (app / "round_of_nothing.py").write_text(APP_CODE)
-    # Ours would run no app but the coordinator.
+    # Collegium's SuperLink would run no app other than the coordinator.
     with FlowerRig.running(folder, {}, plain_superlink=True) as rig:
         home = folder / "home"
         home.mkdir()
@@ -93,7 +93,7 @@ def runs_rig(request: pytest.FixtureRequest) -> RunsRig:
     return RunsRig(double, end)
 
 
-def test_a_run_from_its_start_to_its_end(runs_rig: RunsRig) -> None:
+def test_run_lifecycle(runs_rig: RunsRig) -> None:
     good, bad = runs_rig.runs.submit(1, 2), runs_rig.runs.submit(1, 13)
     assert good != bad
     runs_rig.end(good, "completed")
@@ -102,12 +102,12 @@ def test_a_run_from_its_start_to_its_end(runs_rig: RunsRig) -> None:
     assert runs_rig.status_at_the_end(bad) == "failed"
 
 
-def test_a_run_that_does_not_exist(runs_rig: RunsRig) -> None:
+def test_unknown_run(runs_rig: RunsRig) -> None:
     with pytest.raises(FlowerRunNotFoundError):
         runs_rig.runs.status("12345")
 
 
-def test_a_superlink_that_is_not_there(tmp_path: Path, command_runs: FlowerCommandRuns) -> None:
+def test_unreachable_superlink(tmp_path: Path, command_runs: FlowerCommandRuns) -> None:
     (tmp_path / "config.toml").write_text('[superlink.hub]\naddress = "127.0.0.1:9"\ninsecure = true\n')
     runs = FlowerCommandRuns(command_runs.app_folder, tmp_path, "hub", timeout_s=60)
     with pytest.raises(FlowerError, match="flwr run"):
@@ -123,7 +123,7 @@ def test_a_superlink_that_is_not_there(tmp_path: Path, command_runs: FlowerComma
         ("exec sleep 30", "timed out"),
     ],
 )
-def test_answers_that_cannot_be_used(
+def test_unusable_flwr_output(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str, fragment: str
 ) -> None:
     command = tmp_path / "flwr"
@@ -134,7 +134,7 @@ def test_answers_that_cannot_be_used(
         FlowerCommandRuns(tmp_path, tmp_path, "hub", timeout_s=1.0).submit(1, 1)
 
 
-def test_a_command_that_is_not_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_flwr_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
     with pytest.raises(FlowerError, match="cannot be started"):
         FlowerCommandRuns(tmp_path, tmp_path, "hub").submit(1, 1)
