@@ -292,7 +292,7 @@ class Hub:
         return self._artifacts[digest]
 
     def round(self) -> dict[str, Any] | None:
-        """Return the first round, or None before it is requested; cached per block. Raises RetryLaterError."""
+        """Return the first round, or None until it is requested; cached per block. Raises RetryLaterError."""
         block = self._last_block()
         if block is not None and block == self._round_at:
             return self._round
