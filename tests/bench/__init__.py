@@ -1,6 +1,5 @@
-"""Benchmarks: ``python -m tests.bench`` runs all, ``--only gas,aggregation`` some; rows go to var/bench/.
+"""Benchmarks. Run all with ``python -m tests.bench``, or some with ``--only gas,aggregation``.
 
-A benchmark is one module here, named as its rows begin; its ``run()`` returns them. Modules that begin with
-an underscore are what benchmarks share. Nothing here is a test: pytest collects none of it, and no test
-looks at a clock.
+Each public module is one benchmark. Its ``run()`` returns result rows whose names start with the module's
+name. Modules that start with an underscore are helpers. pytest collects nothing here.
 """

@@ -1,4 +1,4 @@
-"""Runs benchmarks one after the other, prints their rows, and writes var/bench/NAME.json for each."""
+"""Benchmark runner: prints each benchmark's rows and writes them to var/bench/NAME.json."""
 
 import argparse
 import importlib
@@ -15,22 +15,22 @@ OUTPUT = Path("var/bench")
 
 
 def main() -> int:
-    """Run what was asked for; 1 if a target was missed."""
+    """Run the selected benchmarks; return 1 if any target was missed."""
     modules = [module.name for module in pkgutil.iter_modules(tests.bench.__path__)]
     known = [name for name in modules if not name.startswith("_")]
-    parser = argparse.ArgumentParser(prog="python -m tests.bench", description="measure, and write the rows")
-    parser.add_argument("--only", default="", help=f"some of {','.join(known)}, with commas between them")
+    parser = argparse.ArgumentParser(prog="python -m tests.bench", description="Run the benchmarks.")
+    parser.add_argument("--only", default="", help=f"comma-separated subset of {','.join(known)}")
     parser.add_argument("--output", type=Path, default=OUTPUT, help="folder for NAME.json")
     arguments = parser.parse_args()
     names = [name for name in arguments.only.split(",") if name] or known
     if unknown := sorted(set(names) - set(known)):
-        parser.error(f"there is no benchmark {unknown[0]}; there are {', '.join(known)}")
+        parser.error(f"unknown benchmark {unknown[0]}; choose from {', '.join(known)}")
     arguments.output.mkdir(parents=True, exist_ok=True)
     met = True
     for name in names:
         rows: list[Row] = []
         for row in importlib.import_module(f"tests.bench.{name}").run():
-            # At once: the next one may take a quarter of an hour.
+            # Print immediately, because the next row may take a quarter of an hour.
             sys.stdout.write(f"{row}\n")
             sys.stdout.flush()
             rows.append(row)

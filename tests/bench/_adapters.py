@@ -1,4 +1,4 @@
-"""The case that aggregation and verification are measured on: 16 adapters of 33.5 MB."""
+"""Input for the aggregation and verification benchmarks: 16 adapters of 33.5 MB."""
 
 import numpy as np
 
@@ -11,7 +11,7 @@ WIDTH = 4096
 
 
 def adapter(seed: int) -> dict[str, FloatArray]:
-    """64 pairs of 16×4096 and 4096×16 float32 matrices of normally distributed numbers."""
+    """Return 64 pairs of standard-normal float32 matrices of shapes 16×4096 and 4096×16."""
     random = np.random.default_rng(seed)
     tensors: dict[str, FloatArray] = {}
     for pair in range(PAIRS):

@@ -1,8 +1,8 @@
-"""The training steps of a network's hospitals in one process, one hospital after the other, no federation.
+"""Baseline for ``inner``: runs each hospital's training steps in one process, without a federation.
 
     python -m tests.bench._baseline_steps SPEC PARENT MODEL_CACHE THREADS DATA_FOLDER…
 
-prints as JSON how long the imports, the model and the steps took.
+Prints the durations of the imports, the model loading and the steps as JSON.
 """
 
 import json
@@ -17,7 +17,7 @@ from tier_local.training.records import TRAINING_FILE, read_records
 
 
 def main(spec_file: str, parent_file: str, model_cache: str, threads: str, *data_folders: str) -> None:
-    """Train, and say how long it took."""
+    """Train on each data folder in turn and print the durations."""
     start_s = time.perf_counter()
 
     from tier_local.training.encoding import Encoder, load_tokenizer

@@ -1,7 +1,7 @@
-"""A consortium without NVFlare, Flower or a chain: the project's own learner and folds, and nothing between.
+"""A consortium that uses the real learner and aggregation, without NVFlare, Flower or a chain.
 
-Hospitals learn side by side, in a process for each core. Each has one thread, so that the figures do not
-depend on the number of cores.
+Hospitals train in parallel, in one single-threaded process per core, so that results do not depend on the
+number of cores.
 """
 
 import multiprocessing
@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 
 
 def process_pool() -> ProcessPoolExecutor:
-    """One for each core."""
+    """Return a pool with one process per core."""
     return ProcessPoolExecutor(mp_context=multiprocessing.get_context("spawn"))
 
 
 @dataclass(frozen=True)
 class Consortium:
-    """A task on a base model, and the processes that work on it."""
+    """A task, its base model, and the process pool that trains and evaluates it."""
 
     model: Path
     spec: TaskSpec
@@ -38,18 +38,18 @@ class Consortium:
     def train(
         self, parent: Tensors, examples: Sequence["Example"], seed: str, round_number: int
     ) -> Future[Tensors]:
-        """A hospital's adapter after a round."""
+        """Start one hospital's training for a round; the future yields its adapter."""
         return self.pool.submit(_train, self.model, self.spec, parent, examples, seed, round_number)
 
     def evaluate(
         self, adapters: Mapping[str, Tensors], examples: Sequence["Example"]
     ) -> Future[dict[str, "PerExampleMetrics"]]:
-        """What each adapter makes of every example."""
+        """Start evaluating each adapter; the future yields per-example metrics by adapter name."""
         return self.pool.submit(_evaluate, self.model, self.spec, adapters, examples)
 
 
 def next_parent(networks: Sequence[Sequence[Future[Tensors]]], parent: Tensors, space: Space) -> Tensors:
-    """Each network folds its hospitals' adapters, then all networks' are folded."""
+    """Average the hospitals' adapters within each network, then average the networks."""
 
     def average(adapters: Sequence[Tensors]) -> Tensors:
         contributions = [

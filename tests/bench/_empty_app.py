@@ -1,4 +1,4 @@
-"""An empty FastAPI endpoint: what the hub's answers are compared with."""
+"""An empty FastAPI endpoint, the baseline for the ``api`` benchmark."""
 
 import sys
 
@@ -10,7 +10,7 @@ app = FastAPI()
 
 @app.get("/empty")
 async def empty() -> dict[str, str]:
-    """Nothing."""
+    """Return an empty object."""
     return {}
 
 

@@ -1,10 +1,10 @@
-"""What a federation gives: nine institutes as three networks of three hospitals, beside other ways to learn.
+"""Compares federated training (three networks of three hospitals) with central and isolated training.
 
-Every way begins with the same adapter and takes the same steps. Central training has all hospitals' records
-in one place, and each of its steps as many of them as all hospitals' steps together; a network alone folds
-its three hospitals only.
+All variants start from the same adapter and take the same number of steps. Central training pools all
+records, and its batch is as large as all hospitals' batches together. A network that trains alone aggregates
+only its own three hospitals.
 
-Shapes: B held-out records of everybody.
+Shapes: B is the number of held-out records of all hospitals.
 """
 
 from collections.abc import Mapping, Sequence
@@ -30,16 +30,16 @@ if TYPE_CHECKING:
 
 HOSPITALS, HOSPITALS_PER_NETWORK = 9, 3
 ROUNDS, STEPS, BATCH_SIZE = 3, 8, 4
-"""Steps are of a hospital in a round."""
+"""STEPS is per hospital and round."""
 RECORDS = 400
-"""Of a hospital; about a tenth is held out."""
+"""Per hospital; about a tenth is held out."""
 HELDOUT_RECORDS = 20
-"""Of a hospital."""
+"""Per hospital."""
 MAX_TOKENS = 128
 
 
 def rows(data_folder: Path, cache: Path) -> list[Row]:
-    """``training.federated_vs_central_nats`` and the two like it, on the folder's nine files."""
+    """Return the three ``training.*_nats`` rows for the folder's nine files."""
     losses = _losses(data_folder, cache)
     alone = min((name for name in losses if name.startswith("alone")), key=lambda name: losses[name].mean())
     setup = (
@@ -49,8 +49,8 @@ def rows(data_folder: Path, cache: Path) -> list[Row]:
 
     def row(name: str, one: str, other: str, target: float) -> Row:
         difference = bootstrap_mean(losses[one] - losses[other])
-        assert difference.low is not None, f"{one} and {other} learnt the same"
-        how = f"{one} less {other}, 95 % interval {difference.low:+.4f} to {difference.high:+.4f}; {setup}"
+        assert difference.low is not None, f"{one} and {other} have identical losses"
+        how = f"{one} minus {other}, 95% interval {difference.low:+.4f} to {difference.high:+.4f}; {setup}"
         return Row.at_most(f"training.{name}_nats", difference.value, "nats", target, how)
 
     return [
@@ -76,7 +76,7 @@ def _spec(steps: int, batch_size: int, rounds: int) -> TaskSpec:
 
 
 def _losses(data_folder: Path, cache: Path) -> Mapping[str, Any]:
-    """The held-out records' losses (B, nats per answer token) after each way to learn."""
+    """Return the held-out losses (B, nats per target token) of each training variant."""
     import torch
 
     from tier_local.training.adapters import create_initial_adapter
@@ -90,14 +90,14 @@ def _losses(data_folder: Path, cache: Path) -> Mapping[str, Any]:
     encoder = Encoder(tokenizer, spec.data)
     files = sorted(data_folder.glob("*.jsonl*"))
     if len(files) != HOSPITALS:
-        raise SystemExit(f"{data_folder} has {len(files)} files of records, and {HOSPITALS} are needed")
+        raise SystemExit(f"{data_folder} has {len(files)} record files, but {HOSPITALS} are needed")
     train, heldout = zip(*(_split_examples(file, spec, encoder, tokenizer) for file in files), strict=True)
     initial_adapter = create_initial_adapter(
         spec.adapter, load_model(model, "float32", torch.device("cpu")), seed=1
     )
 
     with process_pool() as pool:
-        # One run, so that the optimiser keeps its memory, as it would.
+        # A single run, so that the optimiser state is never reset.
         central = Consortium(model, _spec(STEPS * ROUNDS, HOSPITALS * BATCH_SIZE, 1), pool).train(
             initial_adapter, [example for examples in train for example in examples], "central", 1
         )
@@ -116,7 +116,7 @@ def _losses(data_folder: Path, cache: Path) -> Mapping[str, Any]:
 def _train_federated(
     consortium: Consortium, initial_adapter: Tensors, train: Sequence[Sequence["Example"]]
 ) -> dict[str, Tensors]:
-    """What all networks have after all rounds, by either fold, and what each has alone."""
+    """Return the final adapters: federated in each aggregation space, and of each network alone."""
 
     def train_network(network: int, parent: Tensors, number: int) -> list[Future[Tensors]]:
         hospitals = range(network * HOSPITALS_PER_NETWORK, (network + 1) * HOSPITALS_PER_NETWORK)
@@ -125,7 +125,7 @@ def _train_federated(
         ]
 
     all_networks = range(HOSPITALS // HOSPITALS_PER_NETWORK)
-    # The first round is the same, whoever is folded with whom.
+    # The first round's training is the same in every variant.
     after_first = [train_network(network, initial_adapter, 1) for network in all_networks]
 
     def final_adapter(networks: Sequence[int], space: Space) -> Tensors:
@@ -147,7 +147,7 @@ def _train_federated(
 def _split_examples(
     file: Path, spec: TaskSpec, encoder: "Encoder", tokenizer: Any
 ) -> tuple[Sequence["Example"], Sequence["Example"]]:
-    """A hospital's examples to learn from, and those held out, with near copies on one side."""
+    """Return a hospital's training and held-out examples, keeping near-duplicates together."""
     from tier_local.data.check import DataChecker, record_text
     from tier_local.data.layouts import Layout
     from tier_local.data.split import split_records

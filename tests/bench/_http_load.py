@@ -1,4 +1,4 @@
-"""Clients that ask one thing over and over on connections that they keep; thin, to measure the server."""
+"""A minimal keep-alive HTTP load generator, kept thin so that the server dominates the timing."""
 
 import asyncio
 import time
@@ -7,29 +7,29 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class LoadResult:
-    """What some clients saw."""
+    """Duration and latencies of one load run."""
 
     seconds: float
     latencies_s: tuple[float, ...]
 
     @property
     def per_s(self) -> float:
-        """Answers a second."""
+        """Responses per second."""
         return len(self.latencies_s) / self.seconds
 
     @property
     def median_s(self) -> float:
-        """Half of the answers came sooner."""
+        """Median latency."""
         return sorted(self.latencies_s)[len(self.latencies_s) // 2]
 
     @property
     def p99_s(self) -> float:
-        """99 of a hundred answers came sooner."""
+        """99th percentile of the latency."""
         return sorted(self.latencies_s)[len(self.latencies_s) * 99 // 100]
 
 
 def generate_load(port: int, path: str, headers: dict[str, str], clients: int, seconds: float) -> LoadResult:
-    """Every client asks again as soon as it has its answer; an answer other than 200 is an error."""
+    """Send GET requests back to back from each client; raise on any status other than 200."""
     lines = [f"GET {path} HTTP/1.1", f"Host: 127.0.0.1:{port}", *(f"{k}: {v}" for k, v in headers.items())]
     request = ("\r\n".join(lines) + "\r\n\r\n").encode()
     return asyncio.run(_run_clients(port, request, clients, seconds))
@@ -66,4 +66,4 @@ def _content_length(head: bytes) -> int:
         name, _, value = line.partition(b":")
         if name.lower() == b"content-length":
             return int(value)
-    raise RuntimeError("the answer does not say how long it is")
+    raise RuntimeError("the response has no Content-Length")

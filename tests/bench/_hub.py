@@ -1,4 +1,4 @@
-"""A hub for benchmarks: ``collegium serve`` as operators run it, on SQLite, in a process of its own."""
+"""Runs ``collegium serve`` on SQLite in a subprocess, for benchmarks."""
 
 import os
 import signal
@@ -25,7 +25,7 @@ STOP_TIMEOUT_S = 30.0
 
 @dataclass(frozen=True)
 class ServedHub:
-    """A hub that answers; ``token`` is an admin's."""
+    """A running hub and an admin token for it."""
 
     port: int
     token: str
@@ -34,12 +34,12 @@ class ServedHub:
 
     @property
     def url(self) -> str:
-        """Where it answers."""
+        """Base URL of the hub."""
         return f"http://127.0.0.1:{self.port}"
 
     @property
     def headers(self) -> dict[str, str]:
-        """What an admin sends."""
+        """Authorization header of the admin."""
         return {"Authorization": f"Bearer {self.token}"}
 
 
@@ -47,7 +47,7 @@ class ServedHub:
 def process(
     arguments: Sequence[str | Path], folder: Path, environment: Mapping[str, str] | None = None
 ) -> Iterator["subprocess.Popen[bytes]"]:
-    """A process whose output goes to a file, stopped by its own id at the end."""
+    """Run a subprocess that logs to ``output.log`` in the folder, and stop it on exit."""
     with (folder / "output.log").open("ab") as log:
         running = subprocess.Popen(
             [*arguments], env=os.environ | dict(environment or {}), stdout=log, stderr=log
@@ -65,7 +65,7 @@ def process(
 
 @contextmanager
 def served_hub(folder: Path, **settings: str) -> Iterator[ServedHub]:
-    """A hub on the database ``hub.sqlite3`` in the folder, which is made when it is not there."""
+    """Run a hub on ``hub.sqlite3`` in the folder, creating the database if needed."""
     database_url = f"sqlite:///{folder}/hub.sqlite3"
     migrate(database_url)
     database = connect_database(database_url)
@@ -88,7 +88,7 @@ def served_hub(folder: Path, **settings: str) -> Iterator[ServedHub]:
 
 
 def wait_until_ready(url: str, running: "subprocess.Popen[bytes]") -> None:
-    """Return at the first answer of 2xx."""
+    """Poll the URL until it returns a 2xx status."""
     deadline_s = time.monotonic() + READY_TIMEOUT_S
     while time.monotonic() < deadline_s:
         if running.poll() is not None:
@@ -99,17 +99,17 @@ def wait_until_ready(url: str, running: "subprocess.Popen[bytes]") -> None:
         except httpx.TransportError:
             pass
         time.sleep(0.01)
-    raise RuntimeError(f"{url} did not answer in {READY_TIMEOUT_S} s")
+    raise RuntimeError(f"{url} was not ready within {READY_TIMEOUT_S} s")
 
 
 def resident_bytes(pid: int) -> int:
-    """The memory that a process holds at the moment."""
+    """Return the process's current resident memory."""
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
 
 
 def peak_resident_bytes(pid: int) -> int:
-    """The most memory that a process ever held."""
+    """Return the process's peak resident memory."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith("VmHWM:"):
             return int(line.split()[1]) * 1024
-    raise RuntimeError("the kernel does not tell the peak")
+    raise RuntimeError(f"/proc/{pid}/status has no VmHWM")

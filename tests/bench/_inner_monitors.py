@@ -1,4 +1,4 @@
-"""What a benchmark sees of an inner round from outside: when things happen, and the server's memory."""
+"""Monitors that observe an inner round from outside: its timeline and the server's memory."""
 
 import json
 import threading
@@ -17,14 +17,14 @@ _SAMPLE_INTERVAL_S = 0.01
 
 
 class _Watch:
-    """Looks again and again in a thread of its own."""
+    """Context manager that calls ``sample`` periodically in a background thread."""
 
     def __init__(self) -> None:
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
 
     def sample(self) -> None:
-        """Look once."""
+        """Take one sample."""
         raise NotImplementedError
 
     def _run(self) -> None:
@@ -43,20 +43,20 @@ class _Watch:
 
 
 class MemoryWatch(_Watch):
-    """The most memory that the server's processes held together at any look; they may come and go."""
+    """Tracks the peak total resident memory of the server's processes, which may start and exit."""
 
     def __init__(self, federation: Federation) -> None:
         super().__init__()
         self.peak_bytes = 0
         self.peak_while_aggregating_bytes = 0
-        """While the job's process asks the sites, takes their answers and folds them."""
+        """Peak while the job process sends tasks, receives replies and aggregates them."""
         self._server = federation.kits["server"].folder
         self._processes: Callable[[], Sequence[int]] = lambda: federation.processes_of("server")
         self._known: Sequence[int] = ()
         self._next_search_s = 0.0
 
     def sample(self) -> None:
-        """Add the processes' memory up; search for new ones ten times a second."""
+        """Sum the processes' memory; refresh the process list ten times per second."""
         if time.monotonic() >= self._next_search_s:
             self._known = self._processes()
             self._next_search_s = time.monotonic() + 0.1
@@ -69,12 +69,12 @@ class MemoryWatch(_Watch):
 def _resident_bytes(pid: int) -> int:
     try:
         return resident_bytes(pid)
-    except (OSError, IndexError, ValueError):  # it has ended
+    except (OSError, IndexError, ValueError):  # the process has exited
         return 0
 
 
 class RoundWatch(_Watch):
-    """When the steps of one round in a federation began, by what its processes write."""
+    """Records when a round reaches each milestone, from the files that its processes write."""
 
     def __init__(self, federation: Federation) -> None:
         super().__init__()
@@ -88,46 +88,46 @@ class RoundWatch(_Watch):
         self._moments_s: dict[str, float] = {}
 
     def sample(self) -> None:
-        """Note what is true for the first time."""
+        """Record the milestones that were reached since the last sample."""
         progress = [_read(site.progress_file) for site in self._sites]
         at_steps = [each for each in progress if each.get("stage") == "training"]
         steps_done = [each for each in at_steps if each["done"] == each["total"]]
         job = sorted(set(self._job_folders()) - self._jobs_before)
         self._note("deployed", bool(job))
         self._note("sites started", all(site.process_file.exists() for site in self._sites))
-        self._note("task there", all(progress))
+        self._note("task received", all(progress))
         self._note("first step done", len(at_steps) == len(self._sites))
         self._note("last step done", len(steps_done) == len(self._sites))
-        self._note("folded", any((folder / OUTCOME_FILE).exists() for folder in job))
+        self._note("aggregated", any((folder / OUTCOME_FILE).exists() for folder in job))
 
     def ended(self) -> None:
-        """The node has its answer."""
+        """Record that the node's command has returned."""
         self._note("ended", True)
 
     @property
     def wall_s(self) -> float:
-        """From the asking to the answer."""
+        """Time from the request to the result."""
         return self._moments_s["ended"]
 
     @property
     def steps_s(self) -> float:
-        """From the first step's end to the last step's end, at the slowest site."""
+        """Time from the end of the first step to the end of the last, at the slowest site."""
         return self._moments_s["last step done"] - self._moments_s["first step done"]
 
     def parts_s(self) -> dict[str, float]:
-        """How long each part took, in order."""
+        """Return the duration of each stage, in order."""
         names = {
             "deployed": "command, login, submission, schedule, deployment",
             "sites started": "job processes",
-            "task there": "task",
+            "task received": "task",
             "first step done": "imports, model, first step",
             "last step done": "other steps",
-            "folded": "answers, fold",
+            "aggregated": "replies, aggregation",
             "ended": "end of the job, result",
         }
         parts, before_s = {}, 0.0
         for moment, name in names.items():
-            # What came and went between two looks is in the next part.
+            # A milestone missed between two samples counts towards the next stage.
             if moment not in self._moments_s:
                 continue
             parts[name] = self._moments_s[moment] - before_s
@@ -139,7 +139,7 @@ class RoundWatch(_Watch):
             self._moments_s[moment] = time.monotonic() - self._began_s
 
     def _job_folders(self) -> list[Path]:
-        """The server's folders of jobs that run."""
+        """Return the server's folders of running jobs."""
         return [folder for folder in self._server.iterdir() if (folder / "meta.json").exists()]
 
 

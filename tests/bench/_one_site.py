@@ -1,7 +1,7 @@
-"""What one hospital's training costs: its speed beside transformers' own Trainer, and its memory.
+"""Measures one hospital's training: throughput against the Transformers Trainer, and memory.
 
-Both train the same LoRA on SmolLM2 with the same records, batch and steps, each in a process of its own and
-in turn. Counted are answer tokens a second, without loading.
+Both train the same LoRA on SmolLM2 with the same records, batch size and steps, alternately and each in a new
+process. Throughput is in target tokens per second and excludes loading.
 """
 
 import ctypes
@@ -41,11 +41,11 @@ SPEC = task_spec(
     training=TRAINING,
 )
 LOW_MEMORY_SPEC = changed(SPEC, training=TRAINING | {"micro_batch_size": 1, "gradient_checkpointing": True})
-"""The same steps in little memory."""
+"""The same training with memory-saving settings."""
 
 
 def rows(data_folder: Path, cache: Path) -> list[Row]:
-    """``training.tokens_vs_trainer`` and ``training.copy_overhead``, on the folder's fourth file."""
+    """Return ``training.tokens_vs_trainer`` and ``training.copy_overhead`` for the folder's fourth file."""
     model = model_cache.model_path(model_cache.add(parse_source(DEMO_MODEL), cache), cache)
     file = sorted(data_folder.glob("*.jsonl.gz"))[3]
     ours, theirs = zip(
@@ -66,15 +66,15 @@ def rows(data_folder: Path, cache: Path) -> list[Row]:
             max(ours) / max(theirs),
             "×",
             1.0,
-            f"{max(ours):.0f} answer tokens a second, transformers' Trainer {max(theirs):.0f}; {setup}",
+            f"{max(ours):.0f} target tokens/s, Transformers Trainer {max(theirs):.0f}; {setup}",
         ),
         Row.at_most(
             "training.copy_overhead",
             peak,
             "×",
             0.25,
-            "most memory of a site above its start, the adapter and its optimiser, by the model's file, with "
-            f"gradient_checkpointing and a record at a time; {between_steps:.2f} between steps; {setup}",
+            "peak memory of a site beyond start-up, adapter and optimiser, divided by the model's size, with "
+            f"gradient_checkpointing and micro-batches of 1; {between_steps:.2f} between steps; {setup}",
         ),
     ]
 
@@ -100,7 +100,7 @@ def _records(file: Path) -> list[Record]:
 
 
 def _learner_throughput(model: Path, file: Path) -> float:
-    """Answer tokens a second."""
+    """Return our learner's target tokens per second."""
     encoder, parent, examples = _task(model, file)
     learner = _learner(model, SPEC, encoder)
     start_s = time.perf_counter()
@@ -127,7 +127,7 @@ def _learner(model: Path, spec: TaskSpec, encoder: "Encoder") -> "Learner":
 
 
 def _trainer_throughput(model: Path, file: Path) -> float:
-    """The same by transformers' Trainer."""
+    """Return the Transformers Trainer's target tokens per second."""
     import torch
     from transformers import DataCollatorForSeq2Seq, Trainer, TrainingArguments
 
@@ -175,14 +175,14 @@ def _trainer_throughput(model: Path, file: Path) -> float:
     )
     start_s = time.perf_counter()
     trainer.train()
-    # It draws no batch ahead.
+    # Count only the batches that were trained on.
     return sum(target_tokens[:STEPS]) / (time.perf_counter() - start_s)
 
 
 def _memory(model: Path, file: Path) -> tuple[float, float]:
-    """What a site's process has written to, between steps and at most, by the size of the model's file.
+    """Return a site's extra memory between steps and at its peak, relative to the model file's size.
 
-    The file has the precision of the task: of another one, every value has to be written anew.
+    The model is first saved in the task's precision; otherwise loading would have to copy every weight.
     """
     import torch
 
@@ -219,7 +219,7 @@ def _memory_with(model: Path, file: Path) -> tuple[float, float]:
 
 
 def _anonymous_bytes() -> int:
-    """Memory of this process that is no file's, without what it has freed."""
+    """Return this process's anonymous resident memory, after releasing freed memory."""
     ctypes.CDLL(None).malloc_trim(0)
     found = re.search(r"RssAnon:\s+(\d+) kB", Path("/proc/self/status").read_text())
     assert found is not None

@@ -1,7 +1,7 @@
-"""A site that answers with a prepared adapter: no model, no records, but all the rest as it is.
+"""A site that replies with a random adapter instead of training; everything else is real.
 
-``Launcher`` stands in the kits of a benchmark's sites; it starts this module in place of
-``tier_local.nvflare_patches.job_process``, which it runs with another trainer.
+The benchmark puts ``Launcher`` into its sites' kits. It starts this module, which runs
+``tier_local.nvflare_patches.job_process`` with the trainer replaced.
 """
 
 import sys
@@ -22,17 +22,17 @@ _MODULE = "tests.bench._prepared_site"
 
 
 class Launcher(SiteJobLauncher):
-    """Starts a site's process of a job."""
+    """Starts this module as a site's job process."""
 
     def get_command(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> str:
-        """The command line."""
+        """Return the job's command line with the module replaced."""
         return str(super().get_command(job_meta, fl_ctx)).replace(
             "tier_local.nvflare_patches.job_process", _MODULE
         )
 
 
 def _handle_assignment(site: SiteFile, task: Mapping[str, Any], transport: FileTransport) -> Meta:
-    """The parent's shapes with numbers of the site's own."""
+    """Reply with random tensors of the parent's shapes, seeded by the site's name."""
     assignment = decode_assignment(task)
     manifest = TaskSpec.parse(assignment.spec.encode()).manifest
     random = np.random.default_rng(sum(site.site.encode()))

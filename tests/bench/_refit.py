@@ -1,4 +1,4 @@
-"""The mean of updates against the plain mean of the same 16 adapters of 33.5 MB, in one process."""
+"""Times the update-space mean against the plain mean of the same 16 adapters of 33.5 MB."""
 
 from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.spec import Mean
@@ -10,7 +10,7 @@ REPETITIONS = 10
 
 
 def rows() -> list[Row]:
-    """``training.refit_vs_mean``."""
+    """Return the row ``training.refit_vs_mean``."""
     contributions = [Contribution(f"0x{n + 1:040x}", f"digest {n}", adapter(n)) for n in range(ADAPTERS)]
     parent = adapter(ADAPTERS)
     times = min_times(
@@ -21,5 +21,5 @@ def rows() -> list[Row]:
         REPETITIONS,
     )
     ratio = times["refit"].wall_s / times["mean"].wall_s
-    how = f"refit {times['refit']}, mean {times['mean']}; wall times, least of {REPETITIONS} interleaved"
+    how = f"refit {times['refit']}, mean {times['mean']}; wall times, best of {REPETITIONS} interleaved"
     return [Row.at_most("training.refit_vs_mean", ratio, "ratio", 4, how)]

@@ -1,11 +1,11 @@
-"""One measured figure and the target it has to reach."""
+"""The result row of a benchmark."""
 
 from dataclasses import dataclass
 
 
 @dataclass(frozen=True)
 class Row:
-    """``value`` in ``unit`` against ``target``; ``how`` says what was measured and how."""
+    """A measured value and its target. ``how`` describes the measurement."""
 
     name: str
     value: float
@@ -16,12 +16,12 @@ class Row:
 
     @classmethod
     def at_most(cls, name: str, value: float, unit: str, target: float, how: str) -> "Row":
-        """A figure that has to be at most ``target``."""
+        """Return a row whose value must be at most ``target``."""
         return cls(name, round(value, 4), unit, target, value <= target, how)
 
     @classmethod
     def at_least(cls, name: str, value: float, unit: str, target: float, how: str) -> "Row":
-        """A figure that has to be at least ``target``."""
+        """Return a row whose value must be at least ``target``."""
         return cls(name, round(value, 4), unit, target, value >= target, how)
 
     @classmethod

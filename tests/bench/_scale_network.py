@@ -1,6 +1,6 @@
-"""The inner tier of ``scale``: it moves files of the right size, and computes next to nothing.
+"""Fake inner tier for ``scale``: reads and writes full-size files but does almost no computation.
 
-Training adds a step to every number of the parent; the loss is how far an adapter's last number is from 1.
+Training adds a constant to every value of the parent. The loss is the distance of the last value from 1.
 """
 
 import argparse
@@ -14,7 +14,7 @@ _CHUNK_BYTES = 1 << 22
 
 
 def main() -> None:
-    """One job, with the command line of ``python -m tier_local``."""
+    """Run one job, accepting the command line of ``python -m tier_local``."""
     parser = argparse.ArgumentParser()
     parser.add_argument("job")
     for name in ("--network", "--parent", "--out"):

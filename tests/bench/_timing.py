@@ -1,4 +1,4 @@
-"""Times several things in turn, so that a disturbance hits all of them alike."""
+"""Interleaved timing, so that background load affects all candidates equally."""
 
 import gc
 import time
@@ -8,20 +8,19 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class BestTime:
-    """The least wall time of some repetitions, and the least processor time of the whole process."""
+    """Minimum wall time and minimum process CPU time over the repetitions."""
 
     wall_s: float
     processor_s: float
 
     def __str__(self) -> str:
-        return f"{self.wall_s:.3f} s (processor {self.processor_s:.3f} s)"
+        return f"{self.wall_s:.3f} s (CPU {self.processor_s:.3f} s)"
 
 
 def min_times(works: Mapping[str, Callable[[], object]], repetitions: int) -> dict[str, BestTime]:
-    """The least times of each work over interleaved repetitions, after one that is not counted.
+    """Return each function's best times over interleaved repetitions, after one warm-up run.
 
-    Wall time is what targets are about; on a machine with other work on it, processor time tells whether
-    a missed target was a disturbance.
+    Targets apply to wall time. CPU time shows whether a missed target was caused by background load.
     """
     wall_s: dict[str, list[float]] = {name: [] for name in works}
     processor_s: dict[str, list[float]] = {name: [] for name in works}

@@ -1,8 +1,7 @@
-"""Our rules against flwr's own strategies on the same 16 adapters of 33.5 MB, in one process.
+"""Times our aggregation rules against Flower's strategies on the same 16 adapters of 33.5 MB.
 
-flwr gets what its ServerApp gets: replies with an ArrayRecord and the number of examples, here all the same.
-What is timed is the strategy's ``aggregate_train``; ours is ``aggregate`` on arrays in memory. Both give a
-whole new adapter.
+For Flower, this times ``aggregate_train`` on replies as a ServerApp receives them, with equal example counts.
+For us, it times ``aggregate`` on in-memory arrays. Both produce a new adapter.
 """
 
 import logging
@@ -42,7 +41,7 @@ ALL_RULES: tuple[AggregationRule, ...] = (
 
 
 def run() -> list[Row]:
-    """The rows of ``aggregation``."""
+    """Return the rows of ``aggregation``."""
     logging.getLogger("flwr").setLevel(logging.ERROR)
     contributions = [Contribution(f"0x{n + 1:040x}", f"digest {n}", adapter(n)) for n in range(ADAPTERS)]
     arrays = [{name: Array(tensor) for name, tensor in each.tensors.items()} for each in contributions]
@@ -70,7 +69,7 @@ def run() -> list[Row]:
     )
     times = fast | slow
     strict = times["mean"].wall_s / times["overwrite"].wall_s
-    overwrite_note = f"; over copying into arrays that are there already, {strict:.2f}"
+    overwrite_note = f"; ratio to copying into preallocated arrays: {strict:.2f}"
     return [
         ratio("aggregation.mean.vs_flwr", times, "mean", "FedAvg", 1.0, FAST_REPETITIONS),
         ratio("aggregation.mean.vs_copy", times, "mean", "copy", 3.0, FAST_REPETITIONS, overwrite_note),
@@ -82,19 +81,19 @@ def run() -> list[Row]:
 
 
 def overwrite(contributions: list[Contribution], copies: list[dict[str, FloatArray]]) -> None:
-    """All the bytes that go into an aggregate, into arrays that are there already."""
+    """Copy all input tensors into preallocated arrays."""
     for each, target in zip(contributions, copies, strict=True):
         for name, tensor in each.tensors.items():
             np.copyto(target[name], tensor)
 
 
 def bind_rule(rule: AggregationRule, contributions: list[Contribution]) -> Callable[[], object]:
-    """The rule on the contributions, to be called."""
+    """Return a function that applies the rule to the contributions."""
     return lambda: aggregate(rule, contributions, parent=contributions[0].tensors)
 
 
 def run_flwr(strategy: FedAvg, arrays: list[dict[str, Array]]) -> object:
-    """flwr's strategy on fresh replies; some strategies empty the records they are given."""
+    """Run a Flower strategy on fresh replies, because some strategies empty the records they get."""
     replies = [
         Message(
             metadata=Metadata(
@@ -129,13 +128,13 @@ def ratio(
     repetitions: int,
     note: str = "",
 ) -> Row:
-    """Our time over theirs."""
-    how = f"{our} {times[our]}, {their} {times[their]}; wall times, least of {repetitions} interleaved{note}"
+    """Return a row with our wall time divided by the baseline's."""
+    how = f"{our} {times[our]}, {their} {times[their]}; wall times, best of {repetitions} interleaved{note}"
     return Row.at_most(name, times[our].wall_s / times[their].wall_s, "ratio", target, how)
 
 
 def extra_memory(contributions: list[Contribution]) -> Row:
-    """The most that any rule allocates at one time, above its inputs; its result is counted."""
+    """Return a row with the highest peak allocation of any rule, including its result."""
     peaks_bytes = {}
     for rule in ALL_RULES:
         tracemalloc.start()
@@ -146,6 +145,6 @@ def extra_memory(contributions: list[Contribution]) -> Row:
     result_bytes = sum(np.asarray(tensor).nbytes for tensor in contributions[0].tensors.values())
     how = (
         f"peak of allocations (tracemalloc) of {worst}, the worst of {len(peaks_bytes)} rules; "
-        f"{result_bytes / MEGABYTE:.1f} MB of it are the result"
+        f"{result_bytes / MEGABYTE:.1f} MB of it is the result"
     )
     return Row.at_most("aggregation.extra_memory_mb", peaks_bytes[worst] / MEGABYTE, "MB", 200, how)

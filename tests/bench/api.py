@@ -1,9 +1,9 @@
-"""A read of the API against an empty FastAPI endpoint, both served by uvicorn with the same settings.
+"""Compares an API read with an empty FastAPI endpoint, both served by uvicorn with the same settings.
 
-Read is a round by its number, with a token, as ``collegium serve`` answers it on SQLite: a final round of
-four nodes with proposals, votes, attestations and points. Its answer is some kilobytes; the empty one is
-``{}``, in an application without middleware, token or database. 64 clients keep their connections and ask
-again as soon as they have an answer. Both are asked in turn, and the fastest slice of each counts.
+The read is an authenticated request for a final round of four nodes, from ``collegium serve`` on SQLite; the
+response has a few kilobytes. The baseline returns ``{}`` and has no middleware, authentication or database.
+64 keep-alive clients send requests back to back. The two servers are measured alternately, and the fastest
+time slice of each counts.
 """
 
 import sys
@@ -21,13 +21,13 @@ CLIENTS = 64
 SLICES = 5
 SLICE_S = 2.0
 ROUND = "/v1/tasks/1/rounds/1"
-# All clients are one principal here, and it is speed that is measured.
+# All clients share one token, and the rate limit is not what is being measured.
 NO_LIMIT = "1000000/second"
 MAX_SPREAD = 5.0
 
 
 def run() -> list[Row]:
-    """The rows of ``api``."""
+    """Return the rows of ``api``."""
     with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder:
         return _measure(Path(folder))
 
@@ -49,7 +49,7 @@ def _measure(folder: Path) -> list[Row]:
     best = max(ours[1:], key=lambda load: load.per_s)
     baseline = max(theirs[1:], key=lambda load: load.per_s)
     how = (
-        f"{best.per_s:.0f} rounds a second, {baseline.per_s:.0f} empty answers a second; "
+        f"{best.per_s:.0f} round reads/s, {baseline.per_s:.0f} empty responses/s; "
         f"{CLIENTS} clients, fastest of {SLICES} slices of {SLICE_S:.0f} s"
     )
     spread = best.p99_s / best.median_s

@@ -1,9 +1,7 @@
-"""A file of 4 GB up to ``collegium serve`` and down again: how much memory, and how fast?
+"""Measures the hub's memory and throughput while a 4 GB artifact is uploaded and downloaded.
 
-The yardstick is what a person would do by hand with the same file on the same disk: ``cp`` it and
-``sha256sum`` the copy, one after the other, and both are timed together. Memory is the peak of the server's
-resident memory above what it held before, which the kernel keeps. The throughput that counts is the lower
-one of both directions.
+The baseline is ``cp`` followed by ``sha256sum`` on the same disk. Memory is the server's peak resident memory
+above idle. The slower of the two directions counts.
 """
 
 import hashlib
@@ -27,13 +25,13 @@ MIN_RATIO = 0.5
 
 
 def run() -> list[Row]:
-    """The rows of ``artifacts``."""
+    """Return the rows of ``artifacts``."""
     return measure(SIZE_BYTES)
 
 
 def measure(size_bytes: int) -> list[Row]:
-    """The rows for a file of a size."""
-    # Not in a memory file system, where such a file may not fit.
+    """Return the rows for a file of the given size."""
+    # Avoid /tmp, which may be a tmpfs that is too small.
     with tempfile.TemporaryDirectory(prefix="collegium-bench-", dir="/var/tmp") as name:
         folder = Path(name)
         digest = _write_random_file(folder / "file", size_bytes)
@@ -46,7 +44,7 @@ def measure(size_bytes: int) -> list[Row]:
     mb = size_bytes / MEGABYTE
     how = (
         f"{mb:.0f} MB up in {up_s:.1f} s, down in {down_s:.1f} s; "
-        f"cp and sha256sum in {baseline_s:.1f} s; {mb / max(up_s, down_s):.0f} MB/s the slower way"
+        f"cp and sha256sum in {baseline_s:.1f} s; {mb / max(up_s, down_s):.0f} MB/s in the slower direction"
     )
     ratio = baseline_s / max(up_s, down_s)
     return [
@@ -56,7 +54,7 @@ def measure(size_bytes: int) -> list[Row]:
 
 
 def _write_random_file(path: Path, size_bytes: int) -> str:
-    """A file of pseudo-random pieces; its digest."""
+    """Write a file of pseudo-random chunks and return its digest."""
     sha256, left = hashlib.sha256(), size_bytes
     chunk = hashlib.shake_256(b"piece").digest(CHUNK_BYTES)
     with path.open("wb") as file:
@@ -96,7 +94,7 @@ def _upload(hub: ServedHub, path: Path, digest: str) -> float:
 
 
 def _download(hub: ServedHub, digest: str) -> float:
-    """Read it all, and check that the bytes are the file's: whoever downloads has to."""
+    """Download the artifact and verify its digest, as every client must; return the duration."""
     sha256 = hashlib.sha256()
     url = f"{hub.url}/v1/artifacts/{digest}"
     start_s = time.perf_counter()
@@ -105,5 +103,5 @@ def _download(hub: ServedHub, digest: str) -> float:
             sha256.update(chunk)
     elapsed_s = time.perf_counter() - start_s
     if "0x" + sha256.hexdigest() != digest:
-        raise RuntimeError("what came down is not what went up")
+        raise RuntimeError("the downloaded file differs from the uploaded one")
     return elapsed_s

@@ -1,15 +1,14 @@
-"""200 nodes, 20 rounds: signed messages through API, outbox and Anvil, and what became of each.
+"""Relays the signed messages of 200 nodes in 20 rounds through the API, the outbox and Anvil.
 
-``collegium serve`` and ``collegium worker`` run on SQLite as operators run them; Anvil seals each transaction
-at once, and four blocks a second without any. A round draws 16 proposers and 64 voters, the most that the
-contracts draw: 208 messages, of 80 nodes at most. So that all nodes have work, they approve two tasks, whose
-rounds run side by side, ten each. What a node has to say is signed here, with its own key, and posted by 64
-clients at a time, as the voters of a round do.
+``collegium serve`` and ``collegium worker`` run on SQLite. Anvil mines each transaction immediately, and also
+four blocks per second. Each round draws the contracts' maximum of 16 proposers and 64 voters, which gives 208
+messages from at most 80 nodes. To involve all nodes, two tasks of ten rounds run concurrently. Messages are
+signed with each node's key and posted by 64 concurrent clients.
 
-The rate is the messages of all rounds by the time from the last approval on chain until the last round is
-closed: drawing, closing and waiting for blocks are in it. Lost is a message that the API took and the chain
-does not hold; doubled is one that the chain holds more than once, or that nobody sent. Both are counted in
-the chain's own events, not in what the hub says of itself.
+The rate is the number of messages divided by the time from the last on-chain approval to the close of the
+last round, including draws and waiting for blocks. A message is lost if the API accepted it but the chain
+lacks it. It is doubled if the chain has it more than once, or nobody sent it. Both are counted from the
+chain's events, independently of the hub.
 """
 
 import json
@@ -50,15 +49,15 @@ from tests.support.orchestrator_rig import INITIAL_ADAPTER, REPORT, Network, ada
 
 NODES, TASKS, ROUNDS, PROPOSERS, VOTERS = 200, 2, 20, 16, 64
 CLIENTS = 64
-"""Who posts at the same time: the drawn voters do, in life each from a hospital of its own."""
+"""Concurrent posts: one per drawn voter."""
 UPLOADS = 8
-"""Fewer at a time than the hub takes."""
+"""Concurrent uploads; below the hub's concurrency limit."""
 PHASE_S = 3_600
 MIN_PER_S = 30.0
 DEADLINE_S = 1_800.0
 POLL_S = 0.02
 BLOCK_S = 0.25
-"""Between blocks that nobody asks for; a draw waits for two, and the chain's pace is not what is measured."""
+"""Interval between empty blocks. It is short because a draw waits for two blocks."""
 COLLEGIUM = Path(sys.executable).with_name("collegium")
 KINDS = {
     events.Proposed: "proposals",
@@ -73,14 +72,14 @@ MessageKey = tuple[str, int, int, str]
 
 @dataclass
 class Times:
-    """Where the time went, as a client sees it."""
+    """Time spent per activity, as seen by the client."""
 
     seconds: dict[str, float] = field(default_factory=lambda: defaultdict(float))
     _lock: Lock = field(default_factory=Lock)
 
     @contextmanager
     def timed(self, name: str) -> Iterator[None]:
-        """Count the block's time under a name."""
+        """Add the duration of the block to the named total."""
         start_s = time.perf_counter()
         yield
         with self._lock:
@@ -92,7 +91,7 @@ class Times:
 
 @dataclass
 class Consortium:
-    """A hub, its chain, and the keys of everybody."""
+    """A hub, its chain, and the keys of all participants."""
 
     anvil: Anvil
     deployment: Deployment
@@ -102,23 +101,23 @@ class Consortium:
     uploads: ThreadPoolExecutor
     database_url: str
     pids: dict[str, int]
-    """Of ``serve`` and ``worker``."""
+    """Process IDs of ``serve`` and ``worker``."""
     times: Times = field(default_factory=Times)
     sent: list[MessageKey] = field(default_factory=list)
 
     def get(self, path: str) -> Any:
-        """A resource, or None while there is none."""
+        """Return the resource, or None on 404."""
         response = self.session.get(path)
         if response.status_code == 404:
             return None
         return _parse_response(response)
 
     def post(self, path: str, body: dict[str, Any]) -> Any:
-        """The answer to a post."""
+        """Post the body and return the parsed response."""
         return _parse_response(self.session.post(path, json=body))
 
     def sign(self, drafted: dict[str, Any]) -> None:
-        """Two members of the council sign a drafted order."""
+        """Sign a drafted governance action with two council keys and submit it."""
         file = (
             GovernanceActionFile.model_validate(drafted["file"])
             .signed(COUNCIL_KEYS[0])
@@ -127,22 +126,22 @@ class Consortium:
         self.post("/v1/governance-actions", file.model_dump(mode="json"))
 
     def put(self, data: bytes) -> str:
-        """Store an artifact; its digest."""
+        """Upload an artifact and return its digest."""
         digest = sha256_digest(data)
         _parse_response(self.session.put(f"/v1/artifacts/{digest}", content=data))
         return digest
 
     def until(self, poll: Callable[[], Any]) -> Any:
-        """What ``look`` finds, before a deadline."""
+        """Call ``poll`` until it returns a truthy value, and return that value."""
         deadline_s = time.monotonic() + DEADLINE_S
         while not (found := poll()):
             if time.monotonic() >= deadline_s:
-                raise RuntimeError("the benchmark's round does not move")
+                raise RuntimeError("timed out waiting for the benchmark's round")
             time.sleep(POLL_S)
         return found
 
     def wait_for_phase(self, task: int, number: int, *phases: str) -> Any:
-        """A round of a task once it is in one of the phases."""
+        """Wait until the round is in one of the phases, and return it."""
 
         def poll() -> Any:
             state = self.get(f"/v1/tasks/{task}/rounds/{number}")
@@ -158,7 +157,7 @@ class Consortium:
         nodes: Sequence[str],
         message: Callable[[Network], dict[str, Any]],
     ) -> None:
-        """Post a message of each node in a round, some at a time."""
+        """Post one message per node, concurrently."""
         task, number = state["task"], state["round"]
 
         def one(node: str) -> None:
@@ -170,12 +169,12 @@ class Consortium:
 
 
 def run() -> list[Row]:
-    """The rows of ``chain``."""
+    """Return the rows of ``chain``."""
     return measure(NODES, TASKS, ROUNDS)
 
 
 def measure(nodes: int, tasks: int, rounds: int) -> list[Row]:
-    """The rows for so many nodes, tasks at a time, and rounds of all tasks together."""
+    """Return the rows for the given numbers of nodes, concurrent tasks and total rounds."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="collegium-bench-")))
         numbers = range(1, tasks + 1)
@@ -196,7 +195,7 @@ def measure(nodes: int, tasks: int, rounds: int) -> list[Row]:
     how = (
         f"{len(consortium.sent)} messages of {nodes} nodes in {rounds} rounds of {tasks} tasks "
         f"in {elapsed_s:.0f} s, "
-        f"{transactions} transactions; of all tasks: {consortium.times}"
+        f"{transactions} transactions; summed over tasks: {consortium.times}"
     )
     found = f"{lost} lost, {doubled} doubled of {len(consortium.sent)}, counted in the chain's events"
     return [
@@ -206,7 +205,7 @@ def measure(nodes: int, tasks: int, rounds: int) -> list[Row]:
 
 
 def set_up(stack: ExitStack, folder: Path, nodes: int, **settings: str) -> Consortium:
-    """Everything up to admitted nodes; not measured."""
+    """Start the chain and the hub and admit the nodes. This is not timed."""
     arguments = ("--mixed-mining", "--block-time", str(BLOCK_S))
     anvil = stack.enter_context(running_anvil(folder / "anvil.log", *arguments))
     key = _write_key(folder / "relayer", anvil)
@@ -236,7 +235,7 @@ def set_up(stack: ExitStack, folder: Path, nodes: int, **settings: str) -> Conso
     limits = httpx.Limits(max_connections=CLIENTS, max_keepalive_connections=CLIENTS)
     session = httpx.Client(base_url=f"http://127.0.0.1:{port}", headers=headers, timeout=120, limits=limits)
     stack.enter_context(session)
-    # So far apart that no two propose the same, in whatever round.
+    # The values are far enough apart that no two networks ever propose the same adapter.
     networks = [Network(f"network {number}", 1000.0 * number) for number in range(1, nodes + 1)]
     consortium = Consortium(
         anvil=anvil,
@@ -262,7 +261,7 @@ def _admit_nodes(consortium: Consortium, networks: Sequence[Network]) -> None:
 def submit_task(
     consortium: Consortium, task: int, spec: TaskSpec, *, rounds: int, proposers: int, voters: int
 ) -> None:
-    """A task that all nodes approve, whose first parent is stored; not measured."""
+    """Create a task and have all nodes approve it. Its initial adapter must already be stored."""
     consortium.put(spec.canonical_bytes())
     drawn = len(consortium.networks)
     terms = build_terms(
@@ -288,13 +287,13 @@ def submit_task(
 
 
 def _play_all(consortium: Consortium, task: int, rounds: int) -> None:
-    """A task's rounds, one after the other."""
+    """Play all rounds of a task in sequence."""
     for number in range(1, rounds + 1):
         _play(consortium, task, number)
 
 
 def _play(consortium: Consortium, task: int, number: int) -> None:
-    """A round in which every drawn node does what it should."""
+    """Play one round in which every drawn node behaves honestly."""
     domain = consortium.deployment.rounds_domain
     state = consortium.wait_for_phase(task, number, "training")
     with consortium.times.timed("uploading adapters"):
@@ -326,7 +325,7 @@ def _play(consortium: Consortium, task: int, number: int) -> None:
 
 
 def _compare_with_chain(consortium: Consortium) -> tuple[int, int, int]:
-    """Messages that the chain lacks, that it has more than once; and how many transactions there were."""
+    """Return the numbers of lost messages, doubled messages and transactions."""
     reader = open_reader(consortium.anvil.rpc_url, consortium.deployment)
     on_chain: Counter[MessageKey] = Counter()
     transactions = set()

@@ -1,6 +1,6 @@
-"""How well the demo learns: its task and its data, dealt by five seeds.
+"""Measures the accuracy of the demo's task on five random partitions of its data.
 
-Every proposal counts as accepted, as in a demo without a poisoner. The seed draws the proposers.
+Every proposal counts as accepted, as in a demo without a poisoner. The seed also selects the proposers.
 """
 
 import random
@@ -30,11 +30,11 @@ SEEDS = range(1, 6)
 
 
 def run() -> list[Row]:
-    """``demo.accuracy``."""
+    """Return the row ``demo.accuracy``."""
     model = model_cache.model_path(model_cache.add(parse_source(DEMO_MODEL), MODEL_CACHE), MODEL_CACHE)
     with tempfile.TemporaryDirectory() as name, process_pool() as pool, ThreadPoolExecutor(2) as seeds:
         folder = Path(name)
-        # Not in the threads: while the library makes its list of codes, it gives others a part of it.
+        # Build sequentially: the ICD-10 library's lazy initialisation of its code list is not thread-safe.
         for seed in SEEDS:
             icd10.build(seed, folder / str(seed), NETWORK_NAMES, len(HOSPITALS))
         spec = pool.submit(init_adapter, DEMO.draft, MODEL_CACHE, folder).result()

@@ -1,10 +1,11 @@
-"""What the protocol's transactions cost, measured as real transactions on Anvil.
+"""Measures the gas cost of the protocol with real transactions on Anvil.
 
-Eight nodes, four proposers, eight voters, four scores in a reveal, the task's first round (every slot is
-written for the first time), one message in a transaction, ECDSA signatures, relayed by an account that is
-not the signer. The figures are ``gasUsed`` of the receipts: the 21,000 of a transaction and its calldata are
-in them. A message's figure is the dearest of its kind in the round; the round's figure is the sum of every
-transaction from the request to the close. With money, the booking and eight claims are in it too.
+The scenario is a task's first round, so every storage slot is written for the first time. It has eight nodes,
+four proposers and eight voters. Each transaction carries one ECDSA-signed message and is sent by a relayer.
+
+Values are the receipts' ``gasUsed``, including the 21,000 base cost and calldata. A message's value is the
+maximum of its kind in the round. A round's value is the sum of all transactions from request to close; with a
+treasury, it also includes the booking and eight claims.
 """
 
 import json
@@ -41,7 +42,7 @@ TARGETS = {
 NODES = 8
 PROPOSERS = 4
 TOKEN = 10**18
-# Accounts that Anvil holds the keys of. No order is measured, so one of them stands in for the council.
+# Anvil's unlocked accounts. No governance action is measured, so a plain account acts as the council.
 DEPLOYER, COUNCIL, RELAYER = range(3)
 RECEIPT_TIMEOUT_S = 30.0
 DAY_S = 86_400
@@ -52,7 +53,7 @@ TASK = 1
 
 
 class Chain:
-    """Contracts on a fresh Anvil, called by unlocked accounts; keeps what each labelled transaction cost."""
+    """Contracts on a fresh Anvil, called from unlocked accounts. Records the gas of labelled transactions."""
 
     def __init__(self, anvil: Anvil) -> None:
         self.anvil = anvil
@@ -62,7 +63,7 @@ class Chain:
         self.costs: dict[str, list[int]] = defaultdict(list)
 
     def deploy(self, name: str, *arguments: object) -> str:
-        """Create a contract from its committed artifact; a library that it links to is there already."""
+        """Deploy a contract from its committed artifact. Linked libraries must already be deployed."""
         artifact = json.loads((EVM / "artifacts" / f"{name}.json").read_text())
         code = artifact["bytecode"]
         for library, offsets_bytes in artifact["linkReferences"].items():
@@ -78,27 +79,27 @@ class Chain:
         return self.addresses[name]
 
     def send(self, sender: int, contract: str, function: str, *arguments: object, label: str = "") -> None:
-        """One transaction that must succeed."""
+        """Send a transaction; raise if it reverts."""
         receipt = self._transact(sender, self.addresses[contract], self._data(contract, function, arguments))
         if label:
             self.costs[label].append(int(receipt["gasUsed"], 16))
 
     def read(self, contract: str, function: str, *arguments: object) -> Any:
-        """Call a view; one value comes as such, more as a tuple."""
+        """Call a view and return its value, or a tuple if there are several."""
         call = {"to": self.addresses[contract], "data": self._data(contract, function, arguments)}
         types = get_abi_output_types(self.abis[contract][function])
         values = decode(types, bytes.fromhex(self.anvil.rpc("eth_call", call, "latest")[2:]))
         return values[0] if len(values) == 1 else values
 
     def round(self) -> dict[str, Any]:
-        """The task's first round as the lens shows it, by field."""
+        """Return the fields of the task's first round, read from the Lens contract."""
         names = [field["name"] for field in self.abis["Lens"]["roundOf"]["outputs"][0]["components"]]
         return dict(zip(names, self.read("Lens", "roundOf", TASK, 1), strict=True))
 
     def sign_and_relay(
         self, contract: str, function: str, key: str, *fields: object, label: str = ""
     ) -> None:
-        """Sign the function's message with a key, and relay it."""
+        """Sign the function's message with the key, and send it from the relayer."""
         struct = self.abis[contract][function]["inputs"][0]
         signed = Account.unsafe_sign_hash(self._digest(contract, struct, fields), key)
         self.send(RELAYER, contract, function, fields, bytes(signed.signature), label=label)
@@ -142,7 +143,7 @@ class Chain:
 
 
 def run() -> list[Row]:
-    """The rows of ``make bench``."""
+    """Return the rows of ``gas``."""
     how = "gasUsed of transactions on Anvil, 21,000 and calldata included"
     return [
         Row.at_most(f"gas.{name}", value, "gas", TARGETS[name], f"{how}: {what}")
@@ -151,10 +152,10 @@ def run() -> list[Row]:
 
 
 def _gas_costs() -> dict[str, tuple[int, str]]:
-    """Each figure, and what it is made of."""
+    """Return each row's gas and a description of what it includes."""
     rounds = {"round8": _measure(has_money=False), "round8_money": _measure(has_money=True)}
     results = {
-        name: (max(rounds["round8"][name]), "the dearest of its kind in the round")
+        name: (max(rounds["round8"][name]), "the most expensive of its kind in the round")
         for name in ("proposal", "commit", "reveal4", "attestation")
     }
     for name, costs in rounds.items():
@@ -164,7 +165,7 @@ def _gas_costs() -> dict[str, tuple[int, str]]:
 
 
 def _measure(*, has_money: bool) -> Mapping[str, list[int]]:
-    """Gas of every transaction of one whole round, by kind."""
+    """Return the gas of every transaction in one round, by label."""
     with tempfile.TemporaryDirectory() as folder, running_anvil(Path(folder) / "anvil.log") as anvil:
         chain = Chain(anvil)
         _deploy(chain)
@@ -189,7 +190,7 @@ def _deploy(chain: Chain) -> None:
 
 
 def _admit(chain: Chain, gate: str) -> dict[str, str]:
-    """Nodes that approve a task of three rounds; the signing key of each, by node."""
+    """Admit the nodes and have them approve a task of three rounds; return their signing keys."""
     keys: dict[str, str] = {}
     for number in range(1, NODES + 1):
         signer = Account.from_key(number.to_bytes(32, "big"))
@@ -239,7 +240,7 @@ def _round(chain: Chain, keys: Mapping[str, str]) -> None:
     context = _advance(chain, "to_committing")
     reveals = {}
     for voter, node in enumerate(voters):
-        # All add something, so that all eight have something to claim.
+        # All scores are positive, so that all eight groups have something to claim.
         scores = [250_000 + 1000 * voter - 70_000 * proposal for proposal in range(PROPOSERS)]
         salt = keccak(text=f"salt of {node}")
         reveals[node] = (node, TASK, 1, context, scores, salt)
@@ -266,14 +267,14 @@ def _round(chain: Chain, keys: Mapping[str, str]) -> None:
 
 
 def _advance(chain: Chain, label: str) -> bytes:
-    """End the phase; the context of the next."""
+    """Advance to the next phase and return its context."""
     chain.send(RELAYER, "Rounds", "advance", TASK, label=label)
     context: bytes = chain.round()["context"]
     return context
 
 
 def write_snapshot() -> None:
-    """Note the figures in contracts/evm/gas.json, which a Forge test holds the contracts to."""
+    """Write the values to contracts/evm/gas.json, which a Forge test checks the contracts against."""
     results = {name: value for name, (value, _) in _gas_costs().items()}
     SNAPSHOT.write_text(f"{json.dumps(results, indent=2)}\n")
 

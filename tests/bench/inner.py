@@ -1,8 +1,7 @@
-"""An inner round in a running deployment: what it costs beside the training, and what a dead site costs.
+"""Measures inner rounds in a real deployment: overhead, the cost of a failed site, and server memory.
 
-Three federations are provisioned and started one after the other, as ``collegium local`` does it: real server
-and site processes over TLS on this machine. Every round is asked for as a node does, with
-``python -m tier_local train``.
+Three federations are provisioned and started in turn, with real server and site processes over TLS on this
+machine. Each round is started as a node starts it, with ``python -m tier_local train``.
 """
 
 import json
@@ -48,7 +47,7 @@ _ADAPTER_BYTES = 2 * _adapters.PAIRS * _adapters.RANK * _adapters.WIDTH * 4
 
 
 def run() -> list[Row]:
-    """The rows of ``inner``."""
+    """Return the rows of ``inner``."""
     rows: list[Row] = []
     for measure in (_overhead, _frozen_site, _server_memory):
         with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder:
@@ -60,11 +59,11 @@ def run() -> list[Row]:
 
 
 def _overhead(folder: Path) -> list[Row]:
-    """Rounds of the demo's task at two hospitals of one network, and the same steps in one process."""
+    """Compare rounds of the demo's task at two hospitals with the same steps in a single process."""
     world = _demo_world(folder)
     baselines = [_run_baseline(world) for _ in range(ROUNDS)]
     with _running(world, ("hospital-1", "hospital-2")) as federation:
-        # The first round leaves what later ones find: compiled files, the server's page cache.
+        # The first round warms up bytecode and the page cache.
         rounds = [_watched_round(federation, f"overhead-{number}") for number in range(ROUNDS + 1)][1:]
     steps_s = min(sum(each.steps_s) for each in baselines)
     training = world.spec.training
@@ -73,11 +72,11 @@ def _overhead(folder: Path) -> list[Row]:
     parts = ", ".join(f"{name} {seconds:.2f}" for name, seconds in fastest.parts_s.items())
     summary = ", ".join(f"{each.wall_s:.1f}" for each in rounds)
     how = (
-        f"least of {ROUNDS} rounds of the demo's task (SmolLM2-135M, {training.steps} steps of "
-        f"{training.batch_size} records) at two deployed sites of one thread each, {fastest.wall_s:.1f} s, "
-        f"less the lesser of both sites' steps in one process with two threads, {steps_s:.1f} s (least of "
-        f"{ROUNDS}), and of the steps of that round's slowest "
-        f"site, {fastest.steps_s:.1f} s; all rounds {summary} s; of the least, in s: {parts}"
+        f"best of {ROUNDS} rounds of the demo's task (SmolLM2-135M, {training.steps} steps of "
+        f"{training.batch_size} records) at two single-threaded sites, {fastest.wall_s:.1f} s, "
+        f"minus the pure training time, which is the lower of {steps_s:.1f} s (both sites' steps in one "
+        f"process with two threads, best of {ROUNDS}) and {fastest.steps_s:.1f} s (that round's slowest "
+        f"site); all rounds: {summary} s; stages of the best round, in s: {parts}"
     )
     return [
         Row.at_most(
@@ -88,19 +87,19 @@ def _overhead(folder: Path) -> list[Row]:
             model_s,
             "s",
             MAX_MODEL_LOAD_S,
-            f"SmolLM2-135M from the cache, with tokenizer and adapter, ready to train, least of {ROUNDS} new "
-            f"processes; the imports before it {min(each.imports_s for each in baselines):.1f} s",
+            f"SmolLM2-135M from the cache, with tokenizer and adapter, ready to train, best of {ROUNDS} new "
+            f"processes; preceding imports {min(each.imports_s for each in baselines):.1f} s",
         ),
     ]
 
 
 def _demo_world(folder: Path) -> LocalWorld:
-    """The demo's first network: its task, its model, its hospitals' records."""
+    """Set up the task, the model and the hospitals' records of the demo's first network."""
     MODEL_CACHE.mkdir(parents=True, exist_ok=True)
     world = LocalWorld(folder)
     world.model_cache.symlink_to(MODEL_CACHE.resolve())
-    icd10.build(1, folder / "dealt", _NETWORKS, hospitals_per_network=2)
-    shutil.copytree(folder / "dealt" / _NETWORKS[0], folder / "data")
+    icd10.build(1, folder / "partitions", _NETWORKS, hospitals_per_network=2)
+    shutil.copytree(folder / "partitions" / _NETWORKS[0], folder / "data")
     model_cache.add(parse_source(DEMO_MODEL), MODEL_CACHE)
     task = Path(icd10.__file__).with_name("icd10_task.json")
     done = run_command(
@@ -113,7 +112,7 @@ def _demo_world(folder: Path) -> LocalWorld:
 
 @dataclass(frozen=True)
 class _Baseline:
-    """What one process without a federation needs."""
+    """Durations in a single process without a federation."""
 
     imports_s: float
     model_s: float
@@ -136,11 +135,11 @@ def _run_baseline(world: LocalWorld) -> _Baseline:
 
 @dataclass(frozen=True)
 class _Round:
-    """One watched round."""
+    """Timings of one round."""
 
     wall_s: float
     steps_s: float
-    """All steps of the site that was slowest."""
+    """Duration of all steps at the slowest site."""
     parts_s: dict[str, float]
 
 
@@ -150,15 +149,15 @@ def _watched_round(federation: Federation, purpose: str) -> _Round:
         _require(command.wait() == 0, command)
         watch.ended()
     steps = federation.world.spec.training.steps
-    # Seen from outside are all but the first.
+    # The first step cannot be timed from outside, so extrapolate from the others.
     return _Round(watch.wall_s, watch.steps_s * steps / (steps - 1), watch.parts_s())
 
 
-# --- a site that is frozen, or gone ------------------------------------------------------------------
+# --- frozen and killed sites -------------------------------------------------------------------------
 
 
 def _frozen_site(folder: Path) -> list[Row]:
-    """Rounds in which one of four sites is frozen at work, frozen before, killed; then all are back."""
+    """Run rounds in which one of four sites is frozen mid-job, frozen beforehand, or killed mid-job."""
     world = make_world(folder)
     _write_site_data(world, FAILURE_SITES)
     sites = tuple(f"hospital-{number}" for number in range(1, FAILURE_SITES + 1))
@@ -166,7 +165,7 @@ def _frozen_site(folder: Path) -> list[Row]:
     over_s: dict[str, float] = {}
     with _running(world, sites) as federation:
         network = federation.network_file(
-            "patient.json", min_sites=FAILURE_SITES - 1, reply_timeout_seconds=REPLY_TIMEOUT_S
+            "with-timeout.json", min_sites=FAILURE_SITES - 1, reply_timeout_seconds=REPLY_TIMEOUT_S
         )
 
         def measure(what: str, site: str, act: Callable[[], object] | None) -> None:
@@ -181,10 +180,10 @@ def _frozen_site(folder: Path) -> list[Row]:
             over_s[what] = time.monotonic() - start_s - REPLY_TIMEOUT_S
             _require(_left_out(federation, what) == {site: "no reply"}, f"{site} is the one left out")
 
-        measure("frozen at work", frozen, lambda: federation.freeze(frozen))
+        measure("frozen mid-job", frozen, lambda: federation.freeze(frozen))
         measure("frozen before", frozen, None)
         federation.freeze(frozen, signal.SIGCONT)
-        measure("machine gone at work", killed, lambda: federation.freeze(killed, signal.SIGKILL))
+        measure("killed mid-job", killed, lambda: federation.freeze(killed, signal.SIGKILL))
         federation.processes.pop(killed).wait()
         federation.start(killed)
         _wait_for(lambda: federation.connection_count(killed) > 1, f"{killed} is back")
@@ -192,9 +191,9 @@ def _frozen_site(folder: Path) -> list[Row]:
         _require(again.wait() == 0, again)
     summary = ", ".join(f"{what} {seconds:+.1f} s" for what, seconds in over_s.items())
     how = (
-        f"one of {FAILURE_SITES} deployed sites; {FAILURE_SITES - 1} must answer within {REPLY_TIMEOUT_S:.0f} s of "
-        f"the asking; end of the node's command less that time: {summary}; its report names the site; once the "
-        "site is back, a round has all"
+        f"one of {FAILURE_SITES} sites fails and {FAILURE_SITES - 1} must reply within "
+        f"{REPLY_TIMEOUT_S:.0f} s; duration of the node's command minus that timeout: {summary}; "
+        "the report names the failed site, which takes part again after it recovers"
     )
     return [
         Row.at_most("inner.frozen_site_over_deadline_s", max(over_s.values()), "s", MAX_OVER_DEADLINE_S, how)
@@ -211,14 +210,14 @@ def _left_out(federation: Federation, what: str) -> dict[str, str]:
 
 
 def _server_memory(folder: Path) -> list[Row]:
-    """The server's peak while it aggregates 16 large adapters, above that with tiny ones."""
+    """Measure the server's peak memory with 16 large adapters, above its peak with tiny ones."""
     world = make_world(folder)
     _write_site_data(world, MEMORY_SITES)
     sites = tuple(f"hospital-{number}" for number in range(1, MEMORY_SITES + 1))
     with _running(world, sites, prepared=True) as federation:
         peaks: dict[str, MemoryWatch] = {}
         tiny = {"layer.lora_A.weight": _adapters.adapter(0)["layer_00.lora_A.weight"][:, :16].copy()}
-        # The first round is for what the server loads once and keeps.
+        # The first round warms up whatever the server loads once.
         for name, adapter in (("first", tiny), ("tiny", tiny), ("large", _adapters.adapter(0))):
             _set_adapter(world, adapter)
             with MemoryWatch(federation) as peaks[name]:
@@ -228,18 +227,18 @@ def _server_memory(folder: Path) -> list[Row]:
     adapters = (large.peak_while_aggregating_bytes - low.peak_while_aggregating_bytes) / _ADAPTER_BYTES
     at_any_time = (large.peak_bytes - low.peak_bytes) / _ADAPTER_BYTES
     how = (
-        "peak of the resident memory of all the server's processes from the asking of the sites to the end "
-        f"of the fold ({large.peak_while_aggregating_bytes / 1e6:.0f} MB), less that with adapters of 1 kB "
+        "peak resident memory of all server processes from sending the task to the end "
+        f"of aggregation ({large.peak_while_aggregating_bytes / 1e6:.0f} MB), minus that with adapters of 1 kB "
         f"({low.peak_while_aggregating_bytes / 1e6:.0f} MB), in adapters of {_ADAPTER_BYTES / 1e6:.1f} MB; "
-        f"over the whole round, with the job's submission and its result packed up, {at_any_time:.1f}; "
-        f"{MEMORY_SITES} deployed sites over TLS answer at the same moment with prepared adapters, without a "
-        "model; these go the real way through NVFlare, controller and disk"
+        f"over the whole round, including job submission and result packaging, {at_any_time:.1f}; "
+        f"{MEMORY_SITES} sites reply simultaneously over TLS with random adapters and no "
+        "model; the adapters take the real path through NVFlare, the controller and the disk"
     )
     return [Row.at_most("inner.server_memory_adapters", adapters, "", MAX_ADAPTERS, how)]
 
 
 def _set_adapter(world: LocalWorld, adapter: dict[str, FloatArray]) -> None:
-    """Make it the task's first."""
+    """Make the adapter the task's initial adapter."""
     manifest = Manifest.from_tensors(adapter)
     data = manifest.encode(adapter)
     world.initial_adapter_file.write_bytes(data)
@@ -248,12 +247,12 @@ def _set_adapter(world: LocalWorld, adapter: dict[str, FloatArray]) -> None:
     world.spec_file.write_text(json.dumps(fields))
 
 
-# --- what they share ---------------------------------------------------------------------------------
+# --- helpers -----------------------------------------------------------------------------------------
 
 
 @contextmanager
 def _running(world: LocalWorld, sites: tuple[str, ...], *, prepared: bool = False) -> Iterator[Federation]:
-    """The federation of these sites, all of them in; ``prepared`` ones answer without a model."""
+    """Run a federation and wait for all sites to connect; ``prepared`` sites reply without a model."""
     federation = provision(world, sites)
     if prepared:
         for site in sites:
@@ -276,7 +275,7 @@ def _running(world: LocalWorld, sites: tuple[str, ...], *, prepared: bool = Fals
 
 
 def _write_site_data(world: LocalWorld, sites: int) -> None:
-    """Records for more hospitals than the two that there are."""
+    """Write records for the hospitals beyond the first two."""
     draw = random.Random(6)
     for number in range(3, sites + 1):
         write_records(world.hospital(number) / "train.jsonl", 24, draw)
@@ -284,7 +283,7 @@ def _write_site_data(world: LocalWorld, sites: int) -> None:
 
 
 def _start_round(federation: Federation, purpose: str, network_file: Path) -> "subprocess.Popen[str]":
-    """Ask for a training round, as a node does."""
+    """Start a training round as a node does."""
     arguments = federation.world.job("train", _out(federation, purpose), "--purpose", purpose)
     arguments[arguments.index("--network") + 1] = str(network_file)
     return start(arguments)
@@ -302,7 +301,7 @@ def _wait_for(condition: Callable[[], object], what: str) -> None:
 
 
 def _require(condition: bool, what: "str | subprocess.Popen[str]") -> None:
-    """A benchmark whose case is broken measures nothing."""
+    """Raise unless the condition holds, because a broken scenario gives meaningless results."""
     if not condition:
         raise RuntimeError(
             what if isinstance(what, str) else (what.stderr and what.stderr.read()) or "it failed"

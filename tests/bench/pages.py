@@ -1,6 +1,6 @@
-"""Every page of the dashboard, for 40 networks, 200 rounds and 100,000 rows of the audit log; on SQLite.
+"""Measures every dashboard page on SQLite with 40 networks, 200 rounds and 100,000 audit rows.
 
-A round has 4 proposers and 8 voters. The time is that of a request within this process, the median of some.
+Each round has 4 proposers and 8 voters. A page's time is the median of several in-process requests.
 """
 
 import statistics
@@ -42,13 +42,13 @@ MAX_STATEMENTS, MAX_MS = 15, 100
 AT_SCALE = (
     ShowcasePage("newest model", f"/models/{digest(f'aggregate {ROUNDS}')}"),
     ShowcasePage("newest round", f"/tasks/1/rounds/{ROUNDS}"),
-    ShowcasePage("a word that no row has", "/audit?text=nowhere", "auditor"),
-    ShowcasePage("a day that no row has", "/audit?until=2001-01-01", "auditor"),
+    ShowcasePage("audit search without matches", "/audit?text=nowhere", "auditor"),
+    ShowcasePage("audit date without matches", "/audit?until=2001-01-01", "auditor"),
 )
 
 
 def run() -> list[Row]:
-    """The rows of ``pages``."""
+    """Return the rows of ``pages``."""
     with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder:
         scenario = Scenario(Path(folder))
         app = create_test_app(scenario)
@@ -75,7 +75,7 @@ def run() -> list[Row]:
             counts[busiest],
             "",
             MAX_STATEMENTS,
-            f"most of {len(counts)} pages: {busiest}",
+            f"maximum over {len(counts)} pages: {busiest}",
         ),
         Row.at_most("pages.server_ms", max(times_ms.values()), "ms", MAX_MS, f"the slowest: {slowest}"),
     ]
@@ -115,7 +115,7 @@ def _grow(scenario: Scenario, services: Services) -> None:
 
 
 def _add_rounds(chain: ProjectionRepository, nodes: list[str]) -> None:
-    """Like the first, among others each time; the last is followed by an open one."""
+    """Add copies of the first round with rotating participants, followed by an open round."""
     first, opened, task = chain.round(TASK, 1), chain.round(TASK, 4), chain.task(TASK)
     assert first is not None and opened is not None and task is not None  # noqa: PT018
     block = {"changed_block": opened.changed_block + 1_000}

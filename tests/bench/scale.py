@@ -1,12 +1,11 @@
-"""One round of 4 proposers and 8 voters with adapters of 336 MB: the hub's memory, and what goes through it.
+"""Measures the hub's memory and traffic in a round of 4 proposers and 8 voters with 336 MB adapters.
 
-``collegium serve`` and ``worker``, Anvil, the SuperLink with its coordinator and eight nodes run as operators
-run them. The adapter is LoRA of rank 32 on all linear layers of Mistral 7B, in float32. Nothing is trained:
-each network's inner tier is ``_scale_network``. It needs some 30 GB of disk.
+``collegium serve``, the worker, Anvil, the SuperLink with its coordinator, and eight nodes all run as real
+processes. The adapter is float32 LoRA of rank 32 on all linear layers of Mistral 7B. Nothing is trained: each
+network's inner tier is ``_scale_network``. The benchmark needs about 30 GB of disk.
 
-Memory is the kernel's peak of resident pages (VmHWM), mapped files included. Bytes are counted between each
-node and the hub's two ports, by a forwarder that knows nothing of HTTP. A coordinator is a fork: idle is the
-process that it is forked from.
+Memory is peak resident memory (VmHWM), including mapped files. The coordinator is forked, so its idle memory
+is that of its parent process. Traffic is counted by a TCP proxy between each node and the hub's two ports.
 """
 
 import math
@@ -60,7 +59,7 @@ _MB = 1e6
 
 @dataclass
 class CountingProxy:
-    """A port that leads to another, and counts."""
+    """A TCP proxy's URL and its byte counters."""
 
     url: str
     in_bytes: int = 0
@@ -68,7 +67,7 @@ class CountingProxy:
 
 
 def run() -> list[Row]:
-    """The rows of ``scale``."""
+    """Return the rows of ``scale``."""
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="collegium-bench-")))
         (folder / "flower").mkdir()
@@ -113,23 +112,23 @@ def run() -> list[Row]:
             sum(above_mb.values()),
             "MB",
             MAX_MEMORY_MB,
-            "peaks above idle, added: " + ", ".join(f"{name} {mb:.0f}" for name, mb in above_mb.items()),
+            "sum of peaks above idle: " + ", ".join(f"{name} {mb:.0f}" for name, mb in above_mb.items()),
         ),
         Row.at_most(
             "scale.superlink_memory_mb",
             link_bytes / _MB,
             "MB",
             MAX_MEMORY_MB,
-            f"its peak; idle {idle_link_bytes / _MB:.0f}; through it {_traffic(*to_link.values())}",
+            f"peak; idle {idle_link_bytes / _MB:.0f}; traffic {_traffic(*to_link.values())}",
         ),
         Row.at_most(
             "scale.bytes_through_hub",
             round(max(copies), 2),
             "",
             1,
-            f"copies in, and out of each adapter that it needs, of the network with the most, to two places; "
+            "transfers per adapter that a network uploads or needs, for the worst network; "
             f"an adapter has {adapter_bytes / _MB:.0f} MB; all networks {_traffic(*to_api.values())}; "
-            f"the coordinator, on the hub's machine, {_traffic(coordinator_proxy)}; the round took {elapsed_s:.0f} s",
+            f"coordinator (local) {_traffic(coordinator_proxy)}; the round took {elapsed_s:.0f} s",
         ),
     ]
 
@@ -143,7 +142,7 @@ def _traffic(*proxies: CountingProxy) -> str:
 
 
 def _watch(hub: Consortium, rig: FlowerRig) -> tuple[int, list[str]]:
-    """The coordinator's peak and the proposers, when the round is final with all that it could have."""
+    """Wait until the round is final and complete; return the coordinator's peak memory and the proposers."""
     peak_bytes, deadline_s = 0, time.monotonic() + DEADLINE_S
     while (state := hub.get("/v1/tasks/1/rounds/1")) is None or state["phase"] not in (
         "final",
@@ -154,13 +153,13 @@ def _watch(hub: Consortium, rig: FlowerRig) -> tuple[int, list[str]]:
             with suppress(OSError, RuntimeError):
                 peak_bytes = max(peak_bytes, peak_resident_bytes(pid))
         if time.monotonic() > deadline_s:
-            raise RuntimeError(f"the round does not end:\n{rig.log_of(SUPERLINK)[-4000:]}")
+            raise RuntimeError(f"the round did not finish in time:\n{rig.log_of(SUPERLINK)[-4000:]}")
         time.sleep(0.5)
     accepted = sum(proposal["standing"] == "accepted" for proposal in state["proposals"])
     revealed = sum(vote["revealed"] for vote in state["votes"])
     is_stored = hub.session.head(f"/v1/artifacts/{state['aggregate_digest']}").is_success
     if (state["phase"], accepted, revealed, is_stored) != ("final", PROPOSERS, VOTERS, True):
-        raise RuntimeError(f"the round is not whole: {state}")
+        raise RuntimeError(f"the round is incomplete: {state}")
     return peak_bytes, state["proposers"]
 
 

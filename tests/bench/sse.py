@@ -1,9 +1,8 @@
-"""1,000 listeners to the stream while a round runs: does every one get every event, in order?
+"""Checks that 1,000 event stream listeners each receive every event, in order.
 
-``collegium serve`` on SQLite answers; another connection writes what a round of eight nodes announces, over
-and over. Each listener holds a connection of its own, loses it at a time of its own (in the middle of an
-event at times), and resumes by Last-Event-ID. Counted are events that a listener lacks, has twice, or has
-out of order.
+``collegium serve`` runs on SQLite while another connection repeatedly writes the events of an eight-node
+round. Each listener drops its connection at random points, sometimes mid-event, and resumes with
+Last-Event-ID. The result counts missing, duplicated and reordered events.
 """
 
 import asyncio
@@ -25,33 +24,33 @@ EVENTS = 300
 EVENTS_PER_S = 15
 MAX_CONCURRENT_CONNECTS = 50
 TIMEOUT_S = 400.0
-# What a round of eight nodes announces.
+# Event types of a round of eight nodes.
 ROUND = (
     *("round.requested", "round.drawn"),
-    *("proposal.received",) * 4,
-    "round.committing",
-    *("vote.committed",) * 8,
-    "round.revealing",
-    *("vote.revealed",) * 8,
-    "round.attesting",
-    *("attestation.received",) * 8,
-    "round.final",
+    *("round.proposed",) * 4,
+    "round.phase",
+    *("round.committed",) * 8,
+    "round.phase",
+    *("round.revealed",) * 8,
+    "round.phase",
+    *("round.attested",) * 8,
+    "round.closed",
 )
 
 
 @dataclass
 class Listener:
-    """A program that follows the stream from its beginning."""
+    """A client that follows the stream from its beginning."""
 
     disconnect_after: list[int]
-    """After how many events its connection breaks."""
+    """Event counts after which the connection is dropped."""
     received: list[int] = field(default_factory=list)
     connections: int = 0
     ended_s: float = 0.0
 
 
 def run() -> list[Row]:
-    """The rows of ``sse``."""
+    """Return the rows of ``sse``."""
     with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder, served_hub(Path(folder)) as hub:
         database = connect_database(hub.database_url)
         try:
@@ -108,13 +107,13 @@ async def _listen(hub: ServedHub, listener: Listener, semaphore: asyncio.Semapho
         while len(listener.received) < until:
             line = await reader.readline()
             if not line:
-                raise RuntimeError("the stream ended by itself")
+                raise RuntimeError("the server closed the stream")
             if line.startswith(b"id: "):
                 number = int(line[4:])
             elif line.startswith(b"event: "):
-                # A stream's first line has a number, and no event.
+                # Count on ``event:`` lines, because the stream starts with an ID that has no event.
                 listener.received.append(number)
-        # Cut at once: the rest of the event, and whatever follows it, is lost on the way.
+        # Abort, so that the rest of the event and anything after it is lost.
         writer.transport.abort()
     listener.ended_s = time.monotonic()
 

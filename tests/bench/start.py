@@ -1,7 +1,7 @@
-"""From starting ``collegium serve`` to its first answer, where torch and flwr cannot be imported.
+"""Measures the time from starting ``collegium serve`` until /readyz succeeds, without torch and flwr.
 
-The first start leaves Python's compiled files for the others. Counted is the least of some starts, from
-the creation of the process to the answer of /readyz; beside it stands ``import orchestrator.app`` alone.
+The best of several starts counts, so the first one fills the bytecode cache. The time of ``import
+orchestrator.app`` alone is reported too.
 """
 
 import resource
@@ -21,11 +21,11 @@ BLOCK_IMPORTS = "import sys; sys.modules.update(torch=None, flwr=None); "
 SERVE = BLOCK_IMPORTS + "sys.argv = ['collegium', 'serve']; from collegium.cli.main import main; main()"
 IMPORT = BLOCK_IMPORTS + "import orchestrator.app"
 BYTECODE_CACHE = {"PYTHONDONTWRITEBYTECODE": ""}
-"""As Python is where nobody says otherwise: what is compiled once is kept."""
+"""Restores Python's default of caching bytecode."""
 
 
 def run() -> list[Row]:
-    """The rows of ``start``."""
+    """Return the rows of ``start``."""
     with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder:
         rig = Rig(Path(folder))
         rig.chain.mine()
@@ -34,8 +34,8 @@ def run() -> list[Row]:
         ready_s = min(_start(Path(folder)) for _ in range(STARTS))
         import_s, processor_s = min(_import(Path(folder)) for _ in range(STARTS))
     how = (
-        f"least of {STARTS} starts to /readyz without torch and flwr; "
-        f"the import alone {import_s:.2f} s (processor {processor_s:.2f} s)"
+        f"best of {STARTS} starts to /readyz without torch and flwr; "
+        f"the import alone {import_s:.2f} s (CPU {processor_s:.2f} s)"
     )
     return [Row.at_most("start.ready_s", ready_s, "s", MAX_S, how)]
 
@@ -58,7 +58,7 @@ def _start(folder: Path) -> float:
 
 
 def _import(folder: Path) -> tuple[float, float]:
-    """Wall time, and the processor's: on a machine with other work on it, that tells a disturbance."""
+    """Return the import's wall time and CPU time; a large gap indicates background load."""
     start_s, processor_s = time.perf_counter(), _children_cpu_s()
     with process([sys.executable, "-c", IMPORT], folder, BYTECODE_CACHE) as running:
         if running.wait(60) != 0:

@@ -1,7 +1,7 @@
-"""What training costs, and what it gives.
+"""Measures the cost and the quality of training.
 
-Some rows need medical texts, which are no part of this repository: ``DATA`` names a folder of MedQuAD's nine
-files (``question`` and ``answer``, one institute each).
+Most rows need medical texts that are not in this repository. Set ``DATA`` to a folder with MedQuAD's nine
+``.jsonl.gz`` files, one per institute, with the fields ``question`` and ``answer``.
 """
 
 import os
@@ -15,7 +15,7 @@ MODEL_CACHE = Path("var/models")
 
 
 def run() -> Iterator[Row]:
-    """The rows of ``training``; without ``DATA`` those that need none."""
+    """Yield the rows of ``training``; without ``DATA``, only those that need no data."""
     yield from _refit.rows()
     if data := os.environ.get("DATA"):
         yield from _one_site.rows(Path(data), MODEL_CACHE)

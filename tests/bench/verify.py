@@ -1,8 +1,8 @@
-"""What ``collegium verify`` does with the artifacts of one round, against hashing its proposals once.
+"""Times the artifact checks of ``collegium verify`` for one round against hashing its proposals once.
 
-The round has 16 accepted proposals of 33.5 MB in a folder of artifacts. Checked are: each proposal against
-its digest and the manifest, the aggregate recomputed by the task's rule (the mean), and the stored
-aggregate. Hashing reads the same files with SHA-256 and does nothing else.
+The round has 16 accepted proposals of 33.5 MB in a folder. Verification checks each proposal's digest and
+manifest, recomputes the mean, and checks the stored aggregate. The baseline only computes the SHA-256 of the
+same files.
 """
 
 import hashlib
@@ -27,7 +27,7 @@ TARGET = 3.0
 
 
 def run() -> list[Row]:
-    """The rows of ``verify``."""
+    """Return the rows of ``verify``."""
     with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder:
         return [_measure(Path(folder))]
 
@@ -69,7 +69,7 @@ def _measure(folder: Path) -> Row:
     times = min_times({"verify": verify, "hash": hash_once}, REPETITIONS)
     how = (
         f"checks of {ADAPTERS} proposals and their aggregate {times['verify']}, "
-        f"hashing the proposals once {times['hash']}; wall times, least of {REPETITIONS} interleaved"
+        f"hashing the proposals once {times['hash']}; wall times, best of {REPETITIONS} interleaved"
     )
     return Row.at_most("verify.vs_hash", times["verify"].wall_s / times["hash"].wall_s, "ratio", TARGET, how)
 

@@ -128,9 +128,9 @@ CALLS: dict[str, Callable[[Client], Any]] = {
 def test_typed_client_conforms_to_openapi(operation: str) -> None:
     server = OpenApiServer()
     with Client("http://hub.test", "token", transport=httpx.MockTransport(server.respond)) as api:
-        respond = CALLS[operation](api)
+        result = CALLS[operation](api)
     assert operation in server.operations
-    first = respond[0] if isinstance(respond, list) else respond
+    first = result[0] if isinstance(result, list) else result
     if isinstance(first, ResponseModel):
         assert first.model_dump(mode="json")
     else:

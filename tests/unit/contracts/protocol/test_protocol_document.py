@@ -86,7 +86,8 @@ def listed_signatures() -> list[list[str]]:
                 events.append(f"{contract} event {name}{format_parameters(inputs)}")
             elif entry.get("stateMutability") in ("view", "pure"):
                 views.append(
-                    f"{contract} view {name}{format_parameters(inputs)} returns {format_parameters(entry['outputs'])}"
+                    f"{contract} view {name}{format_parameters(inputs)} "
+                    f"returns {format_parameters(entry['outputs'])}"
                 )
                 types += [f"struct {each}" for each in structs(entry["outputs"])]
             elif name != "createTask":

@@ -280,8 +280,8 @@ def test_setting_the_clock_back_does_not_hold_a_request_longer(sim: Sim) -> None
 
 
 def test_absences_are_reported_although_the_clock_is_set_back() -> None:
-    clock, told = _RewindingClock(), list[NodeAbsence]()
-    hub = SimpleNamespace(report_absences=lambda _task, _round, _phase, notes: told.extend(notes))
+    clock, reported = _RewindingClock(), list[NodeAbsence]()
+    hub = SimpleNamespace(report_absences=lambda _task, _round, _phase, notes: reported.extend(notes))
     view = SimpleNamespace(
         task=TASK, round=ROUND, phase=Phase.TRAINING, waiting_for=["0x" + "1" * 40], deadline_unix_s=2**40
     )
@@ -289,4 +289,4 @@ def test_absences_are_reported_although_the_clock_is_set_back() -> None:
     for _ in range(2):
         absences.report(view, lambda _: False)  # type: ignore[arg-type]
         clock.sleep(REPORT_INTERVAL_S)
-    assert told
+    assert reported

@@ -91,15 +91,15 @@ def test_incomplete_reply_blocks_no_other(store: FakeStore, replies: ReplyFetche
 
 
 def test_reply_fails_if_the_store_dropped_its_chunks(store: FakeStore, replies: ReplyFetcher) -> None:
-    store.lost |= store.announce("letter", make_records("half")).keys()
-    failure = replies.collect(["letter"])["letter"]
+    store.lost |= store.announce("request", make_records("half")).keys()
+    failure = replies.collect(["request"])["request"]
     assert "incomplete" in str(failure)
 
 
 def test_reply_is_not_read_beyond_the_size_limit(store: FakeStore, replies: ReplyFetcher) -> None:
     many = RecordDict({str(number): ConfigRecord({"x": bytes([number]) * 30_000}) for number in range(50)})
-    store.chunks |= store.announce("letter", many)
-    failure = replies.collect(["letter"])["letter"]
+    store.chunks |= store.announce("request", many)
+    failure = replies.collect(["request"])["request"]
     assert f"more than {MAX_MESSAGE_BYTES} bytes" in str(failure)
     assert store.given_bytes < MAX_MESSAGE_BYTES + 30_100
 
@@ -107,8 +107,8 @@ def test_reply_is_not_read_beyond_the_size_limit(store: FakeStore, replies: Repl
 def test_arrays_are_not_reassembled(store: FakeStore, replies: ReplyFetcher) -> None:
     """An array could reference one chunk ten thousand times."""
     record = ArrayRecord({"file": Array(np.zeros(5, np.uint8))})
-    store.chunks |= store.announce("letter", RecordDict({"adapter": record}))
-    assert "Array" in str(replies.collect(["letter"])["letter"])
+    store.chunks |= store.announce("request", RecordDict({"adapter": record}))
+    assert "Array" in str(replies.collect(["request"])["request"])
 
 
 def test_undecodable_reply_is_a_failure(store: FakeStore, replies: ReplyFetcher) -> None:

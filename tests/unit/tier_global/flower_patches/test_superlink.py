@@ -164,7 +164,7 @@ def test_only_a_complete_hub_message_can_be_confirmed(store: HardenedObjectStore
         store.preregister(RUN, tree(reply))
     store.put(reply, reply_bytes)
     assert not store.is_complete_hub_message(reply), "removed and announced again, it had new room"
-    assert store.is_complete_hub_message(ROOT), "the first word about it got through, and its answer was lost"
+    assert store.is_complete_hub_message(ROOT), "it was confirmed, but the response was lost"
 
 
 def test_log_truncates_untrusted_input() -> None:

@@ -50,8 +50,8 @@ def make_view(
     view = JsonRpcChainView("http://chain", DEPLOYMENT, retry_timeout_s)
 
     def handle(request: httpx.Request) -> httpx.Response:
-        request_log = json.loads(request.content)
-        return rpc(result="0x1") if request_log["method"] == "eth_chainId" else respond(request_log)
+        body = json.loads(request.content)
+        return rpc(result="0x1") if body["method"] == "eth_chainId" else respond(body)
 
     view.rpc.endpoints.all[0]._transport = httpx.MockTransport(handle)  # type: ignore[assignment]
     return view
@@ -104,10 +104,10 @@ def test_endpoint_may_limit_the_block_range(max_blocks: int, approved_in: int | 
     """RPC providers do this; otherwise a growing chain would eventually lock all nodes out."""
     head = 100_000
 
-    def respond(request_log: dict[str, Any]) -> httpx.Response:
-        if request_log["method"] == "eth_blockNumber":
+    def respond(body: dict[str, Any]) -> httpx.Response:
+        if body["method"] == "eth_blockNumber":
             return rpc(result=hex(head))
-        (wanted,) = request_log["params"]
+        (wanted,) = body["params"]
         last = int(wanted["toBlock"], 16)
         blocks = range(int(wanted["fromBlock"], 16), last + 1)
         if len(blocks) > max_blocks:
@@ -182,7 +182,7 @@ class FakeEndpoint:
 
     def _respond(self, _: dict[str, Any]) -> httpx.Response:
         self.questions += 1
-        respond = self.responses.pop(0) if self.responses else rpc(result="0x1")
-        if isinstance(respond, Exception):
-            raise respond
-        return respond
+        outcome = self.responses.pop(0) if self.responses else rpc(result="0x1")
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome

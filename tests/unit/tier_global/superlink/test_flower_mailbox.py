@@ -27,12 +27,12 @@ class GridDouble:
         self._numbers = count(1)
 
     def push_messages(self, messages: Iterable[Message]) -> list[str]:
-        letters = []
+        message_ids = []
         for message in messages:
-            letters.append(f"letter {next(self._numbers)}")
-            message.metadata.__dict__["_message_id"] = letters[-1]
-            self.sent[letters[-1]] = message
-        return letters
+            message_ids.append(f"message {next(self._numbers)}")
+            message.metadata.__dict__["_message_id"] = message_ids[-1]
+            self.sent[message_ids[-1]] = message
+        return message_ids
 
     def collect(self, request_ids: Collection[str]) -> dict[str, Message | MalformedMessageError]:
         return {

@@ -146,7 +146,7 @@ def test_length_report_counts_truncated_and_skipped_records(tmp_path: Path) -> N
     for data, cut, usable in ((CHAT, 0, 2), (IN_WARDS, 1, 3)):
         checked = check(raw, data, tokenizer)
         assert (checked.truncated, len(checked.lines)) == (cut, usable)
-        # The same number of template tokens separates the completion from the rest in every record.
+        # Every record has the same number of tokens besides its completion.
         assert np.diff(checked.lengths).tolist() == [10, 480]
 
 

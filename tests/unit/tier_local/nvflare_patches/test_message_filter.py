@@ -59,7 +59,7 @@ def goodbye_as_reply(payload: bytes | None) -> Message:
 
 
 PASS = {
-    "a site answers a goodbye": (SERVER, "server", "one", "one", goodbye_as_reply(None)),
+    "a site replies to a goodbye": (SERVER, "server", "one", "one", goodbye_as_reply(None)),
     "a site signs in": (SERVER, "server", "one", "one", message("one", "server", "task", "register")),
     "a site's job asks for work, by the server": (
         *(SERVER, "server", "one.J", "one"),
@@ -69,15 +69,15 @@ PASS = {
         *(SERVER, "server.J", "server", "flare.example"),
         streamed_message("one.J", "server.J", "server_command", "get_task", client_name="one"),
     ),
-    "the server's job answers in pieces": (
+    "the server's job replies in chunks": (
         *(SITE, "two.J", "server", "flare.example"),
         streamed_message("server.J", "two.J", "return_only", "server_command:get_task"),
     ),
-    "the server gives an order": (
+    "the server sends an admin command": (
         *(SITE, "two", "server", "flare.example"),
         message("server", "two", "admin", "admin"),
     ),
-    "the site answers it": (
+    "the site replies to it": (
         *(SERVER, "server", "two", "two"),
         message("two", "server", "admin", "admin", cn__msg_type="reply"),
     ),
@@ -101,7 +101,7 @@ PASS = {
         *(SERVER, "server", "one.J", "one"),
         message("one.J", "server.J", "sm__STREAM", "sm__DATA", sm__id=7, sm__em="the server is away"),
     ),
-    "nor a piece of it": (
+    "nor a chunk of it": (
         *(SITE, "two.J", "two", "two"),
         message("two", "two.J", "sm__STREAM", "sm__ERROR", sm__id=7, sm__fd="server.J"),
     ),
@@ -117,7 +117,7 @@ FROM_ONE = (SERVER, "server", "one", "one")
 FROM_THE_SERVER = (SITE, "two", "server", "flare.example")
 ADMIN_COMMAND = ("admin", "admin")
 REFUSED = {
-    "a site orders another by the server": (*FROM_ONE, message("one", "two", *ADMIN_COMMAND)),
+    "a site commands another via the server": (*FROM_ONE, message("one", "two", *ADMIN_COMMAND)),
     "a site says to be the server": (*FROM_ONE, message("server", "two", *ADMIN_COMMAND)),
     "a site says to be another": (*FROM_ONE, message("two", "server", "task", "quit")),
     "a site signs as another": (*FROM_ONE, message("one", "server", "task", "quit", client_name="two")),
@@ -146,7 +146,7 @@ REFUSED = {
         *FROM_ONE,
         streamed_message("one.J", "server.K", "server_command", "get_task"),
     ),
-    "a site answers for another": (*FROM_ONE, message("two", "server", *ADMIN_COMMAND, cn__msg_type="reply")),
+    "a site replies for another": (*FROM_ONE, message("two", "server", *ADMIN_COMMAND, cn__msg_type="reply")),
     "a site says to the server's job that another's is away": (
         *FROM_ONE,
         message("one", "server.J", "sm__STREAM", "sm__ERROR", sm__id=7, sm__fd="two.J"),
@@ -155,11 +155,11 @@ REFUSED = {
         *FROM_ONE,
         bounce("one", message("server", "two", *ADMIN_COMMAND)),
     ),
-    "a site answers an order as if it were a goodbye": (
+    "a site replies to a command as if it were a goodbye": (
         *FROM_ONE,
         goodbye_as_reply(b"an answer"),
     ),
-    "a site answers an order by returning it": (*FROM_ONE, bounce_as_reply()),
+    "a site replies to a command by bouncing it": (*FROM_ONE, bounce_as_reply()),
     "many messages in one": (*FROM_ONE, message("one", "server", "cellnet.channel", "bulk")),
     "a message wants to be called back": (
         *FROM_ONE,
@@ -173,14 +173,14 @@ REFUSED = {
         "one",
         message("server", "two", *ADMIN_COMMAND),
     ),
-    "a stranger without a certificate": (SITE, "two", "two.J", None, message("two.J", "two", *ADMIN_COMMAND)),
+    "a client without a certificate": (SITE, "two", "two.J", None, message("two.J", "two", *ADMIN_COMMAND)),
     "the server hands on another site's order": (*FROM_THE_SERVER, message("one", "two", *ADMIN_COMMAND)),
     "the server looks into connections": (
         *FROM_THE_SERVER,
         message("server", "two", "_net_manager", "stop_cell"),
     ),
     "what nobody has judged": (*FROM_THE_SERVER, message("server", "two", "new_channel", "new_topic")),
-    "a piece of a piece": (*FROM_ONE, streamed_message("one.J", "server.J", "sm__STREAM", "sm__DATA")),
+    "a nested stream": (*FROM_ONE, streamed_message("one.J", "server.J", "sm__STREAM", "sm__DATA")),
     "a cell deeper than any here": (*FROM_ONE, message("one.J.K", "server", "task", "heart_beat")),
     "a message without a sender": (*FROM_ONE, Message({"cn__destination": "server"})),
 }

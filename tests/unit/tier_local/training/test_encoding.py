@@ -233,7 +233,7 @@ def test_truncation_shortens_the_text_and_not_the_prompt_template() -> None:
     encoder = Encoder(tokenizer, choices(template="plain", prompt="{text}=", max_tokens=6, too_long="cut"))
     (example,) = encoder.encode([choice_record("wxyzwxyz")]).examples
     assert decode_example(tokenizer, example)[0] == "wxy=\n"
-    # Letters that are two tokens each.
+    # Characters that take two tokens each.
     (example,) = encoder.encode([choice_record("äöüäöü")]).examples
     assert decode_example(tokenizer, example)[0] == "ä=\n"
 
