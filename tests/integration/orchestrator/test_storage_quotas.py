@@ -77,7 +77,7 @@ def test_daily_changes_per_caller_are_limited(rig: Rig, monkeypatch: pytest.Monk
 def test_daily_bytes_per_caller_are_limited(rig: Rig) -> None:
     first, last, second = b"a" * 6000, b"c" * 6000, b"b" * 6000
     assert rig.put(first)
-    assert rig.put(last), "it begins within the bound"
+    assert rig.put(last), "it starts within the quota"
     path = f"/v1/artifacts/{sha256_digest(second)}"
     for headers in ({}, {"Content-Range": "bytes 0-5999/6000"}):
         response = rig.coordinator.put(path, content=second, headers=headers)

@@ -68,7 +68,7 @@ def test_hospital_trains_a_task_drafted_from_a_template(tmp_path: Path) -> None:
 
     site = make_site(tmp_path, "builtin")
     write_records(site.data_folder / "train.jsonl", 8, random.Random(1))
-    said = run_assignment(site, spec, "train", initial_adapter)
-    assert decode_failure(said) is None
-    reply = decode_reply(said)
+    encoded_reply = run_assignment(site, spec, "train", initial_adapter)
+    assert decode_failure(encoded_reply) is None
+    reply = decode_reply(encoded_reply)
     assert (reply.records, reply.trained_tokens, reply.adapter is None) == (8, 2, False)

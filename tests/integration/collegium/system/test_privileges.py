@@ -300,7 +300,8 @@ def test_user_cannot_expose_root_files_to_the_site(root_folder: Path) -> None:
 
 
 def test_root_settings_cannot_name_a_user_controlled_path(root_folder: Path) -> None:
-    text = f'name = "one"\nnetwork = "north"\nca_fingerprint = "{"ab" * 32}"\ndata_folder = "{root_folder / "users"}"'
+    users = root_folder / "users"
+    text = f'name = "one"\nnetwork = "north"\nca_fingerprint = "{"ab" * 32}"\ndata_folder = "{users}"'
     for settings in (
         write(root_folder / "roots/hospital.toml", text),
         write(root_folder / "users/hospital.toml", text),

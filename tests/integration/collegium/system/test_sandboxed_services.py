@@ -106,7 +106,7 @@ def test_a_superlink_reads_no_secret_but_its_own(tmp_path: Path) -> None:
 
 @pytest.fixture
 def node(tmp_path: Path) -> Callable[..., tuple[Sandbox, Mapping[str, Path]]]:
-    """A factory for a node with one local hospital; it returns the message handler's sandbox and the files."""
+    """A factory for a node with one local hospital; returns its message handler's sandbox and files."""
 
     def make(**settings: object) -> tuple[Sandbox, Mapping[str, Path]]:
         files = write_files(
@@ -169,9 +169,9 @@ def test_message_handler_reads_the_key_when_there_is_no_signer(
 
 def served_sandbox_profile(kit: Kit) -> Sandbox:
     """Return the sandbox of the kit's processes, after creating the folders that startup creates."""
-    reach = build_kit_profile(kit)
-    make_workspace(kit, reach)
-    return reach
+    profile = build_kit_profile(kit)
+    make_workspace(kit, profile)
+    return profile
 
 
 @pytest.fixture(scope="module")
@@ -199,7 +199,7 @@ def test_a_site_reads_its_own_records_and_nothing_of_its_neighbour(federation: F
 
 def test_site_cannot_widen_its_sandbox_for_the_next_start(federation: Federation) -> None:
     kit = federation.kits["hospital-1"]
-    reach = served_sandbox_profile(kit)
+    profile = served_sandbox_profile(kit)
     own_file = kit.site_files_folder / "hospital-1.json"
     before = own_file.read_bytes()
     script = """
@@ -209,7 +209,7 @@ def test_site_cannot_widen_its_sandbox_for_the_next_start(federation: Federation
           || ln -s / sites/x
     """
     done = subprocess.run(
-        reach.command(["sh", "-c", script, "sh", str(kit.folder)]),
+        profile.command(["sh", "-c", script, "sh", str(kit.folder)]),
         capture_output=True,
         text=True,
         check=False,
@@ -221,7 +221,7 @@ def test_site_cannot_widen_its_sandbox_for_the_next_start(federation: Federation
     # Files planted in the workspace in place of the kit's files do not survive a restart.
     (kit.workspace / "local" / "authorization.json").unlink()
     (kit.workspace / "local" / "authorization.json").write_text("{}")
-    make_workspace(kit, reach)
+    make_workspace(kit, profile)
     there, own = (folder / "local" / "authorization.json" for folder in (kit.workspace, kit.folder))
     assert there.read_bytes() == own.read_bytes() != b"{}"
 

@@ -31,12 +31,12 @@ TOKEN = "a reader's token"
 
 
 @contextmanager
-def serving(answer: Callable[[str, str | None], tuple[int, bytes]]) -> Iterator[str]:
+def serving(respond: Callable[[str, str | None], tuple[int, bytes]]) -> Iterator[str]:
     """Run an HTTP server that responds to GET requests by path and Authorization header."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            status, body = answer(self.path, self.headers["Authorization"])
+            status, body = respond(self.path, self.headers["Authorization"])
             self.send_response(status)
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()

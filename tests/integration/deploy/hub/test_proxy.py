@@ -93,7 +93,7 @@ def test_every_superlink_route_is_classified_and_handled_accordingly(
     for method, path in sorted(calls):
         status = outside_client.request(method, path, headers=headers).status_code
         assert status == (401 if path in NODE_CALLS else 403), (method, path)
-    assert "POST /v1/fleet/" not in rig.log_of("superlink"), "strangers fill the log"
+    assert "POST /v1/fleet/" not in rig.log_of("superlink"), "unauthenticated clients fill the log"
 
 
 @pytest.mark.parametrize(
@@ -289,14 +289,14 @@ def test_slow_chunks_do_not_block_other_nodes_at_the_same_address(
             slow[-1].sendall(begun.encode())
             slow[-1].setblocking(False)
 
-        def said() -> bytes:
-            """What one of them is answered, if one is."""
+        def read_response() -> bytes:
+            """Return the response that one of the connections has received, if any."""
             for connection in slow:
                 with suppress(ssl.SSLWantReadError):
                     return connection.recv(100)
             return b""
 
-        until(lambda: said().startswith(b"HTTP/1.1 503"), 30, "the proxy to refuse one piece more")
+        until(lambda: read_response().startswith(b"HTTP/1.1 503"), 30, "the proxy to refuse one more chunk")
         response = outside_client.post("/v1/fleet/push-object", headers=identity_header(keys[0]))
         assert response.status_code != 503
 

@@ -79,12 +79,12 @@ def test_partitioned_host_is_silent_and_recovers() -> None:
     """No connection is reset, data sent meanwhile arrives afterwards, and other hosts are unaffected."""
     with NetworkHosts.create("left", "right", "other") as hosts, listening(hosts["left"]) as listener:
         with connect(hosts["right"], hosts["left"]) as caller:
-            answerer, _ = listener.accept()
-            with answerer:
+            accepted_socket, _ = listener.accept()
+            with accepted_socket:
                 hosts.cut("right")
                 caller.sendall(b"ask")
-                answerer.sendall(b"answer")
-                for end in (caller, answerer):
+                accepted_socket.sendall(b"answer")
+                for end in (caller, accepted_socket):
                     end.settimeout(SILENCE_S)
                     with pytest.raises(TimeoutError):
                         end.recv(1)
@@ -97,7 +97,7 @@ def test_partitioned_host_is_silent_and_recovers() -> None:
                 assert not hosts.has_caught_up("left")
                 assert hosts.has_caught_up("other")
                 hosts.heal("right")
-                assert (answerer.recv(10), caller.recv(10)) == (b"ask", b"answer")
+                assert (accepted_socket.recv(10), caller.recv(10)) == (b"ask", b"answer")
                 until(lambda: hosts.has_caught_up("right"), DEADLINE_S, "all to be acknowledged")
         connect(hosts["right"], hosts["left"]).close()
 

@@ -35,7 +35,7 @@ from tests.support.orchestrator_rig import BY_ADDRESS, NETWORKS, task_spec
 @pytest.fixture(scope="module")
 def rig(tmp_path_factory: pytest.TempPathFactory, module_databases: Databases) -> Iterator[Rig]:
     """A read-only hub with one final round and one in which the first proposer has sealed."""
-    folder = tmp_path_factory.mktemp("papers")
+    folder = tmp_path_factory.mktemp("compliance")
     rig = Rig(folder, module_databases.new(folder))
     rig.start_task()
     rig.play_round(1)

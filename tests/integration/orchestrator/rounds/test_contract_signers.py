@@ -255,17 +255,17 @@ def test_hub_without_wallet_checks_accepts_only_key_signatures(rig: Rig) -> None
 def test_coordinator_can_request_a_signature_check(rig: Rig) -> None:
     admit(rig, WALLET)
 
-    def answer(key: Any, node: str = NODE.address) -> tuple[int, Any]:
+    def check_signature(key: Any, node: str = NODE.address) -> tuple[int, Any]:
         sign_in_request = claim(WALLET, Account.from_key(key))
         body = {"digest": sign_in_request.digest, "signature": sign_in_request.signature}
         response = rig.coordinator.post(path("signature-checks", node), json=body)
         return response.status_code, response.json().get("is_accepted")
 
-    assert answer(NODE.key) == (200, True)
-    assert answer(NETWORKS[1].key) == (200, False)
-    assert answer(NODE.key, NETWORKS[3].address)[0] == 404
+    assert check_signature(NODE.key) == (200, True)
+    assert check_signature(NETWORKS[1].key) == (200, False)
+    assert check_signature(NODE.key, NETWORKS[3].address)[0] == 404
     rig.signers.is_down = True
-    assert answer(NODE.key)[0] == 503
+    assert check_signature(NODE.key)[0] == 503
 
 
 def signed_in(rig: Rig, sign: Callable[[SignIn], str]) -> int:

@@ -193,7 +193,7 @@ def test_ipv6_addresses_are_grouped_by_64_bit_prefix(address: str, network: str)
     assert normalize_address(address) == network
 
 
-def test_the_throttles_memory_is_bounded() -> None:
+def test_throttle_memory_is_limited() -> None:
     now_s = 0.0
     limiter = RateLimiter(1, 60.0, max_keys=100, now_s=lambda: now_s)
     for number in range(1000):

@@ -459,7 +459,7 @@ def test_node_submits_every_round_message_without_the_hub(
             assert "transaction 0x" in submit()
             assert "is on chain already" in submit()
             step(task, 1, others)
-            assert world.reader.is_due(task), "every answer is in"
+            assert world.reader.is_due(task), "every message has arrived"
             world.close_phase(task)
 
     assert "phase training" in submit()

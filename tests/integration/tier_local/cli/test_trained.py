@@ -136,9 +136,9 @@ def test_generated_completions_are_compared_with_the_references(
         "\n".join(["Frage;Antwort", *(f"{line};{COMPLETION}" for line in lines)])
     )
     table = ("--records", tmp_path / "test.csv", "--column", "prompt=Frage", "--column", "answer=Antwort")
-    words = local("evaluate", *files, *table, "--adapter", f"taught={trained_task.adapter}")
-    assert re.search(r"taught +1\.000 \[0\.676, 1\.000\]   vs\. base: \+1\.000", words)
-    assert "100.000 [too few distinct values]" in words
+    output = local("evaluate", *files, *table, "--adapter", f"taught={trained_task.adapter}")
+    assert re.search(r"taught +1\.000 \[0\.676, 1\.000\]   vs\. base: \+1\.000", output)
+    assert "100.000 [too few distinct values]" in output
 
 
 def test_classification_is_compared_with_the_majority_baseline(

@@ -86,7 +86,7 @@ def test_privacy_floor_adds_noise_and_a_repeat_costs_no_budget(world: LocalWorld
     one, two = ((tmp_path / name / "adapter.safetensors").read_bytes() for name in ("one", "two"))
     assert one == two, "a job that is run again gives the same bytes"
     report = json.loads((tmp_path / "one" / "report.json").read_bytes())
-    assert (report["records"], report["first_loss_nats"]) == (0, None), "figures were withheld"
+    assert (report["records"], report["first_loss_nats"]) == (0, None), "metrics were withheld"
     assert report["adapter_digest"] == sha256_digest(one)
     for folder in folders:
         rows = read_rows(folder / "state")

@@ -52,7 +52,7 @@ FAMILIES: dict[str, dict[str, Any]] = {
         "v_head_dim": 8,
         "num_key_value_heads": 4,
     },
-    # Its shared experts and its first block have layers with the names that expert layers used to have.
+    # Next to its experts and in its first block, it has layers named as expert layers used to be.
     "deepseek_v3": {
         "first_k_dense_replace": 1,
         "n_routed_experts": 4,

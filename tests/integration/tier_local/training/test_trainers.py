@@ -29,7 +29,7 @@ def test_only_an_adapter_matching_the_task_is_accepted(
 
 
 @pytest.mark.parametrize("space", ["factors", "updates"])
-def test_small_site_may_train_a_lower_rank_unless_factors_are_aggregated(
+def test_small_site_may_train_a_lower_rank_when_updates_are_aggregated(
     space: str, context: TrainingContext, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     of_one = {
