@@ -228,7 +228,7 @@ def _server_memory(folder: Path) -> list[Row]:
     at_any_time = (large.peak_bytes - low.peak_bytes) / _ADAPTER_BYTES
     how = (
         "peak resident memory of all server processes from sending the task to the end "
-        f"of aggregation ({large.peak_while_aggregating_bytes / 1e6:.0f} MB), minus that with adapters of 1 kB "
+        f"of aggregation ({large.peak_while_aggregating_bytes / 1e6:.0f} MB), minus that with 1 kB adapters "
         f"({low.peak_while_aggregating_bytes / 1e6:.0f} MB), in adapters of {_ADAPTER_BYTES / 1e6:.1f} MB; "
         f"over the whole round, including job submission and result packaging, {at_any_time:.1f}; "
         f"{MEMORY_SITES} sites reply simultaneously over TLS with random adapters and no "

@@ -265,7 +265,7 @@ def test_hub_normally_opens_the_seals(sim: Sim) -> None:
 def test_coordinator_opens_a_seal_that_the_hub_cannot(
     sim: Sim, monkeypatch: pytest.MonkeyPatch, is_killed: bool, is_lost: bool
 ) -> None:
-    """The hub lacks the opening. The node is needed if the coordinator lacks it too, or the hub the adapter."""
+    """The node must open it if the coordinator also lacks the opening, or the hub lacks the adapter."""
     node, advance = sim.chain.proposers[0], sim.chain.advance
 
     def advance_and_lose() -> None:
