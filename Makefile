@@ -179,7 +179,7 @@ check: setup ## check formatting, lint, types and import rules
 check-deep: setup ## run the exhaustive suites (hours): 10,000 fuzz runs, long invariant sequences, 2,000 x 200 differential calls, four model families, hub and fault tests on both databases
 	cd $(EVM) && FOUNDRY_PROFILE=deep $(FORGE) test --offline
 	COLLEGIUM_DEEP=1 $(BIN)/pytest --timeout=14400 tests/chain/test_protocol_differential.py
-	COLLEGIUM_DEEP=1 $(BIN)/pytest tests/integration/test_orchestrator_*.py tests/integration/tier_local/training/test_real_models.py
+	COLLEGIUM_DEEP=1 $(BIN)/pytest tests/integration/orchestrator tests/integration/tier_local/training/test_real_models.py
 	COLLEGIUM_DEEP=1 $(MAKE) test-faults
 
 .PHONY: docs
