@@ -31,9 +31,9 @@ unit-days = { $n ->
         [one] 1 Tag
        *[other] { $n } Tage
     }
-unit-hours = { $n } Std.
-unit-minutes = { $n } Min.
-unit-seconds = { $n } s
+unit-hours = { $n } Std.
+unit-minutes = { $n } Min.
+unit-seconds = { $n } s
 list-and = { $first } und { $last }
 list-more = { $n } weitere
 list-none = keine
@@ -1044,7 +1044,7 @@ terms-notice = Wartefrist für Verbünde, die später beitreten: { $time }
 terms-time = Fristen: { $training } für das Training, { $scoring } für Bewertung und Commit, je { $revealing } für Öffnung und Reveal sowie { $attesting } für die Attestierung.
 terms-tolerance = Ein Vorschlag wird angenommen, sofern er das Modell laut den Votern nicht deutlich verschlechtert (Effekt unter { $limit } Nats).
 terms-points = Eine finale Runde vergibt bis zu 1.000 Punkte: 600 an die Proposer, zu fast gleichen Teilen für gleich gute Vorschläge, und 400 an die Voter, deren Scores mit denen der anderen übereinstimmen. Nur ein abgelehnter Vorschlag kostet Punkte.
-terms-money = Punkte werden aus einem Budget vergütet. Jeder Verbund hinterlegt eine Sicherheitsleistung. Die Strafe beträgt davon 1 % für eine ausbleibende Antwort, 5 % für eine nicht offengelegte Stimme und 20 % für einen defekten Adapter.
+terms-money = Punkte werden aus einem Budget vergütet. Jeder Verbund hinterlegt eine Sicherheitsleistung. Die Strafe beträgt davon 1 % für eine ausbleibende Antwort, 5 % für eine nicht offengelegte Stimme und 20 % für einen defekten Adapter.
 terms-no-money = Die Aufgabe sieht keine Vergütung, Sicherheitsleistung oder Strafen vor.
 terms-council = Der Rat kann die Aufgabe pausieren oder beenden und hat nach einer Runde { $time } Zeit, ihre Punkte zu annullieren. Ein Verbund kann jederzeit aussteigen.
 terms-records = Patientendaten bleiben in den Kliniken. Adapter-Updates, Trainingsmetriken, Scores und Signaturen verlassen sie.

@@ -31,9 +31,9 @@ unit-days = { $n ->
         [one] 1 day
        *[other] { $n } days
     }
-unit-hours = { $n } h
-unit-minutes = { $n } min
-unit-seconds = { $n } s
+unit-hours = { $n } h
+unit-minutes = { $n } min
+unit-seconds = { $n } s
 list-and = { $first } and { $last }
 list-more = { $n } more
 list-none = none
@@ -510,7 +510,7 @@ model-card = Model card
 purpose = Purpose
 components = Components
 components-value = { $base } with a { $size } adapter ({ $method })
-accuracy-with-interval = { $accuracy } (95 % confidence interval: { $low } to { $high })
+accuracy-with-interval = { $accuracy } (95 % confidence interval: { $low } to { $high })
 rounds-of-task = { $n ->
         [one] 1 final round
        *[other] { $n } final rounds
@@ -568,7 +568,7 @@ filter = Filter
 all-models = All models
 compare-selected = Compare selected
 model = Model
-confidence-interval = 95 % confidence interval
+confidence-interval = 95 % confidence interval
 range = { $low } – { $high }
 trained-by = Trained by
 finished = Finished
@@ -1047,7 +1047,7 @@ terms-notice = Networks that join the consortium later have a notice period of {
 terms-time = Time limits: { $training } for training, { $scoring } for scoring and committing, { $revealing } each for opening and revealing, and { $attesting } for attesting.
 terms-tolerance = A proposal is accepted unless the voters find that it makes the model clearly worse (an effect below { $limit } nats).
 terms-points = A final round awards up to 1,000 points: 600 to the proposers, in nearly equal shares for equally good proposals, and 400 to the voters whose scores agree with the others'. Only a refused proposal loses points.
-terms-money = Points are paid out from a budget. Each network deposits collateral, and is fined 1 % of it for not responding, 5 % for an unrevealed vote and 20 % for a broken adapter.
+terms-money = Points are paid out from a budget. Each network deposits collateral, and is fined 1 % of it for not responding, 5 % for an unrevealed vote and 20 % for a broken adapter.
 terms-no-money = The task has no payouts, collateral or fines.
 terms-council = The council can pause or cancel the task, and has { $time } after a round to void its points. A network can leave at any time.
 terms-records = Patient records stay in the hospitals. Adapter updates, training metrics, scores and signatures leave them.
