@@ -200,7 +200,7 @@ def test_delivery_that_keeps_failing_is_marked_dead_and_can_be_replayed(rig: Rig
         work_until(rig, lambda n=attempt: _tried(rig, made, n))  # type: ignore[misc]
         rig.clock.unix_s += backoff_s(attempt)
     (delivery,) = list_deliveries(rig, made["id"])
-    assert (delivery["status"], delivery["error"]) == ("dead", "the receiver response_status with 503")
+    assert (delivery["status"], delivery["error"]) == ("dead", "the receiver responded with 503")
     make_deliveries(rig).run_once()
     assert len(receiver.got) == MAX_ATTEMPTS
     metrics = rig.auditor.get("/metrics").text
