@@ -146,16 +146,16 @@ def edited(kind: str, old: str, new: str) -> str:
 
 
 TAMPERING = (
-    (edited("round", '"phase":7', '"phase":3'), ": phase is 3, and 7 by the chain"),
+    (edited("round", '"phase":7', '"phase":3'), ": phase is 3, but 7"),
     (edited("task", "{", "no JSON"), "chain_documents, kind task, key 0000000001, block "),
     ("DELETE FROM chain_documents WHERE kind = 'round'", ": the row is missing"),
     (
         "INSERT INTO chain_labels VALUES ('spec', '0xno', 'task', '1', 1)",
-        "chain_labels, label spec, value 0xno, kind task, key 1: the chain says nothing of it",
+        "chain_labels, label spec, value 0xno, kind task, key 1: the row does not exist",
     ),
     (
         "UPDATE chain_documents SET replaced_block = 9 WHERE kind = 'council'",
-        "replaced_block is 9, and None",
+        "replaced_block is 9, but None",
     ),
     ("UPDATE chain_cursor SET parent_hash = '0x00'", "chain_cursor, id 1: parent_hash is '0x00'"),
     ("UPDATE chain_cursor SET hash = '0x00'", "chain_cursor, id 1: hash is '0x00'"),
