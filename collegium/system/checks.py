@@ -16,7 +16,7 @@ RENEWAL_WINDOW_DAYS = 30
 MIN_FREE_BYTES = 2 << 30
 
 CheckState = Literal["ok", "note", "failed"]
-"""``note`` is a warning: something will stop working soon, or awaits a later setup step."""
+"""A check's outcome. ``note`` warns that something will stop working soon, or awaits a later setup step."""
 
 
 class Check(BaseModel):

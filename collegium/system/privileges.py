@@ -113,7 +113,7 @@ def require_root_only(path: Path, *, may_be_new: bool = True, recursive: bool = 
 
     Args:
         path: A file or folder; it need not exist.
-        may_be_new: Whether to accept such a name.
+        may_be_new: Whether to accept a name that does not exist yet in a shared folder.
         recursive: Whether to check a folder's contents too, as deep as other users can reach.
 
     Raises:

@@ -52,7 +52,7 @@ class FolderSource:
         self._folder = folder
 
     def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
-        """Return an artifact or None; see ``ArtifactSource.read``."""
+        """Return up to ``max_bytes + 1`` bytes of an artifact, or None if the folder lacks it."""
         name = digest.removeprefix("0x")
         what = f"artifact {digest} from the store in {self._folder}"
         try:
@@ -88,7 +88,7 @@ class HttpSource:
             raise ArtifactSourceError(f"the artifact URL is unusable: {error}") from error
 
     def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
-        """Return an artifact or None; see ``ArtifactSource.read``."""
+        """Download up to ``max_bytes + 1`` bytes of an artifact; return None if the hub responds with 404."""
         what = f"artifact {digest} from the store at {self._host}"
         give_up = time.monotonic() + self._timeout_s
         try:

@@ -46,7 +46,7 @@ _MAX_RESPONSE_BYTES = 64 << 20
 _MAX_BLOCKS = 200_000_000
 """Seventy years of 12-second blocks. An endpoint that claims a greater height is rejected."""
 _LAST_UNIX_S = 1 << 36
-"""In the year 4147."""
+"""The latest block timestamp that is accepted, in the year 4147."""
 _MAX_TASKS = (1 << 64) - 1
 _MAX_LOG_DATA_BYTES = 64 << 10
 _MAX_TOPICS = 4
@@ -221,12 +221,12 @@ class ChainSource:
     # Seeds
 
     def _block_semantics(self, own: Sequence[LoggedEvent], seeds: Mapping[int, Block]) -> BlockSemantics:
-        """Probe the chain only if the events do not fit its blocks. Otherwise all can be checked."""
+        """Return whether contracts see the RPC's block numbers and hashes; probe only if events disagree."""
         numbers_fit = all(
             each.event.seed_block == each.block + 1 for each in own if isinstance(each.event, RoundRequested)
         )
         drawn = {each.event.seed for each in own if isinstance(each.event, Drawn)}
-        # One seed that is a block's hash shows an ordinary chain, whatever the endpoint would claim.
+        # If any seed equals a block's hash, the hashes match, whatever the endpoint would claim in a probe.
         hashes_fit = not drawn or any(block.hash in drawn for block in seeds.values())
         if numbers_fit and (hashes_fit or self._deployment.has_custom_randomness):
             return BlockSemantics()

@@ -54,7 +54,11 @@ class Bundle:
             ) from error
 
     def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
-        """Return an artifact or None; see ``ArtifactSource.read``."""
+        """Return the artifact with this digest from the zip, or None if the bundle lacks it.
+
+        The digest is not checked. Reading stops at ``max_bytes + 1`` bytes, so the caller can detect an
+        oversized artifact.
+        """
         try:
             entry = self._zip.getinfo(evidence.artifact_name(digest))
         except KeyError:

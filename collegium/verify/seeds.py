@@ -53,7 +53,7 @@ def is_seed_missed(
         is_late: Whether the phase's deadline has passed.
     """
     if facts.deployment.has_custom_randomness or not facts.block_semantics.numbers_match:
-        # When a seed expires does not follow from the RPC's block numbers.
+        # The RPC's block numbers do not tell when this seed expires, so rely on the event.
         return not isinstance(event, Drawn)
     return block > seed_block + _SEED_WINDOW_BLOCKS or (is_late and block <= seed_block)
 
@@ -91,7 +91,7 @@ def expected_seed(
             expected=reported,
             found=event.seed,
             round_number=round_number,
-            # A consortium's own contract may have changed a seed; the committed one cannot.
+            # A custom randomness contract can change a seed later; ``BlockhashRandomness`` cannot.
             suspect=Suspect.DEPLOYMENT if facts.deployment.has_custom_randomness else Suspect.ENDPOINT,
         )
     return event.seed

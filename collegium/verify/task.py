@@ -62,12 +62,12 @@ class TaskChecks:
         self.unconfirmed_rounds: list[int] = []
         self.has_proven_approval = False
         self.points: Counter[int] = Counter()
-        """By group."""
+        """Each group's point balance, by group number."""
         self._number = facts.task
         self._facts = facts
         self._log = log
         self._registry = registry
-        # Read it only after the approvals, which determine who is responsible for an invalid spec.
+        # Read the spec only after the approvals, which determine who is responsible if it is invalid.
         self._read_spec = cache(read_spec)
         self._signatures = signatures
         self._compare = compare
@@ -155,7 +155,13 @@ class TaskChecks:
     # Governance actions
 
     def apply_action(self, call: Pause | Unpause | Cancel) -> None:
-        """Pause, unpause or cancel the task."""
+        """Replay a governance action that pauses, unpauses or cancels the task, and check its events.
+
+        A pause aborts the open round. A cancellation ends the task as soon as no round is open.
+
+        Raises:
+            MismatchError: The task is already over, or the chain's events differ from the expected ones.
+        """
         self._compare.require("the task of a governance action is not over", not self.view.is_over)
         match call:
             case Pause():

@@ -4,6 +4,7 @@ The Solidity contracts are tested against these pure functions. Divisions round 
 sorted by node address unless described as in draw order. Scores and effects are in micronats; points are in
 units, one million per round. Within one call, a node's address must always use the same letter case.
 
+A proposal's *judges* are the drawn voters other than its proposer.
 ``docs/reference/protocol.md`` specifies the rules and explains them.
 """
 

@@ -18,7 +18,7 @@ class ExampleRecord(SpecModel):
 
 
 def example_parts(data: ChatData | ChoicesData, example: ExampleRecord) -> list[tuple[str, bool]]:
-    """Split the sample into the text segments that the trainer would see.
+    """Split a task's synthetic example record into the text segments that the trainer would see.
 
     The chat template's markup is omitted, because it needs the tokenizer.
 

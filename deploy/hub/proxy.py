@@ -24,7 +24,12 @@ _CHECK_TIMEOUT_S = 60.0
 
 
 def find_nginx() -> str:
-    """Return the path of the nginx executable, or raise ``CommandError`` if it is not installed."""
+    """Return the path of the nginx executable.
+
+    Raises:
+        CommandError: nginx is not installed.
+        UnsafePathError: This process is root, and another user could replace the executable.
+    """
     # Debian installs it in /usr/sbin, which is not on an ordinary user's PATH.
     nginx = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}{os.pathsep}/usr/sbin")
     if nginx is None:

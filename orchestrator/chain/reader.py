@@ -76,8 +76,8 @@ class RpcChainReader:
     def _indexed(self, log: dict[str, Any]) -> IndexedEvent | None:
         event = self._decoder.decode(log)
         if event is None or isinstance(event, RelaySkipped):
-            # Anyone can emit any number of skips, and they change no state. The lane reads the hub's own from
-            # its receipts.
+            # Anyone can emit any number of RelaySkipped events, and they change no state. The outbox finds
+            # those of the hub's batches in their receipts.
             return None
         return IndexedEvent(
             event=event,

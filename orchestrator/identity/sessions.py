@@ -47,7 +47,7 @@ class SessionService:
         return secret
 
     def create_link(self, caller: Principal) -> TicketResponse:
-        """Create a sign-in link for the caller. Raises Unauthenticated."""
+        """Create a sign-in link for the caller. Raises `UnauthenticatedError`."""
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:
             return add_link(unit, caller, now_unix_s, revocation.collect_issuers(unit, caller, now_unix_s))

@@ -177,7 +177,13 @@ class TokenService:
         return TokenSecretResponse.from_source(_response(record), secret=secret)
 
     def revoke(self, caller: Principal, token: int) -> None:
-        """Revoke a token and every credential derived from it. Raises NotFoundError, Unauthenticated."""
+        """Revoke a token and every credential derived from it.
+
+        Raises:
+            NotFoundError: The token does not exist, or the caller may not manage it.
+            NotAllowedError: The caller is signed in to the dashboard and is not an admin.
+            UnauthenticatedError: The caller's own credential is no longer valid.
+        """
         with self.database.write() as unit:
             self._authorize_change(unit, caller)
             record = _owned(unit, caller, token)

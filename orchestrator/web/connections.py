@@ -91,7 +91,8 @@ class Connections:
             connection.loop.call_later(_SWEEP_INTERVAL_S, self._sweep, connection.loop)
         connection.is_from_proxy = self._is_proxy(address)
         network = _BEHIND_A_PROXY if connection.is_from_proxy else normalize_address(address)
-        # Each uses two of the proxy's connections, so this leaves it room for new clients.
+        # A proxied request uses two of the proxy's connections; half the limit leaves it room for new
+        # clients.
         max_per_address = self._limit // 2 if connection.is_from_proxy else MAX_PER_ADDRESS
         if len(self._owned.get(network, ())) >= max_per_address:
             self._end(next(iter(self._owned[network])))

@@ -135,6 +135,6 @@ def _on_any_error(_: Request, error: Exception) -> JSONResponse:
         HTTPStatus.INTERNAL_SERVER_ERROR,
         "internal",
         "the hub met an unexpected error; its log has the details under the correlation id",
-        # This handler runs outside the middleware that normally adds them.
+        # This handler runs outside the middleware that normally adds these headers.
         DEFAULT_HEADERS,
     )

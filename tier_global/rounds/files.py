@@ -69,7 +69,7 @@ class RoundFiles:
         return digest in self._checked
 
     def path(self, digest: str, max_bytes: int = MAX_ARTIFACT_BYTES) -> Path:
-        """Return a file's local path, downloading it first if needed and at most ``max_bytes`` large."""
+        """Return a file's local path, downloading it if needed. Downloads are limited to ``max_bytes``."""
         path = self._folder / digest
         if not self.has(digest):
             try:

@@ -119,7 +119,7 @@ def _validated_sums(reply: Reply, job: JobFile, spec: TaskSpec) -> dict[str, Str
 
 
 def write_mean(adapters: Sequence[Tensors], spec: TaskSpec, parent: Tensors, into: BinaryIO) -> None:
-    """Write the unweighted mean of the sites' adapters as a canonical file, one module at a time.
+    """Write the sites' mean adapter (FedAvg with equal weights) as a canonical file, module by module.
 
     Args:
         adapters: One adapter per site, in a fixed order.

@@ -219,7 +219,7 @@ class _SiteJob:
     def _evaluate(self, encoded: "EncodedDataset", selected: Mapping[int, bool]) -> SiteResult:
         assert self._learner is not None
         if not selected:
-            # No refusal, so that the network can still vote with its other hospitals.
+            # Report empty sums instead of refusing, so that the network can vote with its other hospitals.
             empty = StratumSums.zeros(len(get_strata(self._spec.data)))
             return SiteResult(sums=dict.fromkeys(self._adapters, empty))
         progress = _ProgressFile(self._site.progress_file, Stage.EVALUATING, "records", self._enforcer)
@@ -269,7 +269,8 @@ def _training_metrics(
     counts = {"records": len(encoded.examples), "records_too_long": encoded.too_long}
     metrics: dict[str, float] = {name: count - count % min_records for name, count in counts.items()}
     if trained is not None and trained.records_per_loss >= min_records:
-        # Where a batch holds all records, the tokens would give away their exact number.
+        # Scale the token count to the rounded record count: if one batch holds all records, it would
+        # otherwise reveal their exact number.
         exact, rounded = min(batch_size, counts["records"]), min(batch_size, int(metrics["records"]))
         tokens = trained.trained_tokens * rounded // exact
         metrics |= {
@@ -312,7 +313,7 @@ def _encode(
     on_unusable = None if strict else reasons.append
     records = enforcer.drop_withdrawn(read_records(_records_file(site, assignment), spec.data, on_unusable))
     if strict and not records:
-        # The encoder would report that as "too long".
+        # The encoder would misreport an empty list as records that are too long.
         raise PolicyRefusalError(Rule.MIN_RECORDS, "there are 0 usable records: all were withdrawn")
     encoded = encoder.encode(records, enforcer.check_still_permitted, on_unusable)
     if reasons:
@@ -418,7 +419,13 @@ def _run_assignment(
 
 
 def build_job_context(site: SiteFile, assignment: Assignment) -> JobContext:
-    """Build the enforcer's view of an assignment at a site."""
+    """Collect the facts about a job that the hospital's policy enforcer checks and logs.
+
+    Args:
+        site: The site's local settings, which supply its name, data folder and the reply's recipient.
+        assignment: The server's request, which supplies the kind of work, the round, the parent's
+            digest and the approved policy digest.
+    """
     return JobContext(
         site=site.site,
         use=assignment.kind,

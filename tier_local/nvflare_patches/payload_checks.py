@@ -70,10 +70,11 @@ def restrict_decodable_types() -> None:
 
 
 def resolve_datums_once() -> None:
-    """Resolve each out-of-band value (datum) once, at the moment its reference is decoded.
+    """Patch NVFlare's decoder in this process so that a message can use each datum only once.
 
-    Otherwise a sender could reference one datum a thousand times and have it repeated in the reply's cookies.
-    NVFlare would also rescan the decoded data for references at every level of nesting.
+    A datum is a large value that is sent beside the message body, which refers to it. Unpatched, a sender
+    could reference one datum a thousand times and have it repeated in the reply's cookies. NVFlare would also
+    rescan the decoded data for references at every level of nesting.
     """
     fobs._decomposers[get_class_name(DatumRef)] = _SingleUseDatumRefDecomposer(DatumRef)
     Internalizer.internalize = lambda _internalizer, target: target

@@ -62,7 +62,7 @@ def approve_task(policy_file: Path, digest: str) -> None:
     """Add a spec digest to the policy's `tasks`. Does nothing if the policy permits the task already.
 
     Raises:
-        Refused: The policy is missing, unsafe or invalid.
+        PolicyRefusalError: The policy is missing, unsafe or invalid.
         InvalidInputError: The digest is malformed, or the policy cannot be written or is full.
     """
     if not is_digest(digest):
@@ -77,7 +77,7 @@ def revoke_task(policy_file: Path, digest: str) -> None:
     """Remove a spec digest from the policy's `tasks`. Running work on the task stops at its next check.
 
     Raises:
-        Refused: The policy is missing, unsafe or invalid.
+        PolicyRefusalError: The policy is missing, unsafe or invalid.
         InvalidInputError: The task is not listed, or the policy cannot be written.
     """
     with locked_folder(policy_file.parent):

@@ -557,13 +557,14 @@ def _require_records(policy: Policy, spec: TaskSpec, training: bool, records: in
     if not training and policy.min_records < policy.min_group_records:
         # Without a complete group a vote reports no records. A refusal would stop the whole network's vote.
         return
-    # One threshold and one rule for "none" and "a few": a task chooses which records are usable.
+    # Refuse "no records" and "too few" alike. A task chooses which records are usable, so it could otherwise
+    # probe whether a kind of record exists.
     min_records = max(policy.min_records, policy.min_group_records)
     if records < min_records:
         raise PolicyRefusalError(
             Rule.MIN_RECORDS, f"there are {records} usable records, but the policy requires {min_records}"
         )
-    # Rounded like the count that is reported, so that probing the limit does not give the exact one.
+    # Round down like the reported count, so that probing the epoch limit does not reveal the exact number.
     records -= records % policy.min_group_records
     max_epochs = policy.work.max_epochs_per_round
     epochs = spec.training.steps * min(spec.training.batch_size, records) / records

@@ -59,7 +59,17 @@ def run_deployed(request: JobRequest) -> tuple[Outcome, memoryview | None]:
 
 
 def run_in_session(session: Any, request: JobRequest) -> tuple[Outcome, memoryview | None]:
-    """Run the job as `run_deployed` does, in an open NVFlare admin session."""
+    """Submit or resume a job in an open NVFlare admin session, and wait for it to finish.
+
+    If an earlier request's job failed or its outcome was lost, one new attempt is submitted.
+
+    Returns:
+        The job's outcome, and the aggregated adapter's file if the job produced one.
+
+    Raises:
+        DeadlineExceededError: The deadline passed; the job is aborted.
+        JobFailedError: The server rejects the job, or ends it without an outcome.
+    """
     for attempt in count(1):
         token = f"{_submit_token(request)}.{attempt}"
         job_id = _find_job(session, token)

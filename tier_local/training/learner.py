@@ -17,7 +17,7 @@ from pathlib import Path
 import numpy as np
 import torch
 
-# Used by what loads the model, whose time was mostly this import; a site does it while it connects.
+# Preloaded: this import dominates model loading, and a site imports this module while it connects.
 import transformers.modeling_utils  # noqa: F401
 from numpy.typing import NDArray
 from torch import Tensor

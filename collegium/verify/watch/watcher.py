@@ -148,7 +148,7 @@ class Watcher:
         return range(verdict.unconfirmed_rounds[0], len(verdict.rounds) + 1)
 
     def _publish(self, verdicts: list[SignedVerdict]) -> None:
-        """Sign the new verdicts among these, and withdraw all that are not among them.
+        """Sign those of ``verdicts`` that are new, and withdraw stored verdicts that are not in the list.
 
         Raises:
             MismatchError: A different verdict was signed for the same block before.

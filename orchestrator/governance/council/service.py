@@ -57,7 +57,7 @@ from orchestrator.governance.council.tables import GovernanceActionRow
 from orchestrator.tasks.responses import build_task_response
 
 MAX_ACTIONS = 1_000
-"""That have not expired; beyond half of them only an admin adds any."""
+"""Maximum number of unexpired actions stored. Once half of it is reached, only an admin can add more."""
 DRAFT_TTL_S = 7 * DAY_S
 """Time until a drafted action expires."""
 _TRANSIENT_ERRORS = ("ActionAlreadyExecuted", "NotMember", "NotEnoughSignatures")

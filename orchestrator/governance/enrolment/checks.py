@@ -60,7 +60,7 @@ def check_statement(
 
     Raises:
         UnprocessableError: The statement names another network or invite.
-        UnprovenSignature: The signature is not the node's.
+        UnprovenSignatureError: The signature is not the node's.
         ConflictError: A pending or approved enrolment has the same name, key or certificate.
     """
     if statement.invite != invite.digest:

@@ -93,7 +93,8 @@ class Reconciler:
                 sends += [
                     send
                     for send in reconciler.plan_payments(task, state, block_unix_s)
-                    # Queued only once it is released, so that it is not delayed by a retry's backoff.
+                    # Skip a claim while the group's pay is held: it would revert, and the retry backoff would
+                    # delay it after the release.
                     if not (
                         isinstance(send.call, Claim)
                         and unit[ProjectionRepository].is_pay_held(send.call.group)
