@@ -48,5 +48,5 @@ def delete_user(user: Number, services: ServicesOfApp, caller: Caller) -> None:
 
 @router.delete("/{user}/passkeys/{passkey}", status_code=HTTPStatus.NO_CONTENT)
 def remove_passkey(user: Number, passkey: Number, services: ServicesOfApp, caller: Caller) -> None:
-    """Revoke a passkey and every credential derived from it. Only an admin removes other users's."""
+    """Revoke a passkey and every credential derived from it. Only an admin removes other users'."""
     services[UserService].remove_passkey(caller, user, passkey)

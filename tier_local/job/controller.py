@@ -54,8 +54,9 @@ from tier_local.job.exchange import (
     encode_assignment,
     is_failure,
 )
+from tier_local.job.fedavg import write_mean
 from tier_local.job.job_folder import CONFIG_FOLDER, EVALUATE_TASK, TRAIN_TASK
-from tier_local.job.site_replies import FetchedReply, fetch_reply, write_mean
+from tier_local.job.site_replies import FetchedReply, fetch_reply
 from tier_local.job.transfers import FileTransport, publish_adapter
 from tier_local.nvflare_patches.file_transfer import CellTransport
 from tier_local.report import ExclusionReason, finite_or_none

@@ -177,7 +177,7 @@ class SiteFile(_JsonFile):
     state_folder: Path | None = None
     """Holds the egress log. Always set together with `policy_file`."""
     certificate_expires_unix_s: int | None = None
-    """Of a site with a kit. The server sees that certificate at every connection."""
+    """Expiry of the site's TLS certificate, if it has one. The server sees it on every connection anyway."""
 
     @classmethod
     def load(cls, folder: Path, site: str) -> Self:

@@ -1,20 +1,18 @@
-"""Fetching, validation and averaging of the sites' replies on the network's server.
+"""Fetching and validation of the sites' replies on the network's server.
 
 Adapters stay on disk. Aggregation reads them one tensor at a time, which keeps the server's memory small.
 """
 
 import os
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, BinaryIO, cast
 
 import numpy as np
 
-from contracts.adapter.manifest import FloatArray, Manifest, Tensors
-from contracts.aggregation.mean import mean
-from contracts.aggregation.refit import refit
+from contracts.adapter.manifest import FloatArray, Manifest
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
@@ -116,24 +114,3 @@ def _validated_sums(reply: Reply, job: JobFile, spec: TaskSpec) -> dict[str, Str
     if reply.sums.keys() != job.adapters.keys():
         raise JobFailedError("the reply's loss sums do not match the job's adapters")
     return {name: sums.to_stratum_sums(len(get_strata(spec.data))) for name, sums in reply.sums.items()}
-
-
-def write_mean(adapters: Sequence[Tensors], spec: TaskSpec, parent: Tensors, into: BinaryIO) -> None:
-    """Write the sites' mean adapter (FedAvg with equal weights) as a canonical file, module by module.
-
-    Args:
-        adapters: One adapter per site, in a fixed order.
-        spec: The task. Its `aggregation.space` selects between averaging the tensors directly and refitting
-            LoRA factors to the mean of their products.
-        parent: The adapter that the round started from.
-        into: The output file.
-
-    Raises:
-        NonFiniteError: The mean contains NaN or infinity.
-    """
-    tensors: Iterator[tuple[str, FloatArray]]
-    if spec.aggregation.space == "factors":
-        tensors = (mean([{name: adapter[name]} for adapter in adapters]).popitem() for name in sorted(parent))
-    else:
-        tensors = refit(adapters, [1 / len(adapters)] * len(adapters), parent)
-    into.writelines(spec.manifest.iter_chunks_lazily(lambda _: next(tensors)[1]))

@@ -29,7 +29,8 @@ from tier_local.job.exchange import (
     encode_failure,
     encode_reply,
 )
-from tier_local.job.site_replies import FetchedReply, StoredAdapter, fetch_reply, write_mean
+from tier_local.job.fedavg import write_mean
+from tier_local.job.site_replies import FetchedReply, StoredAdapter, fetch_reply
 from tier_local.training.scoring import StratumSums
 
 SPEC = make_spec()
