@@ -149,7 +149,10 @@ def create_app(
 
 
 def create_app_from_environment() -> FastAPI:
-    """Create the application from `hub.toml` and environment variables, as `collegium serve` does."""
+    """Create the application from `hub.toml` and environment variables, as `collegium serve` does.
+
+    Also configures logging for the whole process, and starts tracing if an OTLP endpoint is set.
+    """
     settings = load_settings()
     configure_logs(settings.log_format == "lines")
     deployment = settings.deployment()

@@ -300,7 +300,8 @@ def build_settings(written: dict[str, Any], file: Path | None) -> Settings:
         file: The file's path, against which relative paths are resolved; None if there is no file.
 
     Raises:
-        SettingsError: A value is invalid, or names a path that is unsafe for root.
+        SettingsError: A value is invalid, or this process is root and another user controls a configured
+            path.
     """
     overridden = {name for name in Settings.model_fields if f"COLLEGIUM_{name.upper()}" in os.environ}
     # TOML has no null, and an empty path would be the file's own folder.

@@ -94,9 +94,17 @@ class BucketArtifactStore(ArtifactStore):
     def append(
         self, digest: str, uploader: str, upload_range: UploadRange, chunks: Iterable[bytes]
     ) -> UploadProgress:
-        """Add a chunk to a resumable upload. See `ArtifactStore.append`.
+        """Store one chunk of a resumable upload in the bucket, and return the upload's progress.
 
-        Of two concurrent chunks at the same offset one wins; the final digest check catches a wrong one.
+        The last chunk verifies the SHA-256 digest and stores the artifact. Of two concurrent chunks at the
+        same offset one wins; the digest check catches a wrong one.
+
+        Raises:
+            ConflictError: The offset is wrong, or the uploader has too many unfinished uploads.
+            TooLargeError: The artifact exceeds the size limit.
+            ChunkLengthError: The chunk is longer than announced. The upload is discarded.
+            DigestMismatchError: The content does not match the digest. The upload is discarded.
+            StorageFullError: There is no space left. The upload is discarded.
         """
         receiving.require_valid_digest(digest)
         receiving.require_size(upload_range.total_bytes, self._space)

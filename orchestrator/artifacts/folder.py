@@ -48,7 +48,13 @@ class FolderArtifactStore(ArtifactStore):
         self._space = Space(folder, limit_bytes, quota_bytes, reserve_bytes)
 
     def put(self, digest: str, chunks: Iterable[bytes], length_bytes: int | None = None) -> bool:
-        """Store an artifact. See `ArtifactStore.put`."""
+        """Write an artifact to the folder atomically, after verifying its digest. Return whether it is new.
+
+        Raises:
+            DigestMismatchError: The content does not match the SHA-256 digest.
+            TooLargeError: It exceeds the size limit.
+            StorageFullError: The quota or disk is full.
+        """
         path = self._path(digest)
         receiving.require_room(length_bytes or 0, self._space)
         with disk_errors():
@@ -65,7 +71,19 @@ class FolderArtifactStore(ArtifactStore):
     def append(
         self, digest: str, uploader: str, upload_range: UploadRange, chunks: Iterable[bytes]
     ) -> UploadProgress:
-        """Add a chunk to a resumable upload. See `ArtifactStore.append`."""
+        """Append one chunk to the uploader's partial file, and return the upload's progress.
+
+        The last chunk verifies the SHA-256 digest and stores the artifact. An artifact that is already stored
+        is reported as complete at once.
+
+        Raises:
+            ConflictError: The offset is wrong, another chunk is in progress, or too many uploads are
+                unfinished.
+            TooLargeError: The artifact exceeds the size limit.
+            ChunkLengthError: The chunk is longer than announced. The upload is discarded.
+            DigestMismatchError: The content does not match the digest. The upload is discarded.
+            StorageFullError: The quota or disk is full. The upload is discarded.
+        """
         path = self._path(digest)
         receiving.require_size(upload_range.total_bytes, self._space)
         if _touch(path):

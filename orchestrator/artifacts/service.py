@@ -33,9 +33,9 @@ class ArtifactService:
     def put(
         self, digest: str, principal: Principal, chunks: Iterable[bytes], length_bytes: int | None = None
     ) -> bool:
-        """Store an artifact for a caller, and return whether it is new.
+        """Check the caller's quota and grant, store an artifact, and return whether it is new.
 
-        Also raises the errors of `Grants.authorize_upload` and `ArtifactStore.put`.
+        The upload is written to the audit log and counted against the daily quota.
 
         Args:
             digest: Expected SHA-256.
@@ -45,6 +45,10 @@ class ArtifactService:
 
         Raises:
             TooManyRequestsError: The caller's daily quota is used up.
+            NotAllowedError: The caller is a node without a proposer's grant, or the grant is used up.
+            TooLargeError: The artifact exceeds the size limit of the store or the grant.
+            DigestMismatchError: The content does not match the digest.
+            StorageFullError: The store is full.
         """
         self._require_allowance(principal, digest, length_bytes)
         is_new = self.store.put(digest, chunks, length_bytes)
@@ -54,13 +58,24 @@ class ArtifactService:
     def append(
         self, digest: str, principal: Principal, upload_range: UploadRange, chunks: Iterable[bytes]
     ) -> UploadProgress:
-        """Add a chunk to a caller's resumable upload. Raises like `put` and `ArtifactStore.append`.
+        """Check the caller's quota and grant, add a chunk to its resumable upload, and return the progress.
+
+        The last chunk verifies and stores the artifact, which is then audited and counted against the quota.
 
         Args:
             digest: Expected SHA-256 of the whole artifact.
             principal: The uploader.
             upload_range: Where the chunk belongs.
             chunks: The chunk's content.
+
+        Raises:
+            TooManyRequestsError: The caller's daily quota is used up.
+            NotAllowedError: The caller is a node without a proposer's grant, or the grant is used up.
+            TooLargeError: The artifact exceeds the size limit of the store or the grant.
+            ConflictError: The offset is wrong, or too many uploads are unfinished.
+            ChunkLengthError: The chunk is longer than announced.
+            DigestMismatchError: The complete content does not match the digest.
+            StorageFullError: The store is full.
         """
         self._require_allowance(principal, digest, upload_range.total_bytes)
         progress = self.store.append(digest, principal.account, upload_range, chunks)

@@ -32,7 +32,14 @@ class AuditAnchoring:
     epoch_rows: int
 
     def run_once(self) -> Intent | None:
-        """Queue the anchor for a due epoch, or retry a refused one. Return its intent, if any."""
+        """Queue a transaction that stores the Merkle root of the new audit rows on chain, if one is due.
+
+        While the previous anchor is not on chain, no new one is made, and a rejected one is retried. Also
+        appends the pending summary rows for repeated refusals to the audit log.
+
+        Returns:
+            The outbox intent that was queued, or None.
+        """
         now_unix_s = self.clock.now_unix_s()
         write_counts(self.database, now_unix_s)
         with self.database.read() as unit:

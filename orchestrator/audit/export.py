@@ -18,7 +18,10 @@ def last_row_number(unit: UnitOfWork) -> int:
 
 
 def stream_log(database: Database, last: int | None = None) -> Generator[bytes]:
-    """Stream the log up to row `last`, or to its end. No transaction stays open while the reader is slow."""
+    """Stream the audit log as JSON Lines, up to row `last`, or to its current end if that is None.
+
+    Rows are read in batches, so no transaction stays open while the reader is slow.
+    """
     if last is None:
         with database.read() as unit:
             last = last_row_number(unit)

@@ -59,7 +59,10 @@ class RefusalLog:
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def record(self, entry: AuditEntry, account: str | None) -> None:
-        """Record a refusal. A new kind is written at once; repeats are batched, at most once a second.
+        """Record a refused request for the audit log, coalescing repeats.
+
+        The first refusal of a kind (same caller, operation, reason and subject) is written at once, up to a
+        limit per account. Others are buffered and written at most once a second.
 
         Args:
             entry: The audit entry.
@@ -85,7 +88,11 @@ class RefusalLog:
         self.flush()
 
     def flush(self) -> None:
-        """Write all buffered refusals. Raises `DatabaseUnavailableError`."""
+        """Write the buffered refused requests to the database, as audit rows or as counts of repeats.
+
+        Raises:
+            DatabaseUnavailableError: The write failed, and the buffered refusals are lost.
+        """
         with self._lock:
             due = [each for each in self._waiting.values() if each.count]
             now_s = self.monotonic_s()
@@ -102,7 +109,10 @@ class RefusalLog:
 
 
 def write_counts(database: Database, now_unix_s: int) -> None:
-    """Write a summary row for each kind of refusal that was repeated in a window that has ended."""
+    """Append an "N more times" audit row for each refused request that was repeated in a past window.
+
+    Deletes the counters of those time windows. One call handles a limited batch.
+    """
     is_over = RefusalCount.since_unix_s <= now_unix_s - WINDOW_S
     over = select(RefusalCount).where(is_over).order_by(RefusalCount.since_unix_s, RefusalCount.kind)
     with database.read() as unit:
@@ -141,7 +151,10 @@ def without_subject(entry: AuditEntry) -> AuditEntry:
 
 
 def hash_refusal_kind(entry: AuditEntry) -> str:
-    """Return the hash that identifies an entry's kind of refusal, as 64 hex digits."""
+    """Return the key under which repeats of a refused request are counted together.
+
+    It is the hex SHA-256 of the entry's principal, role, operation, reason, task, round and node.
+    """
     fields = (
         *(entry.principal, entry.role, entry.operation, entry.reason),
         *(entry.task, entry.round, entry.node),

@@ -35,7 +35,11 @@ class AuditSelfCheck:
     clock: Clock
 
     def run_once(self) -> None:
-        """Verify the next slice of rows, if there is one."""
+        """Verify the next batch of audit rows against the hash chain and Merkle roots; store the progress.
+
+        The check restarts from the first row once a day. A mismatch is stored, not raised, and halts the
+        check until its next restart.
+        """
         now_unix_s = self.clock.now_unix_s()
         with self.database.read() as unit:
             before = _stored(unit)

@@ -28,6 +28,9 @@ def record_change(unit: UnitOfWork, now_unix_s: int) -> None:
     """Append an audit row for the current request if the transaction has changed state, and charge its quota.
 
     A transaction that serves several requests calls this after each one, in that request's context.
+
+    Raises:
+        TooManyRequestsError: The caller's daily quota of changes is exceeded. Revocations are exempt.
     """
     context = current_audit_context.get()
     if context is not None and unit.take_changes():

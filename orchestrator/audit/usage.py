@@ -30,7 +30,10 @@ class UsageRepository(Repository):
         self._rows: dict[str, UsageRow] = {}
 
     def today(self, account: str, now_unix_s: int) -> UsageRow:
-        """Return an account's usage row for today. In a write transaction, changes to it are saved."""
+        """Return an account's quota counters for the current UTC day, creating or resetting them if needed.
+
+        In a write transaction, changes to the returned row are saved.
+        """
         day = now_unix_s // DAY_S
         row = self._rows.get(account) or self._session.get(UsageRow, account) or UsageRow(account=account)
         if row.day != day:

@@ -8,7 +8,11 @@ from orchestrator.chain.ports import CALLS, Call, ContractRevertError, ExecuteAc
 
 
 def encode_call(deployment: Deployment, call: Call) -> CallData:
-    """Return the recipient and calldata of a call. Raises like ``encode_deployment_call``."""
+    """Return the recipient address and ABI-encoded calldata of a contract call.
+
+    Raises:
+        ContractRevertError: The contract is not deployed, or the arguments do not fit the function.
+    """
     if isinstance(call, ExecuteAction):
         return CallData(deployment.council, "0x" + call.file.calldata.hex())
     _, contract, function = CALLS[type(call)]

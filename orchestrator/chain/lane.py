@@ -59,6 +59,10 @@ class RpcTransactionLane(TransactionSender):
 
         Each call is simulated alone to find those that revert. Every estimate includes a transaction's base
         cost, so their sum exceeds what the batch needs.
+
+        Returns:
+            The signed transaction (None if every call would revert), the indices of the included calls, and
+            the revert reason of each failing call. Nothing is broadcast.
         """
         messages: dict[int, CallData] = {}
         refused: dict[int, str] = {}

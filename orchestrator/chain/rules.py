@@ -51,6 +51,9 @@ def require_signed(
 ) -> None:
     """Check that ``account`` signed a message, with its key or through its contract wallet.
 
+    This does not query the chain. For a contract wallet (ERC-1271), the caller verifies the error's claim on
+    chain and calls again with it as ``accepted``.
+
     Args:
         message: The signed message.
         domain: The EIP-712 domain.

@@ -66,7 +66,9 @@ class SignatureService:
         return attempt(accepted)
 
     def is_valid(self, claim: SignatureClaim) -> bool:
-        """Return whether the chain accepts the signature. Always False if ``contracts`` is None.
+        """Ask the chain whether the claimed account signed the digest, for example as an ERC-1271 wallet.
+
+        Counts against the caller's rate limit. Always False if no chain client (``contracts``) is configured.
 
         Raises:
             TooManyRequestsError: The client's rate limit is exceeded.

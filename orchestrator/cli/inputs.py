@@ -40,10 +40,11 @@ def translate_file_errors(file: Path) -> Iterator[None]:
 
 
 def read_file(file: Path, max_bytes: int = 1 << 20) -> bytes:
-    """Read a text file of at most `max_bytes` and return it as UTF-8.
+    """Read a text file of at most `max_bytes` and return its content as UTF-8 bytes.
 
     Raises:
-        CommandError: The file is unreadable or too large, or it is unsafe for root.
+        CommandError: The file is unreadable or too large, or this process is root and another user controls
+            the path.
     """
     with translate_file_errors(file):
         # The check in `collegium.cli.plugins` misses paths inside text options, such as terms=FILE.

@@ -50,6 +50,8 @@ def action_line(response: "GovernanceActionResponse") -> str:
 def action_result(api: "Client", action: "GovernanceActionResponse", wait_s: float | None) -> CommandResult:
     """Return a governance action as a command's result, optionally after waiting for its execution.
 
+    If the action still needs signatures, prints the command with which council members can sign it.
+
     Args:
         api: The client used for polling.
         action: The action's current state.

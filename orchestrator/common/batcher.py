@@ -49,6 +49,9 @@ class Batcher(Generic[Item, Result]):
     def submit(self, item: Item) -> Result:
         """Process one item and return its result, blocking until its batch has run.
 
+        Concurrent callers' items are processed together, in the thread of one of them. If the item's result
+        is an exception, it is raised.
+
         Raises:
             DatabaseUnavailableError: The item waited for more than a minute.
         """

@@ -61,7 +61,7 @@ class PageContext:
             yield Consortium(unit, self.services.clock)
 
     def render(self, template: str, status: int = 200, /, **values: object) -> Response:
-        """Render a template with the navigation and this context.
+        """Render a dashboard page as an HTML response. The template gets this context as `ctx`.
 
         Args:
             template: Path below `templates/`, without `.html`.

@@ -97,7 +97,7 @@ def sign_in_by_passkey(request: Request, services: ServicesOfApp) -> Response:
 
 @router.post("/logout")
 def sign_out(request: Request, services: ServicesOfApp) -> Response:
-    """End the session."""
+    """End the caller's session, delete its cookie, and redirect to the sign-in page."""
     holder, secret = request.state.session, request.cookies.get(SESSION_COOKIE)
     if holder is not None and secret is not None:
         identify(holder.name, holder.role, holder.account)

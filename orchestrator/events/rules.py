@@ -87,7 +87,10 @@ _EVENT_KINDS: dict[type[events.Event], tuple[str, ...]] = {
 
 
 def translate_chain_event(event: events.Event) -> Iterator[Announcement]:
-    """Yield the hub events for one chain event."""
+    """Convert one contract event into the events of the hub's stream and webhooks.
+
+    Usually yields one. A round's settlement also yields one per fault, and a skipped relay call yields none.
+    """
     if isinstance(event, events.RelaySkipped):
         return
     (kind, *names), fields = _EVENT_KINDS[type(event)], vars(event)

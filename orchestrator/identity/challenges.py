@@ -37,7 +37,7 @@ def challenge_key(database: Database) -> str:
 
 
 def new_nonce(key: str, challenge: Challenge) -> str:
-    """Encode a challenge as a nonce, authenticated with `key`."""
+    """Return a random sign-in nonce that encodes a node's address and an expiry, with a MAC under `key`."""
     payload = (
         bytes.fromhex(challenge.node[2:])
         + challenge.expires_unix_s.to_bytes(_TIME_BYTES, "big")

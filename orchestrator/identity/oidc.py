@@ -59,7 +59,11 @@ class OidcProvider:
     allows_http: bool = False
 
     def begin(self, attempt: OidcAttempt, redirect_url: str) -> str:
-        """Return the provider's authorization URL for a sign-in. Raises `UnavailableError`."""
+        """Return the provider's authorization URL for a sign-in, with state, nonce and PKCE challenge.
+
+        Raises:
+            UnavailableError: The provider's discovery document cannot be fetched.
+        """
         url = prepare_grant_uri(
             self._discover().authorization_endpoint,
             client_id=self.client_id,

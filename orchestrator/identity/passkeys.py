@@ -66,7 +66,11 @@ class PasskeyService:
         return False
 
     def begin_adding(self, session: Principal) -> Any:
-        """Return the WebAuthn registration options for the signed-in user. Raises `NotAllowedError`."""
+        """Return the WebAuthn options with which the browser registers a passkey for the signed-in user.
+
+        Raises:
+            NotAllowedError: The session is too old, or is not a passkey user's.
+        """
         with self.database.read() as unit:
             user = self._owner(unit, session)
         options = webauthn.generate_registration_options(
@@ -129,7 +133,13 @@ class PasskeyService:
         return json.loads(webauthn.options_to_json(options))
 
     def authenticate(self, response: str) -> Principal:
-        """Verify a browser's authentication response and return its user. Raises `UnauthenticatedError`."""
+        """Verify a browser's WebAuthn assertion and return the passkey's user.
+
+        Marks the challenge as used, and updates the passkey's signature counter and time of last use.
+
+        Raises:
+            UnauthenticatedError: The passkey is unknown, or the response is invalid, expired or replayed.
+        """
         refusal = UnauthenticatedError("this passkey is not known here, or took too long", code="bad_passkey")
         try:
             credential = parse_authentication_credential_json(response)

@@ -32,7 +32,9 @@ def label(record: Issuer) -> str:
 
 
 def is_live(record: TokenRecord | SessionRecord, node: NodeState | None, now_unix_s: int) -> bool:
-    """Check a token or session against the clock and the chain.
+    """Return whether a token or session is still valid.
+
+    It is not if it has expired, its node was dismissed, or the signing key that obtained it was replaced.
 
     Args:
         record: The token or session.
@@ -101,10 +103,12 @@ def require_not_dismissed(unit: UnitOfWork, node: str | None) -> None:
 
 
 def collect_issuers(unit: UnitOfWork, caller: Principal, now_unix_s: int) -> list[str]:
-    """Return the `issuers` for a credential that `caller` is creating.
+    """Return the labels of the credentials from which a new credential of `caller` is derived.
 
     The caller is checked again, so a request that was authenticated just before a revocation cannot leave a
     credential behind.
+
+    They are stored as its `issuers`: revoking any of them also revokes the new credential.
 
     Args:
         unit: The write transaction that stores the new credential.
@@ -167,7 +171,13 @@ def revoke(unit: UnitOfWork, record: Issuer, *, keep: Collection[Issuer] = ()) -
 
 
 def revoke_derived(unit: UnitOfWork, record: Issuer, *, keep: Collection[Issuer] = ()) -> None:
-    """Delete every credential derived from ``record``, but not ``record`` itself. Arguments as ``revoke``."""
+    """Delete every credential that was derived from ``record``, directly or not, but not ``record`` itself.
+
+    Args:
+        unit: A writing transaction.
+        record: The credential or user whose derived credentials are revoked.
+        keep: Derived credentials that survive. What is derived from them does not.
+    """
     pending = [label(record)]
     while pending:
         # A text search works on both databases; the quotes keep token:1 from matching token:12.

@@ -53,7 +53,7 @@ class SessionService:
             return add_link(unit, caller, now_unix_s, revocation.collect_issuers(unit, caller, now_unix_s))
 
     def inspect_ticket(self, ticket: str) -> Principal:
-        """Return whom a ticket would sign in, without consuming it.
+        """Return the principal that a sign-in link's one-time ticket stands for, without consuming it.
 
         Raises:
             UnauthenticatedError: The ticket is unknown, used, expired or revoked.
@@ -62,7 +62,11 @@ class SessionService:
             return _holder(self._load_ticket(unit, ticket))
 
     def redeem_ticket(self, ticket: str) -> str:
-        """Consume a ticket and return the secret of a new session. Raises as ``inspect_ticket``."""
+        """Consume a sign-in link's one-time ticket, open a session, and return the session's secret.
+
+        Raises:
+            UnauthenticatedError: The ticket is unknown, used, expired or revoked.
+        """
         # Read first, so that an invalid ticket never takes the write lock.
         self.inspect_ticket(ticket)
         secret = secrets.token_urlsafe(32)
@@ -152,7 +156,9 @@ def store_session(
     now_unix_s: int,
     issuers: Sequence[str] = (),
 ) -> None:
-    """Store the hash of a secret for 12 hours, or until the holder's own credential expires.
+    """Store a session, sign-in ticket or used challenge under its secret's hash, and delete expired ones.
+
+    The row expires after 12 hours, or with the holder's own credential if that is sooner.
 
     Args:
         unit: Write transaction.

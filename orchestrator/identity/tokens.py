@@ -98,7 +98,10 @@ class TokenService:
             return self.add(unit, request, issued_by="the hub").secret
 
     def create(self, caller: Principal, request: TokenCreateRequest) -> TokenSecretResponse:
-        """Create a token on behalf of `caller`.
+        """Create an API token on behalf of `caller`, and return it with its secret.
+
+        Revoking the caller's credential also revokes the token. In the dashboard, the caller must be an admin
+        who signed in within the last 30 minutes.
 
         Raises:
             NotAllowedError: It would exceed the caller's permissions, outlive an operator's own token, or
@@ -151,6 +154,8 @@ class TokenService:
 
         Its sessions end, but other credentials derived from it stay valid. The caller learns the new secret,
         so revoking the caller now also revokes this token.
+
+        In the dashboard, the caller must be an admin who signed in within the last 30 minutes.
 
         Raises:
             NotFoundError: There is no such token, or the caller may not manage it.
@@ -227,6 +232,9 @@ class TokenService:
             node: Node address.
             signer: The signing key that signed in. The token is revoked when that key is rotated.
             ttl_s: Lifetime of the token.
+
+        Raises:
+            NotAllowedError: The council has dismissed the node.
         """
         request = TokenCreateRequest(name=f"operator of {node}", role="operator", node=node, ttl_s=ttl_s)
         with self.database.write() as unit:
@@ -260,7 +268,9 @@ class TokenService:
         signer: str | None = None,
         issuers: Sequence[str] = (),
     ) -> TokenSecretResponse:
-        """Store a new token without any permission check.
+        """Store a new token without any permission check, and return it with its secret.
+
+        Only the secret's hash is stored. Expired tokens are deleted.
 
         Args:
             unit: Write transaction.

@@ -49,7 +49,7 @@ class UserService:
         """Create a user, who then needs a sign-in link to register a passkey.
 
         Raises:
-            NotAllowedError: The caller's session is old, or its token has a limited scope.
+            NotAllowedError: The caller's session is older than 30 minutes, or its token has a limited scope.
             UnprocessableError: `node` does not fit the role.
             NotFoundError: The node does not exist.
             ConflictError: The name is taken, or there are too many users.
@@ -118,7 +118,8 @@ class UserService:
         The caller sees the link and could use it, so the session and the passkey are derived from the caller.
 
         Raises:
-            NotAllowedError: The caller's sign-in is old, its token narrowed, or the user's network dismissed.
+            NotAllowedError: The caller signed in over 30 minutes ago, its token has a limited scope, or the
+                user's network is dismissed.
             NotFoundError: There is no such user.
             ConflictError: The user signs in at the identity provider.
         """
@@ -171,7 +172,10 @@ class UserService:
         return record.holder("SSO", self.clock.now_unix_s() + SESSION_S)
 
     def revoke_provider_access(self, user: OidcIdentity) -> None:
-        """Revoke the credentials of a user whom the identity provider no longer gives any role."""
+        """Delete a single sign-on user and all credentials derived from them. Do nothing for an unknown user.
+
+        Called when the identity provider no longer gives the user any role.
+        """
         with self.database.write() as unit:
             record = unit.scalar(
                 select(UserRecord).filter_by(sign_in_method="provider", subject=user.subject)

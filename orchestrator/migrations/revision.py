@@ -44,7 +44,11 @@ def read_revision(connection: Connection) -> str | None:
 
 
 def is_migrated(database_url: str) -> bool:
-    """Return whether the database has this version's schema. Raises like `read_revision`."""
+    """Connect to the database and return whether it has this version's schema.
+
+    Raises:
+        UnknownSchemaError: Its revision is too old to migrate, or newer than this version.
+    """
     engine = open_engine(database_url)
     try:
         with engine.connect() as connection:

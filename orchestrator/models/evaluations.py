@@ -22,7 +22,7 @@ class EvaluationService:
     clock: Clock
 
     def record(self, record: EvaluationRecord) -> EvaluationRecord:
-        """Store an evaluation, replacing an earlier one with the same name.
+        """Store a round's evaluation, replacing an earlier one with the same name, and emit an event.
 
         Raises:
             NotFoundError: The task or round does not exist.

@@ -19,7 +19,11 @@ _CHATTY = ("httpx", "httpcore", "urllib3", "alembic")
 
 
 def configure_logs(development: bool) -> None:
-    """Route all of this process's logging through the pipeline; as text if `development`, else as JSON."""
+    """Replace the root logger's handlers with one that redacts secrets and writes to stderr.
+
+    Logs at level INFO, as text if `development` and otherwise as JSON. Python warnings are logged too, and
+    verbose libraries are limited to WARNING.
+    """
     root = logging.getLogger()
     root.handlers[:] = [log_handler(development, sys.stderr)]
     root.setLevel(logging.INFO)

@@ -78,7 +78,10 @@ class HubCollector(Collector):
     _usage_unix_s: int = 0
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the metrics of one scrape."""
+        """Yield the hub's Prometheus metrics for one scrape: event streams, database and artifact store.
+
+        If the database or the store cannot be read, its `_up` gauge is 0 and its other metrics are omitted.
+        """
         yield GaugeMetricFamily("collegium_event_subscribers", "Open event streams.", self.feed.subscribers)
         for collect_part, name, text in (
             (self.collect_database, "collegium_database_up", "Whether the database can be read."),

@@ -22,8 +22,10 @@ _ADDRESSES = ("http.url", "url.full", "http.target", "url.path", "url.query")
 def start_tracing(settings: Settings, service: str) -> "TracerProvider | None":
     """Start exporting this process's spans under the name `service`. Return None if tracing is off.
 
+    Sets the process-wide tracer, and adds the loopback addresses to `NO_PROXY` in `os.environ`.
+
     Raises:
-        SettingsError: The extra is not installed, or the CA bundle is invalid.
+        SettingsError: The `telemetry` extra is not installed, or the CA bundle is invalid.
     """
     if settings.otlp_endpoint is None:
         return None
@@ -46,7 +48,7 @@ def start_tracing(settings: Settings, service: str) -> "TracerProvider | None":
 
 
 def trace_requests(app: FastAPI, provider: "TracerProvider") -> None:
-    """Create a span for each request to the app, without its URL."""
+    """Instrument the app to create an OpenTelemetry span per request, with its URL attributes blanked."""
     from opentelemetry.instrumentation.fastapi import FastAPIInstrumentor
 
     FastAPIInstrumentor.instrument_app(

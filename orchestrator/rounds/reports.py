@@ -15,6 +15,8 @@ def load_reports(
 ) -> tuple[ReportResponse, ...]:
     """Return the training report of each opened proposal in a round.
 
+    An entry's `report` is None if the file is missing, too large or invalid.
+
     Args:
         state: The round's projected state.
         names: Display names, keyed by node address.

@@ -28,7 +28,10 @@ class SpecRepository(Repository):
     """Reads and writes the metadata of task specs."""
 
     def summaries(self, spec_digests: Collection[str]) -> dict[str, TaskSummary]:
-        """Return a summary for each spec digest; an empty one for tasks created without the hub."""
+        """Return the task name, purpose and requested nodes for each spec digest.
+
+        The summary is empty for a task that was created without the hub.
+        """
         columns = select(NameRow.subject, NameRow.name, SpecMetadata.purpose, SpecMetadata.requested_nodes)
         query = columns.outerjoin(SpecMetadata, _SAME_SPEC).where(NameRow.subject.in_(spec_digests))
         return dict.fromkeys(spec_digests, TaskSummary()) | {

@@ -39,7 +39,7 @@ class OpenRoute(JsonRoute):
     """A route without an API token. It accepts only small bodies and is queued per client address."""
 
     def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
-        """Wrap FastAPI's handler in the limits for unauthenticated clients."""
+        """Wrap FastAPI's handler in the body size and concurrency limits for unauthenticated clients."""
         handle = super().get_route_handler()
 
         async def handle_in_slot(plain_request: Request) -> Response:
@@ -61,7 +61,13 @@ class AuthenticatedRoute(JsonRoute):
     streams_body = False
 
     def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
-        """Wrap FastAPI's handler in authentication, authorization and limits."""
+        """Wrap FastAPI's handler in authentication, the permission check, and rate and concurrency limits.
+
+        The wrapper also sets `request.state.principal`, and handles `Idempotency-Key` and `ETag` headers.
+
+        Raises:
+            LookupError: The route's operation has no entry in the permission table.
+        """
         handle = super().get_route_handler()
         operation = self.operation_id or self.name
         permissions.get_allowed_roles(operation)

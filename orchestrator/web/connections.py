@@ -109,7 +109,10 @@ class Connections:
             self._anonymous[connection] = None
 
     def recognise(self, connection: "Connection", principal: Principal) -> None:
-        """Count a connection against the account that has just authenticated on it."""
+        """Count a connection against the account that has just authenticated on it.
+
+        If the account is at its connection limit, its oldest connection is aborted.
+        """
         if connection.owner is None or connection.owner == principal.account:
             return
         self._take(connection)

@@ -62,7 +62,7 @@ class JsonRoute(APIRoute):
         super().__init__(path, endpoint, **options)
 
     def get_route_handler(self) -> Callable[[Request], Coroutine[Any, Any, Response]]:
-        """Wrap FastAPI's handler in the media type check."""
+        """Wrap FastAPI's handler to respond with 415 if an expected body is not uncompressed JSON."""
         handle = super().get_route_handler()
 
         async def handle_json(request: Request) -> Response:

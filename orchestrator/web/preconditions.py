@@ -38,7 +38,11 @@ def apply_etag(request: Request, response: Response) -> Response:
 
 
 def matches_if_none_match(request: Request, tag: str) -> bool:
-    """Return whether the request's `If-None-Match` matches a tag. Raises `UnprocessableError`."""
+    """Return whether the request's `If-None-Match` header matches an entity tag; False if it is absent.
+
+    Raises:
+        UnprocessableError: The header is malformed.
+    """
     given = request.headers.get("If-None-Match")
     if given is None:
         return False

@@ -42,7 +42,7 @@ class Problem(BaseModel):
 
 
 def build_problem(status: HTTPStatus, code: str, detail: str, correlation: str) -> Problem:
-    """Build a problem document.
+    """Build the body of an error response (RFC 9457 problem details).
 
     Args:
         status: HTTP status, which also gives the title.

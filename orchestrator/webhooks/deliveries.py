@@ -63,7 +63,10 @@ class WebhookDeliveries:
     """Lets only one delivery thread use the database at a time, leaving it free for the chain loop."""
 
     def run_once(self) -> None:
-        """Queue deliveries for new events, and start those that are due."""
+        """Queue webhook deliveries for new events, and send those that are due in background threads.
+
+        Once an hour, old finished deliveries are deleted. Exceptions from the threads are raised here.
+        """
         self._queue_new()
         done = [future for future in self._busy if future.done()]
         for future in done:

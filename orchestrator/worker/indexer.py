@@ -64,7 +64,10 @@ class Indexer:
     _lower_since_unix_s: int | None = field(default=None, init=False)
 
     def run_once(self) -> bool:
-        """Index new blocks, undoing reorganised ones first; return whether anything changed.
+        """Index new blocks into the projection, undoing reorganised ones; return whether anything changed.
+
+        Also publishes the events to the hub's stream, revokes the credentials of dismissed nodes and replaced
+        signing keys, and marks intents in removed blocks for rebroadcast.
 
         Raises:
             ChainError: The endpoint is unavailable, or the chain was reorganised during the read. The
@@ -98,6 +101,9 @@ class Indexer:
         """Replace the projection by reindexing from the deployment block, in one transaction.
 
         The resulting tables are identical unless the projection was wrong.
+
+        Also revokes the credentials of dismissed nodes and replaced signing keys, marks intents in removed
+        blocks for rebroadcast, and publishes a ``chain.reorganised`` event.
 
         Raises:
             ChainError: The endpoint is unavailable, or the chain was reorganised during the read.

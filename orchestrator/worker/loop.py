@@ -93,7 +93,10 @@ class Worker:
     _sweep_again_s: float = 0.0
 
     def run(self, stop: threading.Event) -> None:
-        """Run iterations until ``stop`` is set, backing off after errors."""
+        """Call ``run_once`` until ``stop`` is set. Errors are logged and retried with backoff, not raised.
+
+        On exit, closes the coordinator and webhook threads and releases the lease.
+        """
         failures, interval_s = 0, self.poll_s
         while not stop.is_set():
             interval_s = min(2 * interval_s, self.poll_s)
@@ -125,6 +128,10 @@ class Worker:
 
     def run_once(self) -> bool:
         """Run one iteration, or do nothing while another worker holds the lease.
+
+        An iteration indexes the chain, queues and sends the contract calls that are due, starts round
+        coordinators and delivers webhooks. Periodically it also checks the RPC endpoints and the audit log,
+        and deletes expired rows and unreferenced artifacts.
 
         Returns:
             Whether the reconciler queued a call, in which case the next iteration should follow soon.

@@ -49,7 +49,11 @@ class RetentionService:
     retention_s: int
 
     def sweep(self) -> list[str]:
-        """Delete old unreferenced artifacts and stale partial uploads; return the deleted digests."""
+        """Delete old unreferenced artifacts and stale partial uploads; return the deleted digests.
+
+        Interrupted removals are undone first. Nothing is deleted unless a block from the last 24 hours is
+        indexed, because a stale projection could miss references.
+        """
         now_unix_s = self.clock.now_unix_s()
         # The write lock excludes other sweeps.
         with self.database.write() as unit:

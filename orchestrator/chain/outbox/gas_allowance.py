@@ -29,7 +29,9 @@ class GasAllowance:
     def enqueue(
         self, unit: UnitOfWork, known: Intent | None, key: str, call: CallForNode, now_unix_s: int
     ) -> Intent:
-        """Queue a node's call and charge it to the node's allowance, unless it is free.
+        """Queue a node's call in the outbox, and charge it to the node's daily gas allowance.
+
+        Round messages and a node's first approval of a task are free, unless an earlier attempt used gas.
 
         Args:
             unit: A writing unit of work.

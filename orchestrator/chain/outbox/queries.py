@@ -89,7 +89,10 @@ class OutboxRepository(Repository):
         return self._session.scalar(query) is not None
 
     def open_slots(self) -> list[Slot]:
-        """Return the slots whose transactions are signed but not mined, ordered by sender and nonce."""
+        """Return the signed but unmined transactions, grouped and ordered by sender and nonce.
+
+        Each `Slot` holds the intents of one nonce and every transaction that was signed for it.
+        """
         query = (
             select(IntentRow)
             .where(IntentRow.status.in_(_IN_FLIGHT))
@@ -238,13 +241,18 @@ class OutboxRepository(Repository):
     def requeue(
         self, intent: Intent, call: Call, now_unix_s: int, correlation_id: str | None = None
     ) -> Intent:
-        """Queue a refused or misapplied intent again, and return its new state.
+        """Reset an intent to queued, count another attempt, and return its new state.
+
+        Used when the chain rejected the call, or when it performed another step after a reorganisation.
 
         Args:
             intent: The intent as it was read.
             call: The call to send, which replaces the previous one.
             now_unix_s: The current time.
             correlation_id: The ID of the request or decision that caused this attempt.
+
+        Raises:
+            ConflictError: The intent's status has changed since it was read.
         """
         again = replace(
             reset_to_queued(intent, now_unix_s),
@@ -260,12 +268,17 @@ class OutboxRepository(Repository):
         """Update an intent, provided that its stored status is still ``expected``.
 
         Raises:
-            ConflictError: The stored status differs, or another intent has the same position in the slot.
+            ConflictError: The stored status differs, or another intent has the same position in the same
+                transaction.
         """
         self.save_all([intent], expected)
 
     def save_all(self, intents: Sequence[Intent], expected: IntentStatus) -> None:
-        """Update several intents that all have the stored status ``expected``; raise like ``save``."""
+        """Update several intents at once, provided that each still has the stored status ``expected``.
+
+        Raises:
+            ConflictError: A stored status differs, or two intents have the same position in a transaction.
+        """
         if not intents:
             return
         # Use Core, so that one prepared statement serves a batch of a hundred.

@@ -196,7 +196,10 @@ def decode_call(kind: str, fields: dict[str, Any]) -> Call:
 
 
 def get_call_subject(call: Call, open_round: int | None = None) -> CallSubject:
-    """Return what a call concerns. ``open_round`` is used for calls that do not name their round."""
+    """Return a contract call's kind, and the task, round and node that it names, if any.
+
+    ``open_round`` is used for calls that do not name their round.
+    """
     about = call.file.action.call if isinstance(call, chain.ExecuteAction) else getattr(call, "message", call)
     fields = vars(about)
     return CallSubject(
@@ -208,7 +211,7 @@ def message_key(call: NodeMessageCall | RoundMessageCall) -> str:
     """Return the idempotency key of a node's message.
 
     Outside rounds there is one message per contract, node and nonce. In a round there is one per kind, node
-    and context; the context is included because the node signs again after a reorganisation.
+    and context; the round's context hash is included because the node signs again after a reorganisation.
     """
     if isinstance(call, NodeMessageCall):
         _, contract, _ = CALLS[type(call)]

@@ -73,7 +73,10 @@ def enqueue(unit: UnitOfWork, key: str, call: Call, now_unix_s: int) -> Intent:
 def enqueue_with_existing(
     unit: UnitOfWork, known: Intent | None, key: str, call: Call, now_unix_s: int
 ) -> Intent:
-    """Queue a call like ``enqueue``, for a caller that has already looked up the key.
+    """Queue a call idempotently and return its intent, for a caller that has already looked up the key.
+
+    If ``known`` has the same call, it is returned unchanged. If the chain rejected it, it is queued again
+    with the new call.
 
     Args:
         unit: A writing unit of work.
@@ -129,7 +132,10 @@ class OutboxProcessor:
     _sent_unix_s: dict[str, int] = field(default_factory=dict, init=False)
 
     def run_once(self, *, finalises: bool = True) -> bool:
-        """Make one pass over the outbox and return whether any intent progressed.
+        """Sign and broadcast queued calls, follow up pending transactions, and return whether any progressed.
+
+        This spends the relayer's gas. Receipts are stored, and stuck transactions are replaced with higher
+        fees.
 
         Args:
             finalises: Also mark intents with enough confirmations as final.

@@ -120,7 +120,7 @@ class DocumentStore:
 
         Args:
             kind: The documents' type.
-            label: The label to match.
+            label: The secondary index to search.
             value: The label's value.
             under: A key prefix of whole parts, or None.
             limit: Maximum number of documents.
@@ -136,7 +136,7 @@ class DocumentStore:
 
         Args:
             kind: The documents' type.
-            label: The label to match.
+            label: The secondary index to search.
             value: The label's value.
             under: A key prefix of whole parts, or None.
             after: The key of the previous page's last document, or None for the first page.
@@ -160,7 +160,10 @@ class DocumentStore:
     def list_labels(
         self, *labels: Label, values: Collection[str] | None = None
     ) -> list[tuple[str, str, str]]:
-        """Return (label, key, value) rows, optionally only for some values, without loading documents."""
+        """Return the secondary index's (label, document key, value) rows for the given labels.
+
+        If `values` is given, only rows with one of those values are returned. No document is loaded.
+        """
         query = select(LABELS.c.label, LABELS.c.key, LABELS.c.value).where(LABELS.c.label.in_(labels))
         query = query if values is None else query.where(LABELS.c.value.in_(values))
         return [(label, key, value) for label, key, value in self._session.execute(query)]
@@ -171,9 +174,11 @@ class DocumentStore:
         return {value: int(count) for value, count in self._session.execute(query)}
 
     def save(self, states: Iterable[Projected]) -> None:
-        """Add new versions, given oldest first and none older than the current one.
+        """Store state objects as new document versions, mark the previous ones as replaced, and index them.
 
         Of several versions of a document in the same block, only the last is stored.
+
+        The states must be given oldest first, and none may be older than its stored version.
         """
         bodies: dict[tuple[str, str], dict[int, object]] = {}
         labels: dict[tuple[str, str, str, str], int] = {}
@@ -200,7 +205,10 @@ class DocumentStore:
                 self._session.execute(statement, rows)
 
     def rewind(self, block: int) -> None:
-        """Restore the state at the end of a block, which must not be older than the last pruning."""
+        """Undo all document versions and index entries after `block`, for a chain reorganisation.
+
+        The block must not be older than the last pruning.
+        """
         for table in (DOCUMENTS, LABELS):
             self._session.execute(delete(table).where(table.c.block > block))
         self._session.execute(

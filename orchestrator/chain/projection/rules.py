@@ -80,7 +80,7 @@ class Ledger:
         return state
 
     def apply(self, indexed: IndexedEvent, now_unix_s: int) -> None:
-        """Apply one contract event.
+        """Update the projected state with one contract event. An event that was already applied is ignored.
 
         Args:
             indexed: The event and its position on the chain.

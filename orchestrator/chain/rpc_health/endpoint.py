@@ -30,6 +30,8 @@ class MonitoredEndpoint:
     def block_digests(self, first_block: int, last_block: int) -> dict[int, str]:
         """Return a digest of the header and our contracts' logs for each block in an inclusive range.
 
+        If the logs cannot be read, the digests are computed as if there were none.
+
         Raises:
             ChainError: The headers cannot be read, or the endpoint's quota is used up.
         """

@@ -46,7 +46,11 @@ class RpcHealthCheck:
     _logged_faults: dict[str, str | None] = field(default_factory=dict, init=False)
 
     def run_once(self) -> None:
-        """Check all endpoints, at most once every ``CHECK_INTERVAL_S``."""
+        """Probe and compare RPC endpoints and store their health, at most once every ``CHECK_INTERVAL_S``.
+
+        The endpoint pool is told to avoid faulty endpoints, except those that merely contradict each other.
+        Changes in health are logged.
+        """
         now_unix_s = self.clock.now_unix_s()
         last = self._checked_unix_s
         # A clock that was set back also triggers a check.

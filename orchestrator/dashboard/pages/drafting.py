@@ -43,9 +43,11 @@ def draft_task(
     like: Annotated[int | None, Query(ge=1, lt=1 << 63)] = None,
     start_from: Digest | None = None,
 ) -> Response:
-    """Show or process one step of the wizard.
+    """Show or process one step of the new-task wizard.
 
     `like` prefills the draft from an existing task. `start_from` selects the model to continue from.
+
+    The last step stores the task spec and drafts the governance action that creates the task.
     """
     drafts = ctx.services[DraftService]
     if ctx.request.method == "GET":

@@ -125,7 +125,10 @@ def show_enrolment(enrolment: EnrolmentInPath, ctx: PageContextDep) -> Response:
 
 @router.post("/enrolments/{enrolment}", name="approve_enrolment")
 def approve(enrolment: EnrolmentInPath, ctx: PageContextDep) -> Response:
-    """Verify the check number and draft the network's admission."""
+    """Show an enrolment; on POST, approve it and draft the governance action that admits the network.
+
+    The admin must enter the check number, a fingerprint of the network's keys that its operator reads out.
+    """
     service = ctx.services[EnrolmentService]
     # Pad each group to five characters, so that a short one does not shift the others.
     check_number = "".join(group.strip().ljust(5, "?")[:5] for group in ctx.form.getlist("group"))

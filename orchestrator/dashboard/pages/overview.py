@@ -34,7 +34,11 @@ _ACTIVITY_EVENTS = (
 
 @router.get("/", name="get_overview")
 def show_overview(ctx: PageContextDep) -> Response:
-    """Show pending decisions, problems, active tasks and recent activity."""
+    """Show pending decisions, problems, active tasks and recent activity.
+
+    Raises:
+        UnavailableError: The dashboard's browser libraries are not installed.
+    """
     if missing := missing_vendor_files():
         raise UnavailableError(
             f"browser libraries are missing ({', '.join(missing)}): run `collegium hub doctor`"

@@ -43,7 +43,10 @@ def show_users(ctx: PageContextDep, after: After = 0) -> Response:
 
 @form_route(router, _USERS + "/new", "create_user")
 def create_user(ctx: PageContextDep) -> Response:
-    """Add a user and show their one-time sign-in link."""
+    """Show the new-user form; on POST, add the user and show their one-time sign-in link.
+
+    Requires a sign-in within the last 30 minutes.
+    """
     _require_fresh(ctx)
 
     def add() -> Response:
@@ -119,7 +122,10 @@ def show_tokens(ctx: PageContextDep, after: After = 0) -> Response:
 
 @form_route(router, _TOKENS + "/new", "create_token")
 def create_token(ctx: PageContextDep) -> Response:
-    """Create an API token and show its secret once."""
+    """Show the new-token form; on POST, create an API token and show its secret once.
+
+    Requires a sign-in within the last 30 minutes.
+    """
     _require_fresh(ctx)
 
     def make() -> Response:

@@ -39,12 +39,13 @@ def claim_lease(
     """Decide whether a worker may take or renew the lease.
 
     The holder can renew even after expiry, if nobody took over. A newly started worker takes over a lease
-    with its own name at once: its predecessor is dead, or is locked out by the new fence.
+    with its own name at once: its predecessor is dead, or is locked out by the new fencing token.
 
     Args:
         known: The stored lease, if any.
         holder: The worker's name.
-        fence: The fence that the worker last held, or None if it has just started.
+        fence: The fencing token (a counter of takeovers) that the worker last held, or None if it has just
+            started.
         now_unix_s: Current time.
         duration_s: Duration of the new lease.
 
@@ -131,7 +132,11 @@ class WorkerLease:
             self.release()
 
     def require(self, unit: UnitOfWork) -> None:
-        """Check the fence within a transaction, and raise `LeaseLostError` if it has changed."""
+        """Check, within a transaction, that this worker still holds the lease, by comparing fencing tokens.
+
+        Raises:
+            LeaseLostError: Another worker has taken the lease, or this one never held it.
+        """
         held = self._lease
         # Bypass the ORM, which is several times slower: this runs in every transaction.
         if held is None or unit.connection().scalar(_FENCE) != held.fence:
@@ -150,7 +155,10 @@ class WorkerLease:
         return cast(Port, _Checked(port, methods, require))
 
     def renewed_by(self, port: Port, *methods: str) -> Port:
-        """Wrap an object so that the named methods first renew the lease. Use it for long-running work."""
+        """Wrap an object so that the named methods first renew the lease. Use it for long-running work.
+
+        The wrapped methods raise `LeaseLostError` if another worker has taken the lease.
+        """
 
         def renew() -> None:
             if not self.hold():

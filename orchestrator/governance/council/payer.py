@@ -35,9 +35,11 @@ class Payer(TransactionSender):
         return str(self.transact(encode_call(self._deployment, call))["transactionHash"])
 
     def execute(self, file: GovernanceActionFile) -> str:
-        """Execute a governance action and return its transaction hash.
+        """Execute a signed governance action at this account's expense; return the transaction hash.
 
-        Fails before sending if the file has too few signatures of current council members.
+        Raises:
+            InvalidGovernanceActionError: Too few current council members have signed. Nothing is sent.
+            ContractRevertError: The contract rejects the action.
         """
         members = self.views.read(tuple[str, ...], "Council", "members")
         threshold = self.views.read(int, "Council", "threshold")
@@ -59,7 +61,9 @@ class Payer(TransactionSender):
         return missing
 
     def settle(self, task: int, funders: Sequence[str]) -> Iterator[tuple[chain.TreasuryCall, str | None]]:
-        """Book a task's closed rounds, then pay out rewards, refunds and collateral.
+        """Send the treasury transactions that account for a task's closed rounds and pay out what is due.
+
+        That covers rewards, refunds and collateral. Transactions are sent only as the iterator is consumed.
 
         Args:
             task: Task number.

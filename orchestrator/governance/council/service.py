@@ -130,10 +130,15 @@ class GovernanceActionService:
             return self.draft(unit, call)
 
     def draft(self, unit: UnitOfWork, call: GovernanceCall) -> GovernanceActionResponse:
-        """Create an action for a call, or return an identical one that is pending or in effect.
+        """Store an unsigned action for a call, or return an identical one that is pending or in effect.
+
+        A new action is first checked against the chain's projected state, and is announced on the event
+        stream.
 
         Raises:
-            ConflictError: A different action on the same node or spec is pending.
+            ConflictError: A different action on the same node or spec is pending, the chain's state does not
+                allow the call, or the hub stores too many actions.
+            NotFoundError: The call names a node, task, round or fine that does not exist.
         """
         last = self._latest_by_topic(unit, derive_topic(call))
         is_open = last is not None and last.status in ("waiting", "sending")
@@ -183,7 +188,7 @@ class GovernanceActionService:
             unit[NameRepository].remove(holder)
 
     def sign(self, digest: str, member: str, signature: str) -> GovernanceActionResponse:
-        """Add one signature to a stored action. See `submit`.
+        """Verify and store one member's signature, and queue the action for the chain once it has enough.
 
         Args:
             digest: The action's EIP-712 digest.
@@ -202,9 +207,11 @@ class GovernanceActionService:
         )
 
     def submit(self, file: GovernanceActionFile, *, is_admin: bool) -> GovernanceActionResponse:
-        """Store an action, merge its signatures, and queue it for the chain once it has enough.
+        """Verify an action's signatures, store them, and queue the action for the chain once it has enough.
 
         An action that the chain rejected is sent again if it gets a new signature, or an admin submits it.
+
+        Signatures of non-members are ignored.
 
         Args:
             file: The action and any number of signatures.
@@ -215,6 +222,9 @@ class GovernanceActionService:
             NotAllowedError: The action is new and unsigned, and the caller is not an admin.
             TooManyRequestsError: Too many wallet signatures are being checked.
             UnavailableError: A member's contract wallet cannot be queried.
+            InvalidGovernanceActionError: The action has expired, or is for another deployment.
+            ConflictError: The action is new, and the chain's state does not allow it or the hub stores too
+                many.
         """
         digest, now_unix_s = file.action.digest, self.clock.now_unix_s()
         new = self._new_signatures(file, is_admin)

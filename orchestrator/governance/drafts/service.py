@@ -94,7 +94,10 @@ class DraftService:
             note.task_template = None
 
     def preview(self, draft: TaskDraft) -> DraftPreview:
-        """Return what `create` would build from a draft, and its first error. Nothing is stored."""
+        """Return the task spec, terms and rendered example that a draft would produce. Nothing is stored.
+
+        An invalid draft does not raise: its first error is returned in `fault`.
+        """
         built = self._build(draft)
         spec = built.spec
         parts = example_parts(spec.data, spec.example) if spec and spec.example else []
@@ -107,6 +110,9 @@ class DraftService:
 
     def create(self, draft: TaskDraft) -> GovernanceActionResponse:
         """Store a draft's spec, and draft the governance action that creates the task.
+
+        If the draft continues from a trained model that includes outer optimiser state, a copy without that
+        state is stored as the initial adapter.
 
         Raises:
             InvalidDraftError: A field is invalid, or the name is taken.
@@ -223,9 +229,10 @@ class DraftService:
 
 
 def index_new_specs(database: Database, artifacts: ArtifactStore) -> None:
-    """Index the purpose of tasks that were created from a ready-made spec, and add new task templates.
+    """Read a batch of task specs that are not indexed yet, and store each one's stated purpose.
 
-    A spec becomes a template if no template has its base model and initial adapter yet.
+    A spec also becomes a task template if there is room, its initial adapter is not a trained model, and no
+    template has the same base model and initial adapter. If the store is unavailable, the next call retries.
     """
     with database.read() as unit:
         unread = unit[SpecRepository].unindexed(_SPECS_PER_TICK)

@@ -80,14 +80,18 @@ class EnrolmentService:
         return InviteResponse.from_source(record, secret=secret)
 
     def enrol(self, secret: str, statement: Enrolment, signature: str) -> EnrolmentResponse:
-        """Store a network's statement for an admin to decide on. Idempotent.
-
-        Raises the errors of `check_invite` and `check_statement`.
+        """Verify a network's signed statement, use up its invite, and store a pending enrolment. Idempotent.
 
         Args:
             secret: The invite's secret.
             statement: The network's name and keys.
             signature: EIP-712 signature by the node's account.
+
+        Raises:
+            UnauthenticatedError: The invite is unknown.
+            NotAllowedError: The invite has expired.
+            UnprocessableError: The statement does not match the invite, or its signature is invalid.
+            ConflictError: The invite was used, or another enrolment has the same name, key or certificate.
         """
         return self.signatures.run_verified(
             lambda accepted: self._enrol(secret, statement, signature, accepted)
@@ -137,7 +141,8 @@ class EnrolmentService:
 
         Args:
             enrolment: Enrolment id.
-            check_number: The number that the network read out, to compare with its statement.
+            check_number: Fingerprint of the statement, as read out by the network's operator. None skips the
+                comparison.
 
         Raises:
             NotFoundError: The enrolment does not exist.
@@ -158,7 +163,7 @@ class EnrolmentService:
             return EnrolmentDecisionResponse(enrolment=_response(record), action=action)
 
     def end(self, enrolment: int) -> EnrolmentDecisionResponse:
-        """Release the network's name and keys, and draft the dismissal of its node.
+        """End an approved enrolment, which frees its name and keys, and draft the dismissal of its node.
 
         Raises:
             NotFoundError: The enrolment does not exist.

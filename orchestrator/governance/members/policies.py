@@ -65,6 +65,10 @@ class PolicyService:
             node: The network's node address.
             after: Pagination key to start after.
             limit: Page size.
+
+        Raises:
+            NotAllowedError: The caller operates another network.
+            NotFoundError: The node is unknown.
         """
         permissions.require_node(caller, node)
         with self.database.read() as unit:
@@ -75,6 +79,9 @@ class PolicyService:
         self, caller: Principal, node: str, document: dict[str, Any], expected: frozenset[str] | None
     ) -> PolicyVersion:
         """Store a new version of a network's policy. Publishing the current document again is a no-op.
+
+        Emits a `policy.published` event. Versions older than the last `MAX_POLICY_VERSIONS` are deleted,
+        unless a task approval refers to them.
 
         Args:
             caller: Must be the network's operator.

@@ -29,7 +29,10 @@ class StatusService:
     clock: Clock
 
     def report(self, caller: Principal, node: str, status: NetworkStatus) -> NetworkStatusResponse:
-        """Replace a network's site status.
+        """Replace a network's reported site statuses, record the time of contact, and return the new status.
+
+        Emits a `sites.reported` event if anything changed. The egress summary of a site that no longer shares
+        it is deleted.
 
         Args:
             caller: Must be the network's operator.

@@ -37,7 +37,7 @@ class WithdrawalService:
     def report(
         self, caller: Principal, node: str, task: int, first_round: int, records: int
     ) -> WithdrawalResponse:
-        """Store a network's withdrawal and return it with the affected models.
+        """Store a withdrawal of consent, emit an event, and return it with the affected models.
 
         Args:
             caller: Must be the network's operator.
@@ -66,7 +66,7 @@ class WithdrawalService:
     def record_remedy(
         self, number: int, remedy: Remedy, next_task: int | None, reason: str | None
     ) -> WithdrawalResponse:
-        """Record the remedy for a withdrawal, replacing an earlier one.
+        """Record how the consortium responded to a withdrawal, replacing any earlier remedy; emit an event.
 
         Args:
             number: Withdrawal id.

@@ -41,7 +41,10 @@ _OPERATOR_KINDS = ("approval_requested", "own_fine", "own_certificate")
 
 
 def build_overview(consortium: Consortium, reader: Principal) -> OverviewResponse:
-    """Return the alerts for one caller: an operator gets its network's decisions, others the admin's."""
+    """Return the pending decisions and the problems that a caller may see, most urgent first.
+
+    An operator gets the decisions that its network has to make; other callers get those for admins.
+    """
     statuses = load_statuses(consortium.unit, reader.node) if may(reader, "list_sites") else {}
     found = [
         *_find_stored_alerts(consortium),

@@ -77,7 +77,11 @@ def load_absence_notes(unit: UnitOfWork, task: int, first: int, last: int) -> Se
 
 
 def build_absences(state: RoundState, notes: Sequence[AbsenceNote]) -> tuple[AbsenceResponse, ...]:
-    """List the nodes that missed a finished phase or are blocked in the current one, by phase."""
+    """Return an entry for each node and phase in which a round lacks the node's message, with the cause.
+
+    In a phase that is still running, a node is listed only if the coordinator reported a cause other than a
+    missing reply.
+    """
     return tuple(
         absence
         for phase in WORKING_PHASES

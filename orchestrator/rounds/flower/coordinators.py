@@ -54,7 +54,11 @@ class CoordinatorRuns:
         self._busy[run.id] = self._thread.submit(self._submit, run)
 
     def follow(self) -> bool:
-        """Schedule the status polls that are due; return whether a submission or poll has finished."""
+        """Start due background polls of unfinished Flower runs; return whether a submission or poll ended.
+
+        A run whose submission was interrupted is marked as lost. Exceptions from background work are raised
+        here.
+        """
         done = [number for number, future in self._busy.items() if future.done()]
         finished = [self._busy.pop(number) for number in done]
         with self.database.read() as unit:

@@ -70,7 +70,8 @@ class MessageService:
     def relay(self, task: int, round_number: int, call: RoundMessageCall) -> Intent:
         """Validate a round message and queue it for the chain. Idempotent.
 
-        Also raises the errors of `check_round_message`; nothing is queued in that case.
+        The phase, deadline, sender's role and signature are checked as the contract would check them. Nothing
+        is queued if a check fails.
 
         Args:
             task: Task number from the request path.
@@ -82,8 +83,11 @@ class MessageService:
 
         Raises:
             NotFoundError: The round does not exist.
-            UnprocessableError: A proposal's adapter or report is missing or invalid.
-            ConflictError: The message is for another round, or the node already sent a different one.
+            UnprocessableError: The signature, digests or scores are invalid, or a proposal's adapter or
+                report is missing or invalid.
+            ConflictError: The message is for another round or phase, is late, or the node already sent a
+                different one.
+            NotAllowedError: The node was not drawn for this role.
         """
         if (call.message.task, call.message.round) != (task, round_number):
             raise errors.ConflictError(
@@ -163,12 +167,12 @@ class MessageService:
     def relay_approval(self, task: int, call: RelayApproval | RelayRevocation) -> Intent:
         """Validate a node's approval or revocation of a task and queue it for the chain. Idempotent.
 
-        Also raises the errors of `check_node_message` and `check_approval`.
-
         Raises:
             NotFoundError: The task does not exist.
             TooManyRequestsError: The node has used up its daily gas allowance.
-            ConflictError: A different message with the same nonce is already queued.
+            ConflictError: The task or nonce is wrong, the task is over, the node is dismissed, nothing would
+                change, or a different message with the same nonce is already queued.
+            UnprocessableError: The message has expired, is for other terms, or has an invalid signature.
         """
         if call.message.task != task:
             raise errors.ConflictError(
@@ -177,7 +181,16 @@ class MessageService:
         return self.signatures.run_verified(lambda accepted: self._relay_node_message(call, accepted))
 
     def relay_rotation(self, node: str, call: RelayRotation) -> Intent:
-        """Validate a node's key rotation and queue it for the chain. Raises like `relay_approval`."""
+        """Validate a node's change of signing key and queue it for the chain. Idempotent.
+
+        Raises:
+            NotFoundError: The node was never admitted.
+            UnprocessableError: The message has expired, names the zero address, or is not signed by the
+                node's own account.
+            ConflictError: The node or nonce is wrong, the key is unchanged, or a different message with the
+                same nonce is already queued.
+            TooManyRequestsError: The node has used up its daily gas allowance.
+        """
         if call.message.node != node:
             raise errors.ConflictError(
                 f"the message is of node {call.message.node}, not of {node}", code="wrong_node"

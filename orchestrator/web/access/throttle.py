@@ -76,6 +76,9 @@ class Throttle:
         """Count a request against the caller's rate limit.
 
         Revocations count per token instead of per account, so that a thief cannot block them.
+
+        Raises:
+            TooManyRequestsError: The rate limit is exceeded.
         """
         if self._requests:
             account = principal.key if operation in REVOCATION_OPERATIONS else principal.account

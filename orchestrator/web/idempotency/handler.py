@@ -32,12 +32,20 @@ async def handle_idempotently(
 ) -> Response:
     """Run a handler, or replay its earlier response to the same request and key.
 
+    Successes and the statuses 404, 409, 410, 412 and 422 are stored for replay. After any other outcome the
+    key can be used again.
+
     Args:
         request: The request; only a POST with an `Idempotency-Key` is treated specially.
         service: Stores keys and responses.
         owner: Identifies the caller's credential.
         operation: The operation id.
         handle: The route's handler.
+
+    Raises:
+        UnprocessableError: The key is malformed, or was used for a different request.
+        ConflictError: The first request is still running, or its response held a secret.
+        TooManyRequestsError: The account has too many stored keys.
     """
     key = request.headers.get(KEY_HEADER)
     if request.method != "POST" or key is None:

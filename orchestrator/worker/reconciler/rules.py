@@ -39,8 +39,8 @@ def plan_next_step(task: TaskState, open_round: RoundState | None) -> PlannedCal
 def was_misapplied(intent: Intent, indexed: chain.Block | None) -> bool:
     """Return whether a final intent, whose step is still pending, performed a different step instead.
 
-    Request, advance and book calls name no round or phase. When one is mined again after a reorganisation, it
-    may perform an earlier step.
+    `RequestRound`, `Advance` and `BookRound` calls name no round or phase. When one is mined again after a
+    reorganisation, it may perform an earlier step.
 
     Args:
         intent: The intent whose key the reconciler still wants.
@@ -52,7 +52,7 @@ def was_misapplied(intent: Intent, indexed: chain.Block | None) -> bool:
 
 
 def plan_openings(state: RoundState, held: Iterable[chain.Call]) -> Iterator[PlannedCall]:
-    """Yield the openings of the proposals in ``held`` whose seals are on chain.
+    """Yield a call that opens (reveals) each held proposal whose hash is already sealed on chain.
 
     Args:
         state: A round in the Opening phase.
@@ -65,7 +65,10 @@ def plan_openings(state: RoundState, held: Iterable[chain.Call]) -> Iterator[Pla
 
 
 def plan_payments(task: TaskState, open_round: RoundState | None, now_unix_s: int) -> Iterator[PlannedCall]:
-    """Yield the treasury calls that are due: the next booking, or else withdrawals, claims, refunds.
+    """Yield the treasury calls that are due for a task.
+
+    If a closed round is not yet accounted for, that is only its `BookRound` call. Otherwise it is the
+    collateral withdrawals and, once the appeal period after the task has passed, reward claims and refunds.
 
     Args:
         task: The task.

@@ -48,7 +48,14 @@ class Reconciler:
     can_run_round: Callable[[TaskState], bool] | None = None
 
     def run_once(self) -> ReconcileResult:
-        """Queue the calls and store the runs that are due; raise ChainError if the chain is unavailable."""
+        """Queue the contract calls that the tasks need next, and store the coordinator runs that are due.
+
+        Returns:
+            The new runs, which the caller must start, and whether any call was queued.
+
+        Raises:
+            ChainError: The chain is unavailable.
+        """
         now_unix_s = self.clock.now_unix_s()
         with self.database.read() as unit:
             tasks, last = unit[ProjectionRepository].tasks(), unit[ProjectionRepository].last_block()
