@@ -59,7 +59,7 @@ class ContractReader:
     def read(
         self, kind: type[_T], contract: ContractName, function: str, *arguments: object, gas: int = 0
     ) -> _T:
-        """Call any view function, for example ``read(int, "Rounds", "pointsOf", task, group)``.
+        """Return a view function's decoded result: ``read(int, "Rounds", "pointsOf", task, group)``.
 
         Args:
             kind: The result type: a dataclass that mirrors the struct, a number, a string or a tuple.
@@ -67,6 +67,10 @@ class ContractReader:
             function: The function's Solidity name.
             *arguments: Its arguments, as for ``encode_function``.
             gas: The call's gas limit, or 0 for the endpoint's default.
+
+        Raises:
+            InvalidViewError: The deployment lacks the contract, or the result cannot be decoded.
+            ChainError: The endpoint failed, or the call reverted (``ContractRevertError``).
         """
         try:
             call = self._bind(contract).functions[function](*to_abi_value(arguments))
@@ -145,12 +149,15 @@ def encode_function(contract: ContractName, function: str, *arguments: object) -
 
 
 def encode_deployment(contract: ContractName, *arguments: object, **libraries: str) -> str:
-    """Return the data of the transaction that creates a contract.
+    """Return the data of the transaction that creates a contract: linked bytecode and constructor arguments.
 
     Args:
         contract: The contract to create.
         *arguments: The constructor's arguments, as for ``encode_function``.
         **libraries: The address of each library that the contract links to.
+
+    Raises:
+        LibraryLinkError: The libraries are not exactly the required ones, or an address is invalid.
     """
     artifact = abi.load(contract).link(libraries)
     factory = open_web3(None).eth.contract(abi=list(artifact.abi), bytecode=artifact.bytecode)

@@ -94,7 +94,7 @@ class Rpc:
         self._last_used = self.endpoints.all[0]
 
     def request(self, method: str, *parameters: object, retry: bool = True) -> Any:
-        """Send one request and return its JSON result.
+        """Send one JSON-RPC request, failing over between the endpoints, and return its JSON result.
 
         A raw transaction is also sent to all other healthy endpoints.
 
@@ -105,6 +105,7 @@ class Rpc:
 
         Raises:
             ContractRevertError: A contract reverted.
+            ChainError: Every endpoint failed or rejected the request.
         """
         request = (method, parameters)
         (result,) = self._send_with_failover([request], self._retry_timeout_s if retry else 0.0)

@@ -63,7 +63,15 @@ class RpcProvider(BaseProvider):
         self._rpc = rpc
 
     def make_request(self, method: RPCEndpoint, params: Any) -> RPCResponse:
-        """Send one request and validate its result, which web3's formatters would trust."""
+        """Send one request through ``Rpc`` and return a JSON-RPC response for web3.
+
+        Balances, nonces, transaction hashes, call results and code are validated first, because web3's
+        formatters would trust them.
+
+        Raises:
+            ChainError: The request failed, or the result is malformed.
+            InvalidViewError: A call's result or a contract's code exceeds ``MAX_VIEW_RESULT_BYTES``.
+        """
         result = self._rpc.request(method, *params)
         what = f"result of {method}"
         if method in ("eth_getBalance", "eth_getTransactionCount"):
@@ -89,7 +97,9 @@ class _SizeCheckedCodec(ABICodec):
 
 
 def open_web3(rpc: Rpc | None) -> Web3:
-    """Return a web3 instance without middleware and without ENS. Does no network I/O.
+    """Return a web3 instance that is hardened against untrusted endpoints. Does no network I/O.
+
+    It has no middleware and no ENS, and its ABI decoder rejects data that expands beyond its own size.
 
     Args:
         rpc: The connection to use, or None for an instance that only encodes and decodes.

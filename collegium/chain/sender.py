@@ -99,7 +99,9 @@ class TransactionSender:
     def transact(
         self, data: CallData, *, after_pending: bool = False, timeout_s: float = RECEIPT_TIMEOUT_S
     ) -> dict[str, Any]:
-        """Send one transaction and wait until it is mined. For commands, which have no outbox.
+        """Estimate, sign and send one transaction, and wait until it is mined.
+
+        Nothing is stored, and the fee is never raised, so this suits one-off commands rather than services.
 
         Args:
             data: The call or contract creation.

@@ -139,7 +139,7 @@ def progress_bars() -> Iterator[Callable[[str, int, int], None]]:
 
 
 def list_result(items: Iterable[Item], format_item: Callable[[Item], str], if_empty: str) -> CommandResult:
-    """Build the result of a `list` command, with one line for each item.
+    """Build the result of a `list` command: one line per item. Prints `if_empty` on stderr if there are none.
 
     Args:
         items: API response models. In JSON, amounts stay decimal strings, as in the API.

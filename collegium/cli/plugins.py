@@ -64,7 +64,10 @@ class _LazyCommand(click.Command):
 
 
 def load_command(name: str) -> click.Command:
-    """Import the top-level command `name` and return it with all its subcommands.
+    """Import the top-level command `name` from its entry points and return it with all its subcommands.
+
+    If this process is root, the command's path parameters are patched to reject paths that another user can
+    modify, except those declared with `readable=False`.
 
     Raises:
         KeyError: No entry point has this name.

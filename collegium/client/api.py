@@ -78,7 +78,7 @@ class Client(Session):
         self.delete(f"/v1/governance-actions/{digest}")
 
     def admit_node(self, node: str, *, signer: str, group: int, name: str) -> GovernanceActionResponse:
-        """Draft the governance action that admits a node.
+        """Draft the governance action that admits a node. It takes effect once the council has signed it.
 
         Args:
             node: The node's account address.
@@ -96,7 +96,9 @@ class Client(Session):
         )
 
     def pause_task(self, task: int, *, if_match: str | None = None) -> GovernanceActionResponse:
-        """Draft the governance action that pauses a task. It aborts the open round without assigning faults.
+        """Draft the governance action that pauses a task. It takes effect once the council has signed it.
+
+        Pausing aborts the open round without assigning faults.
 
         Args:
             task: The task's number.
@@ -141,13 +143,16 @@ class Client(Session):
     def report_withdrawal(
         self, node: str, *, task: int, first_round: int, records: int
     ) -> WithdrawalResponse:
-        """Report that patient records were withdrawn in the operator's own network.
+        """Report that patients withdrew consent for records that the operator's network trained on.
 
         Args:
             node: The address of the operator's own node.
             task: The task that trained on the records.
             first_round: The first round that trained on them.
             records: The number of withdrawn records.
+
+        Returns:
+            The stored withdrawal, with the models that it affects.
         """
         body = {"task": task, "first_round": first_round, "records": records}
         return parse_response(WithdrawalResponse, self.post(f"/v1/nodes/{node}/withdrawals", body))
@@ -247,9 +252,14 @@ class Client(Session):
         return (event for events in self.follow(after=after, for_s=for_s) for event in events)
 
     def follow(self, *, after: int | None = None, for_s: float | None = None) -> Iterator[tuple[Event, ...]]:
-        """Yield events like ``events``, but in tuples, and an empty tuple each time the stream connects.
+        """Yield the hub's events live, each in a 1-tuple, and an empty tuple on each connection.
 
-        After the first empty tuple no event is missed, so that is the moment to read the current state.
+        It reconnects after outages. After the first empty tuple no event is missed, so that is the moment to
+        read the current state.
+
+        Args:
+            after: The ID of the last event already seen, or None to start from now.
+            for_s: How long to read, or None for no limit.
         """
         return EventStream(self, after, for_s=for_s).batches()
 
@@ -275,7 +285,8 @@ class Client(Session):
 
         Args:
             enrolment: The enrolment's ID.
-            check_number: If given, approve only if it matches that of the network's signed statement.
+            check_number: The fingerprint of the network's signed statement, as its operator gave it to you,
+                for example by phone. If given, the hub approves only if it matches.
         """
         body = {"check_number": check_number}
         return parse_response(

@@ -59,9 +59,9 @@ def upload(session: Session, digest: str, file: Path) -> None:
 
 
 def download(session: Session, digest: str, file: Path, max_bytes: int = MAX_BYTES) -> None:
-    """Download an artifact. The file appears only when it is complete and matches the digest.
+    """Download an artifact. ``file`` is created or replaced only once the data matches the digest.
 
-    The download resumes from a ``.part`` file that a broken connection or a killed process left behind.
+    Data goes to a locked ``.part`` file next to it, from which an interrupted download resumes.
 
     Args:
         session: The connection to the hub.
@@ -72,7 +72,8 @@ def download(session: Session, digest: str, file: Path, max_bytes: int = MAX_BYT
     Raises:
         HubError: The artifact is not available to this token, the hub is unreachable, or the data is too
             large or does not match the digest.
-        OSError: The file cannot be written.
+        UnsafePathError: This process is root, and another user can modify the ``.part`` file.
+        OSError: The file cannot be written, or the ``.part`` file is a symlink.
     """
     part = file.with_name(f"{file.name}.part")
     # In a shared folder another user can plant a link or a file under this predictable name.
@@ -108,12 +109,17 @@ def download(session: Session, digest: str, file: Path, max_bytes: int = MAX_BYT
 
 
 def download_export(session: Session, path: str, file: BinaryIO) -> None:
-    """Download a response that the hub generates on each request, and that therefore cannot be resumed.
+    """Stream an export that the hub generates on request, such as the audit log, into an open file.
+
+    The download is neither retried nor resumed, and no digest is checked.
 
     Args:
         session: The connection to the hub.
         path: The API path.
         file: The open binary file to write to.
+
+    Raises:
+        HubError: The request failed, or the response exceeds ``MAX_BYTES``. The file may be incomplete.
     """
     with session.stream("GET", path, headers={}) as response:
         for chunk in response.iter_bytes():

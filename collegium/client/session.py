@@ -102,13 +102,17 @@ class Session:
         return _json(response) if response.content else None
 
     def send(self, method: str, path: str, *, max_attempts: int = 1, **arguments: Any) -> httpx.Response:
-        """Send a request and return the successful response.
+        """Send a request to the hub and return the successful response.
 
         Args:
             method: The HTTP method.
             path: The API path.
             max_attempts: How often to try after connection errors and HTTP 503.
             **arguments: Passed to ``httpx.Client.request``.
+
+        Raises:
+            HubRejectedError: The hub rejected the request.
+            HubUnavailableError: The hub is unreachable or busy, or responded with a server error.
         """
         retrying = build_retrying(_is_transient, max_attempts=max_attempts, initial_s=_INITIAL_RETRY_DELAY_S)
         try:
@@ -122,11 +126,18 @@ class Session:
     ) -> Iterator[httpx.Response]:
         """Send a request once and yield the successful response with its body unread.
 
+        Compressed responses are refused, because they could expand before their size can be checked.
+
         Args:
             method: The HTTP method.
             path: The API path.
             headers: Additional request headers.
             **arguments: Passed to ``httpx.Client.stream``.
+
+        Raises:
+            HubRejectedError: The hub rejected the request.
+            HubUnavailableError: The hub is unreachable or busy, the connection broke, or the body is
+                compressed.
         """
         try:
             with self._http.stream(

@@ -29,6 +29,9 @@ def load_ssl_context() -> ssl.SSLContext:
 def ca_bundle_path() -> str | None:
     """Return the path of one PEM file with all trusted CAs, for libraries that accept no SSL context.
 
+    The file joins ``COLLEGIUM_CA_FILE`` and the system's bundle. It is created in memory, so the path
+    (``/proc/self/fd/N``) is valid only in this process.
+
     Returns:
         The path, or None if ``COLLEGIUM_CA_FILE`` is not set.
 

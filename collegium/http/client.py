@@ -89,7 +89,12 @@ class Transport(httpx.BaseTransport):
         self._routes: dict[tuple[str, bytes], _Route] = {}
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
-        """Send a request and return the response with its body unread. Raises ``httpx.TransportError``."""
+        """Send a request, through the configured proxy if any, and return the response with its body unread.
+
+        Raises:
+            httpx.TransportError: The request failed. The message omits the URL's path, which may hold an API
+                key.
+        """
         url = request.url
         if (origin := (url.scheme, url.netloc)) not in self._routes:
             self._routes.setdefault(origin, _route_to(url, self._context))

@@ -28,7 +28,10 @@ def find_proxy(scheme: str, host: str, port: int) -> tuple[str, str] | None:
 
 
 def find_outbound_port(url: str) -> int | None:
-    """Return the TCP port that a request to ``url`` connects to, the proxy's or the server's, or None."""
+    """Return the TCP port that a request to ``url`` connects to: the proxy's if any, else the server's.
+
+    Returns None if the port cannot be determined, because a scheme is unknown or the proxy's URL is invalid.
+    """
     server = urlsplit(url)
     port = server.port or PORTS.get(server.scheme)
     if port is None or (proxy := find_proxy(server.scheme, server.hostname or "", port)) is None:

@@ -56,7 +56,10 @@ def format_checks(checks: Iterable[Check]) -> str:
 
 
 def check_sandbox() -> Check:
-    """Check that the kernel supports the process sandbox."""
+    """Return a ``doctor`` result that says whether the kernel supports the process sandbox (Landlock).
+
+    Without Landlock the result is a failure, or only a warning if ``COLLEGIUM_NO_SANDBOX`` is 1.
+    """
     try:
         return (ok if require_sandbox_support() else note)("sandbox", describe_sandbox_support()[1])
     except SandboxError as error:
@@ -64,7 +67,7 @@ def check_sandbox() -> Check:
 
 
 def check_disk_space(folder: Path, extra_bytes: int = 0) -> Check:
-    """Check that the disk of ``folder`` has ``MIN_FREE_BYTES`` plus ``extra_bytes`` free."""
+    """Return a ``doctor`` result: failed unless ``MIN_FREE_BYTES + extra_bytes`` are free at ``folder``."""
     free_bytes, needed_bytes = shutil.disk_usage(folder).free, MIN_FREE_BYTES + extra_bytes
     found = f"{free_bytes >> 20} MiB free at {folder}"
     if free_bytes < needed_bytes:
@@ -75,7 +78,7 @@ def check_disk_space(folder: Path, extra_bytes: int = 0) -> Check:
 def check_certificate_validity(
     name: str, not_before: datetime, not_after: datetime, now: datetime, renewal_hint: str
 ) -> Check:
-    """Check that a certificate is valid now, and warn if it expires soon.
+    """Return a ``doctor`` result: failed if a certificate is not valid now, a warning if it expires soon.
 
     Args:
         name: The name of the check.

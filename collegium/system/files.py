@@ -58,7 +58,7 @@ def atomic_writer(path: Path, *, is_private: bool = False, overwrite: bool = Tru
 
 
 def atomic_write(path: Path, data: bytes | memoryview, *, is_private: bool = False) -> None:
-    """Create or replace a file atomically (see ``atomic_writer``).
+    """Create or replace a file atomically: write a temporary file, sync it to disk, and rename it.
 
     Args:
         path: The destination; its folder must exist.

@@ -86,13 +86,13 @@ class _ResolvedPath:
 
 
 def find_owner(path: Path) -> Account | None:
-    """Return the user that root must become to use ``path``.
+    """Return the unprivileged user who owns ``path`` or a folder above it, for root to switch to.
 
     Returns:
         The innermost unprivileged owner on the way. None if there is none, or if this process is not root.
 
     Raises:
-        UnsafePathError: No single user controls the path.
+        UnsafePathError: Several users could modify or redirect the path.
     """
     if os.geteuid() != 0:
         return None
@@ -106,10 +106,11 @@ def find_owner(path: Path) -> Account | None:
 
 
 def require_root_only(path: Path, *, may_be_new: bool = True, recursive: bool = False) -> None:
-    """Refuse, if this process is root, a path that another user controls.
+    """If this process is root, refuse a path that another user could modify or redirect; else do nothing.
 
-    No other user can change the result afterwards, so the path can be used without a race. The exception is a
-    name that does not exist yet in a shared folder such as ``/tmp``: create it, then check again.
+    That is the case if another user owns, or can write to, the file, a folder above it or a link on the way.
+    A path that passes can be used without a race. The exception is a name that does not exist yet in a shared
+    folder such as ``/tmp``: create it, then check again.
 
     Args:
         path: A file or folder; it need not exist.
@@ -145,7 +146,9 @@ def require_delegated(path: Path, user: Account) -> None:
 
 
 def resolve_folder(folder: Path) -> Path:
-    """Resolve the path of a folder that may belong to a user, but whose location only root controls.
+    """Return a folder's absolute path with symlinks resolved, checking that root can use it safely.
+
+    If this process is root, the folder itself may belong to another user, but no folder or link above it may.
 
     Raises:
         UnsafePathError: This process is root, and another user controls the path to the folder.
@@ -159,7 +162,10 @@ def resolve_folder(folder: Path) -> Path:
 
 
 def create_folders(folder: Path) -> None:
-    """Create a folder and its parents. Root checks each one, since a user may win the race in ``/tmp``.
+    """Create a folder and its missing parents with mode 0755, like ``mkdir -p``.
+
+    If this process is root, it checks that no other user owns or can replace any of them, since a user could
+    create one first in ``/tmp``.
 
     Raises:
         UnsafePathError: This process is root, and another user controls one of them.
@@ -175,10 +181,10 @@ def create_folders(folder: Path) -> None:
 
 @contextmanager
 def open_folder(folder: Path) -> Iterator[int]:
-    """Open a folder for ``fchown`` and ``fchmod``, following no link of another user.
+    """Yield a file descriptor of a folder, for ``fchown`` and ``fchmod``, and close it afterwards.
 
     Raises:
-        UnsafePathError: As ``resolve_folder``.
+        UnsafePathError: This process is root, and another user could redirect the path to the folder.
         OSError: It is not a folder.
     """
     descriptor = os.open(resolve_folder(folder), os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
@@ -190,12 +196,14 @@ def open_folder(folder: Path) -> Iterator[int]:
 
 @contextmanager
 def as_owner_of(path: Path) -> Iterator[Account | None]:
-    """Access files as the user who controls ``path`` within the block, and yield that user.
+    """Switch from root to the user who owns ``path``, or a folder above it, for the block; yield that user.
 
-    See ``acting_as``.
+    The uid, gid and groups of the whole process change, and are restored afterwards. The process can regain
+    root, so the block must not load code that the user chose. Yields None and changes nothing if this process
+    is not root, or if no other user owns the path.
 
     Raises:
-        UnsafePathError: As ``find_owner``.
+        UnsafePathError: Several users could modify or redirect the path.
         InstallationUnreadableError: The user cannot read this installation.
     """
     with acting_as(user := find_owner(path)):
@@ -204,7 +212,7 @@ def as_owner_of(path: Path) -> Iterator[Account | None]:
 
 @contextmanager
 def acting_as(user: Account | None) -> Iterator[None]:
-    """Have a user's privileges instead of root's within the block; None changes nothing.
+    """Switch the whole process from root to a user's uid, gid and groups for the block; None changes nothing.
 
     Only the saved uid stays 0, which ``execve`` discards: a program that is started in the block cannot
     become root. This process can, so the block must not load code that the user chose.
@@ -229,7 +237,10 @@ def acting_as(user: Account | None) -> Iterator[None]:
 
 
 def drop_privileges(user: Account, home: Path) -> None:
-    """Drop root's privileges irrevocably: all uids and gids, the supplementary groups and the terminal."""
+    """Switch from root to ``user`` irrevocably: all uids and gids, and the supplementary groups.
+
+    Also gives up the controlling terminal, and sets ``USER``, ``LOGNAME`` and ``HOME`` (to ``home``).
+    """
     _detach_terminal()
     os.setgroups(user.groups)
     os.setresgid(user.gid, user.gid, user.gid)
@@ -238,7 +249,11 @@ def drop_privileges(user: Account, home: Path) -> None:
 
 
 def become_owner_of(path: Path) -> None:
-    """Become the user who controls ``path`` irrevocably; stay root only if no other user controls it.
+    """Switch from root to the user who owns ``path``, or a folder above it, irrevocably.
+
+    The switch also hides other processes in /proc, gives up the controlling terminal, sets ``HOME`` to the
+    path's folder, and changes to ``/`` if the user cannot enter the working directory. If no other user owns
+    the path, the process stays root and checks the folder's contents. Does nothing unless run as root.
 
     Raises:
         UnsafePathError: No single user controls the path, or root's folder has another user's files in it.

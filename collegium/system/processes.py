@@ -103,7 +103,7 @@ class ProcessTree:
         exit_with_parent: int | None = None,
         scratch_folder: Path | None = None,
     ) -> Self:
-        """Create an empty tree and start its watchdog. The calling process is the supervisor.
+        """Create an empty process tree, and start a watchdog process that kills the tree if the caller dies.
 
         Args:
             grace_seconds: Time between SIGTERM and SIGKILL when the tree is stopped; 0 kills at once.
@@ -140,7 +140,10 @@ class ProcessTree:
         return self._watchdog.poll() is None
 
     def environment(self, base: Mapping[str, str] | None = None) -> dict[str, str]:
-        """Return a copy of ``base`` (default: this process's environment) with the tree's mark added."""
+        """Return a copy of ``base`` (default: ``os.environ``) that makes a process a member of this tree.
+
+        The tree's identity is added to ``COLLEGIUM_PROCESS_TREES``, by which members are found and killed.
+        """
         environment = dict(os.environ if base is None else base)
         marks = [mark for mark in environment.get(MARK_VARIABLE, "").split(":") if mark]
         if self.identity not in marks:
@@ -155,11 +158,11 @@ class ProcessTree:
     def start(
         self, command: Sequence[str], env: Mapping[str, str] | None = None, **popen: Any
     ) -> subprocess.Popen[bytes]:
-        """Start a process in the tree.
+        """Start a subprocess that is killed, with its descendants, when the tree stops or this process dies.
 
         Args:
             command: The program and its arguments.
-            env: Its environment, to which the mark is added; None inherits this process's.
+            env: Its environment, to which the tree's identity is added; None inherits this process's.
             **popen: Passed to ``subprocess.Popen``.
         """
         return subprocess.Popen(command, env=self.environment(env), **popen)
@@ -203,11 +206,11 @@ def is_alive(pid: int) -> bool:
 
 
 def kill_tree(identity: str, grace_seconds: float, exclude: Sequence[int]) -> None:
-    """Send SIGTERM to a tree's processes, then SIGKILL until none is left.
+    """Send SIGTERM to all processes of a ``ProcessTree``, then SIGKILL until none is left.
 
     Args:
-        identity: The tree's mark.
-        grace_seconds: Time between SIGTERM and SIGKILL.
+        identity: The tree's identity. Its members have it in ``COLLEGIUM_PROCESS_TREES``.
+        grace_seconds: Time between SIGTERM and SIGKILL; 0 sends only SIGKILL.
         exclude: Pids to leave alone.
 
     Raises:

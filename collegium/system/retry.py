@@ -99,7 +99,11 @@ class Backoff(Generic[Key]):
         """The start time and the length in seconds of each key's last delay."""
 
     def record_failure(self, key: Key, max_s: float = MAX_BACKOFF_S) -> None:
-        """Record a failure of ``key`` and start its next delay, which lasts at most ``max_s``."""
+        """Record a failure of ``key`` and start its next delay, which doubles each time up to ``max_s``.
+
+        The delay never exceeds ``MAX_BACKOFF_S``, and starts small again after ``BACKOFF_RESET_S`` without a
+        failure. This method does not sleep; ask ``is_ready``.
+        """
         now_unix_s = self._clock.now_unix_s()
         if now_unix_s > sum(self._delays.get(key, (now_unix_s,))) + BACKOFF_RESET_S:
             del self._failures[key]

@@ -174,10 +174,15 @@ def require_sandbox_support() -> bool:
 
 
 def enter_sandbox(sandbox: Sandbox) -> None:
-    """Restrict the calling thread and everything it starts from now on. This cannot be undone.
+    """Restrict the calling thread, and everything it starts from now on, to ``sandbox``, irrevocably.
+
+    Landlock limits files and TCP ports, seccomp blocks keyrings and (unless allowed) Unix sockets, and
+    ``no_new_privs`` is set. Root also hides other processes, and switches to ``sandbox.user`` or drops most
+    capabilities. On a kernel without Landlock, ``COLLEGIUM_NO_SANDBOX=1`` skips the file and port limits.
 
     Raises:
-        SandboxError: A step failed; the process may already have lost some privileges.
+        SandboxError: Landlock is required but missing, or a step failed. The process may already have lost
+            some privileges.
     """
     landlocked = require_sandbox_support()
     if os.geteuid() == 0:

@@ -92,7 +92,11 @@ def read_settings(
 
 
 def require_safe_paths(file: Path, values: Mapping[str, object]) -> None:
-    """Refuse, if this process is root, settings of ``file`` that name a path which another user controls.
+    """If this process is root, refuse settings that name a path which another user could modify or redirect.
+
+    Args:
+        file: The settings file, for the error message.
+        values: The settings by name. Each ``Path`` is checked, including a folder's contents.
 
     Raises:
         InvalidSettingsError: The message names the setting.
@@ -106,10 +110,11 @@ def require_safe_paths(file: Path, values: Mapping[str, object]) -> None:
 
 
 def read_values(path: Path, names: Collection[str]) -> dict[str, Any]:
-    """Read a settings file without validating the values; every key must be in ``names``.
+    """Read a TOML settings file into a dict without validating the values; every key must be in ``names``.
 
     Raises:
-        InvalidSettingsError: The file is unusable or has an unknown key.
+        InvalidSettingsError: The file is unreadable, is not TOML or has an unknown key, or this process is
+            root and another user could modify the file.
     """
     values = _load_toml(path)
     for name in values:

@@ -121,7 +121,7 @@ class Child:
         self._send_signal(signal.SIGTERM)
 
     def kill(self) -> None:
-        """Send SIGKILL if the process still runs, and reap it."""
+        """Send SIGKILL to the process, or to its process group if it has its own, and wait for it to exit."""
         if self.program.isolation is Isolation.WATCHED_GROUP:
             # Even if the leader has exited: nginx's workers would keep the port.
             with suppress(ProcessLookupError):
@@ -151,7 +151,9 @@ def stop_children(children: Collection[Child]) -> None:
 
 
 def supervise(programs: Sequence[Program], policy: RestartPolicy) -> int:
-    """Keep programs running until SIGTERM, SIGINT or SIGHUP, then stop them. Call it from the main thread.
+    """Start programs and restart those that exit, until a stop signal or a fatal exit code stops them all.
+
+    Installs handlers for SIGTERM, SIGINT and SIGHUP and does not restore them. Call it from the main thread.
 
     Args:
         programs: What to run, in start order.

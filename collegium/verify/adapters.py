@@ -64,7 +64,7 @@ class ArtifactChecks:
         self._tensors: dict[str, Tensors] = {}
 
     def check_initial_adapter(self, digest: str) -> None:
-        """Check the adapter that the first round starts from.
+        """Check that the on-chain initial adapter is the spec's, and check its file's digest and tensors.
 
         Raises:
             MismatchError: The chain and the spec name different adapters, or the artifact is invalid.
@@ -75,10 +75,10 @@ class ArtifactChecks:
         self._check_parent("the initial adapter", digest, None)
 
     def check_proposal(self, round_number: int, node: str, digest: str, *, accepted: bool) -> None:
-        """Check a proposed adapter.
+        """Check a proposal's file against its on-chain digest and, if accepted, the task's tensor layout.
 
-        A rejected adapter may be missing or violate the manifest, since that may be why it was rejected. If
-        it is stored, it must still match its digest.
+        An adapter that was not accepted may be missing or malformed, since that may be the reason. If it is
+        missing, it is noted as unchecked; if it is stored, it must still match its digest.
 
         Args:
             round_number: The round of the proposal.
@@ -97,7 +97,9 @@ class ArtifactChecks:
             self._cache.put(inputs, digest)
 
     def check_report(self, round_number: int, node: str, digest: str) -> None:
-        """Check a proposal's report if it is available. A network may keep its report private.
+        """Check that a proposal's training report matches its on-chain digest. Its content is not checked.
+
+        A missing or oversized report is only noted as unchecked, because a network may keep it private.
 
         Args:
             round_number: The round of the proposal.

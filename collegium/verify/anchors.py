@@ -24,12 +24,14 @@ _ANCHORED = "0x" + keccak(text="Anchored(address,uint64,bytes32,uint64,uint64)")
 def read_anchors(
     rpc_url: str, deployment: Deployment, senders: Sequence[str] = ()
 ) -> tuple[AnchoredEpoch, ...]:
-    """Return the audit log epochs that trusted accounts anchored on chain.
+    """Read from the chain the Merkle roots of audit log row ranges that trusted accounts have anchored.
+
+    First checks that the deployment's address holds the code of the Anchors contract.
 
     Args:
         rpc_url: The chain's JSON-RPC endpoint.
         deployment: The contracts' addresses.
-        senders: The trusted accounts. By default the registry's helper, which is the hub's relayer.
+        senders: The trusted accounts. By default the hub's relayer, which the registry stores as ``helper``.
 
     Raises:
         ChainError: The endpoint failed, serves another chain or returned unusable data, or the deployment's

@@ -52,7 +52,13 @@ class FolderSource:
         self._folder = folder
 
     def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
-        """Return up to ``max_bytes + 1`` bytes of an artifact, or None if the folder lacks it."""
+        """Return up to ``max_bytes + 1`` bytes of an artifact, or None if the folder lacks it.
+
+        The digest is not checked. The extra byte lets the caller detect an oversized artifact.
+
+        Raises:
+            ArtifactSourceError: The artifact is not a regular file, or cannot be read.
+        """
         name = digest.removeprefix("0x")
         what = f"artifact {digest} from the store in {self._folder}"
         try:
@@ -88,7 +94,13 @@ class HttpSource:
             raise ArtifactSourceError(f"the artifact URL is unusable: {error}") from error
 
     def read(self, digest: str, *, max_bytes: int) -> Buffer | None:
-        """Download up to ``max_bytes + 1`` bytes of an artifact; return None if the hub responds with 404."""
+        """Download up to ``max_bytes + 1`` bytes of an artifact; return None if the hub responds with 404.
+
+        The digest is not checked. The extra byte lets the caller detect an oversized artifact.
+
+        Raises:
+            ArtifactSourceError: The download failed or timed out, or the status is neither 200 nor 404.
+        """
         what = f"artifact {digest} from the store at {self._host}"
         give_up = time.monotonic() + self._timeout_s
         try:

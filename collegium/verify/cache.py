@@ -34,7 +34,10 @@ class Cache:
         return self._entries.get(_key(inputs))
 
     def put(self, inputs: Sequence[object], digest: str) -> None:
-        """Store the digest computed from ``inputs``."""
+        """Store the digest computed from ``inputs``, and append it to the cache's file if there is one.
+
+        Does nothing if ``inputs`` already has an entry, or the cache holds ``MAX_ENTRIES``.
+        """
         key = _key(inputs)
         if key in self._entries or len(self._entries) >= MAX_ENTRIES:
             return

@@ -124,11 +124,11 @@ class ChainSource:
             raise ChainError(str(error)) from error
 
     def read_task(self, task: int) -> TaskFacts:
-        """Read a task's events, views and blocks.
+        """Read the events, view results and block headers needed to verify a task. Nothing is verified here.
 
         Raises:
             UnknownTaskError: There is no such task.
-            ChainError: The endpoint failed or returned unusable data.
+            ChainError: The endpoint failed or returned unusable data, or a reorganisation replaced the block.
         """
         view = self._task_view(task)
         logged = self._events()

@@ -74,15 +74,22 @@ def verify_at(
     compare: Comparison,
     cache: Cache,
 ) -> Verdict:
-    """Verify a task at the block that ``endpoints`` is set to. See ``verify_task``.
+    """Read a task at the block that ``endpoints`` is set to, recompute it, and return the verdict.
+
+    Checks the contracts' code, that the endpoints agree, and all signatures, results and aggregates. A
+    mismatch is not raised but returned in ``Verdict.wrong``.
 
     Args:
-        endpoints: The chain.
+        endpoints: The RPC endpoints.
         source: Where the artifacts are read from.
         task: The task's number on chain.
-        signers: The pinned keys, if any.
-        compare: Collects the compared facts.
-        cache: Results of earlier runs, whose artifacts are not read again.
+        signers: Council and node keys that the validator knows independently of the endpoints, if any.
+        compare: Counts the compared values, and notes those that cannot be checked.
+        cache: Results of earlier runs, whose artifacts are not read again. New results are added.
+
+    Raises:
+        ChainError: An endpoint failed or returned unusable data.
+        VerificationError: The task does not exist, or the artifact source cannot be read.
     """
     try:
         facts = endpoints.read_task(task, compare)
@@ -106,14 +113,20 @@ def verify_facts(
     signers: PinnedSigners | None = None,
     cache: Cache | None = None,
 ) -> Verdict:
-    """Verify a task whose on-chain data has already been read. See ``verify_task``.
+    """Replay a task from on-chain data that has already been read, and return the verdict.
+
+    Checks all signatures, draws, votes, points and payments, and recomputes the aggregates. The contracts'
+    code is not checked here. A mismatch is not raised but returned in ``Verdict.wrong``.
 
     Args:
         task: The on-chain data.
         source: Where the artifacts are read from.
-        compare: Collects the compared facts.
-        signers: The pinned keys, if any.
-        cache: Results of earlier runs, if any.
+        compare: Counts the compared values, and notes those that cannot be checked.
+        signers: Council and node keys that the validator knows independently of the endpoints, if any.
+        cache: Results of earlier runs, if any. New results are added.
+
+    Raises:
+        ArtifactSourceError: The artifact source cannot be read.
     """
     compare = compare or Comparison()
     signers = signers or PinnedSigners()

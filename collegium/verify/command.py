@@ -65,7 +65,11 @@ class NoVerdictOnError:
 
 @contextmanager
 def time_limit(seconds: float) -> Iterator[None]:
-    """Raise ``VerificationTimeoutError`` in the main thread after ``seconds``, whatever it is doing."""
+    """Raise ``VerificationTimeoutError`` inside the block once it has run for ``seconds``.
+
+    Uses SIGALRM, so it works only in the main thread and cannot be nested. The previous signal handler is
+    restored afterwards.
+    """
 
     def over(number: int, frame: FrameType | None) -> None:
         raise VerificationTimeoutError(f"it took more than {seconds:g} s; raise --timeout-s to allow more")

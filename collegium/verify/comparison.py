@@ -45,7 +45,7 @@ class Comparison:
         node: str | None = None,
         suspect: Suspect = Suspect.ENDPOINT,
     ) -> None:
-        """Compare one fact and count it.
+        """Check that a reported value equals the recomputed one, and count the comparison (a *fact*).
 
         Args:
             fact: Its name in messages, such as "the seed".
@@ -69,13 +69,18 @@ class Comparison:
     def assert_fields_equal(
         self, fact: str, expected: object, found: object, round_number: int | None = None
     ) -> None:
-        """Compare like ``assert_equal``, but structs field by field, so that a mismatch names the field.
+        """Check that a reported value equals the recomputed one, comparing structs field by field.
+
+        Each field counts as one comparison.
 
         Args:
             fact: The name of the whole value.
             expected: The recomputed value.
             found: The reported value.
             round_number: The round that it belongs to, if any.
+
+        Raises:
+            MismatchError: The values differ. It names the first field that does.
         """
         if _is_struct(expected) and type(found) is type(expected):
             for name, part in vars(expected).items():
@@ -88,12 +93,15 @@ class Comparison:
             self.assert_equal(fact, expected=expected, found=found, round_number=round_number)
 
     def require(self, condition: str, holds: bool, round_number: int | None = None) -> None:
-        """Check a precondition that the contracts enforce, and count it as a fact.
+        """Check a precondition that the contracts enforce, and count it as one comparison.
 
         Args:
             condition: The precondition as a clause, such as "the round may be voided".
             holds: Whether it is true.
             round_number: The round that it belongs to, if any.
+
+        Raises:
+            MismatchError: ``holds`` is false.
         """
         self.assert_equal(f"whether {condition}", expected=True, found=holds, round_number=round_number)
 
@@ -111,10 +119,10 @@ def build_mismatch(
     node: str | None = None,
     suspect: Suspect = Suspect.ENDPOINT,
 ) -> MismatchError:
-    """Return the error that describes a wrong fact.
+    """Build, without raising it, the ``MismatchError`` for a reported value that is not as expected.
 
     Args:
-        fact: Its name in messages.
+        fact: The value's name in messages, such as "the seed".
         expected: The recomputed value.
         found: The reported value.
         round_number: The round that it belongs to, if any.

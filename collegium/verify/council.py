@@ -55,7 +55,14 @@ class CouncilChecks:
         self._helper = named.helper
 
     def check_action(self, event: ActionExecuted) -> GovernanceCall | None:
-        """Check a governance action and return its call, or None if it targets another deployment."""
+        """Check a governance action's digest, expiry and council signatures, and record it as executed.
+
+        Returns:
+            Its decoded call, or None if it targets a contract outside this deployment.
+
+        Raises:
+            MismatchError: The action is malformed, expired, executed twice, or has too few valid signatures.
+        """
         deployment, compare, now = self._facts.deployment, self._compare, self._log.now_unix_s
         try:
             call = decode_call(bytes.fromhex(event.call[2:]))

@@ -79,7 +79,7 @@ class CrossCheckedChain:
         return True
 
     def read_task(self, task: int, compare: Comparison) -> TaskFacts:
-        """Check the contracts' code and read the task's data at every endpoint.
+        """Check the contracts' code and read the task's data at every endpoint; return it if all agree.
 
         Raises:
             MismatchError: An endpoint shows other contracts, or other data than the first.

@@ -48,7 +48,11 @@ class EventLog:
         return self._events.popleft()
 
     def expect(self, event: Event) -> None:
-        """Consume the next event, and raise ``MismatchError`` unless it is ``event``, in this block."""
+        """Consume the next on-chain event and check that it equals ``event``, field by field.
+
+        Raises:
+            MismatchError: It differs, or the current block has no further event.
+        """
         found, name, number = self.peek(), type(event).__name__, getattr(event, "round", None)
         if type(found) is not type(event):
             shown = found and type(found).__name__

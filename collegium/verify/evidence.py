@@ -90,16 +90,19 @@ def verify_bundle(
     list_facts: bool = False,
     anchored_by: Sequence[str] = (),
 ) -> Verdict:
-    """Verify a task with a bundle's artifacts, then check the bundle's audit log against on-chain anchors.
+    """Verify a task with the artifacts in a zip that the hub exported, then check the zip's audit log.
+
+    The task is recomputed from the chain, and the audit log is compared with its on-chain anchors. A mismatch
+    or a tampered log is not raised but returned in ``Verdict.wrong``.
 
     Args:
-        path: The bundle's zip file.
+        path: The evidence bundle's zip file.
         rpc_urls: The chain's JSON-RPC URLs, which must agree.
         deployment: The contracts' addresses, from a source that you trust.
         task: The task's number on chain.
-        signers: The pinned keys, if any.
-        list_facts: Also list every fact that agrees.
-        anchored_by: The accounts whose anchors count. By default the registry's helper.
+        signers: Council and node keys that you know independently of the endpoints, if any.
+        list_facts: Also list every compared value that agrees.
+        anchored_by: The accounts whose anchors count. By default the hub's relayer, as the registry names it.
 
     Raises:
         VerificationError: The bundle is malformed, belongs to another deployment or task, or is outdated.

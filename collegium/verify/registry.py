@@ -47,7 +47,12 @@ class RegistryChecks:
         return self.nodes[node]
 
     def admit(self, call: Admit) -> None:
-        """Apply a governance action that admits a node."""
+        """Replay a governance action that admits a node. A group's first node becomes its owner and payee.
+
+        Raises:
+            MismatchError: The group's owner has not consented, a known node was not dismissed or returns with
+                another key or group, or the chain's next event is not this admission.
+        """
         node, signer, group, now = call.node, call.signer, call.group, self._log.now_unix_s
         if known := self.nodes.get(node):
             is_return = (known.admitted, known.signer, known.group) == (False, signer, group)
@@ -72,7 +77,12 @@ class RegistryChecks:
         self._signatures.check_rotation(event)
 
     def apply_group_message(self, event: GroupEvent) -> None:
-        """Check that a group's owner signed a consent or a change of payee or owner, and apply it."""
+        """Replay a group owner's message: consent to a new member, or a change of the group's payee or owner.
+
+        Raises:
+            MismatchError: The group's owner did not sign it, its nonce is wrong, it has expired, or the new
+                owner is not an admitted node of the group.
+        """
         require = self._compare.require
         require("a group's message comes from its owner", self.owners.get(event.group) == event.node)
         self._log.take()

@@ -105,7 +105,7 @@ def _print_result(verdict: Verdict, console: Console) -> None:
 
 
 def print_no_verdict(reason: str, as_json: bool, code: str) -> None:
-    """Print why the verification ended without a verdict.
+    """Print on stderr why the verification could not be completed. Does not exit.
 
     Args:
         reason: The error message.
@@ -118,7 +118,7 @@ def print_no_verdict(reason: str, as_json: bool, code: str) -> None:
 
 
 def print_line(console: Console, message: str, style: str) -> None:
-    """Print one line with control characters escaped, since a hostile endpoint or file may supply text.
+    """Print one line with control characters replaced by dots, since a hostile endpoint may supply the text.
 
     Args:
         console: Where to print.

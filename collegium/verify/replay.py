@@ -79,10 +79,12 @@ class Replay:
         return tuple(self._task.unconfirmed_rounds) if self._task else ()
 
     def run(self) -> None:
-        """Replay all events and compare the final state.
+        """Replay and check the task's events, then compare the resulting state with the contracts' views.
+
+        If the task uses the treasury, also checks that it holds what it owes.
 
         Raises:
-            MismatchError: The first wrong fact.
+            MismatchError: The first reported value that differs from the recomputed one.
             ArtifactSourceError: The artifact source cannot be read.
         """
         report_seed_limits(self._facts, self._compare)

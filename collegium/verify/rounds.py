@@ -109,7 +109,16 @@ class RoundChecks:
     # Messages from nodes
 
     def apply_message(self, event: RoundMessage, signer: str) -> None:
-        """Check and apply a round message from the node whose signing key has the address ``signer``."""
+        """Replay a node's proposal, opening, commit, reveal or attestation, and update ``view``.
+
+        Args:
+            event: The next event on chain.
+            signer: The address of the node's signing key.
+
+        Raises:
+            MismatchError: The message is late, not expected from this node in this round and phase, wrongly
+                signed, or does not match the hash that the node submitted earlier.
+        """
         self._log.take()
         view, node = self.view, event.node
         phase, name = next((phase, name) for phase, (kind, name) in _MESSAGES.items() if kind is type(event))
@@ -192,7 +201,15 @@ class RoundChecks:
     # Phase transitions
 
     def advance(self) -> None:
-        """End the current phase and check the events that result."""
+        """Replay the end of the current phase: move ``view`` to the next phase, or close the round.
+
+        Depending on the phase, this recomputes the draw, the vote's result, the aggregate, or points and
+        faults, and consumes the events that report them.
+
+        Raises:
+            MismatchError: The phase ended too early, or an event or artifact differs from the recomputed
+                result.
+        """
         view, terms = self.view, self._terms
         is_late = self._log.now_unix_s > view.deadline_unix_s
         if view.phase is Phase.REQUESTED:
@@ -354,7 +371,13 @@ class RoundChecks:
         self._log.expect(PhaseChanged(self._task, self._number, phase, context, deadline_unix_s))
 
     def finish(self) -> RoundView:
-        """After the round's last event, check its rejected adapters and its view, and return the view."""
+        """Compare the replayed round with the state that the chain reports, and return it.
+
+        Also checks the digests of the adapters that were not accepted. Call it after the round's last event.
+
+        Raises:
+            MismatchError: The state or a digest differs.
+        """
         for each in self.view.proposals:
             if not each.accepted:
                 self._artifacts.check_proposal(self._number, each.node, each.adapter_digest, accepted=False)

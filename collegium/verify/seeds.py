@@ -10,7 +10,11 @@ _SEED_WINDOW_BLOCKS = 256
 
 
 def report_seed_limits(facts: TaskFacts, compare: Comparison) -> None:
-    """Record in the verdict what cannot be checked about any seed of this task."""
+    """Add a "not checked" note to ``compare`` for each reason why the draws' seeds cannot be fully verified.
+
+    The reasons are a custom randomness contract, and a chain whose contracts see other block hashes than its
+    RPC reports, such as Arbitrum.
+    """
     deployment, semantics = facts.deployment, facts.block_semantics
     if deployment.has_custom_randomness:
         compare.note_unchecked(
@@ -28,7 +32,7 @@ def report_seed_limits(facts: TaskFacts, compare: Comparison) -> None:
 
 
 def expected_seed_block(facts: TaskFacts, request_block: int, event: Event | None) -> int:
-    """Return the seed block that a round request must name.
+    """Return the number of the block that must supply a round's random seed: the one after its request.
 
     Args:
         facts: What the endpoint reported.
@@ -43,7 +47,10 @@ def expected_seed_block(facts: TaskFacts, request_block: int, event: Event | Non
 def is_seed_missed(
     facts: TaskFacts, seed_block: int, block: int, event: Event | None, *, is_late: bool
 ) -> bool:
-    """Return whether the seed was lost, or still pending after the deadline, when Requested ended.
+    """Return whether a round must abort before its draw, because its random seed is not available.
+
+    That is so if the seed block is over 256 blocks old, or its hash is still unknown after the deadline. With
+    a custom randomness contract or nonstandard block numbers, it only tests that ``event`` is not a draw.
 
     Args:
         facts: What the endpoint reported.
@@ -61,7 +68,10 @@ def is_seed_missed(
 def expected_seed(
     facts: TaskFacts, compare: Comparison, round_number: int, seed_block: int, block: int, event: Event | None
 ) -> str:
-    """Return the seed that a draw must have used.
+    """Return the random seed that a round's draw must have used: normally the hash of ``seed_block``.
+
+    With a custom randomness contract or nonstandard block hashes, it returns the event's own seed after
+    comparing it with that contract's, or noting it as unchecked if the contract no longer reports it.
 
     Args:
         facts: What the endpoint reported.

@@ -91,6 +91,9 @@ class SignatureChecks:
     def check_action(self, name: str, event: ActionExecuted, council: CouncilChanged) -> None:
         """Check that enough council members signed a governance action.
 
+        Signatures of contract wallets (ERC-1271) cannot be verified offline. If the threshold depends on
+        them, the action is only noted as unchecked, unless the validator's signers file names the council.
+
         Args:
             name: The action's name in messages.
             event: The event of its execution, which holds the signatures.
@@ -129,19 +132,21 @@ class SignatureChecks:
             self._unproven_keys.add(event.node)
 
     def check_message(self, event: SignedEvent, signer: str, **extra_fields: str) -> bool:
-        """Check the signature of the message behind an event, and return whether it is proven.
-
-        A signature that depends on a wallet counts as unchecked, not as wrong. Otherwise one node could make
-        every verdict fail.
+        """Check the EIP-712 signature of the node message behind an event, and consume its nonce, if any.
 
         Args:
             event: The event that the message caused.
             signer: The account that must have signed it.
             **extra_fields: Fields of the message that the event does not contain.
 
+        Returns:
+            True if the signature was verified. False if it depends on a contract wallet (ERC-1271), which
+            only the chain can query. That is noted as unchecked, not as wrong, or one node could fail every
+            verdict.
+
         Raises:
-            MismatchError: The nonce is wrong, ``signer`` is a key that did not sign, or it is not the pinned
-                key.
+            MismatchError: The nonce is wrong, ``signer`` is a key that did not sign, or the validator's
+                signers file lists node keys and not this one.
         """
         (kind, contract), deployment, node = _MESSAGES[type(event)], self._facts.deployment, event.node
         name, number = to_snake(kind.__name__).replace("_", " "), getattr(event, "round", None)

@@ -27,7 +27,7 @@ class PinnedSigners:
 
 
 def parse_signers(text: str) -> PinnedSigners:
-    """Parse a signers file.
+    """Parse a signers file: the council and node keys that a validator trusts without asking the chain.
 
     Each line is ``council THRESHOLD MEMBER…``, ``NODE KEY`` or ``wallet WALLET [KEY]``. ``#`` starts a
     comment.

@@ -82,7 +82,11 @@ class TaskChecks:
     # Messages from nodes
 
     def apply_approval(self, event: Approved | Revoked) -> None:
-        """Check and apply a node's approval of the task's terms, or its revocation."""
+        """Replay a node's approval of the task's terms, or its revocation, and update ``view.approved``.
+
+        Raises:
+            MismatchError: The signature or nonce is wrong, the node is unknown, or a dismissed node approves.
+        """
         node, view = self._registry.node(event.node), self.view
         self._log.take()
         is_proven = self._signatures.check_message(event, node.signer, terms_digest=view.terms.digest)
@@ -94,7 +98,15 @@ class TaskChecks:
         self.view = replace(view, approved=settlement.sort_addresses(approved))
 
     def request(self, is_eligible: Callable[[str], bool]) -> None:
-        """Open the next round. ``is_eligible`` says whether the task's gate admits a node."""
+        """Replay the request of the next round: recompute its seats, check its event, and set ``open_round``.
+
+        Args:
+            is_eligible: Returns whether a node may take part, which in a paid task depends on its collateral.
+
+        Raises:
+            MismatchError: The task may not open a round now, there are too few seats, the event differs, or
+                the task spec or initial adapter is invalid.
+        """
         view, terms, log = self.view, self.view.terms, self._log
         number, now = view.rounds_requested + 1, log.now_unix_s
         is_barred = self.open_round or view.is_paused or view.is_over or now < terms.not_before_unix_s
@@ -128,7 +140,14 @@ class TaskChecks:
     # Calls that anyone may make
 
     def advance(self, number: int) -> None:
-        """End the open round's phase."""
+        """Replay the end of the current phase of the open round ``number``.
+
+        If the round closes, its points are credited, and the task may end. The task is paused after an abort
+        without a draw, or after too many aborts in a row. An abort caused by the task's expiry ends the task.
+
+        Raises:
+            MismatchError: No round is open, or the chain's events differ from the recomputed ones.
+        """
         checks = self._require_open(number)
         # There is no "expired" event. Expiry shows as an abort without faults, followed by the task's end.
         is_blameless = self._log.peek(1) == Settled(self._number, number, (), (), ())
@@ -177,7 +196,12 @@ class TaskChecks:
                     self._end()
 
     def void(self, number: int) -> None:
-        """Apply a governance action that revokes a final round's points."""
+        """Replay a governance action that voids round ``number``, and reverse the round's points.
+
+        Raises:
+            MismatchError: The round is not final or already voided, its appeal period is over, or the chain's
+                next event differs.
+        """
         self._compare.require("a round that is voided is closed", number <= len(self.rounds), number)
         view = self.rounds[number - 1]
         is_in_time = self._log.now_unix_s < view.closed_unix_s + self.view.terms.appeal_s
@@ -190,7 +214,14 @@ class TaskChecks:
     # Final checks
 
     def finish(self) -> None:
-        """Compare the final state of the task and its rounds with the Lens contract's views."""
+        """After the last event, compare the replayed task and its rounds with what the chain reports.
+
+        Also appends a round that is still open to ``rounds``, and adds a "not checked" note for each round
+        whose outcome would change if the endpoint hid attestations.
+
+        Raises:
+            MismatchError: The state differs, or the task spec or an artifact is invalid.
+        """
         self._read_spec()
         if self.open_round is not None:
             self.rounds.append(self.open_round.finish())

@@ -60,7 +60,15 @@ class TreasuryChecks:
         return 2 * self._held[node] >= self._collateral
 
     def apply(self, event: Booking) -> None:
-        """Check and apply a payment or the booking of a round."""
+        """Replay a treasury event, and update the balances.
+
+        The event is a funding, a deposit or withdrawal of collateral, a closed round's fines, a payout or a
+        refund.
+
+        Raises:
+            MismatchError: The contract would not allow it now, or its amount or payee is not the recomputed
+                one.
+        """
         view, require, expect = self._task.view, self._compare.require, self._log.expect
         match event:
             case Funded(_, funder, amount):
@@ -92,7 +100,12 @@ class TreasuryChecks:
                 self._refunded.add(funder)
 
     def waive(self, call: Waive) -> None:
-        """Apply a governance action that refunds a fine."""
+        """Replay a governance action that waives a fine, and restore the amount to the node's collateral.
+
+        Raises:
+            MismatchError: There is no such fine, its appeal period is over, or the chain's next event
+                differs.
+        """
         key = call.round, call.node
         is_open = key in self._fines and self._log.now_unix_s < self._fines[key].appeal_until_unix_s
         self._compare.require("the fine may be waived", is_open, call.round)
@@ -116,7 +129,7 @@ class TreasuryChecks:
         }
 
     def check_solvency(self) -> None:
-        """Check that the treasury holds at least as many tokens as it owes."""
+        """Raise ``MismatchError`` unless the treasury holds the tokens that it owes for all tasks."""
         results = self._facts.view_results
         held = results[ViewCall("TestToken", "balanceOf", (self._facts.deployment.treasury,))]
         self._compare.require(

@@ -67,7 +67,7 @@ class WrongFact(_Part):
 
 
 def format_fact(fact: str, round_number: int | None, node: str | None) -> str:
-    """Return a fact's name for messages.
+    """Return the label of a compared value for messages, such as ``round 3: the signature of 0x12…``.
 
     Args:
         fact: The bare name.

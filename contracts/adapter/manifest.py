@@ -149,10 +149,10 @@ class Manifest(SpecModel):
                 raise NonFiniteError(f"tensor {name} holds NaN or an infinity")
 
     def encode(self, tensors: Tensors) -> bytes:
-        """Serialize ``tensors`` as a canonical adapter file.
+        """Validate ``tensors`` and serialize them as a safetensors file whose bytes are reproducible.
 
         Raises:
-            InvalidAdapterError: The tensors fail ``check``.
+            InvalidAdapterError: Names, shapes or dtypes differ from the manifest, or a value is not finite.
         """
         return b"".join(self.iter_chunks(tensors))
 
@@ -219,7 +219,10 @@ class Manifest(SpecModel):
             start += spec.size_bytes
 
     def check_file(self, size_bytes: int, chunks: Iterable[bytes], *, digest: str | None = None) -> None:
-        """Validate a streamed adapter file like ``decode``, holding at most two chunks in memory.
+        """Validate a streamed adapter file: its size, header, SHA-256 and that all values are finite.
+
+        Holds at most two chunks in memory, except that an invalid file of up to 16 MiB is loaded to diagnose
+        it.
 
         Args:
             size_bytes: The file's total size.
@@ -227,8 +230,8 @@ class Manifest(SpecModel):
             digest: The expected SHA-256, or None to skip that check.
 
         Raises:
-            InvalidAdapterError: See ``decode``. A large file with the wrong header or size is not diagnosed
-                further and raises ``NonCanonicalFileError``.
+            InvalidAdapterError: A check failed; the subclass tells which. A larger file with the wrong header
+                or size always raises ``NonCanonicalFileError``.
         """
         file, head = _ChunkReader(chunks), self.file_header()
         prefix = file.read(len(head))
@@ -254,7 +257,7 @@ class Manifest(SpecModel):
             raise NonFiniteError(f"tensor {not_finite} holds NaN or an infinity")
 
     def extract_from(self, source: "Manifest", chunks: Iterable[bytes]) -> Iterator[bytes]:
-        """Stream this manifest's canonical file out of a file that has additional tensors.
+        """Yield an adapter file with only this manifest's tensors, copied from a file that has more.
 
         Bytes are copied without validation.
 

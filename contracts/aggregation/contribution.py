@@ -82,12 +82,20 @@ def aggregate(
 def iter_aggregate(
     rule: AggregationRule, contributions: Sequence[Contribution], *, parent: Tensors
 ) -> Iterator[NamedTensor]:
-    """Yield the tensors of ``aggregate`` one at a time, to save memory. Raises the same errors.
+    """Aggregate the contributions with the task's rule, and yield the result as ``(name, tensor)`` pairs.
+
+    Only a few result tensors are in memory at a time. The result is bit-identical on every machine.
+    Contributions with the same digest count once.
 
     Args:
         rule: The aggregation rule and its parameters.
         contributions: The adapters to aggregate, in any order.
         parent: The adapter they were trained from.
+
+    Raises:
+        ValueError: There are no contributions, a node contributes twice, or a weight is out of range.
+        InvalidAdapterError: Names, shapes or dtypes differ from the parent's, or a value is not finite.
+        FloatingPointModeError: This process does not follow IEEE 754.
     """
     require_ieee_arithmetic()
     distinct = _distinct_in_node_order(contributions)

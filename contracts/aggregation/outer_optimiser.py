@@ -42,10 +42,10 @@ def new_momentum(
 def step(
     optimiser: Momentum | Nesterov, parent: Tensors, aggregate: Tensors, momentum: Tensors
 ) -> dict[str, FloatArray]:
-    """Return the next adapter: parent − η · momentum, or parent − η · (gradient + β · momentum) (Nesterov).
+    """Apply one server-side SGD step with momentum to the parent, and return the next adapter.
 
-    Computed in float64 and cast once to the adapter's dtype. The Nesterov form is that of Sutskever et al.
-    2013, "On the importance of initialization and momentum in deep learning", as used by DiLoCo.
+    The result is parent − η · momentum, or with Nesterov parent − η · (parent − aggregate + β · momentum)
+    (Sutskever et al. 2013, as used by DiLoCo). Computed in float64 and cast once to the adapter's dtype.
 
     Args:
         optimiser: Provides η and β.

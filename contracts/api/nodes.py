@@ -81,7 +81,10 @@ class PrivacySpentResponse(ResponseModel):
 
     @classmethod
     def of_sites(cls, node: str, sites: int, egress: Sequence[TaskEgress]) -> Self:
-        """Combine the egress summaries of a network's sites for one task.
+        """Summarize the differential privacy budget that a network's sites report to have spent on one task.
+
+        Epsilon and delta are the maxima over the sites that sent updates. They are None unless every one of
+        those sites reports a guarantee.
 
         Args:
             node: The network's node address.

@@ -101,7 +101,11 @@ class SiteHeartbeat(_StatusModel):
     keeps_summary: StrictBool = True
 
     def merge(self, earlier: "SiteHeartbeat | None") -> "SiteHeartbeat":
-        """Return this heartbeat, with omitted fields filled in from an earlier one."""
+        """Return this heartbeat, completed from the same site's earlier one.
+
+        The earlier certificate expiry is used if this one has none, and the earlier egress summary if
+        `keeps_summary` is true. The earlier `problem` is never carried over.
+        """
         if earlier is None:
             return self
         kept = {"summary": earlier.summary, "keeps_summary": earlier.keeps_summary}

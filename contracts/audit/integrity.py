@@ -46,11 +46,11 @@ class Gap:
 
 
 def recorded_gaps(rows: Sequence[AuditRow], epochs: Sequence[AnchoredEpoch]) -> tuple[Gap, ...]:
-    """Return the gaps that a restore row accounts for.
+    """Return the ranges of missing audit log rows that the log itself declares lost in a backup restore.
 
-    A restored hub continues after the last anchored row, so a valid gap ends where an epoch ends. A gap
-    inside an epoch is not accepted: that epoch's root could no longer be computed, which would let someone
-    rewrite its remaining rows.
+    The row after the gap must be a restore row that names the range and links to the row before it. If there
+    are anchors, the gap must also end where an anchored range (an epoch) ends. Otherwise that epoch's Merkle
+    root could no longer be computed, which would let someone rewrite its remaining rows.
     """
     ends = {epoch.last for epoch in epochs}
     return tuple(

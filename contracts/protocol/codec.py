@@ -60,7 +60,11 @@ def from_abi_value(kind: Any, value: Any) -> Any:
 
 @cache
 def field_types(struct: type) -> Mapping[str, Any]:
-    """Return the field types of a dataclass or pydantic model by name, in declaration order."""
+    """Return the field types of a dataclass or pydantic model by name, in declaration order.
+
+    Raises:
+        TypeError: ``struct`` is neither.
+    """
     if issubclass(struct, BaseModel):
         return {name: field.annotation for name, field in struct.model_fields.items()}
     if not is_dataclass(struct):

@@ -314,7 +314,7 @@ class GovernanceAction(_Frozen):
     def draft(
         cls, call: GovernanceCall, deployment: Deployment, *, expiry_unix_s: int, salt: str | None = None
     ) -> Self:
-        """Create an unsigned action.
+        """Create an unsigned governance action, addressed to the deployment's contract that handles ``call``.
 
         Args:
             call: What the council should do.
@@ -323,7 +323,8 @@ class GovernanceAction(_Frozen):
             salt: 32 bytes that distinguish otherwise identical actions. Random by default.
 
         Raises:
-            InvalidGovernanceActionError: The call needs a treasury that the deployment does not have.
+            InvalidGovernanceActionError: The call needs a treasury that the deployment does not have, or a
+                new task names another treasury.
         """
         return cls(
             chain_id=deployment.chain_id,
@@ -335,10 +336,11 @@ class GovernanceAction(_Frozen):
         )
 
     def require_for(self, deployment: Deployment) -> None:
-        """Check that the action is meant for ``deployment``.
+        """Check that the action is meant for ``deployment``, so that nobody signs for another consortium.
 
         Raises:
-            InvalidGovernanceActionError: The chain, council, target or a new task's gate differs.
+            InvalidGovernanceActionError: The chain, council, target contract or a new task's treasury
+                differs.
         """
         for name, stated, expected in (
             ("chain", self.chain_id, deployment.chain_id),

@@ -331,7 +331,7 @@ class Reveal(_Message):
         return format_digest(keccak(abi_encode(types, values)))
 
     def commit(self) -> Commit:
-        """Build the commit message for this reveal."""
+        """Build the unsigned message that a voter sends first, with only the salted hash of these scores."""
         return Commit(
             node=self.node,
             task=self.task,

@@ -164,7 +164,9 @@ def training_context(
     proposers: Sequence[str],
     voters: Sequence[str],
 ) -> str:
-    """Return the context that messages must carry in Training and Opening.
+    """Return the 16-byte hash of a round's draw, which messages carry in the Training and Opening phases.
+
+    This *context* binds a signed message to one round and draw, so that it cannot be replayed in another.
 
     Args:
         chain_id: The chain's ID.
@@ -183,7 +185,9 @@ def training_context(
 
 
 def committing_context(training: str, opened: Mapping[str, str]) -> str:
-    """Return the context that messages must carry in Committing and Revealing.
+    """Return the 16-byte hash that votes carry in the Committing and Revealing phases.
+
+    This *context* binds a vote to the round's draw and to the exact list of opened proposals.
 
     Args:
         training: The result of ``training_context``.
@@ -196,7 +200,12 @@ def committing_context(training: str, opened: Mapping[str, str]) -> str:
 
 
 def attesting_context(committing: str, tallies: Sequence[ProposalTally]) -> str:
-    """Return the context for Attesting, from the ``committing_context`` and the tallies."""
+    """Return the 16-byte hash that attestations carry, which binds them to the result of the vote.
+
+    Args:
+        committing: The result of ``committing_context``.
+        tallies: The result of ``tally``.
+    """
     return _context(
         ["bytes16", "uint8[]", "int32[]"],
         [committing, [each.standing for each in tallies], [each.effect_micronats for each in tallies]],
@@ -214,13 +223,14 @@ def _context(types: list[str], values: list[object]) -> str:
 
 
 def effect(scores: Iterable[int | None]) -> int:
-    """Return the median of a proposal's scores, in micronats.
+    """Return a proposal's effect: the median of the scores that the voters gave it, in micronats.
 
     Of two middle scores it takes the one nearer to 0, or 0 if their signs differ.
 
     Args:
-        scores: One score per drawn judge. BROKEN counts as the lowest score. UNAVAILABLE and None (no
-            reveal) count as 0, so withholding a score can only move the effect towards 0.
+        scores: One score per judge, that is, per drawn voter other than the proposer. ``BROKEN_SCORE`` counts
+            as the lowest score. ``UNAVAILABLE_SCORE`` and None (no reveal) count as 0, so withholding a score
+            can only move the effect towards 0.
 
     Returns:
         The median, or 0 if there are fewer than two judges.
@@ -235,7 +245,10 @@ def effect(scores: Iterable[int | None]) -> int:
 def tally(
     opened: Collection[str], voters: Collection[str], reveals: Reveals, tolerance_micronats: int
 ) -> tuple[ProposalTally, ...]:
-    """Compute the standing and the effect of each opened proposal.
+    """Count the votes: decide each opened proposal's ``Standing``, such as accepted, and its median score.
+
+    Only the drawn voters other than its proposer count. A proposal is accepted if at least half of them score
+    it at ``-tolerance_micronats`` or above, and refused or broken if more than half score it lower.
 
     Args:
         opened: The proposers that opened a proposal.
@@ -293,7 +306,11 @@ def _is_at_least_half(count: int, drawn: int) -> bool:
 
 
 def phase_after_tally(tallies: Collection[ProposalTally], num_proposers: int) -> Phase:
-    """Decide whether a tallied round goes on to Attesting, or closes as Rejected or Aborted.
+    """Decide whether a round goes on to Attesting after the vote, or closes as Rejected or Aborted.
+
+    It is rejected if the proposals of more than half of the drawn proposers were refused. It goes on if those
+    of at least half were accepted, those of more than half were accepted or refused, and no result depends on
+    an unrevealed vote. Otherwise it is aborted.
 
     Args:
         tallies: The tallies of the opened proposals.
@@ -311,10 +328,10 @@ def phase_after_tally(tallies: Collection[ProposalTally], num_proposers: int) ->
 
 
 def aggregation_weights(effects_micronats: Sequence[int], rule: AggregationRule) -> tuple[int, ...]:
-    """Return the aggregation weight of each accepted proposal, given all their effects.
+    """Return the aggregation weight of each accepted proposal, given their median scores (effects).
 
-    With ``improvement`` weighting, a weight is the effect if that is positive, and otherwise 0. Weights are
-    equal for other rules, or if no effect is positive.
+    With ``improvement`` weighting, a weight is the effect if that is positive, and otherwise 0. All weights
+    are 1 for other rules, or if no effect is positive.
     """
     positive = tuple(max(0, each) for each in effects_micronats)
     if get_weighting(rule) == "equal" or not any(positive):
@@ -323,7 +340,10 @@ def aggregation_weights(effects_micronats: Sequence[int], rule: AggregationRule)
 
 
 def decide_outcome(attestations: Collection[tuple[str, int]], voters: int) -> tuple[Phase, str | None]:
-    """Decide how Attesting ends.
+    """Decide from the voters' attestations whether a round closes as Final, Rejected or Aborted.
+
+    It is final if more than half of the drawn voters attest the same aggregate and at least half score it at
+    0 or above. It is rejected if more than half score the same aggregate below 0, and otherwise aborted.
 
     Args:
         attestations: The aggregate's digest and its score in micronats, per voter that attested.
@@ -375,11 +395,11 @@ class Votes:
         return tuple(each for each in tallies if each.accepted or each.refused)
 
     def effect_with(self, proposer: str, node: str, score: int) -> int:
-        """Return the effect that a proposal would have with one judge's score replaced.
+        """Return the median score that a proposal would have if one voter had given it another score.
 
         Args:
             proposer: The proposal's node. The result is 0 if it opened no proposal.
-            node: The judge whose score is replaced.
+            node: The voter whose score is replaced.
             score: The replacement, in micronats.
         """
         scores = self.scores.get(proposer, {})
@@ -387,7 +407,7 @@ class Votes:
 
 
 def compute_points(votes: Votes) -> dict[str, int]:
-    """Return the units that a Final round credits to each drawn node.
+    """Return each drawn node's reward for proposing and voting in a final round, in thousandths of a point.
 
     The positive ones add up to at most ``ROUND_POINTS``. Only a refused proposal loses points.
     """
@@ -396,13 +416,14 @@ def compute_points(votes: Votes) -> dict[str, int]:
 
 
 def proposer_points(votes: Votes) -> dict[str, int]:
-    """Share the proposers' points in proportion to each proposal's margin above the refusal threshold.
+    """Share the proposers' points by each proposal's margin: its median score plus the tolerance.
 
-    Leave-one-out effects of equally good proposals are noise around 0. Measured from the threshold instead of
-    from 0, that noise is small beside the margin.
+    Leave-one-out scores of equally good proposals are noise around 0. Measured from the refusal threshold
+    instead of from 0, that noise is small beside the margin.
 
     Returns:
-        Units by proposer, for the proposals that were accepted or refused.
+        Thousandths of a point by proposer, for the proposals that were accepted or refused. A refused
+        proposal gets 0 or less.
     """
     return {proposal.node: _proposer_share(votes, proposal) for proposal in votes.decided}
 
@@ -426,10 +447,13 @@ def _proposer_share(votes: Votes, proposal: ProposalTally) -> int:
 
 
 def voter_points(votes: Votes) -> dict[str, int]:
-    """Scale each voter's equal share by how well its verdicts and its ranking agree with the other judges'.
+    """Return each voter's reward: an equal share, reduced where its scores disagree with the other voters'.
+
+    The share is scaled by how often the voter's accept-or-refuse decision matches the outcome and, with
+    enough voters, by how well it ranks the proposals.
 
     Returns:
-        Units by voter, never negative, for the voters that revealed.
+        Thousandths of a point by voter, never negative, for the voters that revealed.
     """
     return {voter: _voter_share(votes, voter) for voter in votes.reveals}
 

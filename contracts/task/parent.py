@@ -90,12 +90,19 @@ def next_parent(spec: TaskSpec, parent: Parent, contributions: Sequence[Contribu
 def next_tensors(
     spec: TaskSpec, parent: Parent, contributions: Sequence[Contribution]
 ) -> Iterator[NamedTensor]:
-    """Yield the tensors of ``next_parent`` one at a time, in unspecified order, to save memory.
+    """Aggregate a round's proposals, apply the outer optimiser, and yield the next parent's tensors.
+
+    The ``(name, tensor)`` pairs come one at a time, to save memory, and in unspecified order. With an outer
+    optimiser (server-side SGD with momentum), they include its momentum tensors.
 
     Args:
         spec: The task, which names the rule and the optimiser.
         parent: The parent that the round started from.
         contributions: The round's accepted proposals.
+
+    Raises:
+        ValueError: ``contributions`` is empty.
+        InvalidAdapterError: A contribution does not match the parent, or a value is not finite.
     """
     optimiser = spec.outer_optimiser
     for name, tensor in iter_aggregate(spec.aggregation, contributions, parent=parent.adapter):

@@ -21,7 +21,9 @@ MAX_WITHDRAWN = 10_000
 
 @contextmanager
 def open_folder(path: Path, deployment: Deployment, task: int, private_key: str) -> Iterator["WatchFolder"]:
-    """Open the watcher's folder under an exclusive lock, creating it if necessary.
+    """Yield the state folder of ``collegium verify --watch`` under an exclusive lock, creating it if needed.
+
+    Deletes temporary files that a killed watcher left, and loads the status and the signed verdicts.
 
     Args:
         path: The folder.

@@ -22,7 +22,7 @@ def run_watch_loop(
     exit_on_wrong: bool,
     wait: Callable[[float], None] = time.sleep,
 ) -> ExitCode:
-    """Run checks at intervals, and return an exit code if one of the flags ends the loop.
+    """Verify a task again and again, sleeping between checks. Runs forever unless a flag ends the loop.
 
     Args:
         watcher: Performs the checks.
@@ -30,6 +30,9 @@ def run_watch_loop(
         once: Stop after one check.
         exit_on_wrong: Stop at a wrong fact.
         wait: The function that sleeps.
+
+    Returns:
+        ``WRONG_FACT`` after a mismatch, ``NO_VERDICT`` if the single check could not be completed, or ``OK``.
 
     Raises:
         OSError: The state folder cannot be written.

@@ -44,7 +44,12 @@ class Status(BaseModel):
         return self.wrong is None and self.outage is None
 
     def change_to(self, wrong: WrongFact | None, outage: str | None) -> list[Alert]:
-        """Record a check's outcome, and queue and return alerts for whatever changed."""
+        """Record a check's outcome, and queue and return alerts for a new mismatch or outage, or a recovery.
+
+        Args:
+            wrong: The mismatch that verification found, or None.
+            outage: Why the check could not be completed, or None.
+        """
         alerts = []
         if wrong is not None and wrong != self.wrong:
             alerts.append(self.alert("wrong", f"{wrong.message}; suspect {wrong.suspect.advice}"))

@@ -68,7 +68,15 @@ class Watcher:
         self.status = folder.status
 
     def check(self, now_unix_s: int) -> None:
-        """Update verdicts and status. Must run in the main thread. Raises ``OSError`` if the folder fails."""
+        """Verify the task if it changed or is due, sign verdicts on newly closed rounds, and send alerts.
+
+        Writes verdicts, status and metrics to the state folder, and withdraws verdicts that a chain
+        reorganisation made obsolete. Mismatches and outages are recorded in ``status``, not raised. Must run
+        in the main thread.
+
+        Raises:
+            OSError: The state folder cannot be written.
+        """
         status = self.status
         status.checked_unix_s = now_unix_s
         wrong, outage = status.wrong, None

@@ -26,7 +26,11 @@ class Webhook:
             raise InvalidInputError("--webhook-url is not an http(s) URL")
 
     def send(self, status: Status) -> str | None:
-        """Send and dequeue the pending alerts in order. Return the reason for a failure, or None."""
+        """POST each alert in ``status.unsent`` as JSON, in order, and remove it from the list once delivered.
+
+        Returns:
+            None if all were delivered. Otherwise the reason for the first failure; the rest stay queued.
+        """
         subject = status.model_dump(include={"chain", "contract", "task", "validator"})
         while status.unsent:
             body = subject | status.unsent[0].model_dump()
