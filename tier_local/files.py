@@ -39,7 +39,7 @@ def read_input(path: Path, what: str) -> bytes:
 
 
 def read_user_text(path: Path, what: str, max_bytes: int = MAX_BYTES) -> str:
-    """Read a hand-edited text file, decoding it as `collegium.system.text_file` does.
+    """Read a hand-edited text file of limited size, and return its decoded text.
 
     Args:
         path: The file.
@@ -47,7 +47,7 @@ def read_user_text(path: Path, what: str, max_bytes: int = MAX_BYTES) -> str:
         max_bytes: Maximum file size.
 
     Raises:
-        InvalidInputError: The file cannot be read.
+        InvalidInputError: The file is unreadable, larger than `max_bytes`, or not text.
     """
     try:
         return read_text(path, max_bytes)

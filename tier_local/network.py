@@ -128,7 +128,8 @@ class Network(BaseModel):
         Relative paths are resolved against the file's folder.
 
         Raises:
-            InvalidInputError: The file is missing or invalid. The message names the field.
+            InvalidInputError: The file is missing or invalid, or this process is root and the file names a
+                path that another user controls. The message names the field.
         """
         try:
             if path.suffix == ".toml":

@@ -11,7 +11,10 @@ from tier_local.rules import REDUCE_MEMORY_HINT
 
 @contextmanager
 def handle_errors(as_json: bool) -> Iterator[None]:
-    """Print expected errors and out-of-memory errors from the block, and exit with their exit code."""
+    """Turn an `InnerRoundError` or out-of-memory error in the block into a message and a nonzero exit.
+
+    The message is printed as JSON if `as_json` is set. Other exceptions propagate.
+    """
     try:
         yield
     except InnerRoundError as error:

@@ -88,7 +88,9 @@ class DataChecker:
         self._unlimited_encoder = Encoder(tokenizer, data.model_copy(update={"max_tokens": UNLIMITED_TOKENS}))
 
     def check(self, files: Mapping[RowFile, Layout], progress: Callable[[int], None]) -> CheckResult:
-        """Validate every row of the files.
+        """Parse and tokenize every row as the trainer would, and collect the usable and the rejected ones.
+
+        An invalid row does not raise; it is counted in the result under its reason.
 
         Args:
             files: The files, each with its column layout.
@@ -197,7 +199,10 @@ class DataChecker:
 
 
 def write_split(checked: CheckResult, folder: Path) -> Split:
-    """Split the usable records, and write `train.jsonl` and `heldout.jsonl` into `folder`.
+    """Hold out about 10% of the usable records; write `train.jsonl` and `heldout.jsonl` into `folder`.
+
+    The split is deterministic and keeps near-duplicates on one side. The folder is created if needed.
+    Existing files are replaced, and only their owner can read the new ones.
 
     Raises:
         InvalidInputError: One of the two sets would be empty, or the files cannot be written.

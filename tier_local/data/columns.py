@@ -48,7 +48,9 @@ _SAMPLE_ROWS = 1000
 
 
 def parse_column_options(options: Sequence[str]) -> dict[str, tuple[str, ...]]:
-    """Parse `--column` values of the form `ROLE=NAME` or `options=NAME,NAME,…`.
+    """Parse `--column` values (`ROLE=NAME` or `options=NAME,NAME,…`) into column names by role.
+
+    A role says what a column holds, such as `prompt` or `completion`. Aliases such as `answer` are accepted.
 
     Raises:
         InvalidInputError: A value has an unknown role or no column name.
@@ -71,18 +73,20 @@ def parse_column_options(options: Sequence[str]) -> dict[str, tuple[str, ...]]:
 
 
 def detect_columns(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, ...]]:
-    """Assign a file's columns to roles.
+    """Work out from their names which of a file's columns hold the prompt, the completion and so on.
+
+    Reads the whole file.
 
     Args:
         file: The data file.
         named: Columns that the user assigned; they override detection.
 
     Returns:
-        The columns by role, and the names of the unused columns.
+        The column names by role (a key of `COLUMN_ALIASES`), and the names of the unused columns.
 
     Raises:
-        InvalidInputError: A named column is missing, or there are neither messages nor a prompt and a
-            completion.
+        InvalidInputError: No row is readable, a named column is missing, or there are neither messages nor a
+            prompt and a completion.
     """
     sample: list[Mapping[str, Any] | InvalidRecordError] = []
     together: set[frozenset[str]] = set()

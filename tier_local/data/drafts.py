@@ -93,6 +93,9 @@ def build_draft(
 ) -> str:
     """Return a draft task spec, as TOML, with settings that suit the model and the data.
 
+    Reads the files to choose between a chat and a classification task, and to pick `max_tokens`. Label names,
+    stratum names and a shared system prompt are copied from the data into the draft.
+
     Args:
         source: The base model's source, as the draft will name it.
         model: Local folder of the base model.

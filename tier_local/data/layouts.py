@@ -54,7 +54,10 @@ class Conversation:
     choice: tuple[str, str] | None = None
 
     def to_json_line(self, data: ChatData | ChoicesData) -> bytes:
-        """Serialize the row as a JSON line in the format of the task's `data` section.
+        """Serialize the row as one line of the trainer's JSON Lines format, without the newline.
+
+        A chat task gets `messages`, plus `stratum` if it has strata. A classification task gets `text` and
+        `label`, where the label is matched to the task's labels ignoring case.
 
         Raises:
             InvalidRecordError: The row does not fit a classification task, or is not valid Unicode.
@@ -107,7 +110,13 @@ class Layout:
 
     @classmethod
     def detect(cls, file: RowFile, named: Columns) -> "Layout":
-        """Detect a file's layout. Columns in `named` override detection.
+        """Read a data file to detect which columns hold the prompt, the completion and so on.
+
+        For multiple-choice data, also infers whether answers name an option by letter, text or number.
+
+        Args:
+            file: The data file.
+            named: Column names by role, as given by the user; they override detection.
 
         Raises:
             InvalidInputError: Required columns are missing, or it is unclear whether options are numbered
@@ -135,7 +144,10 @@ class Layout:
         return f"{describe_format(self.columns)} ({' '.join(columns)}){unused}"
 
     def parse_row(self, fields: Mapping[str, Any]) -> Conversation:
-        """Convert a row's fields to a conversation.
+        """Convert a row, given as values by column name, to chat messages.
+
+        Multiple-choice options are appended to the prompt. Assistant messages before the first prompt and
+        user messages after the last completion are dropped.
 
         Raises:
             InvalidRecordError: The prompt or completion is missing, or a field is malformed.

@@ -45,9 +45,14 @@ _PARSERS: tuple[OptionParser, ...] = (match_letter, match_text, match_zero_based
 
 
 def infer_option_parser(rows: Iterable[tuple[str, Sequence[str]]]) -> OptionParser | None:
-    """Return the parser that matches the most (answer, options) pairs.
+    """Infer whether a dataset's answers name an option by letter, text, or zero- or one-based number.
 
-    Returns None if the answers are numbers that fit counting from 0 and from 1 equally well.
+    Args:
+        rows: Each multiple-choice row's answer and its options.
+
+    Returns:
+        The `match_*` function that resolves the most answers to an option, or None if the answers are numbers
+            that fit counting from 0 and from 1 equally well.
     """
     matches = Counter(
         parser for answer, options in rows for parser in _PARSERS if parser(answer, options) is not None

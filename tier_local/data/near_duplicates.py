@@ -44,19 +44,22 @@ _FACTORS_R = _RANDOM.randint(0, 1 << 63, _R, dtype=np.uint64) | np.uint64(1)
 
 
 def group_near_duplicates(texts: Sequence[str]) -> NDArray[np.int64]:
-    """Return a group id for each text, int64 `(N,)`, which near-duplicates share transitively.
+    """Cluster near-duplicate texts with MinHash, and return each text's cluster id, int64 `(N,)`.
 
-    The grouping does not depend on the order of the texts.
+    Dates, and a prefix that nearly all texts share, are ignored. The order of the texts does not matter.
     """
     texts = [_DATE.sub("", text) for text in texts]
     return _groups(texts, _common_prefix(texts))
 
 
 def group_including_prefix(texts: Sequence[str]) -> NDArray[np.int64] | None:
-    """Group near-duplicates without ignoring the common prefix; return None if there is no prefix.
+    """Cluster near-duplicate texts, counting a prefix that nearly all of them share as content.
 
     One letter followed by different names looks like one instruction followed by different inputs. Only the
     user can tell which it is, so this grouping is used for a warning.
+
+    Returns:
+        Each text's cluster id, int64 `(N,)`, or None if the texts share no prefix.
     """
     texts = [_DATE.sub("", text) for text in texts]
     return _groups(texts, "") if _common_prefix(texts) else None

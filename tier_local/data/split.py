@@ -37,7 +37,15 @@ class Split:
 
 
 def split_records(texts: Sequence[str], strata_N: NDArray[np.int64]) -> Split:
-    """Split records into a training and a held-out set, given their texts and stratum indices."""
+    """Assign about 10% of the records to the held-out set, deterministically by a hash of their text.
+
+    Near-duplicates stay on the same side. A stratum that would lie on one side only has one cluster of
+    near-duplicates moved to the other, if it has at least two.
+
+    Args:
+        texts: The text of each record.
+        strata_N: The stratum index of each record.
+    """
     # Ignore case and whitespace.
     texts = [" ".join(text.casefold().split()) for text in texts]
     hash_N = np.array([_hash_to_unit_interval(text) for text in texts])

@@ -19,10 +19,13 @@ from tier_local.training import model_cache as models
 
 
 def read_draft(path: Path) -> TaskSpec:
-    """Parse a draft as a `TaskSpec`, with placeholders for the fields that are computed later.
+    """Read a draft task spec (TOML or JSON), and return it as a `TaskSpec` with placeholders.
+
+    A draft omits what `collegium task init-adapter` computes: the digests of the base model and the initial
+    adapter, and the manifest (the adapter's tensor names and shapes).
 
     Raises:
-        InvalidInputError: The draft is invalid. The message names the field.
+        InvalidInputError: The file is unreadable or invalid, or sets one of the computed fields.
     """
     draft = _parse_file(path)
     if not isinstance(draft, dict) or not isinstance(draft.get("base_model"), dict):
@@ -55,10 +58,13 @@ def read_draft(path: Path) -> TaskSpec:
 
 
 def read_task(path: Path, model_cache: Path) -> tuple[TaskSpec, Path]:
-    """Read a complete spec or a draft, and return it with the cache folder of its base model.
+    """Read a task spec, complete or draft, and return it with the cache folder of its base model.
+
+    The model's files are verified against their digest. A model from an installed Python package is added to
+    the cache if it is missing.
 
     Raises:
-        InvalidInputError: The file is invalid, or the base model is not in the cache.
+        InvalidInputError: The file is invalid, or the base model is not in the cache or was modified.
     """
     document = _parse_file(path)
     if not isinstance(document, dict) or "manifest" not in document:

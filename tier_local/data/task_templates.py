@@ -18,10 +18,12 @@ _PROBE = Record((Message(role="user", content="Why?"), Message(role="assistant",
 
 
 def build_template_draft(model: str, model_cache: Path, rank: int, max_tokens: int | None) -> bytes:
-    """Return a JSON draft of a chat task, with the defaults for the model's size.
+    """Return a draft task spec for LoRA chat training, as JSON, with defaults for the model's size.
+
+    Adds the model to the cache if needed, which may download it from the Hugging Face Hub.
 
     Args:
-        model: A source string, or the path of a model folder.
+        model: `hub:NAME`, `package:NAME`, `folder:NAME`, or the path of a model folder.
         model_cache: The model cache folder.
         rank: The LoRA rank. Alpha is set to twice this.
         max_tokens: Maximum sequence length. None means 1,024, or the model's context length if shorter.

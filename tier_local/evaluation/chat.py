@@ -28,6 +28,8 @@ class ChatSession:
     def send(self, text: str, write: Callable[[str], None]) -> None:
         """Send a user message, and stream the model's completion to `write` in chunks.
 
+        Decoding is greedy. In a chat task, the message and the completion are added to the session's history.
+
         Raises:
             InvalidInputError: The conversation exceeds the task's `max_tokens`.
         """

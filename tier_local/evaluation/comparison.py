@@ -78,7 +78,11 @@ class MetricValues:
 
 
 def summarize_metrics(columns: Sequence[MetricValues]) -> dict[str, dict[Metric, MetricResult]]:
-    """Return the mean and 95% confidence interval of each metric, by model name."""
+    """Return each metric's mean and 95% confidence interval, by model name and then by metric.
+
+    An adapter's result also has its paired difference from the base model, which every column must include
+    under the name `BASE`.
+    """
     results: dict[str, dict[Metric, MetricResult]] = {}
     for column in columns:
         for name, values_B in column.values.items():

@@ -82,7 +82,12 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         self._heartbeats: dict[str, SiteHeartbeat] = {}
 
     def run(self) -> None:
-        """Run the round and write its outcome. Failures are written too, so the caller never hangs."""
+        """Send the job to the sites, aggregate their replies, and write `outcome.json` to the run folder.
+
+        A training job also writes the averaged adapter there; a dry run only collects what would stop each
+        site. Refusals and expected errors are written to the outcome instead of raised, so that the submitter
+        sees them.
+        """
         workspace, job_id = self.engine.get_workspace(), self.fl_ctx.get_job_id()
         # get_app_config_dir does not work here: a provisioned server has no name for that folder.
         inputs = Path(workspace.get_app_dir(job_id)) / CONFIG_FOLDER

@@ -119,7 +119,7 @@ class LossSums(_StrictModel):
 
     @classmethod
     def from_stratum_sums(cls, sums: StratumSums) -> Self:
-        """Convert `StratumSums` to their serializable form."""
+        """Convert per-stratum loss sums and record counts from NumPy arrays to this JSON-ready model."""
         return cls(
             loss_sums_nats=tuple(sums.loss_sums.tolist()),
             records=tuple(sums.record_counts.tolist()),
@@ -128,10 +128,10 @@ class LossSums(_StrictModel):
         )
 
     def to_stratum_sums(self, strata: int) -> StratumSums:
-        """Convert to `StratumSums`, checking that there are exactly `strata` entries.
+        """Convert a site's reported loss sums and record counts back to NumPy arrays.
 
         Raises:
-            JobFailedError: The number of strata differs.
+            JobFailedError: There are not exactly `strata` sums and counts, one for each of the task's strata.
         """
         if {len(self.loss_sums_nats), len(self.records)} != {strata}:
             raise JobFailedError(f"the reply does not have loss sums for exactly {strata} strata")
@@ -181,7 +181,7 @@ class SiteFile(_JsonFile):
 
     @classmethod
     def load(cls, folder: Path, site: str) -> Self:
-        """Read the file `<site>.json` in `folder`.
+        """Read a site's local settings from `<site>.json` in `folder`.
 
         Raises:
             InvalidInputError: The file is missing or invalid.
@@ -240,7 +240,7 @@ class Outcome(_JsonFile):
 
 
 def load_site_file(site: str) -> SiteFile:
-    """Read a site's file from the folder that `COLLEGIUM_SITE_FILES` names.
+    """Read a site's local settings from `$COLLEGIUM_SITE_FILES/<site>.json`.
 
     Raises:
         InvalidInputError: The variable is not set, or the file is missing or invalid.
@@ -257,7 +257,7 @@ def encode_assignment(assignment: Assignment) -> Meta:
 
 
 def decode_assignment(meta: Mapping[str, Any]) -> Assignment:
-    """Decode the assignment in NVFlare message metadata.
+    """Parse and validate the server's work request from the metadata of an NVFlare message.
 
     Raises:
         InvalidInputError: It is missing or invalid.
@@ -276,7 +276,7 @@ def encode_reply(reply: Reply) -> Meta:
 
 
 def decode_reply(meta: Mapping[str, Any]) -> Reply:
-    """Decode the reply in NVFlare message metadata.
+    """Parse and validate a site's successful reply from the metadata of an NVFlare message.
 
     Raises:
         JobFailedError: It is missing or invalid.
@@ -288,7 +288,10 @@ def decode_reply(meta: Mapping[str, Any]) -> Reply:
 
 
 def encode_failure(error: InnerRoundError) -> Meta:
-    """Encode an error as NVFlare message metadata."""
+    """Encode an error's exit code and message as the metadata of a site's NVFlare reply.
+
+    Also records the violated policy rule, or that the base model is missing. Nothing is redacted here.
+    """
     failure: Meta = {"exit_code": int(error.exit_code), "message": str(error)}
     if isinstance(error, PolicyRefusalError):
         failure["rule"] = error.rule.value
@@ -334,7 +337,11 @@ def encode_heartbeat(heartbeat: SiteHeartbeat) -> Meta:
 
 
 def decode_heartbeat(site: str, meta: Mapping[str, Any]) -> SiteHeartbeat:
-    """Decode the heartbeat in a site's reply. A malformed one is ignored and never fails the job."""
+    """Return the status that a site attached to its reply, such as its certificate's expiry.
+
+    The name is always `site`, whatever the reply claims, and `problem` is derived from the reply's failure,
+    if any. A missing or malformed status counts as empty and never raises.
+    """
     try:
         reported = SiteHeartbeat.model_validate_json(meta[_HEARTBEAT])
     except (KeyError, ValidationError):

@@ -29,7 +29,11 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
         self._transports: list[CellTransport] = []
 
     def handle_event(self, event_type: str, fl_ctx: Any) -> None:
-        """Write this process's pid when the run starts, and unpublish its files when the run ends."""
+        """Handle NVFlare's start and end of a job.
+
+        At the start, writes this process's pid to the site's `process_file`, so that its death can be
+        detected. At the end, closes the adapter files that it offered for download.
+        """
         if event_type == EventType.START_RUN:
             site = load_site_file(fl_ctx.get_identity_name())
             site.process_file.write_text(str(os.getpid()))
@@ -38,7 +42,9 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
                 transport.close()
 
     def execute(self, task_name: str, shareable: Any, fl_ctx: Any, abort_signal: Any) -> Any:
-        """Run one task and return the reply as a `Shareable`. Failures are returned, not raised.
+        """Train or evaluate under the hospital's policy, as the server's message requests.
+
+        Returns the reply as an NVFlare `Shareable`. Failures are encoded in it, not raised.
 
         Args:
             task_name: Unused; the assignment says what to do.

@@ -13,7 +13,9 @@ from contracts.task import TaskSpec
 
 
 def write_mean(adapters: Sequence[Tensors], spec: TaskSpec, parent: Tensors, into: BinaryIO) -> None:
-    """Write the sites' mean adapter (FedAvg with equal weights) as a canonical file, module by module.
+    """Average the sites' adapters (FedAvg with equal weights), and write the result as safetensors.
+
+    Works on one module at a time, to limit memory.
 
     Args:
         adapters: One adapter per site, in a fixed order.

@@ -28,7 +28,10 @@ _NVFLARE_SERVER_NAME = "server"
 
 
 def write_job_folder(parent: Path, job: JobFile, spec: bytes, adapters: Mapping[str, Buffer]) -> Path:
-    """Write a job folder and return its path. Equal arguments produce identical files.
+    """Write the folder that is submitted to NVFlare as a job, and return its path.
+
+    It holds the server's and the sites' configuration, the task spec, and the adapters in 8 MiB chunks, but
+    no code. Equal arguments produce identical files.
 
     Args:
         parent: The folder in which to create it.

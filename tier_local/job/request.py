@@ -55,7 +55,11 @@ class JobRequest:
         return min(self.asked_unix_s + self.network.reply_timeout_seconds, self.deadline_unix_s)
 
     def write_folder(self, parent: Path) -> Path:
-        """Write the job folder inside `parent` and return its path."""
+        """Write this request as an NVFlare job folder inside `parent`, and return its path.
+
+        The folder holds the configuration, the task spec and the adapters. Without a reply timeout in the
+        network's settings, the server stops waiting for sites shortly after the request's deadline.
+        """
         network = self.network
         files = {
             name: chunk_file_names(f"adapter-{number}", self.adapters[name])

@@ -325,7 +325,11 @@ def _encode(
 
 
 def check_records(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> "EncodedDataset":
-    """Encode a site's records for `collegium hospital doctor`. The outcome must stay at the hospital.
+    """Check that a site could run an assignment, and return its tokenized records without training.
+
+    Checks the task against the policy, applies the policy's memory limit to this process, drops withdrawn
+    records, and checks how many remain. Used by `collegium hospital doctor`; the result and any error depend
+    on the records, so they must stay at the hospital.
 
     Args:
         site: The site's local settings.
@@ -333,7 +337,7 @@ def check_records(site: SiteFile, assignment: Assignment, enforcer: Enforcer) ->
         enforcer: The site's policy enforcer.
 
     Raises:
-        InnerRoundError: The site could not do the work, or a record does not fit the task.
+        InnerRoundError: The policy refuses, the base model is missing, or a record does not fit the task.
     """
     spec = _admit_task(assignment, enforcer)
     encoder = _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
@@ -352,9 +356,11 @@ def _dry_run(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> None
 
 
 def handle_assignment(site: SiteFile, task: Mapping[str, Any], transport: FileTransport) -> Meta:
-    """Run the server's assignment at a site and return the reply. Failures are returned, not raised.
+    """Train, evaluate or do a dry run at a site, as the server requests, and return the reply.
 
-    Everything in the reply, including error messages, has passed the hospital's policy.
+    Failures are returned, not raised. The hospital's policy is enforced throughout: it may refuse the work,
+    add noise or redact an error, and what is sent is first written to the egress log. The task spec is also
+    stored in the site's state folder, for the hospital's staff to review.
 
     Args:
         site: The site's local settings.
@@ -362,7 +368,7 @@ def handle_assignment(site: SiteFile, task: Mapping[str, Any], transport: FileTr
         transport: Fetches the input adapters and publishes the trained one.
 
     Returns:
-        Message metadata with a `Reply` or a failure, and the site's heartbeat.
+        Message metadata with a `Reply` or a failure, and the site's status (`SiteHeartbeat`).
     """
     try:
         assignment = decode_assignment(task)

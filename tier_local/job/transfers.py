@@ -36,7 +36,7 @@ class FileTransport(Protocol):
 def publish_adapter(
     transport: FileTransport, manifest: Manifest, adapter: Tensors, folder: Path
 ) -> FileReference:
-    """Write an adapter's canonical file and make it available for download.
+    """Write an adapter to a temporary safetensors file, offer it for download, and return its address.
 
     Args:
         transport: Serves the file.
@@ -72,7 +72,7 @@ def fetch_adapter(
 
     Raises:
         JobFailedError: The download fails.
-        ProtocolError: The file does not match the manifest or digest; see `Manifest.decode`.
+        ProtocolError: The file's tensors differ from the manifest or are not finite, or its digest is wrong.
         OSError: The disk is full.
     """
     with tempfile.TemporaryFile(dir=folder) as file:

@@ -32,7 +32,10 @@ _MAX_SIGNATURE_BYTES = 64 << 10
 
 
 def check_admin_command(command: Any) -> None:
-    """Validate an NVFlare admin message that was sent to this site.
+    """Reject a command from the server that could make this site run foreign code or read other files.
+
+    NVFlare uses the job id as a folder name, so it must be a UUID. A deployed job's archive may contain only
+    Collegium's fixed site configuration and NVFlare's signature files.
 
     Raises:
         MessageRefusedError: The job id is not a UUID or is inconsistent, or the job has unexpected files.

@@ -42,7 +42,10 @@ class CellTransport:
         self._published: list[tuple[ObjectDownloader, BinaryIO]] = []
 
     def publish(self, file: BinaryIO) -> FileReference:
-        """Make a file available for download; see `FileTransport.publish`."""
+        """Offer a file for download by the job's other processes, and return its address.
+
+        Takes ownership of the file, which must not change afterwards. It stays available until `close`.
+        """
         file.flush()
         downloads = ObjectDownloader(cell=self._cell, timeout=_IDLE_SECONDS, num_receivers=0)
         self._published.append((downloads, file))
@@ -51,7 +54,16 @@ class CellTransport:
         )
 
     def fetch(self, reference: FileReference, into: BinaryIO, size_bytes: int) -> None:
-        """Download a published file; see `FileTransport.fetch`."""
+        """Download, in chunks, a file that another process has published, and write it to `into`.
+
+        Args:
+            reference: The address that `publish` returned in that process.
+            into: The file to write to.
+            size_bytes: The exact size that the download must have.
+
+        Raises:
+            JobFailedError: The size differs, a chunk is malformed, or the download fails or is cancelled.
+        """
         consumer = _ChunkConsumer(into, size_bytes)
         try:
             download_object(
@@ -108,7 +120,7 @@ class _ChunkConsumer(Consumer):  # type: ignore[misc] # NVFlare ships no types
         self.error: str | None = None
 
     def consume(self, ref_id: str, state: dict[str, Any], data: Any) -> dict[str, Any]:
-        """Write one chunk."""
+        """Write one chunk; raise `ValueError` unless it is a full chunk or exactly the file's remainder."""
         # Require full chunks except for the last, or a sender could trickle data forever.
         if not isinstance(data, bytes) or not data or len(data) != min(CHUNK_BYTES, self.remaining_bytes):
             raise ValueError("the chunk has an unexpected type or size")

@@ -85,7 +85,17 @@ _log = logging.getLogger(__name__)
 
 
 def apply_patches(kit: Kit) -> None:
-    """Patch NVFlare in this process for the holder of `kit`. Call once, before any cell is created."""
+    """Monkey-patch NVFlare in this process, to protect a server or site from malicious peers.
+
+    Afterwards, every incoming message is authenticated, checked against an allowlist and limited in size and
+    number. Payloads cannot refer to files or unregistered types, and log records are escaped. Also sets
+    `SSL_CERT_FILE` and `SSL_CERT_DIR`, so that the process trusts only the network's CA.
+
+    Call once, before NVFlare creates a cell (its messaging endpoint).
+
+    Args:
+        kit: This process's startup kit, which gives its role, its name and the CA.
+    """
     names = FederationNames(own=kit.name, server=kit.server_name)
     inbound, pending = (
         InboundLimiter(_UNTRUSTED_PARTIES[kit.role]),
@@ -102,6 +112,11 @@ def apply_patches(kit: Kit) -> None:
             self.add_incoming_reply_filter(ADMIN_CHANNEL, "*", self.sanitize_admin_reply)
 
         def process_message(self, endpoint: Any, connection: Any, app_id: int, message: Message) -> None:
+            """Pass a message to NVFlare only if it is authentic, permitted and within the limits.
+
+            Otherwise drop it, log that, and send a refusal if the sender awaits a reply. Messages from within
+            this process are not checked.
+            """
             if connection is None or isinstance(connection, NullConnection):
                 super().process_message(endpoint, connection, app_id, message)
                 return
@@ -134,13 +149,21 @@ def apply_patches(kit: Kit) -> None:
         def register_request_cb(
             self, channel: str, topic: str, cb: Callable[..., Any], *args: Any, **kwargs: Any
         ) -> None:
+            """Register a request handler, wrapped in a check of each command if it is for admin commands.
+
+            Logs a warning if the topic is not in the message allowlist, as its messages will be refused.
+            """
             if not is_listed(channel, topic):
                 _log.warning("unlisted message: NVFlare handles %s:%s, which will be refused", channel, topic)
             callback = _filter_admin_commands(cb) if channel == ADMIN_CHANNEL else cb
             super().register_request_cb(channel, topic, callback, *args, **kwargs)
 
         def sanitize_admin_reply(self, reply: Message) -> None:
-            """Drop a malformed admin reply and note failed sites; NVFlare would abort the whole job."""
+            """Sanitize a site's reply to an admin command in place, so that it cannot abort the job.
+
+            Drops a malformed payload and truncates a long error text. A site that reports an error is added
+            to `failed_site_cells`, which the scheduler reads.
+            """
             admin_reply, reply.payload = reply.payload, None
             # A crafted message can lack attributes that every real one has.
             if not isinstance(admin_reply, AdminMessage) or not isinstance(

@@ -26,7 +26,10 @@ def load_kit_from_arguments() -> Kit:
 
 
 def main() -> int:
-    """Apply the patches, run NVFlare's server or site, and return its exit code."""
+    """Apply Collegium's security patches to NVFlare, run its server or site, and return the exit code.
+
+    The startup kit named on the command line (`-m`) decides which of the two runs.
+    """
     kit = load_kit_from_arguments()
     apply_patches(kit)
     if kit.role is Role.SERVER:

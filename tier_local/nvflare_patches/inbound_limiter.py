@@ -73,10 +73,14 @@ class InboundLimiter:
         self._sizes_bytes: defaultdict[str, dict[_Key, int]] = defaultdict(dict)
 
     def admit(self, chunk: Message) -> None:
-        """Check a message or chunk against the limits, before NVFlare buffers it.
+        """Check an incoming message or chunk against its sender's limits, before NVFlare buffers it.
+
+        An accepted chunk is added to the sender's usage; call `settle` once NVFlare has processed it.
+        Messages from trusted senders always pass.
 
         Raises:
-            MessageRefusedError: The message is too large, or its sender has too many in flight.
+            MessageRefusedError: The message is too large or a forbidden kind of stream, or its sender has too
+                many in flight.
         """
         site = get_chunk_sender(chunk, self._untrusted)
         if site is None:
@@ -104,7 +108,10 @@ class InboundLimiter:
             sizes_bytes[key] = size_bytes
 
     def settle(self, chunk: Message) -> None:
-        """Update the accounting after NVFlare has processed an admitted chunk."""
+        """Stop counting a chunk's message against its sender's limit if it is now complete or has failed.
+
+        Call after NVFlare has processed a chunk that `admit` accepted. An incomplete message stays counted.
+        """
         site = get_chunk_sender(chunk, self._untrusted)
         if site is None:
             return
@@ -135,7 +142,9 @@ class PendingRequestLimiter:
         self._read, self._forget_stream = Adapter.call, TxTask.remove_task
 
     def admit(self, chunk: Message) -> None:
-        """Count a request to this process when its first chunk arrives.
+        """Count a streamed request against its sender's limit when its first chunk arrives.
+
+        Later chunks, replies and messages from trusted senders are ignored.
 
         Raises:
             MessageRefusedError: The sender has too many pending requests.
@@ -155,7 +164,9 @@ class PendingRequestLimiter:
             pending.append((_request_id(chunk.headers), now_s + PENDING_REQUEST_SECONDS))
 
     def read(self, adapter: Any, incoming: Any, *args: Any, **kwargs: Any) -> None:
-        """Replace `Adapter.call`: handle a streamed request, then release it if it expects no reply.
+        """Run NVFlare's handler for a streamed request; installed in place of `Adapter.call`.
+
+        Afterwards, a request that expects no reply stops counting against its sender's limit.
 
         Args:
             adapter: NVFlare's `Adapter`.
@@ -199,9 +210,11 @@ def _is_in_flight(key: _Key) -> bool:
 
 
 def process_frame_with_limit(manager: Any, connection: Any, frame: bytes) -> None:
-    """Replace `ConnManager.process_frame`, adding backpressure for each site.
+    """Queue a received frame on NVFlare's thread pool, blocking while its site has `MAX_FRAMES` pending.
 
-    NVFlare queues frames without limit, so the fastest sender delays everyone else.
+    Installed in place of `ConnManager.process_frame`, which queues without limit, so that the fastest sender
+    delays everyone else. After `FRAME_SLOT_TIMEOUT_SECONDS` the frame is queued anyway. During shutdown it is
+    dropped.
 
     Args:
         manager: NVFlare's `ConnManager`.
@@ -247,9 +260,10 @@ _get_dict_payload = ConnManager.get_dict_payload
 
 
 def restrict_handshakes() -> None:
-    """Allow one short handshake per connection, and forget its endpoint when the connection closes.
+    """Monkey-patch NVFlare's `ConnManager` to accept only one short handshake per connection.
 
-    NVFlare would keep every endpoint name, and all other handshake data, forever.
+    An oversized, nameless or repeated handshake then raises `CommError`. Only the peer's endpoint name is
+    kept, and only until its last connection closes; NVFlare would keep all handshake data forever.
     """
     names = threading.RLock()
 

@@ -28,7 +28,11 @@ from tier_local.policy.schema import read_policy
 
 
 def main() -> int:
-    """Apply the patches, run NVFlare's job process, and return its exit code."""
+    """Apply Collegium's security patches to NVFlare, run one job's process, and return the exit code.
+
+    The first command-line argument is `site` or `server`. A site starts importing torch in the background,
+    after hiding the GPUs if its policy permits none. The server blocks the import of torch, to save memory.
+    """
     role = sys.argv.pop(1)
     apply_patches(load_kit_from_arguments())
     if role == "site":

@@ -45,7 +45,11 @@ class ConcurrentHandshakeServer(TcpStreamServer):  # type: ignore[misc] # NVFlar
         self.socket.do_handshake_on_connect = False
 
     def finish_request(self, request: Any, client_address: Any) -> None:
-        """Perform the TLS handshake and serve the connection. Runs in the connection's own thread."""
+        """Perform the TLS handshake with a timeout, then serve the connection, in its own thread.
+
+        A failed handshake ends the connection silently. Beyond `MAX_HANDSHAKES` concurrent handshakes, or
+        `MAX_CONNECTIONS` with one certificate name, the oldest of them is shut down.
+        """
         with self._slot(None, MAX_HANDSHAKES, request):
             request.settimeout(HANDSHAKE_SECONDS)
             try:
@@ -104,7 +108,7 @@ class QueuedConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships 
         self._writer.start()
 
     def send_frame(self, frame: Any) -> None:
-        """Queue a frame for sending.
+        """Queue a frame for the writer thread, without blocking. Drops it if the connection is closing.
 
         Raises:
             CommError: The peer has too many unsent bytes. The connection is closed.

@@ -81,7 +81,11 @@ class _Cell:
 def check_message(
     names: FederationNames, receiver: str, endpoint: str, peer_name: str | None, message: Message
 ) -> None:
-    """Check that an incoming message is authentic and permitted.
+    """Check that an incoming NVFlare message is authentic and permitted.
+
+    The sender that its headers claim must belong to the peer's TLS certificate, and the allowlist in
+    `message_rules` must let that sender use this channel and topic. Messages between two sites or two jobs
+    are refused. A *cell* is an NVFlare messaging endpoint, such as `server` or `SITE.JOB`.
 
     Args:
         names: The certificate names of this process and its server.

@@ -230,11 +230,11 @@ def is_listed(channel: str, topic: str) -> bool:
 
 
 def may_send(sender: Party, receiver: Party, channel: str, topic: str) -> bool:
-    """Return whether the table permits a message.
+    """Return whether the allowlist `MESSAGE_RULES` permits an NVFlare message; False if it is unlisted.
 
     Args:
-        sender: The role of the sending cell.
-        receiver: The role of the receiving cell.
+        sender: The role of the sending process.
+        receiver: The role of the receiving process.
         channel: NVFlare's channel name.
         topic: NVFlare's topic name.
     """

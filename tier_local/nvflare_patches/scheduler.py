@@ -57,7 +57,14 @@ class InnerJobScheduler(DefaultJobScheduler):  # type: ignore[misc] # NVFlare sh
         return {reply.client_name: _parse_resource_reply(reply.reply) for reply in replies}
 
     def handle_event(self, event_type: str, fl_ctx: FLContext) -> None:
-        """Install the patches at start-up, and clean up dead jobs and sessions as sites report in."""
+        """Handle an NVFlare server event, so that a job survives failing sites unless it needs them.
+
+        * At server start: marks jobs left by a dead server as finished, and monkey-patches NVFlare so that
+          one missing or failed site does not abort a job that can do without it.
+        * At job start: fails the job if too few sites could start it.
+        * When a site registers or sends a heartbeat: removes stale sessions. On a heartbeat, also fails the
+          jobs that need all their sites if this one has restarted.
+        """
         super().handle_event(event_type, fl_ctx)
         if event_type in (EventType.CLIENT_REGISTER_PROCESSED, EventType.CLIENT_HEARTBEAT_PROCESSED):
             _remove_stale_sessions(fl_ctx.get_engine().server)

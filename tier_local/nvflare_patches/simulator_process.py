@@ -67,7 +67,10 @@ class _ForkedSite:
 
 
 def main() -> None:
-    """Run the simulator. Takes the same command line as NVFlare's own."""
+    """Run NVFlare's simulator, patched to fork its sites from one process that has imported torch.
+
+    Takes the simulator's own command line. Forking saves each site the seconds that the imports take.
+    """
     ours, theirs = Pipe()
     # Fork before NVFlare starts any thread.
     if os.fork() == 0:

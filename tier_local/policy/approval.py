@@ -23,7 +23,9 @@ MAX_OFFERED_TASKS = 16
 
 
 def store_offered_task(state_folder: Path, spec: TaskSpec) -> None:
-    """Store a task spec that the network sent. Only the newest `MAX_OFFERED_TASKS` are kept.
+    """Save a task spec that the network's server sent, for the hospital's staff to review.
+
+    This does not approve the task. All but the newest `MAX_OFFERED_TASKS` stored specs are deleted.
 
     Raises:
         InvalidTaskSpecError: The spec's canonical form is too large.
@@ -43,9 +45,9 @@ def store_offered_task(state_folder: Path, spec: TaskSpec) -> None:
 
 
 def list_offered_tasks(state_folder: Path) -> list[TaskSpec]:
-    """Return the specs that the network offered, newest first.
+    """Return the task specs that the network's server has sent to this hospital, newest first.
 
-    Callers identify a spec by its own `digest`, never by the name of its file.
+    They are untrusted and not necessarily approved. Identify one by its own `digest`, never by its file name.
 
     Raises:
         InvalidInputError: A stored spec is damaged.
@@ -59,7 +61,9 @@ def list_offered_tasks(state_folder: Path) -> list[TaskSpec]:
 
 
 def approve_task(policy_file: Path, digest: str) -> None:
-    """Add a spec digest to the policy's `tasks`. Does nothing if the policy permits the task already.
+    """Permit a task at this hospital, by adding its spec digest to `tasks` in the policy file.
+
+    Does nothing if the policy permits the task already.
 
     Raises:
         PolicyRefusalError: The policy is missing, unsafe or invalid.
@@ -74,11 +78,13 @@ def approve_task(policy_file: Path, digest: str) -> None:
 
 
 def revoke_task(policy_file: Path, digest: str) -> None:
-    """Remove a spec digest from the policy's `tasks`. Running work on the task stops at its next check.
+    """Withdraw a task's approval, by removing its spec digest from `tasks` in the policy file.
+
+    Running work on the task stops at its next policy check.
 
     Raises:
         PolicyRefusalError: The policy is missing, unsafe or invalid.
-        InvalidInputError: The task is not listed, or the policy cannot be written.
+        InvalidInputError: The task is not listed, `tasks` is `"any"`, or the policy cannot be written.
     """
     with locked_folder(policy_file.parent):
         policy = read_policy(policy_file)

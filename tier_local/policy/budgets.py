@@ -24,7 +24,7 @@ def count_task_steps(rows: Sequence[EgressRow], task_digest: str) -> int:
 
 
 def count_replies_in_day(rows: Sequence[EgressRow], now_unix_s: int) -> int:
-    """Count the replies of the last 24 hours that depend on records."""
+    """Count the egress log's replies of the last 24 hours for which the site read patient records."""
     return sum(
         isinstance(row.entry, EgressEvent)
         and row.entry.depends_on_records
@@ -34,7 +34,10 @@ def count_replies_in_day(rows: Sequence[EgressRow], now_unix_s: int) -> int:
 
 
 def sum_mu_squared_in_year(rows: Sequence[EgressRow], now_unix_s: int) -> float:
-    """Sum the privacy cost (μ²) of the updates that were sent in the last 365 days."""
+    """Sum the differential privacy cost of the updates that the egress log shows for the last 365 days.
+
+    The cost is μ², the squared parameter of Gaussian differential privacy, which adds up across updates.
+    """
     return math.fsum(
         row.entry.privacy_cost.mu_squared
         for row in rows
@@ -45,9 +48,9 @@ def sum_mu_squared_in_year(rows: Sequence[EgressRow], now_unix_s: int) -> float:
 
 
 def has_charged_update(rows: Sequence[EgressRow], task_digest: str, parent_digest: str) -> bool:
-    """Return whether a noised update for this task and parent was sent before.
+    """Return whether the egress log has a differentially private update for this task and parent.
 
-    If so, a retry may be able to resend the stored bytes at no further privacy cost.
+    If so, its privacy cost is already counted, and a retry may be able to resend the stored bytes for free.
 
     Args:
         rows: The egress log.
@@ -63,7 +66,7 @@ def has_charged_update(rows: Sequence[EgressRow], task_digest: str, parent_diges
 
 
 def was_charged(rows: Sequence[EgressRow], payload: Payload) -> bool:
-    """Return whether exactly this payload was already sent as a noised update."""
+    """Return whether the egress log has this exact payload with a privacy cost already counted."""
     return any(
         isinstance(row.entry, EgressEvent)
         and row.entry.privacy_cost is not None

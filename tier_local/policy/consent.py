@@ -75,7 +75,7 @@ class ConsentLedger:
         return set(map(self._hash, records))
 
     def without_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
-        """Return the records that were not withdrawn, in their original order."""
+        """Return the records whose patients have not withdrawn consent, in their original order."""
         withdrawn = self.withdrawn_hashes()
         return (
             [record for record in records if self._hash(record.messages) not in withdrawn]
@@ -84,7 +84,7 @@ class ConsentLedger:
         )
 
     def log_use(self, round_info: RoundInfo, records: Sequence[Record], now_unix_s: int) -> None:
-        """Store that a round used these records.
+        """Store the keyed hashes of the records that a round used, so that a withdrawal can be traced to it.
 
         Args:
             round_info: The round.
@@ -147,7 +147,10 @@ class ConsentLedger:
 
 
 def first_training_uses(uses: Iterable[RecordUse]) -> list[RecordUse]:
-    """Return each task's first training round in `uses`, with the hashes of all its training rounds."""
+    """Reduce record uses, given oldest first, to one per task: the first round that trained on them.
+
+    Each result's `hashes` is the union over all of that task's training rounds. Evaluations are ignored.
+    """
     first: dict[str, RecordUse] = {}
     for each in uses:
         if each.round_info.use == "train":
@@ -158,7 +161,10 @@ def first_training_uses(uses: Iterable[RecordUse]) -> list[RecordUse]:
 
 @contextmanager
 def open_ledger(folder: Path) -> Iterator[ConsentLedger]:
-    """Open or create the ledger in a state folder, and commit durably when the block ends.
+    """Open the hospital's SQLite database of used and withdrawn records, in one write transaction.
+
+    Creates the state folder, the database and its secret hashing key if they are new. Other writers wait
+    meanwhile. Commits durably when the block ends, and rolls back if it raises.
 
     Raises:
         PolicyRefusalError: The ledger cannot be read or written, or its key is missing or wrong.

@@ -73,7 +73,7 @@ def _describe_privacy(settings: PrivacySettings | None) -> Iterator[str]:
 
 
 def max_updates_per_year(settings: PrivacySettings) -> int:
-    """Return how many noised updates fit into the yearly privacy budget."""
+    """Return how many updates a hospital can send in 365 days within its differential privacy budget ε."""
     cost = privacy.mu_squared_per_update(settings)
 
     def is_enough_for(updates: int) -> bool:

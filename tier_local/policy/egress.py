@@ -126,7 +126,7 @@ class EgressLog:
         return max((row.entry.time_unix_s for row in self._rows), default=0)
 
     def append(self, entry: TrainingEvent | EgressEvent) -> EgressRow:
-        """Append an entry durably and return its row.
+        """Append an entry to the hash chain, fsync it, update `head.json`, and return the new row.
 
         Raises:
             PolicyRefusalError: The log cannot be written.
@@ -152,7 +152,9 @@ class EgressLog:
 
 @contextmanager
 def lock_egress_log(folder: Path) -> Iterator[EgressLog]:
-    """Open or create the egress log in `folder`, verify it, and hold its exclusive lock.
+    """Open or create the egress log in `folder`, verify its hash chain, and yield it under a file lock.
+
+    Waits for the exclusive lock. A partial last line, left by a crash, is removed from the file.
 
     Raises:
         PolicyRefusalError: The log cannot be read or written, or has been tampered with.
@@ -181,7 +183,10 @@ def read_rows(folder: Path) -> tuple[EgressRow, ...]:
 
 
 def verify_log(folder: Path, rows: Sequence[EgressRow]) -> tuple[Tampering, ...]:
-    """Check the rows' hash chain against the head file in `folder`, and return any tampering found.
+    """Check an egress log for edited, deleted, inserted or reordered rows, and return the findings.
+
+    Verifies the hash chain of `rows`, and compares it with the newest row number and hash stored in
+    `folder/head.json`, which exposes truncation. The result is empty if the log is intact.
 
     Raises:
         ValueError: The head file is malformed.

@@ -36,6 +36,9 @@ def summarize_egress(
 ) -> EgressSummary:
     """Summarize an egress log per task, newest task first, with the privacy budget spent.
 
+    The summary has counts and sizes for each kind of data sent. It lists at most `MAX_SUMMARY_TASKS` tasks,
+    preferring those for which an adapter was sent.
+
     Args:
         rows: The egress log.
         settings: The policy's privacy settings, or None if it adds no noise.

@@ -103,7 +103,10 @@ class Enforcer(Protocol):
         """Log a successful dry run as an egress event."""
 
     def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
-        """Return the indices of the records to evaluate, and for each whether it is reported in the pool."""
+        """Return the indices of the records to evaluate, each mapped to whether its loss is pooled.
+
+        A pooled loss is reported in one sum across strata, because its own stratum has too few records.
+        """
 
     def min_group_records(self) -> int:
         """Return the minimum number of records that a count or a sum may describe."""
@@ -130,11 +133,15 @@ class Enforcer(Protocol):
         """Return a summary of the egress log and log its release, or None if it is not shared."""
 
     def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
-        """Return the form of a result that may be sent, after writing it to the egress log.
+        """Apply the policy to a job's result, write it to the egress log, and return what may be sent.
 
         Args:
             parent: The adapter that training started from; noise is applied to the difference.
-            result: The raw result. Depending on the policy it is noised and loses its metrics.
+            result: The raw result. The policy may require differential privacy noise, or removing the
+                metrics.
+
+        Raises:
+            PolicyRefusalError: The policy forbids sending the result.
         """
 
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
@@ -249,7 +256,15 @@ class PolicyEnforcer:
         self._next_check_s = 0.0
 
     def admit(self, spec: TaskSpec) -> None:
-        """Check the task against the policy and its budgets, and apply the memory limit."""
+        """Check that the policy permits the task now, and apply its memory limit to this process for good.
+
+        Call this first, before opening any record. No budget is spent yet. GPUs are hidden from the process
+        if the policy permits none.
+
+        Raises:
+            PolicyRefusalError: A rule or the kill switch forbids the task, a reply, step or privacy budget is
+                used up, or the policy or egress log is unusable.
+        """
         self._spec = spec
         policy = self._permitting_policy(spec)
         with lock_egress_log(self._state_folder) as log:
@@ -271,13 +286,21 @@ class PolicyEnforcer:
             return ledger.without_withdrawn(records)
 
     def check_record_count(self, records: int) -> None:
-        """Check the minimum number of records and the epoch limit."""
+        """Raise `PolicyRefusalError` if this many records are too few, or would mean too many epochs.
+
+        Also re-checks the policy. From here on, errors are redacted as if records had been read.
+        """
         self._has_read_records = True
         spec = self._admitted()
         _require_records(self._permitting_policy(spec), spec, self._job_context.use == "train", records)
 
     def log_dry_run(self) -> None:
-        """Log a successful dry run as an egress event, if the reply quota permits one."""
+        """Write to the egress log that the site is telling the server that it would accept the work.
+
+        Raises:
+            PolicyRefusalError: The policy now forbids the job, the daily limit of replies is reached, or the
+                log is unusable.
+        """
         policy = self._permitting_policy(self._admitted())
         with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._checked_time(log)
@@ -285,7 +308,18 @@ class PolicyEnforcer:
             log.append(self._build_event(policy.digest, now_unix_s, (_json_payload("dry_run", {}),), None))
 
     def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
-        """Select the records that belong to complete vote groups; see `vote_groups.select_records`."""
+        """Choose the held-out records to evaluate, so that no reported loss can single out a patient.
+
+        Records are assigned to permanent, secret groups of at least `min_group_records`, and only groups
+        whose members are all present are used. New groups are stored in the hospital's consent database.
+
+        Returns:
+            For each chosen index in `records`, whether its group mixes strata. Such losses are reported in
+                one pooled sum instead of under their stratum.
+
+        Raises:
+            PolicyRefusalError: The policy now forbids the job, or the database is unusable.
+        """
         min_records = self.min_group_records()
         with consent.open_ledger(self._state_folder) as ledger:
             selected = vote_groups.select_records(ledger, records, self._admitted().data, min_records)
@@ -308,7 +342,14 @@ class PolicyEnforcer:
         return [limit is None or tokens <= limit for tokens in completion_lengths]
 
     def begin_work(self, records: int) -> None:
-        """Check the number of records and, for training, charge the steps in the egress log."""
+        """Re-check the policy for this number of records and, for training, spend the step budgets.
+
+        The task's steps are written to the egress log before they run, so they count even if training fails.
+
+        Raises:
+            PolicyRefusalError: The policy now forbids the job, there are too few records, or an epoch or step
+                limit would be exceeded.
+        """
         spec = self._admitted()
         policy = self._permitting_policy(spec)
         self._records, self._has_read_records = records, True
@@ -333,14 +374,23 @@ class PolicyEnforcer:
         resources.limit_gpu(read_policy(self._policy_file).resources)
 
     def check_still_permitted(self) -> None:
-        """Re-check the policy and the kill switch, at most once per second."""
+        """Raise `PolicyRefusalError` if the policy or kill switch now forbids the job.
+
+        Both are re-read at most once per second; calls in between return at once.
+        """
         if time.monotonic() < self._next_check_s:
             return
         self._next_check_s = time.monotonic() + _SECONDS_BETWEEN_CHECKS
         self._permitting_policy(self._admitted())
 
     def log_record_use(self, records: Sequence[Record], round_number: int) -> None:
-        """Write the round's records to the consent ledger, refusing if one was withdrawn meanwhile."""
+        """Store in the hospital's consent database which records this round used, as keyed hashes.
+
+        Call before `release_result`, so that a later withdrawal can be traced to the round.
+
+        Raises:
+            PolicyRefusalError: Consent for one of them was withdrawn meanwhile, or the database is unusable.
+        """
         spec, job_context = self._admitted(), self._job_context
         round_info = consent.RoundInfo(
             spec.name, spec.digest, round_number, job_context.parent_digest, job_context.use
@@ -349,7 +399,14 @@ class PolicyEnforcer:
             ledger.log_use(round_info, records, int(self._now_unix_s()))
 
     def export_summary(self) -> EgressSummary | None:
-        """Summarize the egress log and log that summary, or return None if it is not shared."""
+        """Return per-task totals of the egress log for the hub, or None if the policy does not share them.
+
+        The release of the summary is itself appended to the egress log.
+
+        Raises:
+            PolicyRefusalError: The kill switch is on, the job's task is not approved, the clock was set back,
+                or the policy or log is unusable.
+        """
         policy = read_policy(self._policy_file)
         if not policy.share_egress_summary:
             return None
@@ -364,7 +421,20 @@ class PolicyEnforcer:
         return summary
 
     def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
-        """Re-check the policy, apply noise and withhold metrics as it requires, and log the result."""
+        """Apply the policy to a job's result, write it to the egress log, and return what may be sent.
+
+        If the policy requires differential privacy, the update is clipped, gets Gaussian noise, and counts
+        against the yearly budget. It is also stored, so that a retry resends the same bytes at no further
+        cost. Metrics are removed if the policy withholds them.
+
+        Args:
+            parent: The adapter that training started from; noise is applied to the difference.
+            result: The raw result.
+
+        Raises:
+            PolicyRefusalError: The policy now forbids the job, a sum covers too few records, the reply limit
+                or privacy budget is used up, or the log is unusable.
+        """
         spec = self._admitted()
         policy = self._permitting_policy(spec)
         _require_records(policy, spec, self._job_context.use == "train", self._records)
@@ -389,7 +459,13 @@ class PolicyEnforcer:
         return result
 
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
-        """Log the error locally, and return the form that may be sent after logging it as egress."""
+        """Return a version of an error that is safe to send to the server, and log both versions.
+
+        The original goes to the hospital's `site.log`, and the returned one to the egress log. A policy
+        refusal is returned unchanged. Other errors keep their message only if the policy shares error
+        messages and no record has been read. If the egress log is unusable, or the daily limit of replies was
+        reached during the work, that refusal is returned instead.
+        """
         _append_site_log(
             self._state_folder, error.detail if isinstance(error, PolicyRefusalError) else str(error)
         )
@@ -638,7 +714,10 @@ def _json_payload(kind: Any, body: dict[str, Any]) -> Payload:
 
 
 def strip_error_details(error: InnerRoundError) -> InnerRoundError:
-    """Return an error of the same kind with a fixed message that reveals nothing about the hospital."""
+    """Return a replacement for an error, with a fixed message that reveals nothing about the hospital.
+
+    A `ModelNotFoundError` or `InvalidInputError` keeps that class; all others become `JobFailedError`.
+    """
     if isinstance(error, ModelNotFoundError):
         return ModelNotFoundError(
             "the base model is missing; at the hospital run `collegium hospital fetch-model`"

@@ -9,7 +9,9 @@ from tier_local.rules import Rule
 
 
 def build_network_policy(network: Network) -> NetworkPolicy:
-    """Build the network policy from the current policy digest of each site.
+    """Collect the digest of each hospital's policy into the document that the network approves.
+
+    A site's digest is the one in the network's settings, or else that of its policy file, or else zero.
 
     Raises:
         PolicyRefusalError: A hospital's policy cannot be read.
@@ -18,11 +20,16 @@ def build_network_policy(network: Network) -> NetworkPolicy:
 
 
 def pin_approved_policies(network: Network, digest: str | None) -> Network:
-    """Return the network with each site's approved policy digest set, for the sites to check.
+    """Check that the hospitals' policies are still the approved ones, and record their digests.
 
     Args:
         network: The network's settings.
-        digest: The network policy digest that was approved on chain. With None, nothing is pinned.
+        digest: The digest over all its hospitals' policy digests that was approved on chain. With None, the
+            network is returned unchecked.
+
+    Returns:
+        A copy of the network in which each site with a policy has its `policy_digest` set. Jobs carry these,
+            and a site refuses to work if its policy differs.
 
     Raises:
         PolicyRefusalError: The network policy has changed since, or a hospital's policy cannot be read.

@@ -46,7 +46,7 @@ def mu_squared_per_update(settings: PrivacySettings) -> float:
 
 
 def compute_delta(epsilon: float, mu: float) -> float:
-    """Return the smallest δ for which a μ-GDP mechanism is (ε, δ)-DP."""
+    """Return the smallest δ for which μ-Gaussian differential privacy (μ-GDP) implies (ε, δ)-DP."""
     if mu <= 0:
         return 0.0
     near, far = epsilon / mu - mu / 2, epsilon / mu + mu / 2
@@ -59,9 +59,9 @@ def compute_delta(epsilon: float, mu: float) -> float:
 
 
 def compute_epsilon(total_mu_squared: float, delta: float) -> float:
-    """Return a tight upper bound on ε at the given δ for releases whose μ² sum to the given total.
+    """Convert a total Gaussian differential privacy cost to the ε of (ε, δ)-DP, rounding up.
 
-    Returns infinity if ε exceeds about 1e6.
+    `total_mu_squared` is the sum of μ² over all releases. Returns infinity if ε exceeds about 1e6.
     """
     mu = math.sqrt(total_mu_squared)
     if compute_delta(0.0, mu) <= delta:
@@ -78,11 +78,11 @@ def compute_epsilon(total_mu_squared: float, delta: float) -> float:
 
 
 def clip_and_add_noise(parent: Tensors, trained: Tensors, settings: PrivacySettings) -> dict[str, FloatArray]:
-    """Clip the update `trained - parent`, add fresh Gaussian noise, and add it back to `parent`.
+    """Clip the update `trained - parent` in L2 norm, add fresh Gaussian noise, and add it to `parent`.
 
-    Each call is one release and must be charged. With full fine-tuning the update is as large as the model,
-    so it is computed block by block, twice: once for its norm and once for the result. An update whose norm
-    is not finite counts as zero.
+    The caller must count each call against the differential privacy budget. With full fine-tuning the update
+    is as large as the model, so it is computed block by block, twice: once for its norm and once for the
+    result. An update whose norm is not finite counts as zero.
 
     Args:
         parent: The adapter that training started from.

@@ -101,7 +101,7 @@ def uses_gpu() -> bool:
 
 
 def to_memory_refusal(error: Exception) -> PolicyRefusalError | None:
-    """Convert an out-of-memory error to a policy refusal. Return None for any other error."""
+    """Return a refusal under the policy's GPU or memory rule for an out-of-memory error, else None."""
     if not is_out_of_memory(error):
         return None
     if type(error).__name__ == "OutOfMemoryError":

@@ -216,7 +216,7 @@ class WorkRequest:
 
     @classmethod
     def from_spec(cls, spec: TaskSpec, use: DataUse, data_folder: Path | None) -> Self:
-        """Build the request for one job of a task.
+        """Extract from a task spec what a policy checks: its digest, base model, trainer and steps.
 
         Args:
             spec: The task.

@@ -33,7 +33,9 @@ def build_update_path(
     settings: PrivacySettings,
     withdrawn: Collection[bytes],
 ) -> Path:
-    """Return where the noised update of an assignment is stored.
+    """Return the cache path for a round's differentially private update, so that a retry can resend it.
+
+    The file name is a hash of the arguments, and never depends on the training result. Nothing is written.
 
     Args:
         state_folder: The site's state folder.
@@ -53,10 +55,10 @@ def build_update_path(
 
 
 def load_update(path: Path, manifest: Manifest) -> dict[str, FloatArray] | None:
-    """Return the stored update, memory-mapped, or None if there is none.
+    """Load a cached differentially private adapter, memory-mapped; return None if the file is missing.
 
     Raises:
-        JobFailedError: The file is damaged.
+        JobFailedError: The file is damaged, or does not have the tensors that `manifest` lists.
         OSError: The file cannot be read.
     """
     if not path.exists():
@@ -68,7 +70,9 @@ def load_update(path: Path, manifest: Manifest) -> dict[str, FloatArray] | None:
 
 
 def store_update(path: Path, manifest: Manifest, update: Tensors) -> None:
-    """Write an update durably, and delete all but the newest `MAX_STORED_UPDATES`.
+    """Cache a differentially private adapter durably at `path`, so that a retry can resend it.
+
+    Deletes older files in that folder, leaving `MAX_STORED_UPDATES`. Hold the egress log's lock.
 
     Raises:
         OSError: There is no room for it.

@@ -23,17 +23,21 @@ from tier_local.training.records import Record
 def select_records(
     ledger: ConsentLedger, records: Sequence[Record], data: ChatData | ChoicesData, min_records: int
 ) -> dict[int, bool]:
-    """Choose the records of a vote, and store the groups that new records form.
+    """Choose the held-out records to evaluate, so that no reported loss can single out a patient.
+
+    Each record joins one permanent, secret group of at least `min_records`, and only groups whose members are
+    all present are used. Comparing two votes therefore never reveals one record. New groups are written to
+    `ledger`.
 
     Args:
-        ledger: The hospital's consent ledger, within a transaction.
+        ledger: The hospital's consent database, within a transaction.
         records: The held-out records that fit the task and were not withdrawn.
-        data: The task's description of its records.
+        data: The `data` section of the task spec.
         min_records: Minimum group size. With 1 there is nothing to hide, and all records are used.
 
     Returns:
-        For each record to evaluate, by its index in ``records``: whether it is reported in the pool instead
-        of its stratum. Of identical records only the first is used.
+        For each chosen index in `records`, whether its group mixes strata. Such losses are reported in one
+            pooled sum instead of under their stratum. Of identical records only the first is used.
     """
     if min_records == 1:
         return dict.fromkeys(range(len(records)), False)

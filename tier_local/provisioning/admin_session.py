@@ -19,9 +19,10 @@ class ServerUnavailableError(JobFailedError):
 
 @contextlib.contextmanager
 def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterator[Any]:
-    """Open an NVFlare session with the kit's server, and close it when the block ends.
+    """Log in to the network's NVFlare server with an admin's startup kit, and yield the session.
 
-    NVFlare errors raised inside the block are translated too.
+    The session is closed when the block ends. NVFlare's errors, also from inside the block, are converted to
+    those below.
 
     Raises:
         InvalidInputError: The kit is not an admin kit.

@@ -77,7 +77,7 @@ class HospitalSettings(BaseModel):
         return settings_file.with_name(self.name + provision.SIGNED_SUFFIX)
 
     def site_file(self) -> SiteFile:
-        """Build the `SiteFile` that the site's processes read."""
+        """Convert these settings to the `SiteFile` that job processes read, with absolute paths."""
         workspace = Kit(self.kit.resolve(), Role.SITE, self.name).workspace
         return SiteFile(
             site=self.name,
@@ -94,7 +94,11 @@ class HospitalSettings(BaseModel):
 
 
 def default_policy(site: str, data_folder: Path) -> dict[str, object]:
-    """Return the default policy, which approves no task and shares no error messages."""
+    """Return a new hospital's policy as JSON data: it permits no work until a task is approved.
+
+    Approved tasks may train and evaluate on `data_folder` with the built-in trainer. Updates get no
+    differential privacy noise, and error messages are not shared.
+    """
     return {
         "schema": "collegium.policy/1",
         "site": site,
@@ -143,7 +147,10 @@ def render_settings(values: Mapping[str, object]) -> str:
 
 
 def init_hospital(settings_file: Path, text: str | None) -> HospitalSettings:
-    """Create whichever of a hospital's folders, policy, key and signing request are missing.
+    """Set up a hospital's machine, and return its settings.
+
+    Writes `text` to the settings file if given. Then creates whichever of these are missing: the folders, the
+    default policy, and a private key with its certificate signing request.
 
     Args:
         settings_file: The path of `hospital.toml`.
@@ -172,9 +179,10 @@ def create_signing_request(hospital: HospitalSettings) -> None:
 
 
 def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
-    """Return the hospital's kit, ready to run with the current settings.
+    """Return the hospital's startup kit, after writing the current settings into it for the site to read.
 
-    If a signed certificate has arrived, it is installed first, creating or renewing the kit.
+    If a signed certificate lies next to the settings file, it is first verified against the CA's fingerprint
+    and installed, which creates or renews the kit. The signed file is then deleted.
 
     Raises:
         InvalidInputError: There is no certificate yet, it is not this hospital's, or a folder is unreadable.
@@ -214,6 +222,8 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
 
 def fetch_base_model(hospital: HospitalSettings, spec: BaseModelSpec, at: Path | None) -> Path:
     """Add a task's base model to the hospital's cache if it is missing, and return its folder.
+
+    May download the model from the Hugging Face Hub. Its files are verified against the task's digest.
 
     Args:
         hospital: The hospital's settings.

@@ -140,7 +140,9 @@ class Kit:
 
     @classmethod
     def load(cls, folder: Path) -> "Kit":
-        """Load the kit in `folder`.
+        """Identify the NVFlare startup kit in `folder`: its role, and the name in its certificate.
+
+        The certificate's validity is not checked.
 
         Raises:
             InvalidInputError: The folder is not a kit, or its certificate is unreadable.
@@ -228,7 +230,12 @@ class Kit:
             ) from error
 
     def write_local_config(self) -> None:
-        """Write the kit's NVFlare configuration, which allows only Collegium's classes and no job code."""
+        """Overwrite the kit's NVFlare settings in `local/` with Collegium's locked-down ones.
+
+        They allow only Collegium's classes, forbid job code and shell commands, and require mutual TLS
+        between local processes. A server or site gets the patched job launcher, and a site does not stream
+        its logs.
+        """
         _write_json(self.folder / "local" / "authorization.json", _AUTHORIZATION)
         _write_json(self.folder / "local" / "comm_config.json", _COMM_CONFIG)
         if self.role is Role.SERVER:

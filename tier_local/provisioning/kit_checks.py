@@ -13,7 +13,10 @@ _CONNECT_SECONDS = 10.0
 
 
 def check_certificate(kit: Kit, now: datetime) -> Check:
-    """Check that the kit's certificate matches its key, and that it and the CA's are valid at `now`."""
+    """Check that the kit's certificate matches its key, and that it and the CA's are valid at `now`.
+
+    Problems are returned in the `Check`, not raised.
+    """
     name, renewal = "certificate", RENEWAL_HINTS[kit.role]
     try:
         own, ca = kit.certificate(), Certificate.read(kit.root_certificate_file)
@@ -56,6 +59,8 @@ def fetch_server_validity(kit: Kit) -> tuple[datetime, datetime]:
 
 def check_server(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]:
     """Check that the server is reachable and has a valid certificate from the network's CA.
+
+    Connects with mutual TLS, and yields the results as `Check` objects. A failed connection does not raise.
 
     Args:
         kit: The kit to connect with.

@@ -76,7 +76,7 @@ class SigningRequest(BaseModel):
 
 
 def create_ca(folder: Path, network: str, server_host: str, server_port: int) -> CertificateAuthority:
-    """Create a network's certificate authority.
+    """Create a network's certificate authority: write its private key and root certificate to `folder`.
 
     Args:
         folder: Where to create it; must not exist.
@@ -245,7 +245,10 @@ def check_site_name(name: str) -> None:
 
 
 def install_kit(request_folder: Path, signed_file: Path, ca_fingerprint: str, kit_folder: Path) -> Kit:
-    """Build a kit from a signed request, or renew an existing kit's certificate and key.
+    """Verify a signed certificate, and build an NVFlare startup kit from it or renew an existing one.
+
+    A new kit gets Collegium's locked-down NVFlare settings. In an existing one, the key and the certificate
+    are replaced.
 
     Args:
         request_folder: Holds the request and its private key.
@@ -254,7 +257,8 @@ def install_kit(request_folder: Path, signed_file: Path, ca_fingerprint: str, ki
         kit_folder: The kit to create or renew.
 
     Raises:
-        InvalidInputError: The file was signed by another CA, or for another request.
+        InvalidInputError: The file was signed by another CA, for another request, or for another role than
+            the existing kit's.
     """
     with _staging_folder(kit_folder / "startup") as scratch:
         staging = _run_nvflare(
@@ -278,7 +282,7 @@ def install_kit(request_folder: Path, signed_file: Path, ca_fingerprint: str, ki
 
 
 def issue_kit(ca_folder: Path, network: str, name: str, kit_folder: Path) -> Kit:
-    """Request, sign and install a kit in one step, on the machine that holds the CA.
+    """Create or renew a startup kit with a new key and certificate, on the machine that holds the CA.
 
     Args:
         ca_folder: The CA's folder.

@@ -78,7 +78,10 @@ class JobResult:
 
 
 def init_adapter(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskSpec:
-    """Create a task's initial adapter, and complete its draft with the manifest and digests.
+    """Turn a draft into a complete task spec, create its initial adapter, write both, and return the spec.
+
+    Loads the base model on the CPU, after limiting this process to the machine's free memory. The spec gains
+    the adapter's tensor names and shapes, and the digests of the base model and the adapter.
 
     Args:
         draft_file: The draft, in TOML or JSON.
@@ -86,7 +89,7 @@ def init_adapter(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskS
         out_folder: Receives `task.json` and `adapter.safetensors`.
 
     Raises:
-        InvalidInputError: The draft is invalid or does not fit the base model.
+        InvalidInputError: The draft is invalid, or the base model is not in the cache or does not fit it.
     """
     draft = read_draft(draft_file)
     make_output_folder(out_folder)
@@ -125,10 +128,17 @@ def init_adapter(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskS
 
 
 def train(options: JobOptions) -> TrainReport:
-    """Train the parent adapter at the network's sites; write the aggregated adapter and the report.
+    """Run one round of federated training at the network's sites, and return its report.
+
+    Writes the averaged adapter and `report.json` to `options.out_folder`, and sends the metrics to the
+    network's MLflow or TensorBoard, if it has one.
 
     Raises:
-        InnerRoundError: An input is invalid, or the job fails (see `run_job`).
+        InvalidInputError: An input is invalid.
+        PolicyRefusalError: The hospitals' policies are not those that `options.policy_digest` approves.
+        SiteRefusalError: A required site's policy forbids the job.
+        DeadlineExceededError: The deadline passed.
+        JobFailedError: The job ended without an adapter.
     """
     spec, network, parent = _read_job(options)
     result = _run(options, "train", spec, network, {PARENT: parent})
@@ -166,10 +176,17 @@ def train(options: JobOptions) -> TrainReport:
 
 
 def evaluate(options: JobOptions, candidate_files: Mapping[str, Path]) -> EvaluateReport:
-    """Evaluate the parent and the candidate adapters on the sites' held-out records; write the report.
+    """Compute the loss of the parent and of each candidate adapter on the sites' held-out records.
+
+    Writes the returned report to `report.json` in `options.out_folder`, and sends the metrics to the
+    network's MLflow or TensorBoard, if it has one.
 
     Raises:
-        InnerRoundError: An input is invalid, or the job fails (see `run_job`).
+        InvalidInputError: An input is invalid.
+        PolicyRefusalError: The hospitals' policies are not those that `options.policy_digest` approves.
+        SiteRefusalError: A required site's policy forbids the job.
+        DeadlineExceededError: The deadline passed.
+        JobFailedError: The job ended without a result.
     """
     spec, network, parent = _read_job(options)
     candidates = {name: read_adapter(spec, file, name) for name, file in candidate_files.items()}
@@ -235,7 +252,11 @@ def _run(
 
 
 def run_job(request: JobRequest) -> JobResult:
-    """Run a job to completion in the network's environment: simulator, POC or production.
+    """Run a training or evaluation job at the network's sites, wait for it, and return its result.
+
+    The network's `environment` selects NVFlare's simulator, temporary local processes (`poc`) or the deployed
+    server. The job's log, its progress and the sites' status are written to `request.out_folder`, replacing
+    those of an earlier job.
 
     Raises:
         InvalidInputError: A site rejected its input, or the sites run locally and torch is not installed.
@@ -282,7 +303,9 @@ def read_spec(path: Path) -> TaskSpec:
 
 
 def read_adapter(spec: TaskSpec, path: Path, name: str) -> Buffer:
-    """Read and validate an adapter file. A parent's may also hold the outer optimizer's momentum.
+    """Read an adapter file, and check it against the tensor names and shapes in the task's manifest.
+
+    A parent's file may also hold the momentum of the optimizer that the outer tier applies between rounds.
 
     Args:
         spec: The task whose manifest the file must match.
@@ -306,7 +329,9 @@ def read_adapter(spec: TaskSpec, path: Path, name: str) -> Buffer:
 
 
 def load_adapter_tensors(spec: TaskSpec, path: Path, name: str) -> Tensors:
-    """Load an adapter's float32 tensors from a file, without any outer optimizer momentum.
+    """Load an adapter's float32 tensors from a file, checking their names and shapes against the task.
+
+    Optimizer momentum, which a parent's file may also hold, is left out.
 
     Args:
         spec: The task whose manifest the file must match.

@@ -30,10 +30,14 @@ def hospital_checks(
 ) -> list[Check]:
     """Check that a hospital is ready for a round: sandbox, policy, data, disk and connection.
 
+    Problems are returned as failed checks. Connects to the network's server, and creates the egress log and
+    the consent database if they are missing.
+
     Args:
         hospital: The hospital's settings.
         settings_file: The file that they were read from.
-        spec: A task to test with a short trial round, or None to skip this.
+        spec: A task to try, or None. If the local checks pass, a sandboxed subprocess trains one step on the
+            real records and discards the result.
         now: The current time, for tests.
     """
     now = now or datetime.now(UTC)

@@ -26,7 +26,10 @@ _TRANSIENT_RULES = (Rule.HOURS, Rule.STEPS_PER_DAY)
 def network_checks(
     network: Network, spec: TaskSpec | None, out_folder: Path, exit_with_parent: int | None, *, must_run: bool
 ) -> list[Check]:
-    """Check the network's server and sites. Problems are returned as failed checks, not raised.
+    """Check the network's certificates, server and site connections, and return the results.
+
+    Problems are returned as failed checks, not raised. With `spec`, also submits a dry run: a job in which
+    each site reports whether its policy, base model and number of records fit the task, without training.
 
     Args:
         network: The network's configuration.

@@ -11,7 +11,10 @@ from tier_local.provisioning.kit_checks import fetch_server_validity
 
 
 def get_network_status(network: Network) -> NetworkStatus:
-    """Query the server for connected sites and certificate expiry. Local sites are always connected.
+    """Ask the network's server which sites are connected, and find the earliest certificate expiry.
+
+    The certificates are the node's, the CA's and the server's. If the server is unreachable, every site is
+    marked `server_unreachable` and nothing is raised. Outside production, all sites count as connected.
 
     Raises:
         InvalidInputError: The admin kit is invalid.

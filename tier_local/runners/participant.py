@@ -45,18 +45,20 @@ class AlreadyRunningError(InvalidInputError):
 
 
 def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
-    """Run a server or site until SIGTERM, SIGINT or SIGHUP, then stop all its processes.
+    """Run an NVFlare server or site in a sandbox until SIGTERM, SIGINT or SIGHUP, then stop its processes.
 
-    NVFlare is restarted when it exits, as a site does if a busy server ignores its registration.
+    Installs handlers for these signals, locks the kit against a second instance, and logs to `collegium.log`
+    in the kit's folder. NVFlare is restarted when it exits, as a site does if a busy server ignores its
+    registration.
 
     Args:
         kit: The startup kit of the server or site.
         exit_with_parent: Id of a process whose exit also stops NVFlare, or None.
 
     Raises:
-        InvalidInputError: The kit is an admin's, lacks its site file, is already running or has an invalid
-            certificate, or sandboxing is unavailable.
-        JobFailedError: NVFlare exited right after its first start.
+        InvalidInputError: The kit is an admin's, lacks the site's settings, is already running or has an
+            invalid certificate, or sandboxing is unavailable.
+        JobFailedError: NVFlare exited right after its first start, or its watchdog process was killed.
     """
     _require_servable(kit)
     # Not an Event: the wait that the signal handler interrupts may hold the Event's lock.
@@ -176,10 +178,12 @@ def _require_servable(kit: Kit) -> None:
 
 
 def sandboxed_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
-    """Prepare the kit's workspace; return the command and environment that run NVFlare sandboxed.
+    """Return the command and environment that run a startup kit's NVFlare server or site in a sandbox.
+
+    Also creates the kit's writable folders and symlinks, and empties its folder for temporary files.
 
     Raises:
-        InvalidInputError: The kit is an admin's, or lacks its site file.
+        InvalidInputError: The kit is an admin's, or lacks the site's settings.
     """
     profile = build_kit_profile(kit)
     make_workspace(kit, profile)
@@ -189,7 +193,7 @@ def sandboxed_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
 
 
 def build_command(kit: Kit) -> list[str]:
-    """Return the command line that starts NVFlare for a server or site kit.
+    """Return the command line that starts the patched NVFlare server or site of a kit, without a sandbox.
 
     Raises:
         InvalidInputError: The kit is an admin's.
@@ -206,10 +210,12 @@ def build_command(kit: Kit) -> list[str]:
 
 
 def build_environment(kit: Kit) -> dict[str, str]:
-    """Return the environment variables for the kit's NVFlare processes.
+    """Return this process's environment plus the settings for a startup kit's NVFlare processes.
+
+    These cover threads, memory allocation and timeouts, and keep Hugging Face libraries offline.
 
     Raises:
-        InvalidInputError: A site's kit lacks its site file.
+        InvalidInputError: A site's kit lacks the site's settings.
     """
     is_site = kit.role is Role.SITE
     threads = SiteFile.load(kit.site_files_folder, kit.name).threads if is_site else 1

@@ -38,9 +38,13 @@ _POLL_SECONDS = 0.1
 
 
 def run_poc(request: JobRequest) -> tuple[Outcome, memoryview | None]:
-    """Provision a local federation, run the job in it, and return the outcome and adapter, if any.
+    """Run a job on a temporary NVFlare server and sites on this machine (proof-of-concept mode).
 
-    All its processes have exited when this returns or raises.
+    Creates a throwaway CA and startup kits, and starts the same sandboxed processes as in production. All of
+    them have exited when this returns or raises. The log and progress go to `request.out_folder`.
+
+    Returns:
+        The job's outcome, which may report a failure, and the averaged adapter's file if there is one.
 
     Raises:
         InvalidInputError: The network lacks `model_cache` or a site's `data_folder`.

@@ -41,9 +41,14 @@ class _OutcomeLostError(JobFailedError):
 
 
 def run_deployed(request: JobRequest) -> tuple[Outcome, memoryview | None]:
-    """Submit or resume the job, wait for it, and return its outcome and adapter, if any.
+    """Run a job on the network's deployed NVFlare server, and wait for it to finish.
 
-    The job continues if this process is killed. An unreachable server is retried until the deadline.
+    A request with the same `purpose` and inputs resumes the existing job, which continues if this process is
+    killed. An unreachable server is retried until the deadline. Meanwhile this process's stdout and stderr go
+    to the job's log.
+
+    Returns:
+        The job's outcome, which may report a failure, and the averaged adapter's file if there is one.
 
     Raises:
         InvalidInputError: The network has no `admin_kit`.

@@ -20,10 +20,13 @@ _LINKED_INTO_KIT = ("progress.json", "process", "log.txt", "error_log.txt")
 
 
 def build_kit_profile(kit: Kit) -> Sandbox:
-    """Return the sandbox profile for a kit: a read-only kit, a writable workspace, and a site's files.
+    """Return the sandbox rules for the NVFlare processes of a startup kit.
+
+    They may read the kit, and write only its workspace and temporary folder. A site may also read its
+    records, base models and policy, write its state folder and use GPUs.
 
     Raises:
-        InvalidInputError: A site's kit lacks its site file.
+        InvalidInputError: A site's kit lacks the site's settings.
     """
     own = (
         build_site_profile(SiteFile.load(kit.site_files_folder, kit.name))
@@ -47,7 +50,12 @@ def scratch_folder(kit: Kit) -> Path:
 
 
 def make_workspace(kit: Kit, profile: Sandbox) -> None:
-    """Create the profile's writable folders, and link the kit's files into NVFlare's workspace."""
+    """Prepare the folders in which a startup kit's sandboxed NVFlare processes run.
+
+    Empties the kit's temporary folder and creates those that `profile` may write. Symlinks the kit's
+    read-only configuration into the workspace, and the workspace's logs and progress files into the kit,
+    deleting whatever was at those paths.
+    """
     # Remove leftovers of killed processes.
     shutil.rmtree(scratch_folder(kit), ignore_errors=True)
     for folder in profile.write:

@@ -32,11 +32,17 @@ _SERVER_RUN_FOLDER = Path("server", "simulate_job")
 
 
 def run_simulated(request: JobRequest) -> tuple[Outcome, memoryview | None]:
-    """Run the job in the simulator, and return its outcome and adapter, if any.
+    """Run a job in NVFlare's simulator, with the server and all sites on this machine.
 
-    All its processes have exited when this returns or raises.
+    Makes up to three attempts if a site's process does not start. All processes have exited when this returns
+    or raises. The log and progress go to `request.out_folder`.
+
+    Returns:
+        The job's outcome, which may report a failure, and the averaged adapter's file if there is one.
 
     Raises:
+        InvalidInputError: The network lacks `model_cache` or a site's `data_folder`, or the temporary
+            folder's path contains whitespace.
         DeadlineExceededError: The deadline passed.
         JobFailedError: The simulator ended without an outcome.
     """
@@ -170,7 +176,11 @@ class ProcessMonitor:
         self._all_started_by = float("inf")
 
     def failure(self) -> JobFailedError | None:
-        """Return the error that prevents the job from finishing, or None."""
+        """Poll the job's processes, and return (not raise) an error if it can no longer finish, else None.
+
+        That is so if the simulator or its watchdog has exited, or if too few sites remain because others died
+        or did not start within a minute of the first.
+        """
         if not self._tree.has_watchdog:
             return JobFailedError("the watchdog of the job's processes was killed")
         started = {site: file.read_text() for site, file in self._process_files.items() if file.exists()}

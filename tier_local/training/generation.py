@@ -44,7 +44,7 @@ def get_stop_token_ids(
 
 
 def greedy_config(max_new_tokens: int, stop_token_ids: Sequence[int]) -> GenerationConfig:
-    """Build a config for greedy decoding that overrides the model's own sampling settings."""
+    """Build a `GenerationConfig` for greedy decoding that overrides the model's own sampling settings."""
     from transformers import GenerationConfig
 
     return GenerationConfig(

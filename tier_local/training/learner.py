@@ -184,15 +184,17 @@ class Learner:
         progress: ProgressCallback,
         is_pooled: Sequence[bool] | None = None,
     ) -> dict[str, StratumSums]:
-        """Evaluate adapters and return each one's clipped losses, summed per stratum.
+        """Evaluate adapters, and return each one's loss sums and record counts per stratum.
 
-        No record changes a sum by more than the clip value.
+        Each example's loss is clipped to `MAX_LOSS_NATS`, which limits its influence on a sum. A loss that is
+        not finite is recomputed with the example alone, and counts as that maximum if it stays so.
 
         Args:
             adapters: The adapters by name; None is the plain base model.
             examples: At least one example.
             progress: Called between batches.
-            is_pooled: For each example, whether it goes into the pool instead of its stratum. Default: none.
+            is_pooled: For each example, whether to add it to one extra sum across strata instead of to its
+                own stratum, which hides rare strata. Default: none.
         """
         strata_B = np.array([example.stratum for example in examples])
         is_pooled_B = np.array([False] * len(examples) if is_pooled is None else is_pooled)

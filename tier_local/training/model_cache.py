@@ -39,6 +39,8 @@ def model_path(digest: str, cache: Path) -> Path:
 def find(wanted: BaseModelSpec, cache: Path) -> Path:
     """Return the cache folder of a task's base model, after verifying its digest.
 
+    A missing model that comes from an installed Python package is added to the cache first.
+
     Raises:
         ModelNotFoundError: The model is not in the cache.
         InvalidInputError: Its files do not match the digest.
@@ -65,10 +67,12 @@ def find(wanted: BaseModelSpec, cache: Path) -> Path:
 
 
 def resolve_digest(source: Source, cache: Path) -> str:
-    """Return the digest of the cached model from `source`, adding it first if it is a package.
+    """Return the digest of the cached base model from `source`, after verifying its files.
+
+    A missing model that comes from an installed Python package is added to the cache first.
 
     Raises:
-        InvalidInputError: The model is not in the cache.
+        InvalidInputError: The model is not in the cache, or its files were modified.
     """
     if (digest := _cached_digest(source, cache)) is not None:
         return digest
@@ -80,9 +84,10 @@ def resolve_digest(source: Source, cache: Path) -> str:
 
 
 def add(source: Source, cache: Path, folder: Path | None = None) -> str:
-    """Add a model to the cache, unless it is already there, and return its digest.
+    """Download or copy a base model into the cache, unless it is already there, and return its digest.
 
-    Concurrent calls are serialized by a file lock.
+    A new model is tested with a forward and a backward pass before it is accepted. Concurrent calls are
+    serialized by a file lock.
 
     Args:
         source: Where the model comes from.
@@ -90,8 +95,8 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
         folder: Local path of the model, for a `FolderSource`.
 
     Raises:
-        InvalidInputError: The model cannot be fetched or trained, or the source already names a different
-            model.
+        InvalidInputError: The model cannot be fetched or trained, the cache is not writable, or the source
+            already names a different model.
     """
     # Check before locking, which fails on a read-only cache.
     if folder is None and (cached_digest := _cached_digest(source, cache)) is not None:
@@ -114,11 +119,14 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
 
 
 def resolve_source(text: str, cache: Path) -> Source:
-    """Convert a user's model argument to a source. A path to a model folder is added to the cache.
+    """Convert `hub:NAME`, `package:NAME`, `folder:NAME` or a folder's path to a base model's `Source`.
+
+    A model given by its path is copied into the cache. For a `hub:NAME` that is not cached and has no
+    revision, the Hugging Face Hub is asked for the latest.
 
     Raises:
-        InvalidInputError: It is neither a source nor a usable model folder, or root names a folder that
-            another user controls.
+        InvalidInputError: The text is neither a source nor a usable model folder, the Hub lookup fails, or
+            this process is root and another user controls the folder.
     """
     path = Path(text)
     if not path.is_dir():
@@ -139,7 +147,9 @@ def add_by_name(text: str, cache: Path) -> str:
 
 
 def parse_model_name(text: str, cache: Path) -> Source:
-    """Parse a source string. `hub:NAME` resolves to the cached revision, or else to the latest.
+    """Parse `hub:NAME[@REVISION]`, `package:NAME` or `folder:NAME` into a base model's `Source`.
+
+    Without a revision, `hub:NAME` gets the cached one, or else the Hugging Face Hub is asked for the latest.
 
     Raises:
         InvalidInputError: The string is not a source, or the Hugging Face Hub lookup fails.
@@ -155,7 +165,7 @@ def parse_model_name(text: str, cache: Path) -> Source:
 
 
 def known_sources(cache: Path) -> dict[str, str]:
-    """Return the digest of each cached model, keyed by its source string."""
+    """Return each cached model's digest by source, such as `folder:NAME`; empty if they cannot be read."""
     try:
         found: dict[str, str] = json.loads((cache / _SOURCES_FILE).read_bytes())
     except (OSError, ValueError):

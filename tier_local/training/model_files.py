@@ -75,11 +75,13 @@ def list_model_files(folder: Path) -> tuple[str, ...]:
 
 
 def compute_model_digest(folder: Path) -> str:
-    """Return the digest of all files in `folder`. Each file's hash is cached until the file changes.
+    """Return the SHA-256 digest that identifies the base model in `folder`, covering all its files.
+
+    Each file's hash is cached in `folder/.checked.json`, if that is writable, until the file changes.
 
     Raises:
-        InvalidInputError: The model is incomplete, an entry is not a readable file, or a setting refers to
-            something that the digest does not cover.
+        InvalidInputError: The model is incomplete, an entry is not a readable file, or its configuration
+            would make Transformers load a file or kernel that the digest does not cover.
     """
     _require_self_contained(folder, list_model_files(folder))
     cached = _load_hash_cache(folder)

@@ -52,7 +52,9 @@ class PackedBatch:
 
     @classmethod
     def build(cls, input_ids_BT: Tensor, hidden_size: int, max_tokens: int) -> PackedBatch | None:
-        """Pack a batch with the number of rows per pack that needs the fewest FLOPs.
+        """Pack a batch's rows into fewer sequences, in which the prefixes that rows share appear only once.
+
+        Chooses the number of rows per sequence (pack) that needs the fewest FLOPs.
 
         Args:
             input_ids_BT: Right-padded token ids, int64.
@@ -127,7 +129,11 @@ class PackedBatch:
         )
 
     def inputs(self, dtype: torch.dtype) -> dict[str, Tensor]:
-        """Return the model's keyword arguments, with an additive `(G, 1, N, N)` mask of `dtype`."""
+        """Return `input_ids`, `position_ids` and `attention_mask` for a forward pass over the packed rows.
+
+        The mask is additive, in `dtype`, with shape `(packs, 1, tokens, tokens)`. It lets a token attend only
+        to itself and the earlier tokens of its own row.
+        """
         mask_GNN = torch.zeros(self.attends.shape, dtype=dtype, device=self.attends.device)
         # Not the lowest finite number: a hostile adapter's attention scores could outweigh that, and let one
         # record change the losses of the others in its pack.
@@ -153,7 +159,9 @@ def max_pack_length(config: PretrainedConfig) -> int:
 
 
 def supports_packing(forward: Callable[..., Tensor], device: torch.device, dtype: torch.dtype) -> bool:
-    """Test whether a model gives the same hidden states for packed and unpacked rows.
+    """Test whether a model gives the same hidden states when rows with a shared prefix are packed together.
+
+    Runs two small forward passes. Returns False if the model ignores or rejects the custom attention mask.
 
     Args:
         forward: Takes the model's keyword arguments and returns its last hidden states.

@@ -51,12 +51,13 @@ class StratumSums:
         is_pooled_B: NDArray[np.bool_],
         strata: int,
     ) -> Self:
-        """Clip per-record losses, and add each to its stratum or to the pool.
+        """Clip per-record losses to `MAX_LOSS_NATS`, and sum and count them per stratum.
 
         Args:
-            losses_B: Loss of each record, in nats.
+            losses_B: Loss of each record, in nats. One that is not finite counts as the maximum.
             strata_B: Stratum index of each record.
-            is_pooled_B: Whether the record goes into the pool instead of its stratum.
+            is_pooled_B: Whether to add the record to one extra sum across strata (the pool) instead of to its
+                own stratum, which hides rare strata.
             strata: Number of strata, S.
         """
         cells_B = np.where(is_pooled_B, strata, strata_B)
@@ -71,7 +72,7 @@ class StratumSums:
 
     @classmethod
     def total(cls, parts: Sequence["StratumSums"]) -> "StratumSums":
-        """Add up sums in the given order, so that the result is reproducible."""
+        """Add up several sites' loss sums and record counts, in the given order for reproducibility."""
         total = cls.zeros(len(parts[0].record_counts))
         for part in parts:
             total = cls(
@@ -83,7 +84,7 @@ class StratumSums:
         return total
 
     def rounded(self) -> Self:
-        """Return the sums rounded to ``LOSS_DECIMALS``."""
+        """Return a copy with the loss sums rounded to `LOSS_DECIMALS` decimal places."""
         return replace(
             self,
             loss_sums=self.loss_sums.round(LOSS_DECIMALS),
@@ -104,9 +105,11 @@ class StratumSums:
         return int((self.record_counts >= min_records).sum())
 
     def loss_nats(self, min_records: int) -> float:
-        """Return the stratified loss over the pool and the strata with at least ``min_records`` records.
+        """Return the macro-averaged loss: the mean of the strata's mean losses, in nats.
 
-        NaN if there is neither.
+        Strata with fewer than `min_records` records are left out. The pooled records, which are reported
+        without a stratum, weigh as one stratum per `POOLED_RECORDS_PER_STRATUM` records. Returns NaN if
+        nothing counts.
         """
         counted_S = self.record_counts >= max(min_records, 1)
         weight = int(counted_S.sum()) + self.pooled_records / POOLED_RECORDS_PER_STRATUM

@@ -37,7 +37,10 @@ class SharedBlocks:
         self._returns_tuples = False
 
     def forward_lower(self, input_ids_BT: Tensor) -> Tensor:
-        """Run the frozen lower blocks and return their output, `(B, T, H)`."""
+        """Run the transformer blocks below the first adapted one, and return their output, `(B, T, H)`.
+
+        The output is the same for every adapter, so it can be passed to `forward_upper` for each of them.
+        """
         with ExitStack() as hooks:
             hooks.callback(self._lower[-1].register_forward_hook(self._record_output_type).remove)
             hooks.callback(self._first.register_forward_pre_hook(_stop, with_kwargs=True).remove)
@@ -48,7 +51,11 @@ class SharedBlocks:
         raise RuntimeError("the forward pass did not call the first adapted block")
 
     def forward_upper(self, input_ids_BT: Tensor, cached_BTH: Tensor) -> Tensor:
-        """Continue from `forward_lower`'s output with the current adapter; return `(B, T, H)` states."""
+        """Run the remaining blocks with the current adapter, and return the last hidden states, `(B, T, H)`.
+
+        `cached_BTH` is the output of `forward_lower` for the same input ids. The lower blocks are patched to
+        do nothing for the duration of the call.
+        """
 
         def inject(_block: nn.Module, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, Any]:
             if args:
@@ -62,7 +69,10 @@ class SharedBlocks:
             return self._model.hidden_states(input_ids_BT)
 
     def is_exact_for(self, input_ids_BT: Tensor) -> bool:
-        """Return whether the split pass is bit-identical to a full pass on this batch."""
+        """Return whether `forward_lower` then `forward_upper` gives exactly a full forward pass's output.
+
+        Returns False if the architecture cannot be split this way.
+        """
         try:
             split = self.forward_upper(input_ids_BT, self.forward_lower(input_ids_BT))
         except (RuntimeError, TypeError, ValueError, AttributeError, IndexError):

@@ -54,14 +54,15 @@ def require_installed(name: str) -> None:
 
 
 def run_trainer(name: str, context: TrainingContext) -> Tensors:
-    """Run the trainer plugin `name` and return its validated adapter. Its exceptions propagate.
+    """Train with the installed plugin `name`, and return its adapter after validating the tensors.
 
-    If the task aggregates in the `updates` space, the plugin may return any LoRA rank; the result is
-    converted to the task's rank.
+    The plugin's exceptions propagate. Sets `HF_DATASETS_CACHE` to the context's scratch folder, because that
+    cache may hold records. If the task averages LoRA products (`aggregation.space` is `updates`), the plugin
+    may return any rank; the result is converted to the task's rank.
 
     Raises:
         InvalidInputError: The plugin is not installed.
-        ProtocolError: The result does not match the task's manifest.
+        ProtocolError: The result's tensors are not finite, or do not have the task's names and shapes.
     """
     # Keep the cache of `datasets`, which may hold records, in the scratch folder.
     os.environ["HF_DATASETS_CACHE"] = str(context.folder)

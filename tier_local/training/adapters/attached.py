@@ -98,7 +98,11 @@ class PeftAdapter(AttachedAdapter):
         self._disabled = ExitStack()
 
     def load(self, tensors: Tensors | None) -> None:
-        """Copy `tensors` into the adapter's parameters, or disable the adapter if None."""
+        """Copy `tensors` into the adapter's parameters and enable it, or disable the adapter if None.
+
+        Raises:
+            InvalidInputError: The tensors' names or shapes differ from the adapter's parameters.
+        """
         self._disabled.close()
         if tensors is None:
             self._disabled.enter_context(self._wrapped.disable_adapter())

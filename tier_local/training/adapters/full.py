@@ -39,7 +39,11 @@ class FullWeights(AttachedAdapter):
         model.requires_grad_(True)
 
     def load(self, tensors: Tensors | None) -> None:
-        """Set the weights to the base weights plus `tensors`, or to the base weights if None."""
+        """Set the weights to the base weights plus `tensors`, or to the base weights if None.
+
+        Raises:
+            InvalidInputError: The tensors' names or shapes differ from the model's parameters.
+        """
         if tensors is not None:
             self._require_matching_shapes(tensors)
         with torch.no_grad():
@@ -49,7 +53,10 @@ class FullWeights(AttachedAdapter):
                     parameter.add_(torch.tensor(tensors[name]).to(parameter.device))
 
     def extract(self) -> dict[str, FloatArray]:
-        """Return the float32 deltas, and reload them so that the model matches their rounding."""
+        """Return each weight's difference from the base model, as read-only float32 arrays in a temp file.
+
+        Also resets the model to the base weights plus these differences, so that it matches their rounding.
+        """
         values = np.frombuffer(mmap_chunks(map(self._difference, self.parameters)), dtype=np.float32)
         tensors: dict[str, FloatArray] = {}
         for name, parameter in self.parameters.items():
