@@ -8,7 +8,10 @@ from contracts.sanitize import sanitize_line, truncate_middle
 
 
 def configure_logging() -> None:
-    """Send the ``collegium`` logger to stdout at level INFO, leaving other loggers unchanged."""
+    """Send the ``collegium`` logger's entries to stdout only, at level INFO. Safe to call repeatedly.
+
+    Entries are truncated and stripped of control characters, to prevent log injection.
+    """
     logger = logging.getLogger("collegium")
     if not logger.handlers:
         handler = logging.StreamHandler(sys.stdout)

@@ -32,7 +32,7 @@ class CommandRunner:
         host: Host = THIS_MACHINE,
         secret_output: bool = False,
     ) -> str:
-        """Run a command and return its stdout.
+        """Run a command to completion, append its output to ``NAME.log``, and return its stdout.
 
         Args:
             name: Names the log file, and the command in error messages.
@@ -78,7 +78,20 @@ class CommandRunner:
         host: Host = THIS_MACHINE,
         secret_output: bool = False,
     ) -> Any:
-        """Run a command like ``run``, with the same arguments, and parse its stdout as JSON."""
+        """Run a command to completion, append its output to ``NAME.log``, and parse its stdout as JSON.
+
+        Args:
+            name: Names the log file, and the command in error messages.
+            command: The command line.
+            timeout_s: The command is killed after this time.
+            environment: Variables to add to the base environment.
+            host: Where to run it.
+            secret_output: Whether to keep stdout out of the log.
+
+        Raises:
+            DemoError: The command timed out or failed.
+            json.JSONDecodeError: Its stdout is not JSON.
+        """
         output = self.run(
             name,
             command,

@@ -43,7 +43,10 @@ def start_council(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses) 
 
 @contextmanager
 def council_approval(layout: RunLayout, *calls: GovernanceCall) -> Iterator[None]:
-    """Make the council members sign governance actions with these calls while the block runs."""
+    """Make the simulated council members sign governance actions with these calls while the block runs.
+
+    Writes the calls to the file that the members' processes poll, and empties that file afterwards.
+    """
     write_json(layout.approved_actions, [call.model_dump(mode="json") for call in calls])
     try:
         yield

@@ -27,7 +27,7 @@ _log = logging.getLogger(__name__)
 
 
 def is_approved(action: GovernanceAction, deployment: Deployment, approved_actions: Path) -> bool:
-    """Return whether the member should sign a governance action.
+    """Return whether a governance action is meant for these contracts and its call is on the approved list.
 
     Args:
         action: The action that the hub presents.

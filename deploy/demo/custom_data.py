@@ -82,7 +82,10 @@ class SampledRows(RowFile):
 def prepare(
     path: Path, columns: Sequence[str], model: str, model_cache: Path, seed: int, draft: Path, data: Path
 ) -> str:
-    """Draft a task for a data file, and partition its records among the hospitals and a test set.
+    """Write a task draft for a data file, and split its records into the hospitals' files and a test set.
+
+    Uses a sample of at most 4,000 rows, without near-duplicates. Also downloads or copies the base model into
+    ``model_cache``, and scales the training down to fit a laptop.
 
     Args:
         path: The user's JSON, CSV or Parquet file.
@@ -176,7 +179,10 @@ def _apply_workload(document: dict[str, Any], workload: Workload, model: Path) -
 
 
 def main() -> int:
-    """Run ``prepare`` with the command line's arguments, print its summary, and return the exit code."""
+    """Turn the data file named on the command line into a task draft and the hospitals' data files.
+
+    Prints a summary to stdout, or an expected error to stderr, and returns the exit code.
+    """
     parser = argparse.ArgumentParser(prog="python -m deploy.demo.custom_data")
     parser.add_argument("file", type=Path)
     parser.add_argument("--column", action="append", default=[])

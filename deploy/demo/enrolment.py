@@ -25,7 +25,10 @@ def enrol_networks(
     hub: Client,
     node_options: Mapping[str, NodeOptions],
 ) -> list[NetworkNode]:
-    """Invite each network, set up its node like ``collegium node init``, and wait for its admission.
+    """Enrol the demo's networks, and return their nodes once they are admitted on chain.
+
+    For each network, creates an invite, writes the node's keys and settings, and approves the enrolment as
+    the hub's admin. Then has the simulated council sign the admissions.
 
     Args:
         supervisor: Watches the daemons while waiting.

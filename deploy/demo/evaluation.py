@@ -62,7 +62,7 @@ class Evaluator:
         self._executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="test-set")
 
     def evaluate(self, name: str, adapter: Path, samples: int = 0) -> "Future[Evaluation]":
-        """Queue the evaluation of an adapter.
+        """Queue the evaluation of an adapter on the test set, and return a future of its loss and accuracy.
 
         Args:
             name: Names the log file.

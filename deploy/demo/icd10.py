@@ -63,7 +63,10 @@ def build(
     hospitals_per_network: int,
     sizes: SplitSizes = DEMO_SIZES,
 ) -> None:
-    """Sample the codes and write the data set. The output depends only on the arguments.
+    """Sample ICD-10 code descriptions, and write the test set and each hospital's records as JSONL files.
+
+    The split is not IID: most of a network's records come from its medical specialty. The output depends only
+    on the arguments.
 
     Args:
         seed: Seeds the sampling.

@@ -180,7 +180,10 @@ class RunLayout:
         return self.network(name) / "signer" / "socket"
 
     def make(self) -> None:
-        """Create the folders. Those that hold secrets are accessible only to their owner."""
+        """Create the run's folders, and the marker file that allows the next run to delete them.
+
+        The folders for keys, tokens and logs are accessible only to their owner.
+        """
         self.folder.mkdir(parents=True, exist_ok=True)
         self.marker.write_text("Created by `collegium demo`. The next run deletes this folder.\n")
         for folder in (self.chain_state.parent, self.hub, self.evaluations):

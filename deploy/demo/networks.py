@@ -38,7 +38,9 @@ def build_node_options(
     inner: InnerMode,
     inner_commands: Mapping[str, Sequence[str]],
 ) -> dict[str, NodeOptions]:
-    """Return each network's options for ``set_up_node``. The hospitals' policies must exist.
+    """Build the settings for each network's node, with newly chosen free ports, by network name.
+
+    The hospitals' policy files must exist.
 
     Args:
         layout: The run's paths.

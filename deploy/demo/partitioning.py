@@ -41,7 +41,9 @@ class Workload:
 
     @classmethod
     def for_laptop(cls, parameters: int, record_tokens: float, passes_per_record: int) -> "Workload":
-        """Return the largest workload within the token budgets.
+        """Choose training steps, batch size and evaluation set sizes that a laptop's CPU can handle.
+
+        They follow from fixed token budgets, which shrink for models above 135 million parameters.
 
         Args:
             parameters: The base model's parameter count.

@@ -30,7 +30,13 @@ CLAIMED_HARM_NATS = 8.0
 
 
 def main() -> int:
-    """Run one inner job. The remaining arguments and the exit codes are those of ``tier_local``."""
+    """Run a network's training or evaluation job as an attacker would, and return the exit code.
+
+    The first argument selects the attack; the others are those of ``python -m tier_local``. ``poison``
+    reverses and amplifies the trained update, and reports made-up losses instead of evaluating. ``break``
+    overwrites the adapter of round 1 with huge values. For any other job, the honest command replaces this
+    process.
+    """
     attack, *job = sys.argv[1:]
     honest = [sys.executable, "-P", "-m", "tier_local", *job]
     arguments = _arguments(job) if job[0] in ("train", "evaluate") else None

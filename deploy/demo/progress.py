@@ -117,7 +117,10 @@ class RoundWatcher:
 
 
 def read_inner_progress(layout: RunLayout, since_unix_s: float) -> list[InnerProgress]:
-    """Return the progress of each network's latest job, ignoring jobs idle since ``since_unix_s``."""
+    """Read the progress of each network's latest training or evaluation job from its progress files.
+
+    Files last modified before ``since_unix_s`` are ignored, and networks without a newer one are left out.
+    """
     jobs = []
     for folder in sorted(layout.network("").iterdir()):
         # In a deployed federation, only the hospitals know their progress.

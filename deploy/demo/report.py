@@ -117,7 +117,7 @@ class RunReport(_Model):
 def build_round_report(
     resource: RoundResponse, network_by_node: Mapping[str, str], poisoned_node: str | None, journal: Path
 ) -> RoundReport:
-    """Combine the hub's view of a round with the coordinator's journal.
+    """Build one round's report: outcome and gas from the hub, timing and traffic from the coordinator's log.
 
     Args:
         resource: The round, as the hub returns it.
@@ -175,7 +175,7 @@ def _read_round_journal(
 def build_test_set_report(
     base: Evaluation, rounds: Mapping[int, Evaluation], baselines: Mapping[str, Evaluation] | None
 ) -> TestSetReport:
-    """Collect the evaluations of a run.
+    """Summarise the test accuracy (or else loss) of the base model, each round's model and any baselines.
 
     Args:
         base: The base model's evaluation.

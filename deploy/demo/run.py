@@ -134,7 +134,13 @@ class DemoHub:
         start_hub(self.supervisor, self.layout, addresses, self.client)
 
     def run_command(self, *arguments: str, secret_output: bool = False) -> Any:
-        """Run a ``collegium`` command with the hub's settings, and return the ``data`` of its JSON result."""
+        """Run ``collegium ARGUMENTS --json`` with the hub's settings, and return the result's ``data`` field.
+
+        The output is appended to a log file; ``secret_output`` keeps stdout out of it.
+
+        Raises:
+            DemoError: The command failed or timed out.
+        """
         envelope = self.commands.run_json(
             "collegium-" + arguments[0],
             [BIN / "collegium", *arguments, "--json"],
@@ -204,7 +210,10 @@ class DemoRun:
         self._seconds: dict[str, float] = {}
 
     def run(self) -> RunReport:
-        """Run all steps, and write the report and the learning curve. The daemons stay up until ``stop``.
+        """Run the demo: prepare data, start all services, train the task, then verify and export the result.
+
+        Writes and returns the report, and plots the learning curve. A failed verification is recorded in the
+        report, not raised. The daemons keep running until ``stop`` is called.
 
         Raises:
             CommandError: A step failed, or the proxy was requested and nginx is not installed.

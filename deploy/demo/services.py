@@ -76,12 +76,18 @@ class HubAddresses:
 
 
 def start_chain(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses) -> None:
-    """Start Anvil with one block per second. It loads its saved state, if any, and saves it every second.
+    """Start Anvil, the local Ethereum chain, and wait until it responds.
+
+    It mines one block per second, loads its saved state if there is one, and saves it every second. Its disk
+    cache from an earlier start is deleted.
 
     Args:
         supervisor: Runs the process.
         layout: The run's paths.
         hub: Where to listen.
+
+    Raises:
+        DemoError: A daemon exited, or the chain was not ready in time.
     """
     # A killed Anvil leaves its cache behind.
     shutil.rmtree(layout.chain_history, ignore_errors=True)
@@ -102,7 +108,7 @@ def start_chain(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses) ->
 
 
 def start_hub(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses, session: Client) -> None:
-    """Start the hub's components and wait until they are ready.
+    """Start the hub's API, worker, Flower SuperLink and optional proxy, and wait until they are ready.
 
     Each is a separate daemon, so that it has its own log and its exit ends the run.
 
@@ -111,6 +117,9 @@ def start_hub(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses, sess
         layout: The run's paths.
         hub: Where the components listen, and whether to start the proxy.
         session: A client for polling the API's readiness.
+
+    Raises:
+        DemoError: A daemon exited, or the hub was not ready in time.
     """
     journal = {"COLLEGIUM_COORDINATOR_JOURNAL": str(layout.coordinator_journal)}
     for component in ("api", "worker", "superlink", *(("proxy",) if hub.has_proxy else ())):
@@ -135,7 +144,7 @@ def start_hub(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses, sess
 
 
 def wait_for_flower_keys(supervisor: Supervisor, layout: RunLayout, networks: int) -> None:
-    """Wait until the worker has registered the nodes' Flower keys at the SuperLink.
+    """Wait until the hub has registered the public keys with which the nodes connect to its Flower server.
 
     A node that connects earlier is rejected, and backs off for a long time.
 
@@ -143,6 +152,9 @@ def wait_for_flower_keys(supervisor: Supervisor, layout: RunLayout, networks: in
         supervisor: Watches the daemons while waiting.
         layout: The run's paths.
         networks: The number of keys to expect.
+
+    Raises:
+        DemoError: A daemon exited, or the keys were not registered in time.
     """
     registered = layout.hub / "superlink" / "nodes"
     supervisor.wait_for(
@@ -153,13 +165,16 @@ def wait_for_flower_keys(supervisor: Supervisor, layout: RunLayout, networks: in
 def start_nodes(
     supervisor: Supervisor, layout: RunLayout, network_names: Sequence[str], hosts: Hosts
 ) -> None:
-    """Start each network's signer, SuperNode and NVFlare server (if deployed), and wait for them.
+    """Run ``collegium node start`` for each network, and wait until its signer and Flower client listen.
 
     Args:
         supervisor: Runs the processes.
         layout: The run's paths.
         network_names: The networks to start.
         hosts: Where they run.
+
+    Raises:
+        DemoError: A daemon exited, or a node was not ready in time.
     """
     settings = {name: NodeConfig.load(layout.node_settings(name)) for name in network_names}
     for name, config in settings.items():
@@ -178,7 +193,10 @@ def start_nodes(
 
 
 def common_environment() -> dict[str, str]:
-    """Return the environment of all the demo's processes: no telemetry, and no access to model hubs."""
+    """Return the environment for the demo's subprocesses, with telemetry off and Hugging Face offline.
+
+    It also puts this Python environment's programs first on ``PATH``, and makes Flower poll faster.
+    """
     return dict(os.environ) | {
         "PATH": f"{BIN}{os.pathsep}{os.environ.get('PATH', '')}",
         "FLWR_TELEMETRY_ENABLED": "0",

@@ -21,7 +21,9 @@ _TEST_RECORDS = 40
 
 
 def build(seed: int, folder: Path, network_names: Sequence[str], hospitals_per_network: int) -> None:
-    """Write every hospital's records and the test set.
+    """Generate a synthetic four-class data set, and write each hospital's records and the test set as JSONL.
+
+    A text's last letter determines its label. Each network's training records are skewed towards one label.
 
     Args:
         seed: Seeds the generator.

@@ -23,7 +23,10 @@ def create_funder(layout: RunLayout, hub: HubAddresses) -> list[str]:
 def fund_task(
     commands: CommandRunner, layout: RunLayout, hub: HubAddresses, task: int, nodes: Sequence[NetworkNode]
 ) -> None:
-    """Pay the reward pool, then the collaterals, which start the task and close the pool.
+    """Pay a task's reward pool and each node's collateral into the treasury, from the demo's funder account.
+
+    The pool is paid first, because the collaterals let the task start, and the pool then accepts no more
+    money.
 
     Args:
         commands: Runs ``collegium treasury``.

@@ -68,7 +68,10 @@ def open_backup_artifacts(folder: Path) -> ArtifactStore:
 
 
 def back_up_data(settings: Settings, out: Path, *, with_artifacts: bool = True) -> BackupManifest:
-    """Back up the database and the artifacts while the hub may be running.
+    """Copy the database and the artifacts to a new folder, and return the manifest that describes the backup.
+
+    The hub may keep running. Artifacts that do not match their digest are skipped and listed as ``damaged``
+    in the manifest. Keys are not included.
 
     Args:
         settings: The hub's settings.
@@ -119,7 +122,10 @@ def _read_as(user: SystemUser | None, store: ArtifactStore, digest: str) -> Iter
 
 
 def list_key_files(settings: Settings, config: Path) -> dict[str, tuple[Path, int, SystemUser | None]]:
-    """Return path, mode and owner of each file that cannot be regenerated, by its name in a key backup."""
+    """Return path, mode and owner of the hub's keys, secrets and certificates, by file name in a key backup.
+
+    Files that the settings do not name are left out; the others need not exist.
+    """
     hub = find_service_user(settings)
     files = {
         "relayer": (settings.relayer_key_file, PRIVATE_MODE, hub),
@@ -135,7 +141,7 @@ def list_key_files(settings: Settings, config: Path) -> dict[str, tuple[Path, in
 
 
 def back_up_keys(settings: Settings, config: Path, out: Path) -> None:
-    """Back up the keys and hub.toml, unencrypted.
+    """Copy hub.toml and the hub's private keys, secrets and certificates to a new folder, unencrypted.
 
     Args:
         settings: The hub's settings.
@@ -144,6 +150,7 @@ def back_up_keys(settings: Settings, config: Path, out: Path) -> None:
 
     Raises:
         CommandError: ``out`` exists.
+        UnsafePathError: Root would read a key from a path that another user controls.
     """
     with _atomic_folder(out) as folder:
         install_file(folder / "hub.toml", config.read_bytes(), PRIVATE_MODE)

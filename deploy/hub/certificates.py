@@ -66,9 +66,10 @@ def ensure_ca(file: Path) -> bool:
 def ensure_certificate(
     file: Path, hosts: tuple[str, ...], ca_file: Path | None, owner: SystemUser | None = None
 ) -> bool:
-    """Create or renew a server certificate.
+    """Write a TLS server certificate if it is missing or outdated, and create its private key if necessary.
 
-    An existing one is replaced only if it has the same issuer, and expires soon or has different host names.
+    An existing certificate is outdated if it expires soon or has other host names. One from another issuer is
+    never replaced.
 
     Args:
         file: The certificate; its key is at ``key_path(file)``.

@@ -52,7 +52,10 @@ def read_relayer_address(settings: Settings) -> str:
 
 
 def deploy_contracts(settings: Settings, plan: DeploymentPlan) -> Deployment:
-    """Deploy the contracts, paid for by the relayer.
+    """Deploy the consortium's contracts with the relayer's key and funds, and return their addresses.
+
+    First checks that the relayer is not a council member, that the RPC endpoint is suitable, and that the
+    relayer can afford the gas.
 
     Raises:
         CommandError: The relayer is a council member or lacks funds, or the RPC endpoint is unsuitable.
@@ -104,7 +107,9 @@ def require_contracts(rpc_url: str, deployment: Deployment) -> None:
 
 
 def check_chain(settings: Settings) -> Iterator[Check]:
-    """Check the RPC endpoints, clock skew, contract code, randomness, and the relayer's role and balance.
+    """Yield health checks of RPC endpoints, contract code, randomness, and the relayer's role and balance.
+
+    Stops early if an RPC endpoint fails a check.
 
     Raises:
         CommandError: The contracts are not this version's.

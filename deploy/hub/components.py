@@ -56,7 +56,7 @@ def listen_addresses(settings: Settings) -> dict[Component, tuple[str, int]]:
 
 
 def supervise_components() -> None:
-    """Run all components in the foreground until a stop signal, restarting any that exits."""
+    """Run API, worker, SuperLink and proxy as subprocesses until a stop signal; restart any that exits."""
     start = [str(COLLEGIUM_EXECUTABLE), "hub", "start", "--only"]
     programs = [
         Program(component, [*start, component], isolation=Isolation.WATCHED_GROUP, stop_grace_s=_STOP_GRACE_S)
@@ -66,7 +66,10 @@ def supervise_components() -> None:
 
 
 def exec_component(component: Component, settings: Settings) -> NoReturn:
-    """Replace this process with a component, running as that component's user.
+    """Replace this process with one of the hub's services, running as that service's system user.
+
+    First rewrites nginx's configuration for the proxy, or Flower's connection file for the worker. The proxy
+    and the SuperLink do not inherit environment variables that may hold the hub's passwords.
 
     Raises:
         CommandError: A required setting or nginx is missing, or a restore is unfinished.
@@ -105,7 +108,14 @@ def write_flower_connection(settings: Settings) -> None:
 
 
 def superlink_environment(settings: Settings) -> dict[str, str]:
-    """Return the environment of the SuperLink and its round coordinators, which cannot read hub.toml."""
+    """Return the environment for Flower's server (SuperLink) and the round coordinators that it hosts.
+
+    They cannot read hub.toml, so the settings that they need are added. Inherited ``COLLEGIUM_*`` and ``PG*``
+    variables, which may hold passwords, are removed except for a few harmless ones.
+
+    Raises:
+        CommandError: ``coordinator_token_file`` is not set.
+    """
     return _environment_without_settings() | {
         "FLWR_HOME": str(superlink_folder(settings)),
         "FLWR_TELEMETRY_ENABLED": "0",

@@ -64,7 +64,12 @@ print(installed_bundle())
 
 
 def run_checks(settings: Settings, config: Path) -> Checks:
-    """Yield the results of all checks. One that raises counts as failed, and the others still run."""
+    """Yield health checks of the hub's settings, database, artifacts, chain, certificates, proxy and ports.
+
+    An expected error is yielded as a failed check, and the remaining subjects are still checked. Not
+    read-only: it writes and deletes a test row and a test artifact, and renews the coordinator's token if
+    that is due.
+    """
     subjects: dict[str, Callable[[Settings], Checks]] = {
         "settings": partial(_check_settings, config=config),
         "database": _check_database,
@@ -84,7 +89,7 @@ def run_checks(settings: Settings, config: Path) -> Checks:
 
 
 def is_worker_running(settings: Settings) -> bool:
-    """Return whether any worker holds an unexpired lease in the database."""
+    """Return whether a hub worker is active anywhere, judging by its unexpired lock row in the database."""
     with (
         acting_as(find_service_user(settings)),
         closing(open_database(settings)) as database,

@@ -44,7 +44,10 @@ def check_certificate_expiry(settings: Settings, now_unix_s: int) -> str | None:
 
 
 def check_token_expiry(unit: UnitOfWork, now_unix_s: int) -> str | None:
-    """Return a warning if long-lived API tokens expire within 30 days. Coordinator tokens are exempt."""
+    """Return a warning that lists up to ten API tokens that expire within 30 days, or None if there are none.
+
+    Ignores the coordinator's tokens, and tokens that were issued for 30 days or less.
+    """
     query = select(TokenRecord.id).where(
         TokenRecord.role != "coordinator",
         TokenRecord.expires_unix_s - TokenRecord.created_unix_s > WARNING_WINDOW_S,

@@ -55,7 +55,12 @@ def writable_folders(settings: Settings) -> list[Path]:
 
 
 def make_folders(settings: Settings) -> None:
-    """Create the hub's missing folders, each with its owner and mode."""
+    """Create the hub's missing folders, each with its owner and mode; existing empty ones get those too.
+
+    Raises:
+        CommandError: ``coordinator_token_file`` is not set.
+        UnsafePathError: This process is root, and an unexpected user controls one of the paths.
+    """
     hub, superlink = find_service_user(settings), find_service_user(settings, SUPERLINK)
     make_folder(settings.state_folder, 0o755)
     make_folder(proxy_folder(settings), 0o755)
@@ -77,7 +82,9 @@ def make_folders(settings: Settings) -> None:
 
 
 def make_folder(folder: Path, mode: int, owner: SystemUser | None = None) -> None:
-    """Create a folder, or take over an empty one. A folder with contents keeps its owner and mode.
+    """Create a folder with the given owner and mode, or set them on an existing empty one.
+
+    A folder with contents keeps its owner and mode.
 
     Args:
         folder: The folder; missing parents are created too.

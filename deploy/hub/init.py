@@ -31,7 +31,11 @@ _PROMPTS = {
 def initialise(
     config: Path, overrides: dict[str, object], plan: DeploymentPlan | None, existing: Deployment | None
 ) -> steps.Progress:
-    """Create whatever the hub is missing. The options are validated before anything is written.
+    """Set up a hub: users, hub.toml, keys, certificates, service files, database, tokens and contracts.
+
+    Creates only what is missing, so it is safe to repeat. Validates the options before writing anything, and
+    prompts for missing ones on a terminal. Deploying contracts spends the relayer's funds. This is a
+    generator: the work happens as it is iterated.
 
     Args:
         config: The path of hub.toml; it is created if missing, and never changed.

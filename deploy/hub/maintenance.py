@@ -65,7 +65,10 @@ class Maintenance:
     _current_run: Future[None] | None = None
 
     def run_once(self) -> None:
-        """Start the due checks in the background unless they still run; re-raise the last run's error."""
+        """Start the periodic maintenance on a background thread, unless the previous run is still going.
+
+        Does not block. If the previous run raised an exception, it is re-raised here.
+        """
         last = self._current_run
         if last is None or last.done():
             self._current_run = self._thread.submit(self.run_due_checks)
@@ -77,7 +80,12 @@ class Maintenance:
         return self._has_gas and self._nodes is not None and self._count_online(task) >= task.terms.min_seats
 
     def run_due_checks(self) -> None:
-        """Run each check whose interval has passed, and update its alert. Database errors propagate."""
+        """Run the maintenance jobs whose interval has passed, and set or clear their alerts in the database.
+
+        The jobs renew the coordinator's token, register and remove nodes' keys at the Flower SuperLink, and
+        check connected nodes, gas, disk space and the expiry of tokens and certificates. A job that fails
+        sets an alert and is retried within 10 s; database errors propagate.
+        """
         for subject, interval_s in _INTERVALS_S.items():
             if self._is_due(subject, interval_s):
                 try:

@@ -55,7 +55,7 @@ class ProxySettings:
 
     @classmethod
     def from_settings(cls, settings: Settings) -> "ProxySettings":
-        """Derive the values from the hub's settings, or raise ``CommandError`` if one is missing."""
+        """Build the nginx template's values from the settings; raise ``CommandError`` if one is not set."""
         host, port, user = settings.proxy_host, settings.proxy_address[1], find_service_user(settings, PROXY)
         listen = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
         return cls(
@@ -78,7 +78,7 @@ class ProxySettings:
         return self.proxy_folder / "nginx.conf"
 
     def write(self, file: Path | None = None) -> None:
-        """Write the configuration to ``file``, or to the default path.
+        """Render nginx's configuration, and write it atomically to ``file`` or else to ``self.file``.
 
         Raises:
             CommandError: A value contains a character that nginx would interpret.

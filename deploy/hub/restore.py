@@ -51,7 +51,11 @@ from orchestrator.worker.indexer import Indexer
 
 
 def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool) -> steps.Progress:
-    """Restore a hub. If this is interrupted, the hub refuses to start until it is run again.
+    """Replace a stopped hub's database with a backup, restore artifacts and keys, and index the chain.
+
+    Revokes all API tokens, sessions, passkeys, open invites and webhooks, and writes new admin and auditor
+    tokens. Lost audit log rows are recorded as a gap. This is a generator: the work happens as it is
+    iterated. If it is interrupted, the hub refuses to start until the restore is repeated.
 
     Args:
         config: The path of hub.toml; it is taken from ``keys`` if missing.
@@ -112,7 +116,11 @@ def restore(config: Path, folder: Path, keys: Path | None, *, may_replace: bool)
 
 
 def require_stopped(settings: Settings) -> None:
-    """Raise ``CommandError`` if the API listens on this machine, or a worker anywhere holds the lease."""
+    """Raise ``CommandError`` if the hub is running: its API port is in use, or a worker is active anywhere.
+
+    A worker counts as active while its lock row in the database has not expired. Passes if the database is
+    unreachable.
+    """
     try:
         # After an interrupted restore, the lease is the stale one from the backup.
         has_lease = not (restore_marker(settings).exists() or _is_empty(settings))

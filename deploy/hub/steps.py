@@ -39,9 +39,9 @@ Progress = Iterator[str]
 
 
 def write_settings(config: Path, text: bytes, settings: Settings) -> Progress:
-    """Create the system users and, unless it exists, hub.toml.
+    """Create the hub's missing system users, write hub.toml unless it exists, and yield what was created.
 
-    The file may contain passwords, so only root can write it and only the hub's user can read it.
+    The file may contain passwords, so only its owner and the hub's system user can read it.
 
     Args:
         config: The path of hub.toml.
@@ -59,7 +59,7 @@ def write_settings(config: Path, text: bytes, settings: Settings) -> Progress:
 
 
 def ensure_keys(settings: Settings) -> Progress:
-    """Create the folders, the relayer's key and the webhook key, if they are missing."""
+    """Create the missing folders, relayer key and webhook key, and yield a description of each new key."""
     make_folders(settings)
     with acting_as(find_service_user(settings)):
         if not settings.relayer_key().exists():
@@ -79,7 +79,11 @@ def has_own_ca(settings: Settings, config: Path) -> bool:
 
 
 def ensure_certificates(settings: Settings, config: Path) -> Progress:
-    """Create or renew the SuperLink's certificate, and the hub's unless the operator supplies it."""
+    """Create or renew the hub's TLS certificates, and yield a description of each one written.
+
+    Covers the Flower SuperLink's self-signed certificate and, unless the operator supplies one, the hub's
+    public certificate with the private CA that issues it.
+    """
     superlink_certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
     # The DNS name is needed because nginx cannot verify an upstream by IP address.
     if certificates.ensure_certificate(
@@ -103,7 +107,7 @@ def public_host(settings: Settings) -> str:
 
 
 def ensure_service_files(settings: Settings, config: Path, *, overwrite: bool = False) -> Progress:
-    """Write the missing configuration files of nginx, Flower and systemd.
+    """Write the missing configuration files of nginx, Flower and systemd, and yield a description of each.
 
     Args:
         settings: The hub's settings.
@@ -125,7 +129,7 @@ def ensure_service_files(settings: Settings, config: Path, *, overwrite: bool = 
 
 
 def read_schema_revision(settings: Settings) -> str | None:
-    """Return the database's schema revision, or None if it is empty. Raises if the schema is unknown."""
+    """Return the database's migration revision, or None if it is empty; raise if it is unknown."""
     with acting_as(find_service_user(settings)):
         engine = open_engine(settings.database_url)
         try:
@@ -151,7 +155,11 @@ def ensure_schema(settings: Settings) -> Progress:
 
 
 def ensure_tokens(settings: Settings) -> Progress:
-    """Issue the admin, auditor and coordinator tokens whose files are missing, revoking the lost ones."""
+    """Issue admin, auditor and coordinator API tokens whose files are missing, and yield a line for each.
+
+    The admin or auditor token that was in a missing file is revoked. An existing coordinator token is renewed
+    if it is invalid or past half its lifetime.
+    """
     coordinator, clock = (
         require_setting(settings.coordinator_token_file, "coordinator_token_file"),
         SystemClock(),
@@ -182,12 +190,19 @@ def deployment_plan_file(config: Path) -> Path:
 
 
 def ensure_contracts(settings: Settings, config: Path, existing: Deployment | None) -> Progress:
-    """Write the deployment file unless it exists, deploying the contracts if necessary.
+    """Write the file of contract addresses unless it exists, and yield a description if it was written.
+
+    The code of ``existing`` contracts is first verified on chain. Without them, new contracts are deployed at
+    the relayer's expense. The stored deployment plan is deleted afterwards.
 
     Args:
         settings: The hub's settings.
         config: The path of hub.toml.
         existing: Already deployed contracts; None deploys new ones from the stored plan.
+
+    Raises:
+        CommandError: The existing contracts are not this version's, or new ones cannot be deployed.
+        ChainError: An RPC request or a transaction failed.
     """
     file, plan_file = settings.deployment_file, deployment_plan_file(config)
     if not file.exists():

@@ -29,7 +29,10 @@ class SuperLinkNodes(BaseModel):
 
 
 def fetch_superlink_nodes(home: Path) -> SuperLinkNodes | None:
-    """Fetch the node list from the SuperLink configured in the Flower folder ``home``; None on failure."""
+    """Fetch the registered keys and online nodes from the hub's Flower server, or return None on any failure.
+
+    The server's address and certificate are read from ``config.toml`` in the Flower folder ``home``.
+    """
     try:
         link = tomllib.loads((home / "config.toml").read_text())["superlink"][CONNECTION]
         root = link.get("root-certificates")

@@ -23,7 +23,7 @@ def unit_folder(config: Path) -> Path:
 
 
 def render_units(settings: Settings, config: Path) -> dict[Path, bytes]:
-    """Return the content of each unit file by its path."""
+    """Render the hub's systemd units (one service per process, and a target), by path. Writes nothing."""
     texts = {
         f"collegium-{component}.service": _service(component, settings, config) for component in Component
     }

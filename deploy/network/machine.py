@@ -86,7 +86,13 @@ def option_or_prompt(given: str | Path | None, option: str, prompt: str, default
 
 
 def make_folder(folder: Path, user: str | None) -> None:
-    """Create a machine's folder, owned by ``user`` if given. A folder with contents keeps its owner."""
+    """Create a node's or hospital's folder with mode 0711, owned by the system user ``user`` if given.
+
+    That user is created if necessary. An existing folder with contents keeps its owner and mode.
+
+    Raises:
+        MachineCommandError: The owner must be set, and this process is not root.
+    """
     create_folders(folder.parent)
     folder.mkdir(mode=0o700, exist_ok=True)
     with open_folder(folder) as descriptor:
@@ -98,10 +104,11 @@ def make_folder(folder: Path, user: str | None) -> None:
 
 
 def chown_subfolder(home: Path, inner: Path, user: str) -> None:
-    """Recursively give a subfolder of a machine's folder to another user, who is created if necessary.
+    """Recursively change the owner of a subfolder of a node's folder to ``user``, who is created if missing.
 
-    The machine's user can swap any path meanwhile. So this follows no symlink, and changes only what it has
-    opened and found to be that user's. A folder that is no longer theirs is left alone.
+    The owner of ``home`` could swap any path meanwhile. So this follows no symlink, and changes only files
+    that it has opened and found to belong to that owner. It does nothing if the subfolder has another owner
+    already.
 
     Args:
         home: The machine's folder.
@@ -185,7 +192,14 @@ def _has_rights(user: str, path: Path, rights: str) -> bool:
 
 
 def owner_name(path: Path) -> str:
-    """Return the user name of a path's owner, or the uid if it has no name."""
+    """Return the user name of a path's owner, or the uid if it has no name.
+
+    When run as root, returns the unprivileged user who controls the path or a folder above it, or else
+    "root", so that a planted symlink cannot make root the owner.
+
+    Raises:
+        UnsafePathError: This process is root, and no single user controls the path.
+    """
     if os.geteuid() == 0:
         # Not stat: it follows symlinks, and a link to one of root's folders would make the owner root.
         user = find_owner(path)

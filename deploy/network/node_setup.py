@@ -83,13 +83,18 @@ class NodeSummary:
 def set_up_node(
     folder: Path, invite: Invite | None, options: NodeOptions | None, owner: SigningKey | None
 ) -> NodeSummary:
-    """Create whatever is missing in a node's folder, and enrol the node at the hub.
+    """Create a node's missing keys, certificates and ``node.toml``, and submit its enrolment to the hub.
+
+    Safe to repeat: existing files are kept, and an invite is used only once.
 
     Args:
         folder: The node's folder.
         invite: The hub admin's invite; required until the node is enrolled.
         options: Required until ``node.toml`` exists.
         owner: The key of the network's account, if it differs from the node's signing key.
+
+    Returns:
+        The node's addresses and fingerprints, for the operator to confirm by telephone.
 
     Raises:
         MachineCommandError: The options or the invite do not fit, or the chain cannot be read.
@@ -127,7 +132,7 @@ def set_up_node(
 
 
 def certify(settings_file: Path, hospital: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
-    """Sign a hospital's certificate request with the network's CA.
+    """Sign a hospital's certificate request with the network's CA, after checking its name and fingerprint.
 
     Args:
         settings_file: The path of ``node.toml``.
@@ -148,7 +153,10 @@ def certify(settings_file: Path, hospital: str, request: bytes, fingerprint: str
 
 
 def renew(settings_file: Path) -> datetime:
-    """Issue new keys and certificates to the node and the server, each step as its folder's owner.
+    """Replace the TLS keys and certificates of the network's NVFlare server and of the node's admin client.
+
+    Each step runs as the user who owns the folder that it changes. The node's signing key is not affected.
+    Running processes use the new certificates after a restart.
 
     Returns:
         When the server's new certificate expires.

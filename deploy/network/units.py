@@ -15,12 +15,17 @@ _COLLEGIUM = Path(sys.executable).with_name("collegium")
 
 
 def render_node_units(settings_file: Path, server_kit: Path | None, ca_folder: Path | None) -> dict[str, str]:
-    """Return a node's units by file name. The node's unit starts and stops the server's.
+    """Render the systemd units of a node and its NVFlare server, if any, by file name. Writes nothing.
+
+    The node's unit starts and stops the server's, and cannot access the server's or the CA's folder.
 
     Args:
         settings_file: The path of ``node.toml``.
         server_kit: The NVFlare server's kit, which may belong to another user; None if there is no server.
         ca_folder: The CA's folder, which is hidden from the node.
+
+    Raises:
+        UnsafePathError: This process is root, and ``server_kit`` is outside the node user's folder.
     """
     start = [_COLLEGIUM, "node", "start", "--config", settings_file, "--only=signer", "--only=supernode"]
     service_directives = [
@@ -48,7 +53,10 @@ def render_node_units(settings_file: Path, server_kit: Path | None, ca_folder: P
 
 
 def render_hospital_units(settings_file: Path, hospital: HospitalSettings) -> dict[str, str]:
-    """Return a hospital's unit by file name."""
+    """Render the hardened systemd unit of a hospital's site, keyed by its file name. Writes nothing.
+
+    The service can write only to the site's own folders; its settings and policy are read-only.
+    """
     start = [_COLLEGIUM, "hospital", "start", "--config", settings_file]
     home, policy = settings_file.parent, hospital.policy_file
     service_directives = [

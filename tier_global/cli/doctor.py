@@ -41,7 +41,10 @@ _MAX_ADAPTERS_PER_ROUND = 40
 
 
 def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = True) -> list[Check]:
-    """Check the node's machine, the chain, the hub and the hospitals.
+    """Run health checks of the node's machine, keys, chain, hub and hospitals, and return their results.
+
+    Problems are returned as failed checks, not raised. An admitted node signs in to the hub as part of the
+    checks.
 
     Args:
         config: The node's settings.
@@ -89,7 +92,7 @@ def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool
 
 
 def fetch_spec(config: NodeConfig, task: int) -> TaskSpec:
-    """Download a task's spec from the hub, by the digest recorded on chain.
+    """Sign in to the hub as the node, download a task's spec, and verify it against its on-chain digest.
 
     Raises:
         TierGlobalError: The node's files or the chain cannot be read.

@@ -17,7 +17,9 @@ from tier_global.node.factory import read_deployment
 
 
 def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: str) -> tuple[int, str]:
-    """Sign the enrolment statement with the node's own account and submit it to the hub. Idempotent.
+    """Ask to join the consortium: sign a statement of the node's public keys and submit it to the hub.
+
+    Idempotent.
 
     Args:
         config: The node's settings.
@@ -26,7 +28,8 @@ def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: 
         certificate: Fingerprint of the NVFlare certificate of the network's server.
 
     Returns:
-        The enrolment ID, and the check number to tell the hub's admin out of band.
+        The enrolment ID, and a check number for the statement, which the operator reads out to the hub's
+        admin to prove that it arrived unchanged.
 
     Raises:
         NodeRefusalError: `account` is not the node's account.

@@ -13,5 +13,10 @@ def connect_hub(config: NodeConfig, token: str | None) -> HttpHub:
 
 
 def request_token(config: NodeConfig, key: SigningKey) -> str:
-    """Sign in to the node's hub with `key` and return an operator token. See `sign_in` for errors."""
+    """Sign in to the node's hub with `key`, and return an operator token that is valid for one hour.
+
+    Raises:
+        NodeRefusalError: The hub's challenge is not safe to sign.
+        HubError: The hub is unreachable or rejects the sign-in.
+    """
     return sign_in(config.hub_url, config.address, read_deployment(config), key, build_hub_transport(config))

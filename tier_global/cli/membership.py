@@ -60,7 +60,10 @@ class TaskReview:
     """The owner of the node's group, if that is another node."""
 
     def describe(self) -> str:
-        """Format the task's purpose, numbered terms and amounts for the terminal."""
+        """Format the task's purpose, terms and payments as text for the operator to read before approving it.
+
+        Adds a warning if another account owns the node's group.
+        """
         funding = self.funding
         sentences = self.terms.describe(f"{funding.collateral:,} base units" if funding else None)
         lines = [f"Task {self.task} ({self.name}), terms {self.terms.digest}:"]
@@ -110,7 +113,9 @@ class Member:
         )
 
     def review_task(self, task: int, key: SigningKey, spec_file: Path | None) -> TaskReview:
-        """Read a task from the chain, and check that this node can approve it.
+        """Load a task's on-chain terms, spec and funding for review, and check that it can be approved.
+
+        Signs and sends nothing.
 
         Args:
             task: The task ID.
@@ -118,8 +123,8 @@ class Member:
             spec_file: A local copy of the spec. If None, it is fetched from the hub.
 
         Raises:
-            NodeRefusalError: The task is over, the node is dismissed, the key is wrong, the task's gate
-                contract is not the treasury, or the spec does not match the terms.
+            NodeRefusalError: The task is over, the node is not admitted, the key is wrong, a contract other
+                than the treasury controls who may take part, or the spec does not match the terms.
             InvalidTaskSpecError: The spec cannot be parsed.
             SetupError: There is neither a hub nor `spec_file`.
             OSError: `spec_file` cannot be read.
@@ -157,11 +162,14 @@ class Member:
     def approve(
         self, review: TaskReview, policy: NetworkPolicy, key: SigningKey, expiry_unix_s: int
     ) -> Approval:
-        """Sign and submit an approval of exactly the reviewed terms. Does not wait for the hub to relay it.
+        """Sign the node's agreement to take part in a task on the reviewed terms, submit it and return it.
+
+        If it goes through the hub, this does not wait until it is on chain. A direct transaction is waited
+        for.
 
         Args:
             review: The task as it was shown to the operator.
-            policy: The network policy, whose digest becomes part of the approval.
+            policy: The digests of the hospitals' policies, to which the approval is bound.
             key: The node's signing key.
             expiry_unix_s: When the signed message expires.
         """
@@ -177,12 +185,16 @@ class Member:
         return approval
 
     def revoke(self, task: int, key: SigningKey, expiry_unix_s: int) -> Revocation:
-        """Revoke the approval of a task, and wait until the revocation is on chain.
+        """Sign and submit a revocation of the node's approval of a task, and return it once it is on chain.
 
         Args:
             task: The task ID.
             key: The node's signing key.
             expiry_unix_s: When the signed message expires.
+
+        Raises:
+            NodeRefusalError: The node has not approved the task, or `key` is not its signing key.
+            ChainUnavailableError: The revocation did not appear on chain in time.
         """
         if self.address not in self.chain.task(task).approved:
             raise NodeRefusalError("not_approved", f"{self.address} does not approve task {task}")
@@ -216,12 +228,18 @@ class Member:
         return approved
 
     def rotate(self, signer: str, owner_key: SigningKey, expiry_unix_s: int) -> Rotation:
-        """Replace the node's signing key, and wait until the change is on chain.
+        """Register a new signing key for the node, and return the signed change once it is on chain.
+
+        Does not change the node's key file or settings.
 
         Args:
             signer: Address of the new signing key.
             owner_key: The key of the node's own account.
             expiry_unix_s: When the signed message expires.
+
+        Raises:
+            NodeRefusalError: `owner_key` is not the node's account, or `signer` is its signing key already.
+            ChainUnavailableError: The change did not appear on chain in time.
         """
         self._require_owner(owner_key)
         if self.chain.node(self.address).signer == signer:

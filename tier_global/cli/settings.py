@@ -19,7 +19,9 @@ from tier_global.node.config import NodeConfig
 
 
 def open_settings(config_file: Path | None) -> NodeConfig:
-    """Load the node's settings. If this process is root, it first becomes their owner permanently.
+    """Load node.toml. If this process is root, it first drops its privileges to the file's owner permanently.
+
+    If the settings name a `ca_file`, an environment variable is set so that HTTP clients trust it.
 
     Args:
         config_file: Path of node.toml; None for the default location.
@@ -35,14 +37,16 @@ def open_settings(config_file: Path | None) -> NodeConfig:
 
 @contextmanager
 def settings_as_owner(config_file: Path | None) -> Iterator[tuple[NodeConfig, Account | None]]:
-    """Load the node's settings and act as their owner inside the block; root is restored afterwards.
+    """Load node.toml and, if this process is root, act as the file's owner until the block ends.
+
+    If the settings name a `ca_file`, an environment variable is set so that HTTP clients trust it.
 
     Yields:
         The settings, and the user that root acts as (None if it does not switch). That user controls every
         value, so root must not open a path from the settings after the block.
 
     Raises:
-        SetupError: See `open_settings`.
+        SetupError: The settings are missing or invalid, or no single user controls them.
     """
     with _as_setup_errors():
         file = find_settings("node", config_file)

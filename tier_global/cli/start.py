@@ -29,7 +29,9 @@ _SERVER = "the network's server"
 
 
 def run_node(config_file: Path | None, parts: Collection[NodePart], parent: int | None) -> int:
-    """Supervise the node's services until a stop signal arrives or the parent process exits.
+    """Start the node's services as subprocesses, and restart any that exits, until a stop signal arrives.
+
+    Checks the node's files and keys first. If started as root, each service runs as the owner of its folder.
 
     Args:
         config_file: Path of node.toml; None for the default location.
@@ -40,7 +42,8 @@ def run_node(config_file: Path | None, parts: Collection[NodePart], parent: int 
         The exit code.
 
     Raises:
-        SetupError: The settings, or a file that they name, are invalid.
+        SetupError: The settings or a file that they name are invalid, the node is already running, its port
+            is in use, sandboxing is unavailable, or the Flower version is unsupported.
     """
     with settings_as_owner(config_file) as (config, user):
         server_kit = config.server_kit if NodePart.SERVER in parts else None

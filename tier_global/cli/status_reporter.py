@@ -69,7 +69,11 @@ class StatusReporter:
         self._failures = 0
 
     def run_once(self) -> None:
-        """Send the reports that are due. Failures are logged and retried with exponential backoff."""
+        """Send the hub the sites' status and the hospitals' shared egress log summaries, if changed or due.
+
+        Signs in when necessary. Expected errors are logged, not raised; later calls retry with exponential
+        backoff.
+        """
         now_s = self._clock.monotonic_s()
         if now_s < self._retry_at_s:
             return
@@ -124,7 +128,9 @@ class StatusReporter:
 def merge_heartbeats(
     observed: NetworkStatus, heartbeats: Mapping[str, SiteHeartbeat | None], now_unix_s: float
 ) -> NetworkStatus:
-    """Combine the server's live view of the sites with each site's last heartbeat.
+    """Return the network's status, with what each site last reported about itself (its heartbeat) added.
+
+    Each site gets its certificate's expiry, whether it shares an egress summary, and at most one problem.
 
     Args:
         observed: The status from the network's server. A problem reported here takes precedence.
@@ -149,7 +155,7 @@ def merge_heartbeats(
 
 
 def query_status_in_sandbox(config: NodeConfig) -> NetworkStatus:
-    """Query the network's status from the local tier, in the same sandbox as a round's job.
+    """Return which of the network's sites are connected, by running the inner tier in a sandboxed subprocess.
 
     Raises:
         InnerJobError: The subprocess failed or returned no valid status.
@@ -164,7 +170,7 @@ def query_status_in_sandbox(config: NodeConfig) -> NetworkStatus:
 
 
 def report_forever(config: NodeConfig) -> NoReturn:
-    """Report the node's status to the hub until the process is stopped."""
+    """Report the status of the network's sites to the hub forever, signing in with the node's key."""
 
     def sign_in() -> Client:
         token = request_token(config, read_key(config.key_file, config.wallet))

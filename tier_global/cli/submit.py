@@ -29,7 +29,10 @@ class Submission:
 
 
 def submit_recorded_message(config: NodeConfig, task: int, payer: SigningKey) -> Submission:
-    """Send the node's recorded message for a task's current phase, and wait until it is mined.
+    """Send the node's stored proposal, vote or attestation directly to the chain, and wait until it is mined.
+
+    Bypasses the hub. Takes the message for the task's current phase from the node's database, and signs it if
+    necessary; never trains or evaluates. A message that is on chain already is not an error.
 
     Args:
         config: The node's settings.

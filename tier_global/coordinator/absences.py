@@ -32,7 +32,7 @@ class AbsenceReporter:
         self._next_report_s = 0.0
 
     def record(self, node: str, phase: Phase, reason: AbsenceReason) -> None:
-        """Remember why a node cannot reply.
+        """Remember in memory why a node has not replied in a phase, for the next report to the hub.
 
         Args:
             node: The node's address.
@@ -42,7 +42,10 @@ class AbsenceReporter:
         self._reasons[node, phase] = reason
 
     def report(self, view: RoundResponse, is_connected: Callable[[str], bool]) -> None:
-        """Send the hub the reasons of all nodes that the round waits for, if due and changed.
+        """Tell the hub why each node that the round is waiting for has not replied yet.
+
+        Sends only if a reason is new, and at most every ``REPORT_INTERVAL_S``. Hub errors are logged, not
+        raised.
 
         Args:
             view: The round's current state.

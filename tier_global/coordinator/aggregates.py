@@ -42,13 +42,14 @@ class AggregatePublisher:
         self._parent_digest = ""
 
     def store(self, view: RoundResponse) -> bool:
-        """Upload the aggregate once the round is tallied, and rebuild the parent if the hub lacks it.
+        """Aggregate the accepted proposals once the votes are counted, and upload the result to the hub.
 
+        If the hub lacks the round's parent adapter, that is recomputed from earlier rounds and uploaded too.
         Each file is uploaded once. Errors are logged, not raised, so that an unavailable store does not keep
         nodes from replying.
 
         Returns:
-            True if nothing is left to do, False if a later call should retry.
+            False if a later call should retry. True otherwise, even if the aggregate cannot be computed.
         """
         if not self._failures.is_ready(None):
             return False

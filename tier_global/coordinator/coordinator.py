@@ -159,7 +159,10 @@ class Coordinator:
         """Phase and context at the previous tick."""
 
     def run(self) -> Phase:
-        """Coordinate the round until it closes, and return its last phase.
+        """Drive the round until it closes, and return its last phase: final, rejected or aborted.
+
+        Blocks while it polls the hub, sends requests to the drawn nodes, validates their replies and submits
+        them to the hub. It also computes and uploads the aggregate.
 
         Raises:
             RoundOverdueError: A phase is long past its deadline and nobody advances the round.

@@ -32,7 +32,7 @@ class FileNodeIdCache:
         self._path = path
 
     def read(self) -> dict[int, str]:
-        """Return the cached node address for each connection."""
+        """Read the cached node addresses by Flower node ID; empty if the file is missing or unreadable."""
         try:
             return {
                 int(connection): str(node) for connection, node in json.loads(self._path.read_bytes()).items()

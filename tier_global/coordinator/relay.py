@@ -95,8 +95,9 @@ class Relay:
         self._waiting.append(entry)
 
     def submit_ready(self, view: RoundResponse) -> None:
-        """Submit the queued replies of the current phase, drop late ones and keep early ones.
+        """Validate the queued replies of the current phase and their signatures, and submit them to the hub.
 
+        Replies for a past phase and invalid ones are logged and dropped; those for a later phase stay queued.
         If the hub is unavailable, a reply is retried after a backoff without delaying the others.
         """
         waiting, self._waiting = self._waiting, []
@@ -124,10 +125,10 @@ class Relay:
             self._waiting.append(entry)
 
     def open_seal(self, node: str) -> None:
-        """Queue the opening that came with the node's proposal, if this relay submitted that proposal.
+        """Queue the message that discloses the file digests behind a node's sealed (hashed) proposal.
 
-        Does nothing if the hub has lost the adapter as well. The node then gets an "open" request and uploads
-        it again.
+        The digests came with the node's training reply. Nothing is queued if this relay did not submit that
+        reply, or if the hub no longer has the adapter; the node is then asked to open the proposal itself.
         """
         entry, _ = self._submitted.pop((node, Stage.TRAIN), (None, 0.0))
         sealed = entry.reply if entry else None

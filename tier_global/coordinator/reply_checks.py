@@ -18,7 +18,9 @@ class WrongContextError(InvalidMessageError):
 
 
 def check_reply(reply: Reply, node: str, view: RoundResponse, domain: Domain) -> tuple[bytes, str] | None:
-    """Validate a reply against the protocol's rules, except for its signature.
+    """Check a reply's sender, role, round and content against the round, and return what must be signed.
+
+    The caller must still verify the signature.
 
     Args:
         reply: The reply to validate.

@@ -77,9 +77,10 @@ class Roster:
         return self.get_connection(node) in self._registered
 
     def drop_unverified(self, node: str) -> bool:
-        """Forget the node's connection if it came only from the cache; return whether it did.
+        """Forget a node's Flower connection if only the cache vouches for it; return whether it did so.
 
-        Call this when a reply suggests that another node is behind the connection.
+        Call this when a reply suggests that another node is behind the connection, which must then prove its
+        identity with a signature.
         """
         connection = self._connections_by_node.get(node)
         if connection is None or connection in self._verified:
@@ -88,7 +89,11 @@ class Roster:
         return True
 
     def identify_new_connections(self) -> None:
-        """Send a challenge to every connection whose identity is unknown."""
+        """Ask each unknown Flower connection to prove which node it is by signing a random challenge.
+
+        Also drops cached identities that contradict the registered keys. Connections that gave a false
+        identity are not asked again.
+        """
         self._registered = self._mailbox.connected()
         self._forget_contradicted_hints()
         waiting = {pending.connection for pending in self._challenges.values()}
@@ -98,7 +103,12 @@ class Roster:
                 self._send_challenge(connection)
 
     def handle_reply(self, delivery: Delivery) -> str | None:
-        """Process the reply to a challenge; return the node's address if it proved its identity."""
+        """Verify the reply to an identity challenge, and return the node's address if proven, else None.
+
+        On success, the Flower connection is assigned to that node and saved in the cache. A connection with
+        an invalid signature, or with a key registered for another node, is ignored for the rest of the round.
+        After other failures it is challenged again later.
+        """
         pending = self._challenges.pop(delivery.message_id, None)
         if pending is None:
             return None

@@ -31,7 +31,10 @@ log = logging.getLogger("collegium.node")
 
 
 def run_client_app(api: FlowerApi, handle: Callable[[Message, Context, bytes], Message], token: str) -> None:
-    """Fetch a task's message from the SuperNode, handle it and send back the reply.
+    """Fetch one message from the local Flower SuperNode, pass it to ``handle``, and send back the reply.
+
+    Replaces ``flwr-clientapp``, but never installs or imports the app code that the hub sent. If the message
+    cannot be fetched or the reply cannot be delivered, that is logged, not raised.
 
     Args:
         api: The SuperNode's runtime API.

@@ -20,7 +20,10 @@ class HardenedLinkState(InMemoryLinkState):
     def store_message_and_object_tree(
         self, message: Message, object_tree: ObjectTree, session_id: str
     ) -> tuple[bool, list[str]]:
-        """Store an announced message, without the content of its chunks.
+        """Store a Flower message's metadata and the IDs of its chunks, whose content is uploaded afterwards.
+
+        Unlike Flower's method, this takes its locks in an order that cannot deadlock, and closes the upload
+        session of a reply that is rejected or has nothing left to upload.
 
         Args:
             message: The message's metadata.
@@ -49,7 +52,10 @@ class HardenedLinkState(InMemoryLinkState):
             return super().store_message_res(message)
 
     def store_object(self, run_id: int, session_id: str, object_id: str, object_content: bytes) -> bool:
-        """Store a chunk that was announced in the given session; return whether it was accepted.
+        """Store one uploaded chunk of a Flower message, and return whether it was accepted.
+
+        Unlike Flower's method, this rejects an empty session ID, which would give access to another sender's
+        upload.
 
         Args:
             run_id: The Flower run.

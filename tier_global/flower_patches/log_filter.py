@@ -26,7 +26,7 @@ class LogRateLimitFilter(logging.Filter):
         self._counts = Counter[tuple[str, int]]()
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Sanitize the record in place and return whether it is within the rate limit."""
+        """Truncate and sanitize a log record in place; return False if its source line logs too often."""
         record.msg, record.args = (
             sanitize_line(truncate_middle(record.getMessage(), _MAX_LOGGED_CHARACTERS)),
             (),

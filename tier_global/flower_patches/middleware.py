@@ -55,7 +55,7 @@ class RegisteredNodesMiddleware:
         self._last_logged_minute: dict[int, int] = {}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Respond with 401, or forward the request (ASGI entry point)."""
+        """Forward a request, or respond with 401 if a node's key is unregistered or its clock is off."""
         app = self._app
         if (
             scope["type"] == "http"
@@ -146,7 +146,12 @@ class RepliesOnlyMiddleware(BaseHTTPMiddleware):
         self._announcing = asyncio.Lock()
 
     async def dispatch(self, request: Request, call_next: RequestResponseEndpoint) -> Response:
-        """Respond with 400 to an invalid announcement or receipt, and forward other requests."""
+        """Respond with 400 if a node sends anything but a single reply in its own name.
+
+        So it does if a node confirms the receipt of a message that it cannot have received. Other requests
+        are forwarded to Flower, those that push messages one at a time. Flower's 500 responses to nodes are
+        turned into 400.
+        """
         if request.url.path in (_NODE_PUSH_PATH, _HUB_PUSH_PATH):
             body = await request.body()
             # Serialize announcements: the hub could announce the same chunks between the check of a node's
@@ -181,9 +186,10 @@ class RepliesOnlyMiddleware(BaseHTTPMiddleware):
 
 
 def is_valid_receipt(body: bytes, store: HardenedObjectStore) -> bool:
-    """Return whether a receipt names a message that a node can have received.
+    """Return whether a node's delivery confirmation names a fully uploaded hub message or an unknown ID.
 
-    Flower deletes a message once its receipt is confirmed, so a false receipt would abort an upload.
+    Flower deletes a message once its receipt is confirmed, so a false receipt would abort an upload. A body
+    that cannot be parsed is invalid.
 
     Args:
         body: A serialized ``ConfirmMessageReceivedRequest``.
@@ -197,14 +203,16 @@ def is_valid_receipt(body: bytes, store: HardenedObjectStore) -> bool:
 
 
 def validate_announcement(body: bytes, store: HardenedObjectStore) -> str | None:
-    """Check that a node announces exactly one reply, in its own name.
+    """Check that a node's request to push Flower messages holds exactly one reply, sent in its own name.
+
+    Also rejects a reply that reuses the ID of one of the hub's messages, or reports an implausible run time.
 
     Args:
         body: A serialized ``PushMessagesRequest``.
         store: The SuperLink's object store.
 
     Returns:
-        What is wrong with the announcement, or None if it is valid.
+        What is wrong with the request, or None if it is valid.
     """
     try:
         request = PushMessagesRequest.FromString(body)

@@ -60,7 +60,9 @@ class PersistentNodeState(InMemoryLinkState):
         location: str | None = None,
         name: str | None = None,
     ) -> int:
-        """Register a node durably and return its ID, which is valid until the next restart.
+        """Register a node's public key with Flower, save it to a file, and return Flower's node ID.
+
+        The registration survives a restart, but the ID does not.
 
         Args:
             owner_aid: Flower account ID of the owner.

@@ -45,7 +45,11 @@ class HardenedObjectStore(InMemoryObjectStore):
 
     @contextmanager
     def node_announcement(self) -> Iterator[None]:
-        """Treat announcements in this block as a node's. The caller must exclude concurrent ones."""
+        """Attribute the messages registered inside this block to an untrusted node instead of the hub.
+
+        Their chunk trees are flattened and their size is limited. The caller must prevent concurrent
+        registrations.
+        """
         self._in_node_announcement = True
         try:
             yield
@@ -53,7 +57,11 @@ class HardenedObjectStore(InMemoryObjectStore):
             self._in_node_announcement = False
 
     def preregister(self, run_id: int, object_tree: ObjectTree) -> list[str]:
-        """Register a message's tree and return the IDs of the chunks that still need uploading."""
+        """Register the chunks of a Flower message before their upload, and return the missing ones' IDs.
+
+        A node's reply has its chunk tree flattened and gets an upload quota of ``MAX_MESSAGE_BYTES``. A tree
+        from the hub overrides whatever a node declared for the same chunks, and has no quota.
+        """
         with self.lock_store:
             root_id = object_tree.object_id
             chunks = list(iterate_object_tree(object_tree))
@@ -82,7 +90,7 @@ class HardenedObjectStore(InMemoryObjectStore):
             return super().get_object_tree(object_id)
 
     def put(self, object_id: str, object_content: bytes) -> None:
-        """Store a chunk's content and charge it to a reply that announced it.
+        """Store a chunk of a Flower message; in a node's reply, count it against the reply's size limit.
 
         Raises:
             ValueError: The content does not match the ID, or no such reply has enough quota left.

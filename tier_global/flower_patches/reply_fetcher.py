@@ -83,7 +83,12 @@ class ReplyFetcher:
         return cls(grid._runtime_client, grid.node, grid.run.run_id)
 
     def collect(self, request_ids: Collection[str]) -> dict[str, ReplyOrError]:
-        """Download what is available and return the finished replies, or their errors, by request ID."""
+        """Download what has arrived of the nodes' replies, and return the finished ones by request ID.
+
+        Does not wait for nodes. An oversized, malformed or lost reply is returned as a
+        ``MalformedMessageError``, not raised. Finished replies are deleted from the SuperLink; incomplete
+        ones are continued by the next call.
+        """
         done: dict[str, ReplyOrError] = {}
         waiting = set(request_ids) - self._partial.keys()
         try:

@@ -37,7 +37,11 @@ log = logging.getLogger("collegium.coordinator")
 
 
 def run_server_app(api: FlowerApi, app: ServerApp, allowed_bundles: Collection[str], token: str) -> None:
-    """Execute a claimed run and report its outcome. Its output is available through ``flwr log``.
+    """Execute one Flower run with the installed ServerApp, and report success or failure to the SuperLink.
+
+    Replaces ``flwr-serverapp``. The submitted app bundle is only hashed, never imported, and the run fails
+    unless its digest is allowed. The app's exceptions are reported, not raised. Also installs a SIGINT
+    handler, and mirrors this process's output to ``flwr log``.
 
     Args:
         api: The SuperLink's runtime API.

@@ -41,7 +41,11 @@ class SuperLinkState(HardenedLinkState, PersistentNodeState):
 
 
 def run_patched_superlink(*, authenticates_nodes: bool) -> None:
-    """Apply the patches and run ``flower-superlink`` with the options in ``sys.argv`` until it stops.
+    """Monkey-patch Flower against malicious nodes, then run its server (SuperLink) until it stops.
+
+    The options come from ``sys.argv``. The patches limit nodes to size-capped replies in their own name,
+    reject unregistered keys early, keep registrations on disk, tolerate more clock skew, rate-limit the log,
+    silence the access log, and add an endpoint that lists the nodes.
 
     Args:
         authenticates_nodes: Whether the options include ``--enable-supernode-auth``.

@@ -20,7 +20,11 @@ from collegium.http.ca_bundle import ca_bundle_path
 
 
 def run_patched_supernode() -> NoReturn:
-    """Run ``flower-supernode`` with the options in ``sys.argv``; exit with code 1 if it returns."""
+    """Run Flower's client daemon with the options in ``sys.argv``, and exit with code 1 if it returns.
+
+    Unless the options name root certificates or turn TLS off, adds this machine's CA bundle to ``sys.argv``,
+    so that Flower trusts it instead of its own.
+    """
     if not {"--insecure", "--root-certificates"} & set(sys.argv):
         ca_file = ca_bundle_path() or ssl.get_default_verify_paths().cafile
         sys.argv += ["--root-certificates", ca_file] if ca_file else []

@@ -58,7 +58,7 @@ class FlowerApi:
     secret: bytes
 
     def executor_client(self) -> RuntimeHttpClient:
-        """Return a client for claiming tasks.
+        """Return a client that claims Flower tasks (runs or messages to process) with the secret.
 
         Also sets the environment so that this process and its forks bypass HTTP proxies for the API.
         """
@@ -75,7 +75,7 @@ class FlowerApi:
 
     @contextmanager
     def task_client(self, token: str, component: str) -> Iterator[RuntimeHttpClient]:
-        """Yield a client for one claimed task, and send the task's heartbeats meanwhile.
+        """Yield a client for one claimed Flower task, and send heartbeats meanwhile to keep the claim.
 
         Args:
             token: The token of the claimed task.
@@ -111,9 +111,10 @@ class TaskHandler:
 def run_tasks(
     api: RuntimeHttpClient, handler: TaskHandler, should_continue: Callable[[], bool] = lambda: True
 ) -> None:
-    """Claim tasks and run each in a sandboxed fork, until told to stop or a fork is killed.
+    """Poll Flower for tasks (runs or messages to process), and execute each in a sandboxed child process.
 
-    A killed fork's task may never be completed, so a SuperNode must then be restarted.
+    Returns, without waiting for the other children, when ``should_continue`` is false or a signal has killed
+    a child. That child's task may never be completed, so a SuperNode must then be restarted.
 
     Args:
         api: A client from ``FlowerApi.executor_client``.

@@ -76,10 +76,12 @@ class NodeConfig(BaseModel):
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """Load the settings from a TOML file and make their paths absolute.
+        """Load the settings from a TOML file, make their paths absolute, and validate them.
+
+        If this process is root, paths that another user could modify or redirect are refused.
 
         Raises:
-            SetupError: The file is missing or invalid. The message names the setting.
+            SetupError: The file is missing or invalid, or names an unsafe path.
         """
         try:
             config = read_settings(cls, path, delegated=["server_kit"])

@@ -136,13 +136,13 @@ class NodeDatabase:
         self._connection.close()
 
     def find(self, model: type[Stored], task: int, round_number: int, context: str) -> Stored | None:
-        """Return a stored reply, or None if there is none.
+        """Return the proposal, vote or attestation that the node stored for a round, or None.
 
         Args:
             model: The kind of reply: ``StoredProposal``, ``StoredVote`` or ``StoredAttestation``.
             task: The task's number.
             round_number: The round's number within the task.
-            context: The round's on-chain context that the reply was made for.
+            context: The on-chain hash of the round's state that the reply was made for.
         """
         row = self._connection.execute(
             "SELECT body FROM replies WHERE task = ? AND round = ? AND kind = ? AND context = ?",
@@ -151,13 +151,16 @@ class NodeDatabase:
         return None if row is None else model.model_validate_json(row[0])
 
     def store(self, reply: Stored, task: int, round_number: int, context: str) -> Stored:
-        """Durably store a reply unless one exists, and return whichever is stored.
+        """Durably store the node's proposal, vote or attestation for a round, and return the stored one.
+
+        The first write wins: if one of this kind exists for the same round and context, it is returned
+        instead.
 
         Args:
             reply: The result to store.
             task: The task's number.
             round_number: The round's number within the task.
-            context: The round's on-chain context that the reply was made for.
+            context: The on-chain hash of the round's state that the reply was made for.
         """
         with self._transaction():
             self._connection.execute(
@@ -185,7 +188,9 @@ class NodeDatabase:
         return [(task, round_number, kind, stored_at) for task, round_number, kind, stored_at in rows]
 
     def record_failure(self, task: int, round_number: int, stage: Stage, code: str, reason: str) -> None:
-        """Store why a stage failed, replacing any earlier failure of that stage.
+        """Store why the node failed at one step of a round (train, commit, ...), for its operator.
+
+        Replaces an earlier failure of the same step, and deletes all but the newest ``MAX_FAILURES`` entries.
 
         Args:
             task: The task's number.
@@ -207,7 +212,7 @@ class NodeDatabase:
             )
 
     def clear_failure(self, task: int, round_number: int, stage: Stage) -> None:
-        """Delete the stored failure of a stage that has since succeeded.
+        """Delete the stored failure, if any, of one step of a round that has since succeeded.
 
         Args:
             task: The task's number.
@@ -226,7 +231,10 @@ class NodeDatabase:
         return [Failure(task, round_number, Stage(stage), *rest) for task, round_number, stage, *rest in rows]
 
     def record_refused_bundle(self, digest: str) -> None:
-        """Count one message that was refused because its run used the bundle with this digest."""
+        """Count one message that was refused because the Flower app bundle with this digest is not allowed.
+
+        Deletes all but the ``MAX_REFUSED_BUNDLES`` most recently refused bundles.
+        """
         with self._transaction():
             self._connection.execute(
                 "INSERT INTO refused_bundles VALUES (?, 1, strftime('%Y-%m-%dT%H:%M:%fZ', 'now'))"

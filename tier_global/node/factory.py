@@ -54,7 +54,9 @@ def open_node(config: NodeConfig) -> Iterator[Node]:
 
 
 def build_signer(config: NodeConfig, deployment: Deployment, retry_timeout_s: float = 0.0) -> Signer:
-    """Return a client of the signer process if one is configured, else an in-process signer.
+    """Return the object that signs the node's round messages: a client of the signer process, if configured.
+
+    Otherwise the key file is loaded into this process, and messages are signed without validation.
 
     Args:
         config: The node's settings.
@@ -72,7 +74,10 @@ def build_signer(config: NodeConfig, deployment: Deployment, retry_timeout_s: fl
 
 @contextmanager
 def open_signer(config: NodeConfig) -> Iterator[ValidatingSigner]:
-    """Yield the signer that the signer process serves: it holds the key and validates each message.
+    """Load the node's key, and yield a signer that checks each message against the chain before signing it.
+
+    The signer never signs two conflicting messages. It records them in an SQLite file, which is created if
+    missing and closed afterwards.
 
     Raises:
         SetupError: A file named in the settings is missing or invalid.

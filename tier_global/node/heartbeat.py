@@ -21,9 +21,10 @@ log = logging.getLogger("collegium.node")
 
 
 def save_heartbeats(out: Path, folder: Path) -> None:
-    """Merge the heartbeats from an inner job's output into the stored ones.
+    """Merge the sites' status reports (heartbeats) from a job's output into one stored JSON file per site.
 
-    Errors are logged and not raised, because no round depends on heartbeats.
+    Does nothing if the job wrote none. Errors are logged and not raised, because no round depends on
+    heartbeats.
 
     Args:
         out: The job's output folder.

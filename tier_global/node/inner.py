@@ -108,7 +108,11 @@ class InnerProcess:
         self._heartbeat_folder = heartbeat_folder
 
     def train(self, job: InnerJob) -> TrainingResult:
-        """Run a training job and return its adapter and report; raise InnerJobError on failure."""
+        """Train on the network's hospitals in a subprocess; return the adapter and report, unvalidated.
+
+        Raises:
+            InnerJobError: The job failed, was refused by a hospital's policy, or was killed at its deadline.
+        """
         self._run("train", job, ())
         try:
             adapter = (job.out / "adapter.safetensors").read_bytes()
@@ -123,7 +127,7 @@ class InnerProcess:
         return _parse_losses(_read_report(job.out), {"parent", *candidates})
 
     def network_policy(self) -> NetworkPolicy:
-        """Return the network policy, derived from the hospitals' current policies.
+        """Run the inner tier in a subprocess, and return the digest of each hospital's current policy.
 
         Raises:
             SetupError: The network's settings or a hospital's policy cannot be read.
@@ -142,7 +146,9 @@ class InnerProcess:
                 ) from error
 
     def checks(self, spec: TaskSpec | None, *, must_run: bool) -> list[Check]:
-        """Run the inner tier's health checks and return their results.
+        """Check the network's NVFlare server and hospitals in a subprocess, and return the results.
+
+        If the subprocess fails, that is returned as a failed check, not raised.
 
         Args:
             spec: A task to check against the hospitals' policies, or None.
@@ -166,7 +172,7 @@ class InnerProcess:
                 ]
 
     def status(self, out: Path) -> NetworkStatus:
-        """Return which sites are connected and when their certificates expire.
+        """Return which sites are connected and when their certificates expire, by running a subprocess.
 
         Args:
             out: A folder for the subprocess's output.

@@ -116,7 +116,13 @@ class Node:
         self._clock = clock
 
     def handle(self, request: Request) -> Reply:
-        """Handle one request. Expected failures are returned as a ``RefusalReply``, not raised."""
+        """Carry out one request of the round coordinator (identify, train, open, commit, reveal or attest).
+
+        Checks the request against the chain, runs any training or evaluation, which can block until the
+        phase's deadline, and returns the reply, signed where required. Results are stored first, so a
+        repeated request gets the same result. Expected failures are returned as a ``RefusalReply``, not
+        raised; the node's own are also stored for its operator.
+        """
         try:
             reply = self._dispatch(request)
         except (NodeRefusalError, ProtocolError) as error:

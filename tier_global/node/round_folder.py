@@ -49,7 +49,10 @@ class RoundFolder:
 
     @contextmanager
     def work_folder(self, stage: Stage) -> Iterator[Path]:
-        """Yield a temporary folder for one inner job, after deleting leftovers of the same stage."""
+        """Yield a temporary folder for one training or evaluation job, and delete it afterwards.
+
+        First deletes the folders that earlier jobs for the same step of the round left behind.
+        """
         prefix = f"{stage}-"
         for stale in self.path.glob(f"{prefix}*"):
             if stale.is_dir():
@@ -62,7 +65,7 @@ class RoundFolder:
 
     @contextmanager
     def stage_lock(self, stage: Stage, deadline_unix_s: float, clock: Clock) -> Iterator[None]:
-        """Hold an exclusive inter-process lock on one stage of this round.
+        """Wait for and hold an exclusive file lock, so that only one process works on this step of the round.
 
         The operating system releases the lock when its holder dies.
 

@@ -69,10 +69,11 @@ class JsonRpcChainView:
                 raise
 
     def approved_policy_digest(self, task: int, node: str) -> str:
-        """Return the policy digest in the node's latest ``Approved`` event for the task.
+        """Look up on chain the digest of the hospitals' policies under which a node last approved a task.
 
         Raises:
             NodeRefusalError: The node has never approved the task.
+            ChainUnavailableError: The logs cannot be read.
         """
         topics = encode_topics("Tasks", "Approved", task=task, node=node)
         with translate_chain_errors():

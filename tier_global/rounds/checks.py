@@ -43,10 +43,13 @@ class NodeChecks:
         self._is_clock_off = False
 
     def await_phase(self, request: Request, stage: Stage) -> RoundView:
-        """Return the round once it is in the stage's phase, waiting up to ``HOLD_S`` if that is next.
+        """Return the round's on-chain state once it is in the phase for ``stage``, such as Training.
+
+        If the round is one phase earlier, polls the chain for up to ``HOLD_S`` seconds.
 
         Raises:
-            NodeRefusalError: With code ``too_early``, ``wrong_phase`` or ``too_late``.
+            NodeRefusalError: The phase has not begun (``too_early``), is over or the round does not exist
+                (``wrong_phase``), or its deadline has passed (``too_late``).
         """
         wanted = STAGE_PHASES[stage]
         hold_until_s = self._clock.monotonic_s() + HOLD_S
@@ -82,7 +85,7 @@ class NodeChecks:
             raise NodeRefusalError("not_drawn", f"{self._address} is not a {role} of this round")
 
     def approved_spec_digest(self, task: int) -> str:
-        """Return the digest of the task's spec, or refuse if this node has not approved the task.
+        """Return the digest of the task's spec; raise NodeRefusalError if this node has not approved it.
 
         An approval covers the digest of all terms, including the spec's digest, and terms never change.
         """

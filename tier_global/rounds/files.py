@@ -69,7 +69,12 @@ class RoundFiles:
         return digest in self._checked
 
     def path(self, digest: str, max_bytes: int = MAX_ARTIFACT_BYTES) -> Path:
-        """Return a file's local path, downloading it if needed. Downloads are limited to ``max_bytes``."""
+        """Return the local path of the file with this SHA-256, downloading it if it is missing or corrupt.
+
+        Raises:
+            RoundFileMissingError: The hub lacks the file, serves other bytes, or it exceeds ``max_bytes``.
+            HubError: The download failed for another reason.
+        """
         path = self._folder / digest
         if not self.has(digest):
             try:
@@ -106,10 +111,10 @@ class RoundFiles:
         return digest
 
     def write_adapter(self, manifest: Manifest, tensors: Iterable[NamedTensor]) -> str:
-        """Write tensors as a canonical adapter file and return its digest.
+        """Write tensors to a local safetensors file, named by its SHA-256, and return that digest.
 
         Raises:
-            InvalidAdapterError: The tensors do not match the manifest or are not finite.
+            InvalidAdapterError: A value is not finite, or names, shapes or dtypes differ from ``manifest``.
         """
         temporary = partial_path(self._folder / "new")
         try:
@@ -135,7 +140,7 @@ class RoundFiles:
 
     @contextmanager
     def scratch(self) -> Iterator[None]:
-        """Delete, at the end of the block, the files that ``write_adapter`` created in it."""
+        """When the block ends, delete the new adapter files that ``write_adapter`` wrote during it."""
         self._written.clear()
         try:
             yield

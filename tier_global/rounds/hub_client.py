@@ -90,7 +90,7 @@ class Hub(Store, Protocol):
         """
 
     def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
-        """Submit a sealed proposal.
+        """Submit a node's signed, sealed (hashed) proposal for the hub to relay to the chain.
 
         Args:
             proposal: The sealed proposal.
@@ -145,12 +145,17 @@ class HttpStore:
         self._cache = None if cache_url is None else Session(cache_url, None, timeout_s=_TIMEOUT_S)
 
     def download(self, digest: str, file: Path, max_bytes: int) -> None:
-        """Download an artifact from the cache or else the hub, and verify its digest.
+        """Download an artifact from the HTTP cache, if any, or else from the hub, and verify its digest.
+
+        After one failure, the cache is not used again.
 
         Args:
             digest: The artifact's SHA-256.
             file: The destination, which appears only when it is complete.
             max_bytes: Larger artifacts are refused.
+
+        Raises:
+            HubError: The hub is unreachable, or the artifact is missing, too large or corrupt.
         """
         if self._cache is not None:
             try:
@@ -232,7 +237,9 @@ class HttpHub(HttpStore):
         return parse_response(GrantResponse, response).secret
 
     def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
-        """Submit a sealed proposal.
+        """Post a node's signed, sealed (hashed) proposal for the hub to relay to the chain.
+
+        The adapter and report digests behind the seal are sent too, so that the hub can open it later.
 
         Args:
             proposal: The sealed proposal.

@@ -85,7 +85,7 @@ _Indices = frozenset[int]
 
 
 def load_proposal_entry(files: RoundFiles, manifest: Manifest, node: str, digest: str) -> ProposalEntry:
-    """Download and validate a proposal's adapter.
+    """Download a proposal's adapter for scoring; a missing or invalid one gets a marker score instead.
 
     Args:
         files: The round's files.
@@ -95,10 +95,10 @@ def load_proposal_entry(files: RoundFiles, manifest: Manifest, node: str, digest
 
     Returns:
         An entry with tensors; or with ``UNAVAILABLE_SCORE`` if the hub lacks the file, or ``BROKEN_SCORE`` if
-        the file violates the manifest.
+        the file does not match ``manifest``.
 
     Raises:
-        HubError: It is currently unknown whether the hub has the file.
+        HubError: The download failed, so it is unknown whether the hub has the file.
     """
     try:
         tensors = files.adapter(manifest, digest)
@@ -113,16 +113,18 @@ def load_proposal_entry(files: RoundFiles, manifest: Manifest, node: str, digest
 def write_next_parent(
     files: RoundFiles, spec: TaskSpec, parent_digest: str, accepted: Sequence[ProposalView | ProposalResponse]
 ) -> str:
-    """Aggregate the accepted proposals into the next round's parent file and return its digest.
+    """Aggregate the accepted proposals, write the next round's parent adapter, and return its digest.
+
+    Downloads missing adapters, and applies the task's outer optimizer, if any. Uploads nothing.
 
     Args:
         files: The round's files, to which the result is written.
         spec: The task spec, which gives the aggregation rule and the outer optimizer.
         parent_digest: The digest of this round's parent.
-        accepted: The accepted proposals. The rule may weight them by their effects.
+        accepted: The accepted proposals. The rule may weight them by their tallied scores.
 
     Raises:
-        InvalidAdapterError: A proposal violates the manifest, or the aggregate is not finite.
+        InvalidAdapterError: A proposal's tensors do not fit the task, or the aggregate is not finite.
         HubError: A file cannot be downloaded.
     """
     weights = aggregation_weights([each.effect_micronats or 0 for each in accepted], spec.aggregation)
@@ -145,7 +147,11 @@ def score_proposals(
     voter: str,
     evaluate: Evaluate,
 ) -> Vote:
-    """Compute a voter's leave-one-out score for each proposal, in as few inner jobs as possible.
+    """Score each proposal by how much the voter's loss rises if the aggregate omits it, in micronats.
+
+    Proposals that badly degrade the aggregate are excluded, and the others are scored again without them.
+    Invalid adapters and those with huge values get ``BROKEN_SCORE``. Missing ones get ``UNAVAILABLE_SCORE``,
+    as do the usable ones if the parent has no finite loss.
 
     Args:
         files: The round's files, to which candidate aggregates are written.
@@ -154,6 +160,9 @@ def score_proposals(
         entries: The proposals, in their on-chain order.
         voter: The voter's address. Its own proposal scores 0.
         evaluate: Runs one evaluation job.
+
+    Returns:
+        One score per entry, and every loss that was evaluated.
 
     Raises:
         InnerJobError: The full aggregate or a leave-one-out aggregate could not be evaluated.

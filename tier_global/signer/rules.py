@@ -59,7 +59,9 @@ class SignatureLog:
         self._connection.close()
 
     def store(self, message: RoundMessage, digest: str) -> str:
-        """Durably store a digest unless one exists for the message's kind, task, round and context.
+        """Durably record the digest of a message about to be signed, unless one is recorded for it already.
+
+        There is one entry per message type, task, round and on-chain state of the round (its context).
 
         Returns:
             The stored digest. If it differs from ``digest``, a conflicting message was signed earlier.
@@ -105,7 +107,11 @@ class ValidatingSigner:
         return self._signer.address()
 
     def sign(self, message: RoundMessage) -> str:
-        """Validate a message, log its digest and return its signature.
+        """Check a proposal, commitment or attestation against the chain, and return its EIP-712 signature.
+
+        The message must be this node's and fit the round's current state, and the node must be drawn for that
+        role and have approved the task. Its digest is written to disk first, so that no conflicting message
+        is ever signed.
 
         Raises:
             NodeRefusalError: The message is invalid or conflicts with one signed earlier.

@@ -91,7 +91,9 @@ class SignerResponse(_Wire):
 
 @contextmanager
 def listen(path: Path) -> Iterator[socket.socket]:
-    """Yield a listening socket at ``path``, in a private folder, replacing a stale socket file.
+    """Yield a listening Unix socket at ``path`` that only this user can access, and delete it afterwards.
+
+    Creates the folder if necessary, and replaces a stale socket file.
 
     Raises:
         SetupError: Another signer is listening, other users can access the folder, or the socket cannot be
@@ -116,7 +118,10 @@ def listen(path: Path) -> Iterator[socket.socket]:
 
 
 def serve(server: socket.socket, signer: Signer) -> None:
-    """Serve signing requests on the socket, one at a time, forever."""
+    """Serve signing requests on the Unix socket, one at a time, forever.
+
+    Connections from other system users are rejected. Socket errors are logged and do not end the loop.
+    """
     while True:
         connection, _ = server.accept()
         with connection:
@@ -132,7 +137,10 @@ def serve(server: socket.socket, signer: Signer) -> None:
 
 
 def handle_request(request: bytes, signer: Signer) -> SignerResponse:
-    """Parse and execute one untrusted request. Invalid input yields a refusal, not an exception."""
+    """Execute one untrusted JSON request for the signer's address or a signature, and return the response.
+
+    Malformed input, a refused message and an unreachable chain are returned as refusals, not raised.
+    """
     try:
         parsed = _REQUEST_ADAPTER.validate_json(request)
     except ValidationError as error:
@@ -200,12 +208,15 @@ class SocketSigner:
                 return self._signature(SignAttestationRequest(message=message))
 
     def identify(self, task: int, round_number: int, challenge: str) -> str:
-        """Have the signer process sign an identity challenge for an open round.
+        """Have the signer process sign the coordinator's challenge to prove the node's identity.
 
         Args:
             task: The task's number.
             round_number: The round's number within the task.
             challenge: The coordinator's 32 random bytes, as 0x-prefixed hex.
+
+        Raises:
+            NodeRefusalError: The round is not open, or the signer is unreachable.
         """
         return self._signature(SignIdentityRequest(task=task, round=round_number, challenge=challenge))
 

@@ -49,7 +49,10 @@ class SuperLinkSettings:
 
     @classmethod
     def from_options(cls, options: list[str]) -> "SuperLinkSettings":
-        """Parse the command line. Unknown options are left for the SuperLink."""
+        """Extract the address, TLS files and log folder from ``flower-superlink`` options.
+
+        All options, including unknown ones, are kept to be passed on.
+        """
         parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
         parser.add_argument("--insecure", action="store_true")
         parser.add_argument("--host", default="127.0.0.1")
@@ -70,7 +73,11 @@ class SuperLinkSettings:
 
 
 def main() -> int:
-    """Run the SuperLink until it exits or a signal stops it, and return its exit code."""
+    """Run Flower's server (SuperLink) in a sandbox, and each round coordinator in a sandboxed fork.
+
+    Writes a new secret for claiming runs, and stops the SuperLink on SIGTERM, SIGINT or SIGHUP. Returns its
+    exit code. Exits at once if sandboxing is required and unavailable.
+    """
     settings = SuperLinkSettings.from_options(sys.argv[1:])
     configure_logging()
     try:

@@ -15,7 +15,10 @@ _LOOPBACK = "127.0.0.1"
 
 
 def main() -> None:
-    """Validate the command line and run the SuperLink until it is stopped."""
+    """Run the patched Flower SuperLink until it is stopped.
+
+    Exits with an error if given ``--database`` or a host that is not a loopback address.
+    """
     parser = argparse.ArgumentParser(add_help=False)
     parser.add_argument("--host", default=_LOOPBACK)
     parser.add_argument("--database")

@@ -64,7 +64,11 @@ class FlowerMailbox:
         return self._send(request, to, is_probe=False)
 
     def collect(self) -> list[Delivery]:
-        """Return new replies and lost messages without blocking, and probe nodes that are silent."""
+        """Return the outcome of each request that was replied to, failed or got lost since the last call.
+
+        Does not wait for nodes. A request counts as lost once its node has replied to a later one, so nodes
+        that are silent for ``PROBE_AFTER_S`` are sent an extra identity request.
+        """
         replies = self._replies.collect(self._pending.keys())
         deliveries = {message_id: _to_delivery(message_id, reply) for message_id, reply in replies.items()}
         deliveries |= {

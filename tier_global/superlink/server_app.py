@@ -34,7 +34,14 @@ app = ServerApp()
 
 @app.main()
 def coordinate(grid: Grid, context: Context) -> None:
-    """Coordinate the round named in the run configuration."""
+    """Drive the round named by ``task`` and ``round`` in Flower's run configuration until it closes.
+
+    Requests the nodes' work through ``grid`` and relays their replies to the hub. Environment variables give
+    the hub's URL, the API token file and the file of contract addresses.
+
+    Raises:
+        SetupError: The run configuration or one of those variables is missing or invalid.
+    """
     configure_logging()
     journal = os.environ.get(JOURNAL_VARIABLE)
     task, round_number = _number(context, "task"), _number(context, "round")

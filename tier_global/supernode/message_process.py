@@ -35,7 +35,10 @@ log = logging.getLogger("collegium.node")
 
 
 def reply_to(message: Message, context: Context, bundle: bytes) -> Message:
-    """Return the node's reply to a message, or an error reply if the run's bundle is not allowed.
+    """Check that a message's Flower app bundle is allowed, then handle it and return the reply.
+
+    A refused bundle is recorded in the node's database and gets an error reply. Any other exception is logged
+    and gets an error reply without details.
 
     Args:
         message: The coordinator's message.
@@ -61,7 +64,11 @@ def _build_sandbox() -> Sandbox:
 
 
 def main() -> int:
-    """Handle messages until a fork is killed; then return 1 so that the SuperNode is restarted."""
+    """Take the hub's messages from the local Flower SuperNode, and handle each in a sandboxed child process.
+
+    Ignores SIGINT, and exits with its parent. Returns 1 when a child is killed, so that the supervisor
+    restarts this process and the SuperNode.
+    """
     parser = argparse.ArgumentParser(description="Handle the SuperNode's messages.")
     parser.add_argument("--parent", type=int, required=True, help="PID of the parent process")
     parser.add_argument("--runtime-api", required=True, help="HOST:PORT of the SuperNode's runtime API")

@@ -22,7 +22,10 @@ _TENSORBOARD_PREFIX = "tensorboard:"
 
 
 def build_node_sandbox(config: NodeConfig, scratch_folder: Path) -> Sandbox:
-    """Build the sandbox profile for handling one message.
+    """Build the sandbox profile (accessible paths) for a process that handles a message from the hub.
+
+    The signing key is readable only if no separate signer process holds it. GPUs and Unix sockets are
+    allowed. The sandbox is not entered here.
 
     Args:
         config: The node's settings. Writable folders that they name are created.

@@ -35,7 +35,10 @@ _MESSAGE_HANDLER = "the message handler"
 
 
 def supervise_node(commands: Mapping[str, Sequence[str]], environment: Mapping[str, str]) -> int:
-    """Run a node's processes until a stop signal, restarting any that exits.
+    """Run a node's processes until a stop signal, restarting any that exits, with a backoff.
+
+    A process that exits with code 2 (invalid settings) stops them all. When the message handler is restarted,
+    so is the Flower SuperNode.
 
     Args:
         commands: Command lines by process name.
@@ -58,7 +61,10 @@ def supervise_node(commands: Mapping[str, Sequence[str]], environment: Mapping[s
 
 
 def supernode_commands(config: NodeConfig) -> dict[str, list[str]]:
-    """Return the command lines of the SuperNode and the message handler, and write a new shared secret."""
+    """Return the command lines of Flower's client daemon (SuperNode) and the node's message handler, by name.
+
+    Also writes a new random secret to the state folder, with which the handler authenticates to the daemon.
+    """
     secret_file = config.state_folder / "runtime.secret"
     write_private(secret_file, secrets.token_hex(32))
     link, port = httpx.URL(config.effective_superlink_url), config.supernode_port
