@@ -21,7 +21,13 @@ class GasPrices:
 
 
 def fetch_gas_prices(rpc: Rpc) -> GasPrices:
-    """Return the latest block's base fee and the endpoint's suggested tip. Raises ``ChainError``."""
+    """Return the latest block's base fee and gas limit, and the endpoint's suggested priority fee.
+
+    On chains without EIP-1559 fees, the priority fee is derived from `eth_gasPrice`.
+
+    Raises:
+        ChainError: The endpoint failed, or its response is invalid.
+    """
     try:
         tip, header = rpc.batch(
             [("eth_maxPriorityFeePerGas", ()), ("eth_getBlockByNumber", ("latest", False))]

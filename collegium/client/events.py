@@ -78,7 +78,8 @@ class EventStream:
                 self._lost_since_s, self._failures = None, 0
                 if line:
                     name, _, value = line.partition(":")
-                    fields[name] = value.removeprefix(" ")
+                    if name in ("id", "data"):  # A hostile hub could send endless other fields.
+                        fields[name] = value.removeprefix(" ")
                     continue
                 event, fields = self._event(fields), {}
                 if event is not None:

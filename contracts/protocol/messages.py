@@ -321,8 +321,9 @@ class Reveal(_Message):
 
     @property
     def commitment(self) -> str:
-        """keccak256(abi.encode(task, round, context, node, EIP-712 hash of scores, salt)).
+        """The hash that a voter publishes in its `Commit`, and that this reveal must later match.
 
+        It is keccak256(abi.encode(task, round, context, node, EIP-712 hash of scores, salt)).
         EIP-712 hashes an array as the keccak256 of its elements, each encoded to 32 bytes.
         """
         scores = keccak(abi_encode(["int32"] * len(self.scores_micronats), self.scores_micronats))

@@ -10,6 +10,7 @@ from functools import cache
 from pathlib import Path
 from typing import Literal
 
+from babel.lists import format_list
 from fluent.runtime import FluentBundle, FluentResource, resolver
 from markupsafe import Markup, escape
 
@@ -25,6 +26,8 @@ resolver.MAX_PART_LENGTH = 1 << 20
 _MAX_LISTED = 4
 _LAST_UNIX_S = 253_402_300_799
 _SEPARATORS = {"en": {}, "de": str.maketrans(",.", ".,")}
+# British English has no comma before "and".
+_LIST_LOCALES = {"en": "en_GB", "de": "de"}
 _LANGUAGE_RANGE = re.compile(r"\s*([a-z]{2})(?:-\w+)*\s*(?:;\s*q=([01](?:\.\d{0,3})?))?\s*")
 
 
@@ -132,9 +135,7 @@ class Translator:
         shown = [escape(item) for item in items]
         if len(shown) > _MAX_LISTED + 1:
             shown[_MAX_LISTED:] = [self("list-more", n=len(shown) - _MAX_LISTED)]
-        if len(shown) < 2:
-            return shown[0] if shown else self("list-none")
-        return self("list-and", first=Markup(", ").join(shown[:-1]), last=shown[-1])
+        return Markup(format_list(shown, locale=_LIST_LOCALES[self.language])) if shown else self("list-none")
 
 
 @cache

@@ -17,7 +17,7 @@ async def read_body(request: Request, limit_bytes: int) -> bytes:
     """Read a complete request body of at most `limit_bytes`.
 
     Raises:
-        TooLargeError: The body has too many bytes or values.
+        TooLargeError: The body has too many bytes, or `MAX_VALUES` commas (a cheap count of JSON values).
         RequestTimeoutError: It did not arrive in time.
         ClientDisconnect: The client disconnected.
     """

@@ -70,9 +70,9 @@ def _own_fault(probe: EndpointProbe, chain_id: int, highest: int) -> str | None:
 
 
 def split_by_severity(results: Sequence[EndpointHealth]) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Return the fault messages as (errors, warnings).
+    """Split the messages of failed RPC health checks into (errors, warnings).
 
-    A fault is an error if endpoints contradict each other, or if no endpoint is healthy.
+    A failure is an error if endpoints contradict each other, or if no endpoint is healthy.
     """
     faulty = [each for each in results if each.fault is not None]
     critical = [each for each in faulty if each.is_disputed or len(faulty) == len(results)]

@@ -68,7 +68,7 @@ def create_user_link(user: Number, ctx: PageContextDep) -> Response:
 
 @form_route(router, _USERS + "/{user}/removal", "delete_user")
 def delete_user(user: Number, ctx: PageContextDep) -> Response:
-    """Remove a user and revoke their sessions and credentials."""
+    """Ask for confirmation on GET; on POST, remove the user and revoke their credentials."""
     users = ctx.services[UserService]
     return _confirm_and_return(
         ctx,

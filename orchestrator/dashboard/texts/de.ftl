@@ -34,7 +34,6 @@ unit-days = { $n ->
 unit-hours = { $n } Std.
 unit-minutes = { $n } Min.
 unit-seconds = { $n } s
-list-and = { $first } und { $last }
 list-more = { $n } weitere
 list-none = keine
 

@@ -34,7 +34,6 @@ unit-days = { $n ->
 unit-hours = { $n } h
 unit-minutes = { $n } min
 unit-seconds = { $n } s
-list-and = { $first } and { $last }
 list-more = { $n } more
 list-none = none
 

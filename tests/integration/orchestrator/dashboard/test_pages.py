@@ -422,6 +422,20 @@ def test_numbers_are_written_as_the_reader_writes_them() -> None:
     ]
 
 
+@pytest.mark.parametrize(
+    ("items", "english", "german"),
+    [
+        ([], "none", "keine"),
+        (["<b>"], "&lt;b&gt;", "&lt;b&gt;"),
+        (["{1}", "<b>"], "{1} and &lt;b&gt;", "{1} und &lt;b&gt;"),
+        ([1, 2, 3, 4, 5], "1, 2, 3, 4 and 5", "1, 2, 3, 4 und 5"),
+        ([1, 2, 3, 4, 5, 6], "1, 2, 3, 4 and 2 more", "1, 2, 3, 4 und 2 weitere"),
+    ],
+)
+def test_lists_are_joined_escaped_and_shortened(items: list[object], english: str, german: str) -> None:
+    assert [t.join(items).__html__() for t in map(get_translator, LANGUAGES)] == [english, german]
+
+
 # Static files and live updates
 
 
