@@ -1,5 +1,6 @@
 """The trusted certificate authorities (CAs): the system's, plus those in ``COLLEGIUM_CA_FILE``."""
 
+import ctypes
 import os
 import socket
 import ssl
@@ -15,6 +16,8 @@ CA_VARIABLE = "COLLEGIUM_CA_FILE"
 _NOT_YET_VALID, _EXPIRED = 9, 10
 _HOSTNAME_MISMATCH = (62, 64)
 _UNKNOWN_CA = (2, 18, 19, 20, 21)
+
+_MFD_CLOEXEC = 1
 
 
 class CaBundleError(OSError):
@@ -85,7 +88,10 @@ def _context(file: str) -> ssl.SSLContext:
 def _combine_bundles(file: str) -> str:
     """Concatenate the bundles in an in-memory file, so that nothing is left behind after a crash."""
     _context(file)
-    descriptor = os.memfd_create("ca-bundle")
+    # Python builds for an old glibc, such as conda-forge's, lack os.memfd_create.
+    descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"ca-bundle", _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "memfd_create")
     with open(descriptor, "wb", closefd=False) as joined:
         for each in filter(None, (file, ssl.get_default_verify_paths().cafile)):
             joined.write(Path(each).read_bytes() + b"\n")

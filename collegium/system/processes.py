@@ -40,6 +40,8 @@ MARK_VARIABLE = "COLLEGIUM_PROCESS_TREES"
 
 _PROC = Path("/proc")
 _PR_SET_PDEATHSIG = 1
+_SYS_PIDFD_SEND_SIGNAL = 424
+_SYS_PIDFD_OPEN = 434
 _POLL_SECONDS = 0.02
 _EXEC_SECONDS = 1.0
 """How long an ``exec`` may take; on a busy machine it waits for the disk."""
@@ -240,15 +242,23 @@ def _signal_marked(identity: str, signal_number: int, exclude: Sequence[int]) ->
     signalled = []
     for pid in _remaining(identity, exclude):
         with contextlib.suppress(ProcessLookupError):
-            handle = os.pidfd_open(pid)
+            handle = _syscall(_SYS_PIDFD_OPEN, pid, 0)
             try:
                 # Check again while holding the pidfd: the pid may have been reused.
                 if _has_mark(pid, identity):
-                    signal.pidfd_send_signal(handle, signal_number)
+                    _syscall(_SYS_PIDFD_SEND_SIGNAL, handle, signal_number, 0, 0)
                     signalled.append(pid)
             finally:
                 os.close(handle)
     return signalled
+
+
+def _syscall(number: int, *arguments: int) -> int:
+    """Make a system call. Python builds for an old glibc, such as conda-forge's, lack the pidfd wrappers."""
+    result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, (number, *arguments)))
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
 
 
 def _marked(identity: str) -> list[int]:

@@ -81,7 +81,7 @@ def test_a_federation_is_connected_and_the_death_of_a_hospital_is_noticed(
         60,
     )
     os.kill(started, signal.SIGKILL)
-    with pytest.raises(DaemonExitedError, match=rf"east-{HOSPITALS[-1]} exited with code -9; (.|\n)*again"):
+    with pytest.raises(DaemonExitedError, match=rf"east-{HOSPITALS[-1]} .* -9; (.|\n)*restarting"):
         supervisor.wait_for(lambda: False, "the hospital's end", 60)
 
     supervisor.stop()
