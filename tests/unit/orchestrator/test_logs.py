@@ -66,7 +66,7 @@ def test_exception_is_logged_on_one_line(log: Log) -> None:
         log.logger.exception("trying again")
     (line,) = log.lines
     assert "RuntimeError: refused: " + REDACTED in line["exception"]
-    assert "test_orchestrator_logs.py" in line["exception"]
+    assert __file__ in line["exception"]
 
 
 def test_bound_context_appears_in_the_line(log: Log) -> None:

@@ -146,7 +146,7 @@ def test_simd_extensions_and_threads_do_not_change_the_digests(disabled: str, th
         environment["NPY_DISABLE_CPU_FEATURES"] = features
     script = (
         f"import json, runpy; m = runpy.run_path({__file__!r}); m['let_blas_start_threads'](); "
-        "print(json.dumps([m['every_dispatch'](), m['digests']()]))"
+        "print(json.dumps([m['available_simd_extensions'](), m['digests']()]))"
     )
     done = subprocess.run(
         [sys.executable, "-W", "ignore", "-c", script],

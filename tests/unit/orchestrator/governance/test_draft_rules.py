@@ -128,4 +128,4 @@ def test_redrafted_task_differs_only_in_its_name() -> None:
 
 def test_purpose_is_shown_without_control_characters() -> None:
     spec, terms = build_task(make_draft(purpose="Sorts\x9b2J\u202e letters."))
-    assert "words: Sorts·2J· letters.\n" in TaskReview(1, spec.name, terms, None, spec).describe()
+    assert ": Sorts·2J· letters.\n" in TaskReview(1, spec.name, terms, None, spec).describe()
