@@ -173,7 +173,7 @@ def _load_artifacts(settings: Settings, backup: BackupManifest, folder: Path) ->
 def _revoke_credentials(settings: Settings) -> list[str]:
     """Delete every credential, because any may have been revoked since the backup; return what to do next."""
     with closing(open_database(settings)) as database, database.write() as unit:
-        query = select(UserRecord).filter_by(way="passkey").order_by(UserRecord.id)
+        query = select(UserRecord).filter_by(sign_in_method="passkey").order_by(UserRecord.id)
         users = [f"{user.name} ({user.role})" for user in unit.scalars(query)]
         # Only the host: the path of a webhook's URL often holds the receiver's secret.
         receivers = [str(urlsplit(url).hostname) for url in unit.scalars(select(Subscription.url))]
