@@ -76,7 +76,7 @@ def test_difference_is_detected_and_repaired(hub: Hub) -> None:
     code, envelope = hub.run("check")
     assert (code, envelope["error"]["code"]) == (1, "projection_differs")
     assert envelope["error"]["message"].startswith("chain_documents, kind round, key 0000000001/0000000001, ")
-    assert ": deadline_unix_s is 1, and " in envelope["error"]["message"]
+    assert ": deadline_unix_s is 1, " in envelope["error"]["message"]
     assert "collegium projection rebuild" in envelope["error"]["message"]
     code, envelope = hub.run("rebuild", "--scratch", str(hub.scratch))
     assert (code, envelope["ok"]) == (0, True)

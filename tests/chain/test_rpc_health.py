@@ -118,7 +118,7 @@ def honest(request: dict[str, Any], result: Any) -> Any:
     ("alter", "fragment", "is_disputed"),
     [
         (honest, None, False),
-        (other_chain, "is chain 1", False),
+        (other_chain, "chain 1,", False),
         (lagging, "8 blocks behind", False),
         (silent, "does not respond", False),
         (null, "does not respond", False),
