@@ -92,7 +92,7 @@ def test_endpoint_and_store_together_cannot_forge_a_model(
             assert (wrong.round, wrong.fact) == (number, "the signature of the proposal")
             assert wrong.suspect is Suspect.ENDPOINT
         # Nothing but the signatures gives it away.
-        monkeypatch.setattr(SignatureChecks, "message", lambda *arguments, **more: True)
+        monkeypatch.setattr(SignatureChecks, "check_message", lambda *arguments, **more: True)
         verdict = verify(driver, task, url)
     assert verdict.ok, verdict.wrong
     assert verdict.rounds[0].aggregate_digest != driver.view(task, number).aggregate_digest
@@ -191,7 +191,7 @@ def test_an_endpoint_from_before_the_deployment_gives_no_verdict(history: ChainH
 
     with (
         tampering_proxy(honest, catching_up) as url,
-        pytest.raises(ChainError, match=rf"block 0 at most.*\({url.removeprefix('http://')}\)"),
+        pytest.raises(ChainError, match=rf"at block 0,.*\({url.removeprefix('http://')}\)"),
     ):
         verify(history.driver, history.task, honest, url)
 
