@@ -66,7 +66,7 @@ def test_record_text_in_library_errors_stays_out_of_replies_and_logs(
         failure = decode_failure(run_assignment(site, spec, "evaluate", initial_adapter))
     assert failure is not None
     assert "ValueError" not in failure[1]
-    assert "ValueError in test_learning_hostile_tasks.py line " in (folder / "state" / "site.log").read_text()
+    assert f"ValueError in {Path(__file__).name} line " in (folder / "state" / "site.log").read_text()
     assert "in fails" in caplog.text
     assert WORD not in caplog.text + (folder / "state" / "site.log").read_text()
 
