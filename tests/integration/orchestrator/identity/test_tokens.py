@@ -183,7 +183,7 @@ def test_holder_can_rotate_and_revoke_only_its_own_token(rig: Rig, role: str) ->
 
 
 @pytest.mark.parametrize(
-    "request",
+    "token_request",
     [
         {"role": "operator"},
         {"role": "auditor", "node": NODE},
@@ -198,8 +198,8 @@ def test_holder_can_rotate_and_revoke_only_its_own_token(rig: Rig, role: str) ->
         {"more": 1},
     ],
 )
-def test_invalid_token_request_is_rejected(rig: Rig, request: dict[str, Any]) -> None:
-    assert status_and_code(rig.admin, **request)[0] == 422
+def test_invalid_token_request_is_rejected(rig: Rig, token_request: dict[str, Any]) -> None:
+    assert status_and_code(rig.admin, **token_request)[0] == 422
 
 
 def test_secrets_are_not_shown_by_accident(tmp_path: Path) -> None:
