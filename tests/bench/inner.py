@@ -184,8 +184,7 @@ def _frozen_site(folder: Path) -> list[Row]:
         measure("frozen before", frozen, None)
         federation.freeze(frozen, signal.SIGCONT)
         measure("killed mid-job", killed, lambda: federation.freeze(killed, signal.SIGKILL))
-        federation.processes.pop(killed).wait()
-        federation.start(killed)
+        # The kit's supervisor survives and restarts the site.
         _wait_for(lambda: federation.connection_count(killed) > 1, f"{killed} is back")
         again = _start_round(federation, "all-are-back", federation.network_file("all.json"))
         _require(again.wait() == 0, again)
