@@ -134,7 +134,7 @@ def create_app(
     app.state.services = services
     app.state.uploads, app.state.downloads = Uploads(), Downloads()
     app.state.metrics = Metrics(HubCollector(database, artifacts, services[EventFeed], clock))
-    problems.install(app)
+    problems.install_error_handlers(app)
     app.openapi = cache(build_openapi_schema)  # type: ignore[method-assign]
     for router in (*_ROUTERS, _own_router, *dashboard.ROUTERS):
         # `include_router` would build every route a second time.
@@ -184,7 +184,7 @@ def _build_lifespan(audit_log: AuditService) -> Lifespan[FastAPI]:
 
 def build_openapi_schema() -> dict[str, Any]:
     """Return the OpenAPI schema of the REST API."""
-    return openapi.describe([route for router in _ROUTERS for route in router.routes])
+    return openapi.build_schema([route for router in _ROUTERS for route in router.routes])
 
 
 @cache

@@ -88,7 +88,7 @@ class BucketArtifactStore(ArtifactStore):
         """Store an artifact. See `ArtifactStore.put`."""
         receiving.require_valid_digest(digest)
         with self._file(length_bytes or 0) as file:
-            receiving.receive(file, chunks, self._space)
+            receiving.write_chunks(file, chunks, self._space)
             return self._publish(digest, file)
 
     def append(
@@ -112,7 +112,7 @@ class BucketArtifactStore(ArtifactStore):
             return UploadProgress(upload_range.total_bytes, is_complete=True)
         owner = f"incoming/{hashlib.sha256(uploader.encode()).hexdigest()[:16]}/"
         prefix, sizes = f"{owner}{digest}/", {each["Key"]: each["Size"] for each in self._list(owner)}
-        receiving.require_few_uploads(len({key.split("/")[2] for key in sizes} - {digest}))
+        receiving.require_upload_slot(len({key.split("/")[2] for key in sizes} - {digest}))
         before, offset_bytes = [], 0
         while sizes.get(key := f"{prefix}{offset_bytes}"):
             before.append(key)
@@ -140,7 +140,7 @@ class BucketArtifactStore(ArtifactStore):
         with self._file(upload_range.total_bytes) as file:
             file.seek(at)
             try:
-                receiving.receive(file, chunks, self._space, upload_range.max_bytes)
+                receiving.write_chunks(file, chunks, self._space, upload_range.max_bytes)
             finally:
                 # Keep a partial chunk too, so that the upload can resume after it.
                 if at < (reached := file.tell()) < upload_range.total_bytes:
@@ -150,7 +150,7 @@ class BucketArtifactStore(ArtifactStore):
                 return UploadProgress(reached, is_complete=False)
             file.seek(0)
             earlier = chain.from_iterable(map(self._read, before))
-            receiving.receive(file, earlier, self._space, at)
+            receiving.write_chunks(file, earlier, self._space, at)
             return UploadProgress(reached, is_complete=True, is_new=self._publish(digest, file))
 
     def size_bytes(self, digest: str) -> int:
@@ -207,7 +207,7 @@ class BucketArtifactStore(ArtifactStore):
 
     @contextmanager
     def _file(self, expected_bytes: int) -> Iterator[FileIO]:
-        with receiving.disk_errors():
+        with receiving.translate_disk_errors():
             self._space.folder.mkdir(parents=True, exist_ok=True)
             self._space.require(expected_bytes)
             file = TemporaryFile(dir=self._space.folder, buffering=0)  # noqa: SIM115 (closed below)

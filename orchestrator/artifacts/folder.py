@@ -22,7 +22,7 @@ from orchestrator.artifacts.ports import (
     UploadProgress,
     UploadRange,
 )
-from orchestrator.artifacts.receiving import disk_errors
+from orchestrator.artifacts.receiving import translate_disk_errors
 from orchestrator.artifacts.space import Space, file_sizes
 from orchestrator.common.errors import ConflictError, DigestMismatchError, NotFoundError
 
@@ -57,12 +57,12 @@ class FolderArtifactStore(ArtifactStore):
         """
         path = self._path(digest)
         receiving.require_room(length_bytes or 0, self._space)
-        with disk_errors():
+        with translate_disk_errors():
             descriptor, temporary = tempfile.mkstemp(dir=self._parts_folder())
         try:
             with os.fdopen(descriptor, "wb", buffering=0) as file:
                 sha256 = hashlib.sha256()
-                receiving.receive(file, chunks, self._space, sha256=sha256)
+                receiving.write_chunks(file, chunks, self._space, sha256=sha256)
                 receiving.require_digest(sha256, digest)
             return self._publish(Path(temporary), path)
         finally:
@@ -88,12 +88,12 @@ class FolderArtifactStore(ArtifactStore):
         receiving.require_size(upload_range.total_bytes, self._space)
         if _touch(path):
             return UploadProgress(upload_range.total_bytes, is_complete=True)
-        with self._part_of(digest, uploader) as (part, file):
+        with self._open_partial_file(digest, uploader) as (part, file):
             offset_bytes = file.seek(0, os.SEEK_END)
             receiving.require_offset(upload_range.start, offset_bytes)
             try:
                 receiving.require_room(upload_range.total_bytes - offset_bytes, self._space)
-                receiving.receive(file, chunks, self._space, upload_range.max_bytes)
+                receiving.write_chunks(file, chunks, self._space, upload_range.max_bytes)
                 if file.tell() < upload_range.total_bytes:
                     return UploadProgress(file.tell(), is_complete=False)
                 file.seek(0)
@@ -117,7 +117,7 @@ class FolderArtifactStore(ArtifactStore):
 
     def usage(self) -> StoreUsage:
         """Return the number and total size of complete artifacts."""
-        with disk_errors():
+        with translate_disk_errors():
             folders = self._folder.iterdir() if self._folder.exists() else ()
             sizes = [size for folder in folders if folder.match(_SUB_FOLDERS) for size in file_sizes(folder)]
         return StoreUsage(len(sizes), sum(sizes))
@@ -158,13 +158,13 @@ class FolderArtifactStore(ArtifactStore):
                     file.unlink()
 
     @contextmanager
-    def _part_of(self, digest: str, uploader: str) -> Iterator[tuple[Path, FileIO]]:
+    def _open_partial_file(self, digest: str, uploader: str) -> Iterator[tuple[Path, FileIO]]:
         """Open and lock the partial file of an upload. The lock is released if the process dies."""
         owner = hashlib.sha256(uploader.encode()).hexdigest()[:16]
         part = self._parts_folder() / f"{digest[2:]}.{owner}.part"
         if not part.exists():
-            receiving.require_few_uploads(len([*part.parent.glob(f"*.{owner}.part")]))
-        with disk_errors():
+            receiving.require_upload_slot(len([*part.parent.glob(f"*.{owner}.part")]))
+        with translate_disk_errors():
             file = open(part, "a+b", buffering=0)  # noqa: SIM115 (closed below)
         with file:
             try:
@@ -199,7 +199,7 @@ class FolderArtifactStore(ArtifactStore):
 
     def _parts_folder(self) -> Path:
         folder = self._folder / _PARTS
-        with disk_errors():
+        with translate_disk_errors():
             folder.mkdir(parents=True, exist_ok=True)
         return folder
 
@@ -209,7 +209,7 @@ class FolderArtifactStore(ArtifactStore):
 
 
 def _rename_durably(file: Path, path: Path) -> None:
-    with disk_errors():
+    with translate_disk_errors():
         path.parent.mkdir(parents=True, exist_ok=True)
         os.replace(file, path)
         sync_folder(path.parent)

@@ -13,7 +13,7 @@ from contracts.protocol.messages import MAX_REPORT_BYTES
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.tables import Grant
-from orchestrator.audit.service import logged_digest
+from orchestrator.audit.service import mask_digest
 from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.common.errors import ConflictError, NotAllowedError, TooLargeError
 from orchestrator.database import Database
@@ -99,7 +99,7 @@ class Grants:
                 )
             if size_bytes is None or size_bytes > grant.max_bytes:
                 raise TooLargeError(f"an upload must state its size, at most {grant.max_bytes} bytes")
-            if (file := logged_digest(digest)) not in grant.files:
+            if (file := mask_digest(digest)) not in grant.files:
                 if len(grant.files) >= MAX_FILES:
                     raise NotAllowedError(
                         f"a proposer stores {MAX_FILES} files in a round", code="grant_used"

@@ -18,7 +18,7 @@ MAX_UNFINISHED_UPLOADS = 32
 _FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
-def receive(
+def write_chunks(
     file: FileIO,
     chunks: Iterable[bytes],
     space: Space,
@@ -41,7 +41,7 @@ def receive(
     """
     written_bytes = checked_bytes = 0
     try:
-        # Iterate outside `disk_errors`, so that the source's errors are not blamed on the disk.
+        # Iterate outside `translate_disk_errors`, so that the source's errors are not blamed on the disk.
         for chunk in chunks:
             written_bytes += len(chunk)
             if max_bytes is not None and written_bytes > max_bytes:
@@ -54,7 +54,7 @@ def receive(
                 checked_bytes = written_bytes
                 require_room(0, space)
     finally:
-        with disk_errors():
+        with translate_disk_errors():
             os.fsync(file.fileno())
 
 
@@ -66,7 +66,7 @@ def require_size(size_bytes: int, space: Space) -> None:
 
 def require_room(more_bytes: int, space: Space) -> None:
     """Raise `StorageFullError` unless the quota and disk have room for `more_bytes`."""
-    with disk_errors():
+    with translate_disk_errors():
         space.require(more_bytes)
 
 
@@ -91,14 +91,14 @@ def require_offset(start: int | None, offset_bytes: int) -> None:
         )
 
 
-def require_few_uploads(others: int) -> None:
+def require_upload_slot(others: int) -> None:
     """Raise `ConflictError` if the uploader already has the maximum number of unfinished uploads."""
     if others >= MAX_UNFINISHED_UPLOADS:
         raise ConflictError(f"{others} uploads of yours are unfinished; finish one", code="too_many_uploads")
 
 
 @contextmanager
-def disk_errors() -> Iterator[None]:
+def translate_disk_errors() -> Iterator[None]:
     """Translate an `OSError` in the block into `StorageFullError` or `UnavailableError`."""
     try:
         yield
@@ -112,5 +112,5 @@ def _write_all(file: FileIO, chunk: bytes) -> None:
     # Unbuffered, so that a full disk is noticed now and not on close.
     left = memoryview(chunk)
     while left:
-        with disk_errors():
+        with translate_disk_errors():
             left = left[file.write(left) :]

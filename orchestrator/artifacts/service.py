@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from orchestrator.artifacts.grants import Grants
 from orchestrator.artifacts.ports import ArtifactStore, UploadProgress, UploadRange
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.audit.service import logged_digest
+from orchestrator.audit.service import mask_digest
 from orchestrator.audit.usage import UsageRepository, require_change_quota, require_within_quota
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
@@ -97,7 +97,7 @@ class ArtifactService:
         """Audit an upload, also of an existing artifact whose first uploader died before being audited."""
         if not is_new:
             with self.database.read() as unit:
-                if unit[AuditRepository].has_entry(UPLOAD, logged_digest(digest)):
+                if unit[AuditRepository].has_entry(UPLOAD, mask_digest(digest)):
                     return
         size_bytes = self.store.size_bytes(digest)
         with self.database.write() as unit:

@@ -19,4 +19,4 @@ class Grant(Record):
     max_bytes: Mapped[int]
     """Maximum size of one file; 0 if the node is not a proposer."""
     files: Mapped[list[str]] = mapped_column(JSON)
-    """Uploads begun so far, as `logged_digest` values, because a sealed adapter's digest is secret."""
+    """Uploads begun so far, as `mask_digest` values, because a sealed adapter's digest is secret."""

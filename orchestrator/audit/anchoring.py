@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from contracts.audit.log import epoch_root
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.audit.refusals import write_counts
+from orchestrator.audit.refusals import write_repeat_summaries
 from orchestrator.audit.tables import AuditEpoch
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import Intent, is_retry_due
@@ -41,7 +41,7 @@ class AuditAnchoring:
             The outbox intent that was queued, or None.
         """
         now_unix_s = self.clock.now_unix_s()
-        write_counts(self.database, now_unix_s)
+        write_repeat_summaries(self.database, now_unix_s)
         with self.database.read() as unit:
             last = unit[AuditRepository].last_epoch()
             if last is not None and not _is_anchored(unit, last):

@@ -16,7 +16,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.digests import is_digest, sha256_digest
-from orchestrator.audit.service import AuditService, logged_digest
+from orchestrator.audit.service import AuditService, mask_digest
 from orchestrator.common.correlation import correlation_id
 from orchestrator.web.access.addresses import normalize_address
 from orchestrator.web.access.audit_context import AuditAction, AuditContext, audit_as
@@ -141,7 +141,7 @@ class _Request:
         if not self._keeps_body:
             digest = self._scope.get("path_params", {}).get(_PATH_DIGEST)
             is_upload = self._may_change and isinstance(digest, str) and is_digest(digest)
-            return logged_digest(digest) if is_upload else None
+            return mask_digest(digest) if is_upload else None
         return sha256_digest(self._body) if self._body else None
 
 

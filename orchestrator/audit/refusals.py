@@ -108,7 +108,7 @@ class RefusalLog:
                     _count(unit, each, self.clock.now_unix_s())
 
 
-def write_counts(database: Database, now_unix_s: int) -> None:
+def write_repeat_summaries(database: Database, now_unix_s: int) -> None:
     """Append an "N more times" audit row for each refused request that was repeated in a past window.
 
     Deletes the counters of those time windows. One call handles a limited batch.

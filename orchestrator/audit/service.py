@@ -111,6 +111,6 @@ def search_log(unit: UnitOfWork, after: Key | None, limit: int, filters: AuditFi
     return Page(page.items, page.next_key or rest)
 
 
-def logged_digest(digest: str) -> str:
+def mask_digest(digest: str) -> str:
     """Return the hash of an artifact's digest, which is logged instead since sealed digests are secret."""
     return sha256_digest(digest.encode())

@@ -27,7 +27,7 @@ from orchestrator.dashboard.html_route import Problem
 from orchestrator.dashboard.rendering import render
 from orchestrator.reports.overview.consortium import Consortium
 from orchestrator.web.access import permissions
-from orchestrator.web.access.audit_context import identify, set_refusal_reason
+from orchestrator.web.access.audit_context import set_audit_caller, set_refusal_reason
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.authorization import get_operation_id
 from orchestrator.web.services import Services, ServicesOfApp
@@ -139,7 +139,7 @@ async def _build_context(request: Request, services: ServicesOfApp) -> PageConte
     session: Principal | None = request.state.session
     if session is None:
         raise UnauthenticatedError("sign in first")
-    identify(session.name, session.role, session.account)
+    set_audit_caller(session.name, session.role, session.account)
     request.state.about = {"node": session.node}
     permissions.require(session, get_operation_id(request.scope))
     return PageContext(request, services, session)

@@ -20,7 +20,7 @@ from orchestrator.identity.sessions import SESSION_S, SessionService
 from orchestrator.identity.users import UserService
 from orchestrator.options import AppOptions
 from orchestrator.web.access import permissions
-from orchestrator.web.access.audit_context import identify, set_refusal_reason
+from orchestrator.web.access.audit_context import set_audit_caller, set_refusal_reason
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services, ServicesOfApp, get_services
 
@@ -60,7 +60,7 @@ def sign_in_by_link(request: Request, services: ServicesOfApp) -> Response:
     holder = services[SessionService].authenticate(secret)
     # A user who signs in by link has no passkey yet, or has lost it.
     offer_passkey = (
-        holder is not None and holder.user is not None and get_passkey_service(services).is_possible
+        holder is not None and holder.user is not None and get_passkey_service(services).is_supported
     )
     page = "/account" if offer_passkey else get_return_path(request)
     return _with_cookie(RedirectResponse(page, 303), request, secret)
@@ -81,7 +81,7 @@ def sign_in(request: Request, services: ServicesOfApp) -> Response:
 @router.get("/login/passkey")
 def begin_passkey_sign_in(services: ServicesOfApp) -> Response:
     """Return the WebAuthn authentication options, including the challenge."""
-    return JSONResponse(get_passkey_service(services).begin_signing_in())
+    return JSONResponse(get_passkey_service(services).begin_authentication())
 
 
 @router.post("/login/passkey")
@@ -100,7 +100,7 @@ def sign_out(request: Request, services: ServicesOfApp) -> Response:
     """End the caller's session, delete its cookie, and redirect to the sign-in page."""
     holder, secret = request.state.session, request.cookies.get(SESSION_COOKIE)
     if holder is not None and secret is not None:
-        identify(holder.name, holder.role, holder.account)
+        set_audit_caller(holder.name, holder.role, holder.account)
         services[SessionService].close(secret)
     response = RedirectResponse("/login", 303)
     response.delete_cookie(SESSION_COOKIE)
@@ -126,7 +126,7 @@ def render_sign_in_page(request: Request, error: OrchestratorError | None) -> Re
         200 if error is None else 401,
         problem=None if error is None else Problem.from_error(error),
         has_provider=services[AppOptions].identity_provider is not None,
-        has_passkeys=get_passkey_service(services).is_possible,
+        has_passkeys=get_passkey_service(services).is_supported,
     )
 
 
@@ -144,7 +144,7 @@ def _authenticate_token(services: Services, token: str) -> Principal:
     holder = services.tokens.authenticate(token)
     if holder is None:
         raise UnauthenticatedError("this API token is unknown or has expired")
-    identify(holder.name, holder.role, holder.account)
+    set_audit_caller(holder.name, holder.role, holder.account)
     permissions.require(holder, "open_dashboard")
     return holder
 

@@ -15,7 +15,7 @@ from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import OidcAttempt
 from orchestrator.identity.users import UserService
 from orchestrator.options import AppOptions
-from orchestrator.web.access.audit_context import identify
+from orchestrator.web.access.audit_context import set_audit_caller
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services, ServicesOfApp
 
@@ -73,7 +73,7 @@ def finish_single_sign_on(
     provider = _provider(services)
     try:
         user = _authenticate(provider, request.cookies.get(ATTEMPT_COOKIE, ""), code, state, iss, services)
-        identify(user.name, user.role)
+        set_audit_caller(user.name, user.role)
         response = render_signed_in_page(request, services[SessionService].open(user))
     except (UnauthenticatedError, NotAllowedError, UnavailableError) as error:
         response = render_sign_in_page(request, error)

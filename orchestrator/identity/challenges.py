@@ -28,7 +28,7 @@ class Challenge:
     expires_unix_s: int
 
 
-def challenge_key(database: Database) -> str:
+def load_challenge_key(database: Database) -> str:
     """Return the HMAC key that all API processes share, creating it on first use."""
     with database.write() as unit:
         kept = unit.scalar(select(ChallengeKeyRow)) or ChallengeKeyRow(key=secrets.token_hex(32))

@@ -14,11 +14,11 @@ from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import BadSignatureError, UnauthenticatedError
 from orchestrator.database import Database
-from orchestrator.identity.challenges import Challenge, challenge_key, new_nonce, read_nonce
+from orchestrator.identity.challenges import Challenge, load_challenge_key, new_nonce, read_nonce
 from orchestrator.identity.revocation import require_not_dismissed
 from orchestrator.identity.sessions import find_session, store_session
 from orchestrator.identity.tokens import TokenService
-from orchestrator.web.access.audit_context import identify
+from orchestrator.web.access.audit_context import set_audit_caller
 from orchestrator.web.access.principal import Principal
 
 CHALLENGE_S = 300
@@ -73,12 +73,12 @@ class NodeSignInService:
         except BadSignatureError as error:
             raise UnauthenticatedError(str(error)) from error
         self._consume(nonce, parsed)
-        identify(parsed.node, "operator")
+        set_audit_caller(parsed.node, "operator")
         return self.tokens.issue_to_signer(parsed.node, signer, TOKEN_S)
 
     @cached_property
     def _key(self) -> str:
-        return challenge_key(self.database)
+        return load_challenge_key(self.database)
 
     def _consume(self, nonce: str, parsed: Challenge) -> None:
         """Mark a challenge as used until it expires, or raise if it already is."""

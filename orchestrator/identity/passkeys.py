@@ -33,11 +33,11 @@ from orchestrator.common.errors import (
     UnprocessableError,
 )
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.identity.challenges import Challenge, challenge_key, new_nonce, read_nonce
+from orchestrator.identity.challenges import Challenge, load_challenge_key, new_nonce, read_nonce
 from orchestrator.identity.revocation import collect_issuers
 from orchestrator.identity.sessions import SESSION_S, find_session, store_session
 from orchestrator.identity.tables import PasskeyRecord, UserRecord
-from orchestrator.web.access.audit_context import identify
+from orchestrator.web.access.audit_context import set_audit_caller
 from orchestrator.web.access.principal import Principal
 
 CHALLENGE_S = 300
@@ -57,7 +57,7 @@ class PasskeyService:
     public_url: str
 
     @property
-    def is_possible(self) -> bool:
+    def is_supported(self) -> bool:
         """Whether browsers allow passkeys here: that needs a host name, and HTTPS except on localhost."""
         try:
             ip_address(self._host)
@@ -65,7 +65,7 @@ class PasskeyService:
             return self._host == "localhost" or self._origin.startswith("https:")
         return False
 
-    def begin_adding(self, session: Principal) -> Any:
+    def begin_registration(self, session: Principal) -> Any:
         """Return the WebAuthn options with which the browser registers a passkey for the signed-in user.
 
         Raises:
@@ -123,7 +123,7 @@ class PasskeyService:
                 )
             )
 
-    def begin_signing_in(self) -> Any:
+    def begin_authentication(self) -> Any:
         """Return the WebAuthn authentication options, for any passkey of this hub."""
         options = webauthn.generate_authentication_options(
             rp_id=self._host,
@@ -164,7 +164,7 @@ class PasskeyService:
             passkey.sign_count = proved.new_sign_count
             holder = replace(user.holder("passkey", user.seen_unix_s + SESSION_S), passkey=passkey.id)
             self._consume(unit, challenge, holder)
-            identify(holder.name, holder.role, holder.account)
+            set_audit_caller(holder.name, holder.role, holder.account)
         return holder
 
     def _owner(self, unit: UnitOfWork, session: Principal) -> UserRecord:
@@ -212,7 +212,7 @@ class PasskeyService:
     @cached_property
     def _key(self) -> str:
         # A separate key, so that node and passkey challenges are not interchangeable.
-        return f"passkey:{challenge_key(self.database)}"
+        return f"passkey:{load_challenge_key(self.database)}"
 
 
 def _as_address(user: int) -> str:

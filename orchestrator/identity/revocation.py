@@ -26,7 +26,7 @@ _KINDS: dict[type[Issuer], str] = {
 }
 
 
-def label(record: Issuer) -> str:
+def format_label(record: Issuer) -> str:
     """Return the name under which a credential appears in ``issuers``. Row ids are never reused."""
     return f"{_KINDS[type(record)]}:{record.id}"
 
@@ -134,7 +134,7 @@ def collect_issuers(unit: UnitOfWork, caller: Principal, now_unix_s: int) -> lis
         )
     labels: set[str] = set()
     for source in (each for each in sources if each is not None):
-        labels |= {label(source), *(() if isinstance(source, UserRecord) else source.issuers)}
+        labels |= {format_label(source), *(() if isinstance(source, UserRecord) else source.issuers)}
     return _drop_missing(unit, labels)
 
 
@@ -178,7 +178,7 @@ def revoke_derived(unit: UnitOfWork, record: Issuer, *, keep: Collection[Issuer]
         record: The credential or user whose derived credentials are revoked.
         keep: Derived credentials that survive. What is derived from them does not.
     """
-    pending = [label(record)]
+    pending = [format_label(record)]
     while pending:
         # A text search works on both databases; the quotes keep token:1 from matching token:12.
         pattern = f'"{pending.pop()}"'

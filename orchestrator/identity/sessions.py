@@ -18,7 +18,7 @@ from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
 from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord, remove_expired
-from orchestrator.web.access.audit_context import identify
+from orchestrator.web.access.audit_context import set_audit_caller
 from orchestrator.web.access.principal import Principal
 
 SESSION_S = 12 * 3600
@@ -72,7 +72,7 @@ class SessionService:
         secret = secrets.token_urlsafe(32)
         with self.database.write() as unit:
             record = self._load_ticket(unit, ticket)
-            identify(record.name, record.role)
+            set_audit_caller(record.name, record.role)
             unit.delete(record)
             store_session(unit, "session", secret, _holder(record), self.clock.now_unix_s(), record.issuers)
         return secret

@@ -110,7 +110,7 @@ class TokenService:
             UnauthenticatedError: The caller's own token has just been revoked or rotated.
             ConflictError: The node has too many tokens.
         """
-        permissions.require_fresh(caller, self.clock.now_unix_s())
+        permissions.require_recent_sign_in(caller, self.clock.now_unix_s())
         _validate_request(request)
         _require_within(caller, request.role, request.node, request.operations)
         _require_no_longer(caller, self.clock.now_unix_s() + request.ttl_s)
@@ -163,7 +163,7 @@ class TokenService:
             UnauthenticatedError: The caller's own token has just been revoked or rotated.
         """
         secret, now_unix_s = _new_secret(), self.clock.now_unix_s()
-        permissions.require_fresh(caller, self.clock.now_unix_s())
+        permissions.require_recent_sign_in(caller, self.clock.now_unix_s())
         with self.database.write() as unit:
             issuers = self._authorize_change(unit, caller)
             record = _owned(unit, caller, token)
@@ -175,7 +175,7 @@ class TokenService:
                 _require_no_longer(caller, now_unix_s + lifetime_s)
                 if caller.node is not None:
                     record.signer = unit.get_one(TokenRecord, caller.token).signer
-            record.issuers = sorted({*record.issuers, *issuers} - {revocation.label(record)})
+            record.issuers = sorted({*record.issuers, *issuers} - {revocation.format_label(record)})
             record.secret_hash = _hash(secret)
             record.created_unix_s, record.expires_unix_s = now_unix_s, now_unix_s + lifetime_s
             unit.execute(delete(SessionRecord).filter_by(token=token))

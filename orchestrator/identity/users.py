@@ -19,7 +19,7 @@ from orchestrator.identity.sessions import SESSION_S, add_link
 from orchestrator.identity.single_sign_on import OidcIdentity, RoleGrant
 from orchestrator.identity.tables import PasskeyRecord, SessionRecord, UserRecord
 from orchestrator.web.access import permissions
-from orchestrator.web.access.audit_context import identify
+from orchestrator.web.access.audit_context import set_audit_caller
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.bodies import Body
 
@@ -106,7 +106,7 @@ class UserService:
             if own is not None:
                 # Replacing a passkey: sign in with the old one, add the new one, remove the old one.
                 passkeys = _load_user(unit, user).passkeys
-                keep += [own, *(each for each in passkeys if revocation.label(own) in each.issuers)]
+                keep += [own, *(each for each in passkeys if revocation.format_label(own) in each.issuers)]
                 own.passkey = None if own.passkey == passkey else own.passkey
             revocation.revoke(unit, record, keep=keep)
             sessions = delete(SessionRecord).filter_by(user=user)
@@ -181,11 +181,11 @@ class UserService:
                 select(UserRecord).filter_by(sign_in_method="provider", subject=user.subject)
             )
             if record is not None:
-                identify(record.name, record.role)
+                set_audit_caller(record.name, record.role)
                 revocation.revoke(unit, record)
 
     def _require_trust(self, caller: Principal) -> None:
-        permissions.require_fresh(caller, self.clock.now_unix_s())
+        permissions.require_recent_sign_in(caller, self.clock.now_unix_s())
         if caller.operations is not None:
             raise NotAllowedError(
                 "a token with a limited scope cannot create users or links, which get a full role"
@@ -197,7 +197,7 @@ class UserService:
         """Create a link that, like its session, is revoked with the token that requested it."""
         now_unix_s = self.clock.now_unix_s()
         holder = replace(record.holder("link", now_unix_s + SESSION_S), token=token)
-        return add_link(unit, holder, now_unix_s, sorted({*issuers, revocation.label(record)}))
+        return add_link(unit, holder, now_unix_s, sorted({*issuers, revocation.format_label(record)}))
 
 
 def _named(unit: UnitOfWork, name: str) -> UserRecord | None:

@@ -12,12 +12,12 @@ from starlette.types import Scope
 
 from orchestrator.common.errors import UnauthenticatedError
 from orchestrator.web.access import permissions
-from orchestrator.web.access.audit_context import identify
+from orchestrator.web.access.audit_context import set_audit_caller
 from orchestrator.web.access.concurrency_limiter import RequestSlots
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.access.throttle import Throttle
 from orchestrator.web.body_limits import ANONYMOUS_BODY_LIMIT_BYTES
-from orchestrator.web.connections import recognise
+from orchestrator.web.connections import assign_to_account
 from orchestrator.web.idempotency.handler import handle_idempotently
 from orchestrator.web.idempotency.service import IdempotencyService
 from orchestrator.web.media_types import JsonRequest, JsonRoute
@@ -77,8 +77,8 @@ class AuthenticatedRoute(JsonRoute):
             request = JsonRequest.wrap(plain_request)
             services = get_services(request)
             principal = await _authenticated(request, services)
-            recognise(request.scope, principal)
-            identify(principal.name, principal.role, principal.account)
+            assign_to_account(request.scope, principal)
+            set_audit_caller(principal.name, principal.role, principal.account)
             services[Throttle].check_request(principal, operation)
             request.state.principal = principal
             permissions.require(principal, operation)

@@ -7,7 +7,7 @@ from starlette.responses import Content, StreamingResponse
 from starlette.types import Receive, Scope, Send
 
 from orchestrator.common.errors import TooManyRequestsError, UnavailableError
-from orchestrator.web.problems import as_problem
+from orchestrator.web.problems import to_problem_response
 
 
 class ClosingStream(StreamingResponse):
@@ -44,7 +44,7 @@ class ClosingStream(StreamingResponse):
             except (TooManyRequestsError, UnavailableError) as error:
                 # Kept alive, refused connections would fill the client's connection limit and push out its
                 # accepted streams.
-                refusal = as_problem(error)
+                refusal = to_problem_response(error)
                 assert refusal is not None, "both errors have a problem document"
                 refusal.headers["Connection"] = "close"
                 await refusal(scope, receive, send)

@@ -108,7 +108,7 @@ class Connections:
             self._give(connection, _BEHIND_A_PROXY)
             self._anonymous[connection] = None
 
-    def recognise(self, connection: "Connection", principal: Principal) -> None:
+    def assign_to_account(self, connection: "Connection", principal: Principal) -> None:
         """Count a connection against the account that has just authenticated on it.
 
         If the account is at its connection limit, its oldest connection is aborted.
@@ -155,7 +155,7 @@ class Connections:
         """Close timed-out connections, and reschedule while any are open."""
         now_s = loop.time()
         for connection in [each for each in self._open if each.is_overdue(now_s)]:
-            connection.give_up()
+            connection.close_timed_out()
         self._is_watched = bool(self._open)
         if self._is_watched:
             loop.call_later(_SWEEP_INTERVAL_S, self._sweep, loop)
@@ -170,11 +170,11 @@ class Connections:
         return any(parsed in network for network in self._proxies)
 
 
-def recognise(scope: Scope, principal: Principal) -> None:
+def assign_to_account(scope: Scope, principal: Principal) -> None:
     """Attribute a request's connection to its authenticated caller. A no-op under other ASGI servers."""
     connection = scope.get("state", {}).get(CONNECTION)
     if connection is not None:
-        connection.registry.recognise(connection, principal)
+        connection.registry.assign_to_account(connection, principal)
 
 
 class Connection(HttpToolsProtocol):
@@ -269,7 +269,7 @@ class Connection(HttpToolsProtocol):
             self._due_s = now_s + IDLE_S
         return self._due_s is not None and now_s >= self._due_s
 
-    def give_up(self) -> None:
+    def close_timed_out(self) -> None:
         """Close a timed-out connection, with a 408 response if a request had begun."""
         if self._unread_bytes and not self.transport.is_closing():
             detail = f"the request headers did not arrive within {HEADER_TIMEOUT_S:.0f} s"

@@ -66,7 +66,7 @@ _KNOWN_PARAMETER = {
 }
 
 
-def describe(routes: Sequence[BaseRoute]) -> Json:
+def build_schema(routes: Sequence[BaseRoute]) -> Json:
     """Return the OpenAPI schema for the given routes."""
     description = get_openapi(title="Collegium", version="1", description=_ABOUT, routes=routes)
     schemas = description["components"]["schemas"]

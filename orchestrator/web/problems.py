@@ -73,7 +73,7 @@ def problem_response(
     return JSONResponse(problem.model_dump(), status, headers=given, media_type=PROBLEM_MEDIA_TYPE)
 
 
-def install(app: FastAPI) -> None:
+def install_error_handlers(app: FastAPI) -> None:
     """Register exception handlers that turn every error into a problem document."""
     for kind in (OrchestratorError, ProtocolError, RequestValidationError, HTTPException):
         app.add_exception_handler(kind, _on_known_error)
@@ -81,7 +81,7 @@ def install(app: FastAPI) -> None:
     app.add_exception_handler(Exception, _on_any_error)
 
 
-def as_problem(error: Exception) -> JSONResponse | None:
+def to_problem_response(error: Exception) -> JSONResponse | None:
     """Convert an expected exception into a problem response. Return None for unexpected ones."""
     match error:
         case OrchestratorError() if error.status is not HTTPStatus.INTERNAL_SERVER_ERROR:
@@ -101,7 +101,7 @@ def as_problem(error: Exception) -> JSONResponse | None:
 
 
 def _on_known_error(request: Request, error: Exception) -> JSONResponse:
-    problem = as_problem(error) or _on_any_error(request, error)
+    problem = to_problem_response(error) or _on_any_error(request, error)
     if problem.status_code == HTTPStatus.METHOD_NOT_ALLOWED:
         problem.headers["Allow"] = ", ".join(_allowed_methods(request))
     return problem

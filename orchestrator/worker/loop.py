@@ -28,7 +28,7 @@ from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.composition import build_deliveries, load_webhook_config, open_artifacts, open_database
 from orchestrator.database import Database
 from orchestrator.database.lease.service import LeasedDatabase, LeaseLostError, WorkerLease
-from orchestrator.governance.council.service import release_actions
+from orchestrator.governance.council.service import queue_executable_actions
 from orchestrator.governance.drafts.service import index_new_specs
 from orchestrator.monitoring.logs import configure_logs
 from orchestrator.monitoring.telemetry import start_tracing
@@ -171,7 +171,7 @@ class Worker:
 
     def _decide(self) -> bool:
         self.anchoring.run_once()
-        release_actions(self.outbox.database, self.outbox.clock)
+        queue_executable_actions(self.outbox.database, self.outbox.clock)
         decided = self.reconciler.run_once()
         for run in decided.runs:
             if self.coordinators is not None:
@@ -199,7 +199,7 @@ def build_worker(settings: Settings) -> Worker:
     database = LeasedDatabase(plain_database, lease)
     coordinators = _coordinators(settings, database, clock, lease)
     outlet = load_webhook_config(settings)
-    leased_outlet = replace(outlet, receivers=lease.guard(outlet.receivers, "post"))
+    leased_outlet = replace(outlet, receivers=lease.with_check(outlet.receivers, "post"))
     return Worker(
         indexer=Indexer(database, reader, clock, deployment.block, settings.confirmations),
         reconciler=Reconciler(
@@ -209,7 +209,7 @@ def build_worker(settings: Settings) -> Worker:
             starts_coordinators=coordinators is not None,
             treasury=deployment.treasury,
         ),
-        outbox=OutboxProcessor(database, lease.guard(lane, "broadcast"), reader, clock, rules),
+        outbox=OutboxProcessor(database, lease.with_check(lane, "broadcast"), reader, clock, rules),
         anchoring=AuditAnchoring(
             database, clock, epoch_s=60 * settings.audit_epoch_minutes, epoch_rows=settings.audit_epoch_rows
         ),
@@ -279,4 +279,4 @@ def _coordinators(
         logger.warning("flower_home is not set, so this worker starts no round coordinators")
         return None
     runs = FlowerCommandRuns(APP_FOLDER, settings.flower_home, CONNECTION)
-    return CoordinatorRuns(database, lease.guard(runs, "submit"), clock, settings.flower_follow_every_s)
+    return CoordinatorRuns(database, lease.with_check(runs, "submit"), clock, settings.flower_follow_every_s)

@@ -93,7 +93,7 @@ class ProjectionRepair:
             leased = LeasedDatabase(database, lease)
             if (last := self._last_block_on_chain()) is None:
                 # Intents mined in removed blocks must be sent again too; the indexer's rebuild does both.
-                reader = lease.renewed_by(self.replica.reader, "blocks", "events")
+                reader = lease.with_renewal(self.replica.reader, "blocks", "events")
                 replace(self.replica, database=leased, reader=reader).rebuild()
             else:
                 # Stop at exactly this block, because the worker still has to publish the events of later

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.audit.service import logged_digest
+from orchestrator.audit.service import mask_digest
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
@@ -81,7 +81,7 @@ class RetentionService:
         with self.database.write() as unit:
             if is_referenced(unit, digest) or not self.artifacts.remove_if_unused(digest, before_unix_s):
                 return False
-            action = AuditAction(REMOVAL, new_correlation_id(), body_digest=logged_digest(digest))
+            action = AuditAction(REMOVAL, new_correlation_id(), body_digest=mask_digest(digest))
             attempt = AuditContext(lambda: action, principal="retention", role="host")
             unit[AuditRepository].append(attempt.entry("done", self.clock.now_unix_s()))
         return True

@@ -51,7 +51,7 @@ class MemoryWatch(_Watch):
         self.peak_while_aggregating_bytes = 0
         """Peak while the job process sends tasks, receives replies and aggregates them."""
         self._server = federation.kits["server"].folder
-        self._processes: Callable[[], Sequence[int]] = lambda: federation.processes_of("server")
+        self._processes: Callable[[], Sequence[int]] = lambda: federation.find_processes("server")
         self._known: Sequence[int] = ()
         self._next_search_s = 0.0
 

@@ -153,7 +153,7 @@ def _watch(hub: Consortium, rig: FlowerRig) -> tuple[int, list[str]]:
             with suppress(OSError, RuntimeError):
                 peak_bytes = max(peak_bytes, peak_resident_bytes(pid))
         if time.monotonic() > deadline_s:
-            raise RuntimeError(f"the round did not finish in time:\n{rig.log_of(SUPERLINK)[-4000:]}")
+            raise RuntimeError(f"the round did not finish in time:\n{rig.read_log(SUPERLINK)[-4000:]}")
         time.sleep(0.5)
     accepted = sum(proposal["standing"] == "accepted" for proposal in state["proposals"])
     revealed = sum(vote["revealed"] for vote in state["votes"])

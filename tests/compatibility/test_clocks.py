@@ -91,4 +91,4 @@ def test_superlink_tolerates_minutes_of_clock_skew_and_logs_it(
         assert f"s {fragment} that of the hub" in refusal.value.response.text
         set_clock(240)
         node = activate_node(client, key)
-    assert f"the clock of node {node.node_id} is" in rig.log_of(SUPERLINK)
+    assert f"the clock of node {node.node_id} is" in rig.read_log(SUPERLINK)

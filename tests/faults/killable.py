@@ -148,7 +148,7 @@ class FileCalls:
         return watched
 
     def _see(self, _frame: FrameType, what: str, function: Any) -> None:
-        if what not in ("c_call", "c_return", "c_exception") or not _concerns_files(function):
+        if what not in ("c_call", "c_return", "c_exception") or not _is_file_operation(function):
             return
         if what == "c_call":
             self._number = self._steps.before()
@@ -156,7 +156,7 @@ class FileCalls:
             self._steps.after(self._number, function.__name__)
 
 
-def _concerns_files(function: Any) -> bool:
+def _is_file_operation(function: Any) -> bool:
     owner = getattr(function, "__self__", None)
     is_call = getattr(function, "__module__", None) in ("posix", "fcntl") or isinstance(owner, FileIO)
     # Read-only calls are not steps.

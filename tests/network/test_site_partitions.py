@@ -84,7 +84,7 @@ def split(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SplitNetwork]:
 
 
 def is_training(split: SplitNetwork, site: str) -> bool:
-    progress = split.federation.progress_of(site)
+    progress = split.federation.read_progress(site)
     return progress is not None and progress.stage is Stage.TRAINING and 0 < progress.done < progress.total
 
 

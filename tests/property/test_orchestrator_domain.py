@@ -49,7 +49,7 @@ from orchestrator.chain.projection.state import (
 )
 from orchestrator.rounds.flower.coordinators import needs_coordinator
 from orchestrator.rounds.flower.tables import FlowerRunRecord
-from orchestrator.worker.reconciler.rules import may_request, plan_payments
+from orchestrator.worker.reconciler.rules import may_request_round, plan_payments
 from tests.support.orchestrator_rig import signed_action, task_terms
 
 NODES = tuple("0x" + f"{number:040d}" for number in range(1, 6))
@@ -316,7 +316,9 @@ def open_round() -> RoundState:
 
 
 def test_preconditions_for_requesting_a_round() -> None:
-    assert may_request(task(terms=task_terms(not_before_unix_s=50), rounds_requested=9, rounds_closed=9), 50)
+    assert may_request_round(
+        task(terms=task_terms(not_before_unix_s=50), rounds_requested=9, rounds_closed=9), 50
+    )
     for held in (
         task(terms=task_terms(not_before_unix_s=51)),
         task(approved=NODES[:3]),
@@ -325,7 +327,7 @@ def test_preconditions_for_requesting_a_round() -> None:
         task(is_cancelled=True),
         task(ended_unix_s=1),
     ):
-        assert not may_request(held, 50)
+        assert not may_request_round(held, 50)
 
 
 @given(is_due=st.booleans(), now_unix_s=st.integers(min_value=90, max_value=110))

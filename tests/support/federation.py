@@ -100,7 +100,7 @@ class Federation:
 
     def freeze(self, name: str, signal_number: signal.Signals = signal.SIGSTOP) -> list[int]:
         """Send a signal to all processes of a kit, and return their PIDs."""
-        found = self.processes_of(name)
+        found = self.find_processes(name)
         for process in found:
             os.kill(process, signal_number)
         return found
@@ -121,12 +121,12 @@ class Federation:
         """The sites that are connected with the server now."""
         return list(list_connected_sites(self.admin))
 
-    def progress_of(self, site: str) -> Progress | None:
+    def read_progress(self, site: str) -> Progress | None:
         """Return the progress of a hospital's latest job, or None before its first."""
         file = self.site_file(site).progress_file
         return Progress.model_validate_json(file.read_bytes()) if file.exists() else None
 
-    def processes_of(self, name: str) -> list[int]:
+    def find_processes(self, name: str) -> list[int]:
         """All processes that serve a kit, the job's own included."""
         mark = f"COLLEGIUM_SITE_FILES={self.kits[name].site_files_folder}".encode()
         found = []
@@ -151,7 +151,7 @@ class Federation:
     def max_memory_bytes(self, name: str) -> int:
         """Return the highest peak RSS among a kit's running processes."""
         found = [0]
-        for process in self.processes_of(name):
+        for process in self.find_processes(name):
             with suppress(OSError):
                 status = Path(f"/proc/{process}/status").read_text()
                 found += [int(kib) << 10 for kib in re.findall("VmHWM:\\s*([0-9]+) kB", status)]

@@ -210,7 +210,7 @@ class FlowerRig:
             if "tier_global.superlink" in _command_line(child)
         ]
 
-    def log_of(self, name: str) -> str:
+    def read_log(self, name: str) -> str:
         """What a daemon and its children have printed."""
         return (self.folder / f"{name}.log").read_text(errors="replace")
 
@@ -254,7 +254,7 @@ class FlowerRig:
         )
 
     def _superlink_responds(self) -> bool:
-        assert self.daemons["superlink"].poll() is None, self.log_of("superlink")
+        assert self.daemons["superlink"].poll() is None, self.read_log("superlink")
         try:
             if self.tls is None:
                 httpx.get(f"http://127.0.0.1:{self.port}/", timeout=2)

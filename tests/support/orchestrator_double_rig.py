@@ -182,7 +182,7 @@ class Rig:
             self.clients[node] = self._client(token)
         return self.clients[node]
 
-    def client_of(self, node: str) -> Client:
+    def make_node_client(self, node: str) -> Client:
         """Return the ``Client`` that a node would use, authenticated as its operator."""
 
         def forward(request: httpx.Request) -> httpx.Response:
@@ -203,9 +203,9 @@ class Rig:
     def new_worker_among_others(self, name: str) -> Worker:
         """Return a newly started worker that acts only while it holds the lease."""
         lease = WorkerLease(self.database, self.clock, name, LEASE_S)
-        database, lane = LeasedDatabase(self.database, lease), lease.guard(self.lane, "broadcast")
-        webhooks = replace(self.webhooks, receivers=lease.guard(self.webhooks.receivers, "post"))
-        return self._worker(database, lane, lease.guard(self.flower, "submit"), lease, webhooks)
+        database, lane = LeasedDatabase(self.database, lease), lease.with_check(self.lane, "broadcast")
+        webhooks = replace(self.webhooks, receivers=lease.with_check(self.webhooks.receivers, "post"))
+        return self._worker(database, lane, lease.with_check(self.flower, "submit"), lease, webhooks)
 
     def _worker(
         self,

@@ -11,7 +11,7 @@ _POLL_INTERVAL_S = 0.001
 def until(holds: Callable[[], bool]) -> None:
     """Wait until the condition holds; fail at the deadline."""
     give_up_s = time.monotonic() + DEADLINE_S
-    pause = threading.Event()
+    sleeper = threading.Event()
     while not holds():
         assert time.monotonic() < give_up_s, "it never held"
-        pause.wait(_POLL_INTERVAL_S)
+        sleeper.wait(_POLL_INTERVAL_S)

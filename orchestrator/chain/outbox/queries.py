@@ -128,7 +128,7 @@ class OutboxRepository(Repository):
             query = query.where(IntentRow.task == task)
         return [_intent(row) for row in self._session.scalars(query)]
 
-    def to_finalise(self, block_number: int, limit: int) -> list[Intent]:
+    def list_unfinalised(self, block_number: int, limit: int) -> list[Intent]:
         """Return up to ``limit`` non-final intents mined in this block or earlier, oldest first."""
         query = (
             select(IntentRow)

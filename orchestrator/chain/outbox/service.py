@@ -415,7 +415,7 @@ class OutboxProcessor:
     def _finalise(self) -> None:
         """Mark intents with enough confirmations as final, or as reorganised if their block is gone."""
         with self.database.read() as unit:
-            pending = unit[OutboxRepository].to_finalise(self._final_block(), _MAX_FINALISED_PER_PASS)
+            pending = unit[OutboxRepository].list_unfinalised(self._final_block(), _MAX_FINALISED_PER_PASS)
         # A batch's intents share their receipt.
         get_receipt = cache(self.lane.receipt)
         after = [(each, self._finalised(each, get_receipt(each.transaction_hash))) for each in pending]

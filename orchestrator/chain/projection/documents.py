@@ -59,7 +59,7 @@ class DocumentStore:
         self._session = session
         self._in_memory: dict[type, dict[str, Any]] = {}
 
-    def keep_in_memory(self, *kinds: type) -> None:
+    def preload(self, *kinds: type) -> None:
         """Preload all documents of these kinds in one query. Use only in a read-only session."""
         query = select(DOCUMENTS.c.kind, DOCUMENTS.c.key, DOCUMENTS.c.body).order_by(DOCUMENTS.c.key)
         current = DOCUMENTS.c.kind.in_([KINDS[kind] for kind in kinds]) & DOCUMENTS.c.replaced_block.is_(None)

@@ -14,7 +14,7 @@ class NameRepository(Repository):
 
     _in_memory: dict[str, str] | None = None
 
-    def keep_in_memory(self) -> None:
+    def preload(self) -> None:
         """Preload all names in one query. Use only in a read-only unit of work."""
         self._in_memory = self._read()
 

@@ -51,9 +51,9 @@ class ProjectionRepository(Repository):
             return None, None
         return Block(row.number, row.hash, row.parent_hash, row.timestamp_unix_s), row.final_number
 
-    def keep_in_memory(self) -> None:
+    def preload(self) -> None:
         """Preload the council, nodes and tasks in one query. Use only in a read-only unit of work."""
-        self._documents.keep_in_memory(CouncilState, NodeState, TaskState)
+        self._documents.preload(CouncilState, NodeState, TaskState)
 
     def last_block(self) -> Block | None:
         """Return the last indexed block, or None if nothing is indexed."""

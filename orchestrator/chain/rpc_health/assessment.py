@@ -32,7 +32,7 @@ def assess_endpoints(
         now_unix_s: The time of the check.
     """
     heads = [each.head for each in probes if each.chain_id == chain_id and each.head is not None]
-    disputed = first_dispute(probes)
+    disputed = find_first_disputed_block(probes)
     results = []
     for position, each in enumerate(probes):
         fault = _own_fault(each, chain_id, max(heads, default=0))
@@ -45,7 +45,7 @@ def assess_endpoints(
     return tuple(results)
 
 
-def first_dispute(probes: Sequence[EndpointProbe]) -> int | None:
+def find_first_disputed_block(probes: Sequence[EndpointProbe]) -> int | None:
     """Return the lowest block on which two endpoints disagree, or None."""
     digests_by_block: dict[int, set[str]] = {}
     for each in probes:

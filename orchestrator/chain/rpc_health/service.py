@@ -8,7 +8,11 @@ from sqlalchemy import delete
 
 from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, describe_clock_skew
 from orchestrator.chain.ports import ChainError
-from orchestrator.chain.rpc_health.assessment import EndpointProbe, assess_endpoints, first_dispute
+from orchestrator.chain.rpc_health.assessment import (
+    EndpointProbe,
+    assess_endpoints,
+    find_first_disputed_block,
+)
 from orchestrator.chain.rpc_health.endpoint import MonitoredEndpoint
 from orchestrator.chain.rpc_health.tables import EndpointHealth
 from orchestrator.common.clock import Clock
@@ -80,7 +84,7 @@ class RpcHealthCheck:
             self._add_block_digests(endpoint, each, first, last) if each in healthy else each
             for endpoint, each in pairs
         ]
-        dispute = first_dispute(found)
+        dispute = find_first_disputed_block(found)
         # A disputed block is compared again until the endpoints agree.
         self._agreed_to = last if dispute is None else dispute - 1
         return found

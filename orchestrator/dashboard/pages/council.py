@@ -11,7 +11,7 @@ from orchestrator.dashboard.context import PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.governance.council.routes import ActionInPath
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
-from orchestrator.reports.overview.alerts import waiting_actions
+from orchestrator.reports.overview.alerts import find_unsigned_action_alerts
 
 router = APIRouter(prefix="/council", route_class=HtmlRoute, include_in_schema=False)
 
@@ -29,7 +29,10 @@ def show_actions(ctx: PageContextDep, before: Annotated[int, Query(ge=0, lt=1 <<
     with ctx.read_consortium() as consortium:
         page = load_actions(consortium.unit, ctx.services.clock, (before,) if before else None, _ROWS, None)
         return ctx.render(
-            "council/list", consortium=consortium, page=page, waiting=len(list(waiting_actions(consortium)))
+            "council/list",
+            consortium=consortium,
+            page=page,
+            waiting=len(list(find_unsigned_action_alerts(consortium))),
         )
 
 

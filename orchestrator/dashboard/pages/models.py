@@ -9,7 +9,7 @@ from contracts.digests import Digest
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.dashboard.context import PageContextDep
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.pages.tasks import load_accuracy_endpoints
+from orchestrator.dashboard.pages.tasks import load_first_and_last_accuracy
 from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
 from orchestrator.models.routes import ModelInPath
@@ -36,7 +36,7 @@ def show_models(
             "models/list",
             consortium=consortium,
             page=page,
-            accuracies=load_accuracy_endpoints(consortium, tasks),
+            accuracies=load_first_and_last_accuracy(consortium, tasks),
         )
 
 

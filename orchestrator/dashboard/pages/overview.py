@@ -13,7 +13,7 @@ from orchestrator.common.pagination import NEWEST, Page
 from orchestrator.dashboard.assets import missing_vendor_files
 from orchestrator.dashboard.context import PageContextDep
 from orchestrator.dashboard.html_route import HtmlRoute
-from orchestrator.dashboard.pages.tasks import load_accuracy_endpoints
+from orchestrator.dashboard.pages.tasks import load_first_and_last_accuracy
 from orchestrator.events.queries import StreamRepository
 from orchestrator.reports.overview.alerts import build_overview
 from orchestrator.rounds.responses import build_fault_response
@@ -52,7 +52,7 @@ def show_overview(ctx: PageContextDep) -> Response:
             consortium=consortium,
             overview=build_overview(consortium, ctx.session),
             tasks=shown,
-            accuracies=load_accuracy_endpoints(consortium, shown),
+            accuracies=load_first_and_last_accuracy(consortium, shown),
             events=consortium.unit[StreamRepository].newest(ctx.session, _EVENTS, kinds=_ACTIVITY_EVENTS),
         )
 

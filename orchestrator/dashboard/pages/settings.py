@@ -17,7 +17,7 @@ from orchestrator.identity.tables import UserRecord
 from orchestrator.identity.tokens import TokenCreateRequest, TokenService
 from orchestrator.identity.users import UserCreateRequest, UserService
 from orchestrator.options import AppOptions
-from orchestrator.web.access.permissions import require_fresh
+from orchestrator.web.access.permissions import require_recent_sign_in
 from orchestrator.webhooks.routes import WebhookRequest
 from orchestrator.webhooks.service import WebhookService
 
@@ -97,7 +97,7 @@ def show_account(ctx: PageContextDep) -> Response:
 @router.get("/account/passkey", name="add_passkey")
 def begin_passkey(ctx: PageContextDep) -> Response:
     """Return the WebAuthn registration options for a new passkey."""
-    return JSONResponse(get_passkey_service(ctx.services).begin_adding(ctx.session))
+    return JSONResponse(get_passkey_service(ctx.services).begin_registration(ctx.session))
 
 
 @router.post("/account/passkey", name="add_passkey")
@@ -190,7 +190,7 @@ def delete_webhook(webhook: Number, ctx: PageContextDep) -> Response:
 
 def _require_fresh(ctx: PageContext) -> None:
     """Require a recent sign-in before the form is shown. The services check it again."""
-    require_fresh(ctx.session, ctx.services.clock.now_unix_s())
+    require_recent_sign_in(ctx.session, ctx.services.clock.now_unix_s())
 
 
 def _account(ctx: PageContext) -> dict[str, object]:
@@ -198,7 +198,7 @@ def _account(ctx: PageContext) -> dict[str, object]:
     user = None if session.user is None else ctx.services[UserService].get(session.user)
     return {
         "user": user,
-        "is_possible": passkeys.is_possible,
+        "is_supported": passkeys.is_supported,
         "is_fresh": session.is_fresh(ctx.services.clock.now_unix_s()),
     }
 

@@ -58,7 +58,7 @@ def show_tasks(
             consortium=consortium,
             displayed=shown,
             older=older,
-            accuracies=load_accuracy_endpoints(consortium, shown),
+            accuracies=load_first_and_last_accuracy(consortium, shown),
         )
 
 
@@ -163,7 +163,7 @@ def load_accuracy_curve(consortium: Consortium, task: TaskResponse) -> dict[int,
     return consortium.unit[EvaluationRepository].curves([task])[task.task]
 
 
-def load_accuracy_endpoints(
+def load_first_and_last_accuracy(
     consortium: Consortium, tasks: Sequence[TaskResponse]
 ) -> dict[int, list[EvaluationResponse]]:
     """Return the first and last evaluation of each task's accuracy curve, keyed by task number."""

@@ -145,7 +145,7 @@ class WorkerLease:
                     self._lease = Lease(self.holder, 0, 0)
             raise LeaseLostError("another worker has taken the lease")
 
-    def guard(self, port: Port, *methods: str) -> Port:
+    def with_check(self, port: Port, *methods: str) -> Port:
         """Wrap an object so that the named methods first check the lease, or raise `LeaseLostError`."""
 
         def require() -> None:
@@ -154,7 +154,7 @@ class WorkerLease:
 
         return cast(Port, _Checked(port, methods, require))
 
-    def renewed_by(self, port: Port, *methods: str) -> Port:
+    def with_renewal(self, port: Port, *methods: str) -> Port:
         """Wrap an object so that the named methods first renew the lease. Use it for long-running work.
 
         The wrapped methods raise `LeaseLostError` if another worker has taken the lease.

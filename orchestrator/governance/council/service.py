@@ -326,7 +326,7 @@ def load_actions(
     return Page.from_rows(responses, limit, lambda response: (numbers[response.action],))
 
 
-def release_actions(database: Database, clock: Clock) -> None:
+def queue_executable_actions(database: Database, clock: Clock) -> None:
     """Queue actions that became executable after a council change or a reorganisation."""
     now_unix_s = clock.now_unix_s()
     with database.read() as unit:

@@ -276,9 +276,11 @@ def _find_terms_problems(
 def _translate_errors(error: ValidationError) -> Iterator[InvalidDraftError]:
     """Map validation errors of a spec or terms to draft fields; the template is blamed for the rest."""
     for each in error.errors():
-        places = (_FIELD_AT.get(str(place), place) for place in each["loc"])
+        locations = (_FIELD_AT.get(str(location), location) for location in each["loc"])
         otherwise = "example_completion" if each["loc"] == ("example",) else "task_template"
-        yield _invalid(next((str(place) for place in places if place in _FIELDS), otherwise), each)
+        yield _invalid(
+            next((str(location) for location in locations if location in _FIELDS), otherwise), each
+        )
 
 
 def _invalid(field: str, error: ErrorDetails) -> InvalidDraftError:

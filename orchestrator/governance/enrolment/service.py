@@ -29,7 +29,7 @@ from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.checks import check_invite, check_statement
 from orchestrator.governance.enrolment.tables import EnrolmentRecord, InviteRecord
 from orchestrator.identity.revocation import collect_issuers
-from orchestrator.web.access.audit_context import identify
+from orchestrator.web.access.audit_context import set_audit_caller
 from orchestrator.web.access.principal import Principal
 
 _PREFIX = "collegium_invite_"
@@ -104,7 +104,7 @@ class EnrolmentService:
         with self.database.write() as unit:
             found = unit.scalar(select(InviteRecord).filter_by(digest=invite_digest(secret)))
             if found is not None:
-                identify(found.network, _INVITED, f"{_INVITED}:{found.network}")
+                set_audit_caller(found.network, _INVITED, f"{_INVITED}:{found.network}")
                 known = None if found.enrolment is None else _response(_record(unit, found.enrolment))
                 if known is not None and (known.statement, known.signature) == (statement, signature):
                     return known

@@ -13,7 +13,11 @@ from contracts.api.withdrawals import Remedy, WithdrawalResponse
 from orchestrator.common.pagination import Page
 from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.governance.members.tables import Withdrawal
-from orchestrator.governance.members.withdrawals import WithdrawalService, load_withdrawal, with_lineage
+from orchestrator.governance.members.withdrawals import (
+    WithdrawalService,
+    build_withdrawal_responses,
+    load_withdrawal,
+)
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body, NoNullBytes
 from orchestrator.web.pagination import Listing, PagingOfRequest
@@ -67,7 +71,9 @@ def list_withdrawals(
     query = select(Withdrawal).filter_by(**({} if caller.node is None else {"node": caller.node}))
     with services.database.read() as unit:
         rows = unit.page(query, Withdrawal.id, paging.after(_WITHDRAWALS), paging.limit)
-        return _WITHDRAWALS.to_response(Page(tuple(with_lineage(unit, rows.items)), rows.next_key))
+        return _WITHDRAWALS.to_response(
+            Page(tuple(build_withdrawal_responses(unit, rows.items)), rows.next_key)
+        )
 
 
 @router.get("/withdrawals/{withdrawal}")

@@ -100,7 +100,7 @@ class WithdrawalService:
         unit.refresh(row)
         event = Announcement(kind, row.task, node=row.node, facts={"withdrawal": row.id})
         unit[StreamRepository].append(event, self.clock.now_unix_s())
-        return with_lineage(unit, [row])[0]
+        return build_withdrawal_responses(unit, [row])[0]
 
 
 def load_withdrawal(unit: UnitOfWork, number: int, node: str | None = None) -> WithdrawalResponse:
@@ -117,13 +117,13 @@ def load_withdrawal(unit: UnitOfWork, number: int, node: str | None = None) -> W
     row = unit.get(Withdrawal, number)
     if row is None or node not in (None, row.node):
         raise NotFoundError(f"there is no withdrawal {number}")
-    return with_lineage(unit, [row])[0]
+    return build_withdrawal_responses(unit, [row])[0]
 
 
 def list_node_withdrawals(unit: UnitOfWork, node: str) -> list[WithdrawalResponse]:
     """Return a network's latest withdrawals, newest first."""
     query = select(Withdrawal).filter_by(node=node).order_by(Withdrawal.id.desc()).limit(MAX_OPEN)
-    return with_lineage(unit, unit.scalars(query).all())
+    return build_withdrawal_responses(unit, unit.scalars(query).all())
 
 
 def list_related_withdrawals(
@@ -138,13 +138,15 @@ def list_related_withdrawals(
     """
     return [
         each
-        for each in with_lineage(unit, unit.scalars(select(Withdrawal).order_by(Withdrawal.id)).all())
+        for each in build_withdrawal_responses(
+            unit, unit.scalars(select(Withdrawal).order_by(Withdrawal.id)).all()
+        )
         if (digest is None or any(model.digest == digest for model in each.models))
         and (task is None or task in (each.task, each.next_task, *(model.task for model in each.models)))
     ]
 
 
-def with_lineage(unit: UnitOfWork, rows: Sequence[Withdrawal]) -> list[WithdrawalResponse]:
+def build_withdrawal_responses(unit: UnitOfWork, rows: Sequence[Withdrawal]) -> list[WithdrawalResponse]:
     """Build the responses for withdrawal rows, adding the models that each affects."""
     if not rows:
         return []

@@ -49,7 +49,7 @@ def build_overview(consortium: Consortium, reader: Principal) -> OverviewRespons
     found = [
         *_find_stored_alerts(consortium),
         *_find_task_alerts(consortium, reader),
-        *(() if reader.node else waiting_actions(consortium)),
+        *(() if reader.node else find_unsigned_action_alerts(consortium)),
     ]
     for node, status in statuses.items():
         if node in consortium.nodes and consortium.nodes[node].admitted:
@@ -87,10 +87,10 @@ def find_network_problems(
         for site in status.sites
         if site.problem is not None
     ]
-    ends_unix_s = status.certificate_expires_unix_s
-    if ends_unix_s is not None and ends_unix_s < now_unix_s + CERTIFICATE_NOTICE_S:
+    expires_unix_s = status.certificate_expires_unix_s
+    if expires_unix_s is not None and expires_unix_s < now_unix_s + CERTIFICATE_NOTICE_S:
         found.append(
-            Alert(kind="own_certificate" if is_own else "certificate", node=node, until_unix_s=ends_unix_s)
+            Alert(kind="own_certificate" if is_own else "certificate", node=node, until_unix_s=expires_unix_s)
         )
     return found
 
@@ -127,16 +127,16 @@ def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Ale
         elif consortium.stage(task) == "waiting":
             lacking = consortium.missing_seats(task)
             yield Alert(kind="approvals", task=task.task, number=lacking, since_unix_s=task.created_unix_s)
-        has_answered = reader.node in task.approved or ("declined", task.task, 0, reader.node) in commented
+        has_responded = reader.node in task.approved or ("declined", task.task, 0, reader.node) in commented
         if (
             reader.node
-            and not has_answered
+            and not has_responded
             and any(each.node == reader.node for each in consortium.requested_networks(task))
         ):
             yield Alert(kind="approval_requested", task=task.task, since_unix_s=task.created_unix_s)
 
 
-def waiting_actions(consortium: Consortium) -> Iterator[Alert]:
+def find_unsigned_action_alerts(consortium: Consortium) -> Iterator[Alert]:
     """Yield an alert for each recent governance action that still needs signatures."""
     council, head = consortium.chain.council(), consortium.chain.last_block()
     if council is None or head is None:

@@ -29,8 +29,8 @@ class Consortium:
     def __init__(self, unit: UnitOfWork, clock: Clock) -> None:
         self.unit, self.now_unix_s = unit, clock.now_unix_s()
         self.chain = unit[ProjectionRepository]
-        self.chain.keep_in_memory()
-        unit[NameRepository].keep_in_memory()
+        self.chain.preload()
+        unit[NameRepository].preload()
 
     @cached_property
     def _names(self) -> dict[str, str]:
@@ -76,14 +76,16 @@ class Consortium:
             if each.admitted and (not task.requested_nodes or each.node in wanted)
         ]
 
-    def is_in_notice(self, task: TaskResponse, node: NodeResponse) -> bool:
+    def is_in_notice_period(self, task: TaskResponse, node: NodeResponse) -> bool:
         """Return whether a node joined after the task was created and is still in its notice period."""
         return node.admitted_unix_s > max(task.created_unix_s, self.now_unix_s - task.terms.notice_s)
 
     def missing_seats(self, task: TaskResponse) -> int:
         """Return how many more groups must approve before a round can start. Ignores collateral."""
         approving = (self.nodes[node] for node in task.approved)
-        groups = {each.group for each in approving if each.admitted and not self.is_in_notice(task, each)}
+        groups = {
+            each.group for each in approving if each.admitted and not self.is_in_notice_period(task, each)
+        }
         return max(0, task.terms.min_seats - len(groups))
 
     def stage(self, task: TaskResponse) -> str:

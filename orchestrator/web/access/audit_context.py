@@ -85,7 +85,7 @@ def audit_as(attempt: AuditContext) -> Iterator[AuditContext]:
         current_audit_context.reset(token)
 
 
-def identify(principal: str, role: str, account: str | None = None) -> None:
+def set_audit_caller(principal: str, role: str, account: str | None = None) -> None:
     """Record the authenticated caller in the current audit context, if there is one.
 
     Args:

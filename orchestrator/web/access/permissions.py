@@ -189,7 +189,7 @@ def require_node(principal: Principal, node: str) -> None:
         raise NotAllowedError(f"you operate the node {principal.node}, not {node}")
 
 
-def require_fresh(principal: Principal, now_unix_s: int) -> None:
+def require_recent_sign_in(principal: Principal, now_unix_s: int) -> None:
     """Raise `NotAllowedError` if the principal's session is older than 30 minutes."""
     if not principal.is_fresh(now_unix_s):
         raise NotAllowedError("this needs a sign-in of the last half hour", code="sign_in_again")

@@ -13,7 +13,7 @@ from fastapi.concurrency import run_in_threadpool
 
 from orchestrator.common.errors import UnprocessableError
 from orchestrator.web.idempotency.service import IdempotencyService
-from orchestrator.web.problems import as_problem
+from orchestrator.web.problems import to_problem_response
 
 KEY_HEADER = "Idempotency-Key"
 REPLAYED_HEADER = "Idempotency-Replayed"
@@ -82,7 +82,7 @@ async def _respond(request: Request, handle: Callable[[Request], Awaitable[Respo
     try:
         return await handle(request)
     except Exception as error:
-        problem = as_problem(error)
+        problem = to_problem_response(error)
         if problem is None:
             raise
         return problem

@@ -21,7 +21,7 @@ class PlannedCall:
     round: int | None = None
 
 
-def may_request(task: TaskState, now_unix_s: int) -> bool:
+def may_request_round(task: TaskState, now_unix_s: int) -> bool:
     """Return whether the task is ready for a new round, apart from the on-chain count of seats."""
     is_time = task.may_open_rounds and not task.has_open_round and now_unix_s >= task.terms.not_before_unix_s
     return is_time and len(task.approved) >= task.terms.min_seats

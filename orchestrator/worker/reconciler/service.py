@@ -79,7 +79,7 @@ class Reconciler:
 
     def _is_due(self, task: TaskState, block_unix_s: int) -> bool:
         """Return whether the chain would accept the task's next request or advance."""
-        if reconciler.may_request(task, block_unix_s):
+        if reconciler.may_request_round(task, block_unix_s):
             can_run_round = self.can_run_round is None or self.can_run_round(task)
             return can_run_round and len(self.reader.seats(task.task)) >= task.terms.min_seats
         return task.has_open_round and self.reader.is_due(task.task)

@@ -318,7 +318,7 @@ def test_foreign_bundle_from_a_hostile_hub_does_not_run_on_a_node(
     rig.plain_superlink = True
     rig.start_superlink()
     rig.start_plain_node("plain")
-    until(lambda: "SuperNode ID" in rig.log_of("plain"), REPLY_TIMEOUT_S, "the plain SuperNode")
+    until(lambda: "SuperNode ID" in rig.read_log("plain"), REPLY_TIMEOUT_S, "the plain SuperNode")
     try:
         run_id = rig.submit(1, 1, hostile_app)
         log = rig.run_log(run_id)
@@ -334,7 +334,7 @@ def test_foreign_bundle_from_a_hostile_hub_does_not_run_on_a_node(
         status = read_status(NodeConfig.load(consortium.node_folder(node) / "node.toml"))
         assert status.allowed_bundles == (installed_bundle(),)
         assert [(refused.digest, refused.messages) for refused in status.refused_bundles] == [(hostile, 1)]
-        assert f"refused: app bundle {hostile}" in rig.log_of(node)
+        assert f"refused: app bundle {hostile}" in rig.read_log(node)
         assert not rig.has_ended(node)
     # The same nodes serve the honest bundle.
     task = consortium.open_round()
@@ -352,17 +352,17 @@ def find_supernode(consortium: Consortium, node: str) -> int:
 
 def test_supernode_is_restarted_when_it_exits(consortium: Consortium) -> None:
     node = next(iter(consortium.world.nodes))
-    connections = consortium.rig.log_of(node).count("SuperNode ID")
+    connections = consortium.rig.read_log(node).count("SuperNode ID")
     victim = find_supernode(consortium, node)
 
     os.kill(victim, signal.SIGKILL)
 
     until(
-        lambda: consortium.rig.log_of(node).count("SuperNode ID") > connections,
+        lambda: consortium.rig.read_log(node).count("SuperNode ID") > connections,
         REPLY_TIMEOUT_S,
         "another connection",
     )
-    assert "flower-supernode exited with code -9; restarting" in consortium.rig.log_of(node)
+    assert "flower-supernode exited with code -9; restarting" in consortium.rig.read_log(node)
     assert not consortium.rig.has_ended(node)
 
 
@@ -402,15 +402,15 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
             key_file = str(tmp_path / name)
             write_node(consortium, account, name, hub_ca_file=str(tls[0]), flower_key_file=key_file)
             consortium.start_node(name)
-        until(lambda: "SuperNode ID" in rig.log_of("honest"), REPLY_TIMEOUT_S, "the honest node")
-        until(lambda: "SuperNode ID" in rig.log_of("thief"), REPLY_TIMEOUT_S, "the thief")
-        until(lambda: "; restarting in" in rig.log_of("stranger"), REPLY_TIMEOUT_S, "a refusal")
+        until(lambda: "SuperNode ID" in rig.read_log("honest"), REPLY_TIMEOUT_S, "the honest node")
+        until(lambda: "SuperNode ID" in rig.read_log("thief"), REPLY_TIMEOUT_S, "the thief")
+        until(lambda: "; restarting in" in rig.read_log("stranger"), REPLY_TIMEOUT_S, "a refusal")
         task = consortium.open_round()
 
         rig.submit(task, 1)
 
         claim = f"claims to be {node}, but its Flower key is registered for {other}"
-        until(lambda: claim in rig.log_of(SUPERLINK), REPLY_TIMEOUT_S, "the thief's claim")
+        until(lambda: claim in rig.read_log(SUPERLINK), REPLY_TIMEOUT_S, "the thief's claim")
         until(
             lambda: [seal.node for seal in consortium.hub.chain.round(task, 1).seals] == [node],
             ROUND_TIMEOUT_S,
@@ -418,7 +418,7 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
         )
         assert consortium.jobs("honest") == ["train"]
         assert consortium.jobs("thief") == consortium.jobs("stranger") == []
-        assert "SuperNode ID" not in rig.log_of("stranger")
+        assert "SuperNode ID" not in rig.read_log("stranger")
         assert not rig.has_ended("stranger")
 
 

@@ -42,7 +42,7 @@ def supervisor(layout: RunLayout) -> Iterator[Supervisor]:
     supervisor.stop()
 
 
-def processes_of(kit: Path) -> list[psutil.Process]:
+def find_processes(kit: Path) -> list[psutil.Process]:
     """All processes that name a kit in their command line."""
     found = []
     for process in psutil.process_iter():
@@ -73,10 +73,10 @@ def test_a_federation_is_connected_and_the_death_of_a_hospital_is_noticed(
 
     hospital = layout.federation(NETWORK) / HOSPITALS[-1]
     started = supervisor.processes()[f"east-{HOSPITALS[-1]}"]
-    (nvflare,) = [process for process in processes_of(hospital) if process.pid != started]
+    (nvflare,) = [process for process in find_processes(hospital) if process.pid != started]
     nvflare.kill()
     supervisor.wait_for(
-        lambda: not {process.pid for process in processes_of(hospital)} <= {started, nvflare.pid},
+        lambda: not {process.pid for process in find_processes(hospital)} <= {started, nvflare.pid},
         "NVFlare to be started again",
         60,
     )
@@ -85,4 +85,4 @@ def test_a_federation_is_connected_and_the_death_of_a_hospital_is_noticed(
         supervisor.wait_for(lambda: False, "the hospital's end", 60)
 
     supervisor.stop()
-    assert processes_of(layout.federation(NETWORK) / "server") == []
+    assert find_processes(layout.federation(NETWORK) / "server") == []

@@ -93,7 +93,7 @@ def test_every_superlink_route_is_classified_and_handled_accordingly(
     for method, path in sorted(calls):
         status = outside_client.request(method, path, headers=headers).status_code
         assert status == (401 if path in NODE_CALLS else 403), (method, path)
-    assert "POST /v1/fleet/" not in rig.log_of("superlink"), "unauthenticated clients fill the log"
+    assert "POST /v1/fleet/" not in rig.read_log("superlink"), "unauthenticated clients fill the log"
 
 
 @pytest.mark.parametrize(

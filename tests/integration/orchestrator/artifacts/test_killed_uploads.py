@@ -21,7 +21,7 @@ from orchestrator.artifacts.grants import Grants
 from orchestrator.artifacts.ports import UploadRange
 from orchestrator.artifacts.service import UPLOAD, ArtifactService
 from orchestrator.audit.queries import AuditRepository
-from orchestrator.audit.service import AuditedDatabase, logged_digest
+from orchestrator.audit.service import AuditedDatabase, mask_digest
 from orchestrator.chain.ports import Block
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.errors import NotFoundError
@@ -103,7 +103,7 @@ class Hub:
         )
         with audit_as(
             AuditContext(
-                lambda: AuditAction(UPLOAD, "c", body_digest=logged_digest(DIGEST)),
+                lambda: AuditAction(UPLOAD, "c", body_digest=mask_digest(DIGEST)),
                 "coordinator",
                 "coordinator",
             )
@@ -144,9 +144,7 @@ class Hub:
     def rows(self) -> int:
         """Count the audit log rows about the artifact."""
         with self.database.read() as unit:
-            return sum(
-                row.body_digest == logged_digest(DIGEST) for row in unit[AuditRepository].rows(1, 1000)
-            )
+            return sum(row.body_digest == mask_digest(DIGEST) for row in unit[AuditRepository].rows(1, 1000))
 
     def stored(self) -> bytes | None:
         """Return the artifact as a reader sees it."""

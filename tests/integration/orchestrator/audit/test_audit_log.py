@@ -17,9 +17,9 @@ from sqlalchemy.exc import IntegrityError
 from contracts.audit.log import AuditEntry, AuditRow
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from orchestrator.audit.queries import AuditFilter, AuditRepository
-from orchestrator.audit.refusals import MAX_DISTINCT_REFUSALS, WINDOW_S, RefusalLog, write_counts
+from orchestrator.audit.refusals import MAX_DISTINCT_REFUSALS, WINDOW_S, RefusalLog, write_repeat_summaries
 from orchestrator.audit.routes import _short_digest
-from orchestrator.audit.service import AuditService, logged_digest
+from orchestrator.audit.service import AuditService, mask_digest
 from orchestrator.audit.tables import AuditLogRow
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.names import NameRepository
@@ -97,7 +97,7 @@ def test_round_logs_every_change_and_no_reads(rig: Rig) -> None:
             assert item["node"] in BY_ADDRESS
         if item["operation"] == "put_artifact":
             assert (item["principal"], item["role"]) == ("coordinator", "coordinator")
-    assert logged_digest(sha256_digest(INITIAL_ADAPTER)) in {item["body_digest"] for item in items}
+    assert mask_digest(sha256_digest(INITIAL_ADAPTER)) in {item["body_digest"] for item in items}
     assert read_log(rig) == items
 
 
@@ -292,7 +292,7 @@ def test_unauthenticated_clients_cannot_fill_the_disk(rig: Rig) -> None:
     assert read_rows(rig) == [(ANONYMOUS, 1, "unauthenticated")]
     rig.clock.unix_s += WINDOW_S
     for _ in range(2):
-        write_counts(rig.database, rig.clock.unix_s)
+        write_repeat_summaries(rig.database, rig.clock.unix_s)
     assert read_rows(rig)[1:] == [(ANONYMOUS, None, "unauthenticated, 1999 more times")]
     now_s[0] += 1
     audit.record_refusal(attempt(task=7))
@@ -312,7 +312,7 @@ def test_distinct_refusals_of_a_caller_are_logged_up_to_a_limit(rig: Rig) -> Non
     ]
     assert ("borealis", 1, "unauthenticated") in rows, "others have rows of their own"
     rig.clock.unix_s += WINDOW_S
-    write_counts(rig.database, rig.clock.unix_s)
+    write_repeat_summaries(rig.database, rig.clock.unix_s)
     counts = [int((reason or "").split()[1]) for _, _, reason in read_rows(rig)[len(rows) :]]
     assert len(rows) + sum(counts) == 3 * (MAX_DISTINCT_REFUSALS + 5) + 1, "nobody's refusal is lost"
 
@@ -371,7 +371,7 @@ def test_refusal_is_logged_at_once_after_an_old_burst(rig: Rig) -> None:
         if task == MAX_DISTINCT_REFUSALS + 1:
             passed_s[0] += WINDOW_S
             rig.clock.unix_s += WINDOW_S
-            write_counts(rig.database, rig.clock.unix_s)
+            write_repeat_summaries(rig.database, rig.clock.unix_s)
         audit.record_refusal(attempt("aurora", task))
     assert [task for _, task, _ in read_rows(rig)] == [*tasks]
 

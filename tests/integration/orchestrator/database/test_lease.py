@@ -94,11 +94,11 @@ def test_worker_whose_lease_expired_writes_and_sends_nothing(
 
 def test_alternating_workers_put_every_intent_on_chain_once(rig: Rig, workers: tuple[Worker, Worker]) -> None:
     rig.execute_create_task()
-    for turn in range(12):
+    for step in range(12):
         # An inactive worker loses the lease; here the two keep losing it to each other.
         rig.clock.unix_s += LEASE_S
-        workers[turn % 2].run_once()
-        workers[turn % 2].run_once()
+        workers[step % 2].run_once()
+        workers[step % 2].run_once()
         rig.chain.mine()
     assert sum(isinstance(event, TaskCreated) for event in rig.chain.all_events) == 1
     with rig.database.read() as unit:

@@ -178,7 +178,7 @@ class RunningReporter:
         if self.is_hub_away:
             raise HubUnavailableError("away")
         self.sign_ins += 1
-        return self.rig.client_of(NODE)
+        return self.rig.make_node_client(NODE)
 
 
 def test_running_node_reports_its_status(rig: Rig, tmp_path: Path) -> None:

@@ -117,7 +117,7 @@ def test_proposals_that_were_not_accepted_are_reported_as_published(rig: Rig) ->
     assert (found["models"], found["published_rounds"]) == ([], [4, 5])
     assert report_withdrawal(rig, 6).json()["published_rounds"] == []
     assert "4, 5" in format_withdrawal(
-        rig.client_of(NODE).report_withdrawal(NODE, task=1, first_round=4, records=2)
+        rig.make_node_client(NODE).report_withdrawal(NODE, task=1, first_round=4, records=2)
     )
 
 
@@ -160,7 +160,7 @@ def test_open_withdrawals_are_limited(rig: Rig, monkeypatch: pytest.MonkeyPatch)
 
 
 def test_a_node_finds_the_round_that_a_hospital_names_by_digests(rig: Rig) -> None:
-    hub = rig.client_of(NODE)
+    hub = rig.make_node_client(NODE)
     assert resolve_round(hub, model(1, 99), model(1, 2)) == resolve_round(hub, "1", "3") == (1, 3)
     for task, first_round in (("1", "9"), (model(2, 99), model(1, 2)), ("one", "1")):
         with pytest.raises(SetupError):

@@ -255,16 +255,16 @@ def test_busy_unauthenticated_clients_do_not_delay_members(rig: Rig, monkeypatch
 def test_free_slots_are_assigned_round_robin() -> None:
     served = list[str]()
 
-    async def work(turns: ConcurrencyLimiter, name: str) -> None:
-        async with turns.slot(name, 1):
+    async def work(limiter: ConcurrencyLimiter, name: str) -> None:
+        async with limiter.slot(name, 1):
             served.append(name)
             await asyncio.sleep(0)
 
     async def all_at_once() -> None:
-        turns = ConcurrencyLimiter(1)
+        limiter = ConcurrencyLimiter(1)
         async with asyncio.TaskGroup() as tasks:
             for name in ("first", *("greedy",) * 4, "modest", "shy"):
-                tasks.create_task(work(turns, name))
+                tasks.create_task(work(limiter, name))
 
     asyncio.run(all_at_once())
     assert served == ["first", "greedy", "modest", "shy", "greedy", "greedy", "greedy"]
@@ -272,16 +272,16 @@ def test_free_slots_are_assigned_round_robin() -> None:
 
 def test_cancelled_waiter_does_not_leak_a_slot() -> None:
     async def scenario() -> None:
-        turns = ConcurrencyLimiter(1)
-        async with turns.slot("a", 1):
-            waiting = [asyncio.create_task(turns.slot(name, 1).__aenter__()) for name in ("b", "c", "c")]
+        limiter = ConcurrencyLimiter(1)
+        async with limiter.slot("a", 1):
+            waiting = [asyncio.create_task(limiter.slot(name, 1).__aenter__()) for name in ("b", "c", "c")]
             await asyncio.sleep(0)
             waiting[0].cancel()
             waiting[2].cancel()
         # This waiter is admitted at the moment it is cancelled.
         waiting[1].cancel()
         await asyncio.gather(*waiting, return_exceptions=True)
-        async with asyncio.timeout(DEADLINE_S), turns.slot("d", 1):
+        async with asyncio.timeout(DEADLINE_S), limiter.slot("d", 1):
             pass
 
     asyncio.run(scenario())

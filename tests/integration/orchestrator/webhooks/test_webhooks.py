@@ -659,10 +659,10 @@ def test_subscription_patterns_match_event_kinds() -> None:
 
 
 def test_backoff_grows_up_to_a_limit() -> None:
-    pauses = [backoff_s(attempt) for attempt in range(1, 1000)]
-    assert pauses[:4] == [5, 20, 80, 320]
-    assert pauses == sorted(pauses)
-    assert pauses[-1] == 6 * 3600
+    delays_s = [backoff_s(attempt) for attempt in range(1, 1000)]
+    assert delays_s[:4] == [5, 20, 80, 320]
+    assert delays_s == sorted(delays_s)
+    assert delays_s[-1] == 6 * 3600
 
 
 def test_webhook_commands(rig: Rig, receiver: Receiver, tmp_path: Path) -> None:

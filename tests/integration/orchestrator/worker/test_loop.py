@@ -139,9 +139,9 @@ def test_worker_polls_sooner_only_after_advancing_a_round(rig: Rig) -> None:
     assert not any(hurried[-3:])
 
 
-@pytest.mark.parametrize(("hurries", "pause_s"), [(True, 0.01), (False, 7.0)])
+@pytest.mark.parametrize(("hurries", "interval_s"), [(True, 0.01), (False, 7.0)])
 def test_worker_sleeps_for_the_poll_interval_unless_a_round_advanced(
-    rig: Rig, hurries: bool, pause_s: float
+    rig: Rig, hurries: bool, interval_s: float
 ) -> None:
     class Moved(Worker):
         def run_once(self) -> bool:
@@ -152,4 +152,4 @@ def test_worker_sleeps_for_the_poll_interval_unless_a_round_advanced(
     worker.poll_s = 7.0
     worker.__class__ = Moved
     worker.run(stop)
-    assert stop.lengths_s == [pause_s] * 3
+    assert stop.lengths_s == [interval_s] * 3

@@ -9,7 +9,7 @@ import pytest
 
 from contracts.digests import sha256_digest
 from orchestrator.artifacts import folder as folder_module
-from orchestrator.audit.service import logged_digest
+from orchestrator.audit.service import mask_digest
 from orchestrator.chain.ports import Block
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.worker.retention import PARTIAL_UPLOAD_RETENTION_S, RetentionService
@@ -175,6 +175,6 @@ def test_the_worker_sweeps(rig: Rig) -> None:
         (row["principal"], row["role"], row["operation"], row["body_digest"])
         for row in rig.get("/v1/audit")["items"]
     ] == [
-        ("coordinator", "coordinator", "put_artifact", logged_digest(digest)),
-        ("retention", "host", "remove_artifact", logged_digest(digest)),
+        ("coordinator", "coordinator", "put_artifact", mask_digest(digest)),
+        ("retention", "host", "remove_artifact", mask_digest(digest)),
     ]

@@ -83,7 +83,7 @@ def federation(world: LocalWorld) -> Iterator[Federation]:
     finally:
         federation.stop()
     for name in federation.kits:
-        assert federation.processes_of(name) == []
+        assert federation.find_processes(name) == []
 
 
 @pytest.fixture(scope="module")
@@ -224,7 +224,7 @@ def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: P
     process_file.unlink(missing_ok=True)
     job = start(arguments(federation, tmp_path / "without", "round-3", network))
     wait_until(process_file.exists, "hospital-2 works")
-    frozen = federation.processes_of("hospital-2")
+    frozen = federation.find_processes("hospital-2")
     try:
         for process in frozen:
             os.kill(process, signal.SIGSTOP)
@@ -328,7 +328,7 @@ def _last_egress_event(federation: Federation, site: str) -> EgressEvent:
 
 def test_all_nvflare_processes_are_sandboxed(federation: Federation) -> None:
     for name in ("server", *SITES):
-        for process in federation.processes_of(name):
+        for process in federation.find_processes(name):
             status = Path(f"/proc/{process}/status").read_text().split("\n")
             assert {"NoNewPrivs:\t1", "Seccomp:\t2"} <= set(status), name
 

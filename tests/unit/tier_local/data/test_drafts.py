@@ -12,7 +12,7 @@ from contracts.task.base_model import FolderSource
 from contracts.task.data import ChatData, ChoicesData
 from contracts.task.spec import TaskSpec
 from deploy.demo import random_llama
-from tests.support.chat_tokenizer import ANSWER_FIRST, make_tokenizer
+from tests.support.chat_tokenizer import COMPLETION_DEPENDENT_PREFIX, make_tokenizer
 from tier_local.data.drafts import build_draft
 from tier_local.data.layouts import Layout
 from tier_local.data.model_size import (
@@ -117,7 +117,7 @@ def test_rare_strata_are_not_listed(tmp_path: Path) -> None:
 
 
 def test_model_without_a_usable_chat_template_gets_the_plain_one(tmp_path: Path) -> None:
-    for template in ("", ANSWER_FIRST):
+    for template in ("", COMPLETION_DEPENDENT_PREFIX):
         folder = tmp_path / str(len(template))
         folder.mkdir()
         assert make_draft(folder, [{"text": "Why?", "label": "So."}], template).data.template == "plain"

@@ -11,7 +11,7 @@ from transformers import PreTrainedTokenizerFast
 
 from contracts.task.data import ChatData, ChoicesData
 from contracts.task.example import ExampleRecord, example_parts
-from tests.support.chat_tokenizer import ANSWER_FIRST, CHATML, NO_SYSTEM, make_tokenizer
+from tests.support.chat_tokenizer import CHATML, COMPLETION_DEPENDENT_PREFIX, NO_SYSTEM, make_tokenizer
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.rules import Rule
 from tier_local.training.encoding import PAD, Batch, Encoder, Example, batches_by_length, load_tokenizer
@@ -136,7 +136,7 @@ def test_system_message_joins_the_first_prompt_if_the_template_has_no_system_rol
 
 def test_unsplittable_template_is_rejected_with_a_remedy() -> None:
     with pytest.raises(InvalidInputError, match=r"data\.template"):
-        encoded(make_tokenizer(ANSWER_FIRST), chat_record("a", "b"))
+        encoded(make_tokenizer(COMPLETION_DEPENDENT_PREFIX), chat_record("a", "b"))
     with pytest.raises(InvalidInputError, match=r"data\.template"):
         Encoder(make_tokenizer(None), ChatData(kind="chat", max_tokens=9))
 
