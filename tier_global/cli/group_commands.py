@@ -63,7 +63,7 @@ class Group:
     is_pay_held: bool
 
     def describe(self) -> str:
-        """Return the group's state as text for the terminal."""
+        """Describe the node group's owner and payee, and any hold on its pay, as text for the terminal."""
         text = f"Group {self.group} is owned by {self.owner}, and its pay goes to {self.payee}."
         if self.is_pay_held:
             text += (
@@ -95,7 +95,10 @@ def consent(
         int, typer.Option(min=60, help="Seconds until the consent expires.")
     ] = _CONSENT_TTL_S,
 ) -> CommandResult:
-    """Allow the council to admit one node to your group. It shares your seat and can lose your points."""
+    """Allow the council to admit another node to your group.
+
+    The node then shares the group's one seat in each round, and its faults cost the group points.
+    """
     from contracts.protocol.messages import GroupConsent
 
     fields = {"member": node, "signer": signer or node}

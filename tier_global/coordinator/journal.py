@@ -31,7 +31,7 @@ class Journal(Protocol):
     """Destination for journal entries."""
 
     def write(self, entry: JournalEntry) -> None:
-        """Append one entry."""
+        """Append one entry to the round coordinator's timing log."""
 
 
 class JournalFile:
@@ -41,7 +41,7 @@ class JournalFile:
         self._path = path
 
     def write(self, entry: JournalEntry) -> None:
-        """Append the entry to the file as one JSON line."""
+        """Append an entry to the round coordinator's timing log as one JSON line; only log I/O errors."""
         line = json.dumps(asdict(entry)) + "\n"
         try:
             with self._path.open("a", encoding="utf-8") as file:
@@ -54,4 +54,4 @@ class NoJournal:
     """Journal that discards all entries."""
 
     def write(self, entry: JournalEntry) -> None:
-        """Drop the entry."""
+        """Discard the entry; this stands in for the coordinator's timing log when none is configured."""

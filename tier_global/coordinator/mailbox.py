@@ -24,10 +24,13 @@ class Mailbox(Protocol):
     """
 
     def connected(self) -> Mapping[int, str]:
-        """Return the registered node address, or "", for each current or very recent connection."""
+        """Return the address that each connected node is registered under, by Flower node ID.
+
+        Includes nodes that disconnected very recently. The address is "" if none is registered.
+        """
 
     def send(self, request: Request, to: int) -> str | None:
-        """Send a request to connection ``to``; return its message ID, or None if sending failed."""
+        """Send a request to the node with Flower node ID ``to``; return the message ID, or None on failure."""
 
     def collect(self) -> list[Delivery]:
-        """Return the deliveries that arrived since the last call, without blocking."""
+        """Return the nodes' replies and the failed requests since the last call, without blocking."""

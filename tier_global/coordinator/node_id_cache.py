@@ -19,10 +19,10 @@ class NodeIdCache(Protocol):
     """Mapping from connection to node address that outlives a coordinator."""
 
     def read(self) -> dict[int, str]:
-        """Return the mapping that an earlier coordinator wrote."""
+        """Return the node addresses by Flower node ID that an earlier round coordinator cached."""
 
     def write(self, nodes_by_connection: Mapping[int, str]) -> None:
-        """Replace the stored mapping."""
+        """Replace the cached node addresses by Flower node ID, for the next round coordinator to read."""
 
 
 class FileNodeIdCache:
@@ -44,7 +44,7 @@ class FileNodeIdCache:
             return {}
 
     def write(self, nodes_by_connection: Mapping[int, str]) -> None:
-        """Atomically replace the cache file with this mapping."""
+        """Atomically replace the JSON file of node addresses by Flower node ID; only log I/O errors."""
         try:
             atomic_write(self._path, json.dumps(nodes_by_connection).encode(), is_private=True)
         except OSError as error:

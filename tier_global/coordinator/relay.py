@@ -70,28 +70,34 @@ class Relay:
         self._refused: set[tuple[str, Stage]] = set()
 
     def has(self, node: str, stage: Stage) -> bool:
-        """Return whether the node's reply for the stage is queued or already submitted."""
+        """Return whether a node's reply for one step of the round is queued for the hub or submitted to it."""
         waits = any((entry.node, entry.stage) == (node, stage) for entry in self._waiting)
         return waits or (node, stage) in self._submitted
 
     def is_backing_off(self, node: str, stage: Stage) -> bool:
-        """Return whether the node's reply for the stage failed so recently that a retry must wait."""
+        """Return whether submitting a node's reply to the hub failed so recently that a retry must wait.
+
+        ``stage`` is the step of the round that the reply is for, such as train or commit.
+        """
         return not self._backoff.is_ready((node, stage))
 
     def has_refused(self, node: str, stage: Stage) -> bool:
-        """Return whether the node's reply was invalid; another request would get the same reply."""
+        """Return whether a node's reply for one step of the round was rejected as invalid for good.
+
+        Requesting it again is pointless, because the node would send the same reply.
+        """
         return (node, stage) in self._refused
 
     def reset(self) -> None:
-        """Forget submitted and refused replies after a chain reorganisation.
+        """Forget which of the nodes' replies were submitted to the hub or rejected.
 
-        Queued replies stay, and are validated when their phase begins.
+        Call after a chain reorganisation. Queued replies stay, and are validated when their phase begins.
         """
         self._submitted.clear()
         self._refused.clear()
 
     def add(self, entry: NodeReply) -> None:
-        """Queue a reply for submission."""
+        """Queue a node's reply, for ``submit_ready`` to validate and submit to the hub."""
         self._waiting.append(entry)
 
     def submit_ready(self, view: RoundResponse) -> None:
@@ -118,7 +124,10 @@ class Relay:
                     self._waiting.append(entry)
 
     def resubmit_if_stale(self, node: str, stage: Stage) -> None:
-        """Queue a reply again if it is still not on chain ``RESUBMIT_AFTER_S`` after its submission."""
+        """Queue a node's reply again if it was submitted to the hub over ``RESUBMIT_AFTER_S`` seconds ago.
+
+        Call only for a reply that has not appeared on chain.
+        """
         entry, submitted_s = self._submitted.get((node, stage), (None, 0.0))
         if entry and self._clock.monotonic_s() - submitted_s > RESUBMIT_AFTER_S:
             del self._submitted[node, stage]

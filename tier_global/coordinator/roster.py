@@ -68,18 +68,21 @@ class Roster:
         self._verified: set[int] = set()
 
     def get_connection(self, node: str) -> int | None:
-        """Return the node's newest connection, verified in this round or cached from an earlier one."""
+        """Return the newest Flower node ID of the node with this address, or None if it has none.
+
+        The ID was either verified in this round or cached from an earlier one.
+        """
         connection = self._connections_by_node.get(node)
         return connection if connection is not None and self._may_be(connection, node) else None
 
     def is_connected(self, node: str) -> bool:
-        """Return whether the node is connected, or was very recently."""
+        """Return whether the node with this address is connected to the SuperLink, or was very recently."""
         return self.get_connection(node) in self._registered
 
     def drop_unverified(self, node: str) -> bool:
-        """Forget a node's Flower connection if only the cache vouches for it; return whether it did so.
+        """Forget a node's Flower node ID if it was only cached, not verified; return whether it was dropped.
 
-        Call this when a reply suggests that another node is behind the connection, which must then prove its
+        Call this when a reply suggests that another node is behind that ID, which must then prove its
         identity with a signature.
         """
         connection = self._connections_by_node.get(node)
@@ -145,7 +148,7 @@ class Roster:
         return reply.node
 
     def owns(self, message_id: str) -> bool:
-        """Return whether the message is a challenge that awaits its reply."""
+        """Return whether a message ID belongs to an identity challenge that a node has not replied to yet."""
         return message_id in self._challenges
 
     def _forget_contradicted_hints(self) -> None:

@@ -15,14 +15,14 @@ APP_FOLDER = Path(__file__).parents[1] / "app"
 
 
 def installed_bundle(folder: Path = APP_FOLDER) -> str:
-    """Return the digest of the bundle that ``flwr run`` builds from the app folder."""
+    """Build the Flower app bundle from ``folder`` as ``flwr run`` does, and return its SHA-256 digest."""
     from flwr.cli.build import build_fab_from_disk
 
     return sha256_digest(build_fab_from_disk(folder))
 
 
 def require_allowed(bundle: bytes, allowed: Collection[str]) -> None:
-    """Raise BundleRefusedError unless the bundle's SHA-256 is among the ``allowed`` digests."""
+    """Raise BundleRefusedError unless a Flower app bundle's SHA-256 is among the ``allowed`` digests."""
     digest = sha256_digest(bundle)
     if digest not in allowed:
         raise BundleRefusedError(digest, allowed)

@@ -45,7 +45,10 @@ class HardenedLinkState(InMemoryLinkState):
                 self._cleanup_push_session(session_id, cleanup_messages=False)
 
     def store_message_res(self, message: Message) -> str | None:
-        """Store a reply and return its ID; None if it is rejected or has the ID of a request."""
+        """Store a node's reply in the SuperLink, and return its message ID, or None if it is rejected.
+
+        Unlike Flower's method, this also rejects a reply that reuses the ID of a request.
+        """
         with self.lock:
             if message.metadata.message_id in self.message_ins_store:
                 return None

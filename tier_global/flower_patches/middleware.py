@@ -146,11 +146,11 @@ class RepliesOnlyMiddleware(BaseHTTPMiddleware):
         self._announcing = asyncio.Lock()
 
     async def dispatch(self, request: Request, call_next: RequestResponseEndpoint) -> Response:
-        """Respond with 400 if a node sends anything but a single reply in its own name.
+        """Validate an HTTP request to the SuperLink, and forward it to Flower or respond with 400.
 
-        So it does if a node confirms the receipt of a message that it cannot have received. Other requests
-        are forwarded to Flower, those that push messages one at a time. Flower's 500 responses to nodes are
-        turned into 400.
+        A node may push only a single reply in its own name, and may not confirm the receipt of a message that
+        it cannot have received. Requests that push messages are handled one at a time. Flower's 500 responses
+        to nodes are turned into 400.
         """
         if request.url.path in (_NODE_PUSH_PATH, _HUB_PUSH_PATH):
             body = await request.body()

@@ -45,9 +45,9 @@ class HardenedObjectStore(InMemoryObjectStore):
 
     @contextmanager
     def node_announcement(self) -> Iterator[None]:
-        """Attribute the messages registered inside this block to an untrusted node instead of the hub.
+        """Treat the Flower messages registered inside this block as an untrusted node's, not the hub's.
 
-        Their chunk trees are flattened and their size is limited. The caller must prevent concurrent
+        Their trees of chunks are flattened and their size is limited. The caller must prevent concurrent
         registrations.
         """
         self._in_node_announcement = True
@@ -83,7 +83,7 @@ class HardenedObjectStore(InMemoryObjectStore):
             return missing
 
     def get_object_tree(self, object_id: str) -> ObjectTree:
-        """Return a message's tree of chunks, flattened if it is a node's reply."""
+        """Return the tree of chunk IDs that make up a Flower message, flattened if it is a node's reply."""
         with self.lock_store:
             if object_id in self._quotas:
                 return _flatten(object_id, self.store[object_id].child_object_ids)
@@ -107,7 +107,7 @@ class HardenedObjectStore(InMemoryObjectStore):
                 with_room[0].left_bytes -= size_bytes
 
     def delete(self, object_id: str) -> None:
-        """Delete an unreferenced chunk, and the descendants that nothing else references."""
+        """Delete an unreferenced chunk of a Flower message, and its descendants that nothing else references."""
         with self.lock_store:
             if object_id in self._quotas:
                 # Another reply may list this ID as a chunk, which would keep all its children alive.
@@ -117,12 +117,15 @@ class HardenedObjectStore(InMemoryObjectStore):
                 self._quotas.pop(object_id, None)
 
     def is_hub_owned(self, name: str) -> bool:
-        """Return whether the hub announced the chunk with this ID."""
+        """Return whether the Flower message chunk with ID ``name`` is registered, and not as a node's reply."""
         with self.lock_store:
             return name in self.store and name not in self._quotas
 
     def is_complete_hub_message(self, name: str) -> bool:
-        """Return whether the ID is that of a fully uploaded message of the hub, or is unknown."""
+        """Return whether the hub has uploaded all chunks of its Flower message with ID ``name``.
+
+        False for a node's reply, and True for an unknown ID.
+        """
         with self.lock_store:
             if name in self._quotas:
                 return False

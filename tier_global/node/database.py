@@ -173,7 +173,10 @@ class NodeDatabase:
         return stored
 
     def losses_nats(self, task: int, round_number: int) -> dict[str, float]:
-        """Return all losses evaluated for the node's votes in a round, by adapter digest."""
+        """Return the held-out loss, in nats, of each adapter that the node evaluated to vote in a round.
+
+        The keys are adapter digests. The result is empty if no vote is stored.
+        """
         rows = self._connection.execute(
             "SELECT body FROM replies WHERE task = ? AND round = ? AND kind = 'vote'", (task, round_number)
         )

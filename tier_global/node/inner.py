@@ -68,7 +68,7 @@ class InnerTier(Protocol):
     """Training and evaluation inside a network. Both methods may raise InnerJobError."""
 
     def train(self, job: InnerJob) -> TrainingResult:
-        """Train one adapter, starting from the job's parent."""
+        """Train an adapter at the network's hospitals from the job's parent; return it with its report."""
 
     def evaluate(self, job: InnerJob, candidates: Mapping[str, Path]) -> Mapping[str, float]:
         """Evaluate the parent and the candidate adapters on the hospitals' data.
@@ -121,7 +121,11 @@ class InnerProcess:
         return TrainingResult(adapter=adapter, report=_read_report(job.out))
 
     def evaluate(self, job: InnerJob, candidates: Mapping[str, Path]) -> Mapping[str, float]:
-        """Run an evaluation job and return the loss in nats of "parent" and of each named candidate."""
+        """Evaluate the job's parent and the candidate adapter files at the hospitals, in a subprocess.
+
+        Returns:
+            The held-out loss in nats, under "parent" and under each candidate's name.
+        """
         options = [part for name, path in candidates.items() for part in ("--candidate", f"{name}={path}")]
         self._run("evaluate", job, options)
         return _parse_losses(_read_report(job.out), {"parent", *candidates})

@@ -38,7 +38,10 @@ class RoundFolder:
         self.files = RoundFiles(self.path / _FILES, store)
 
     def prune_earlier_rounds(self, digests: Collection[str]) -> None:
-        """Delete the task's earlier round folders, after moving the files with these digests here."""
+        """Delete the node's local folders for this task's earlier rounds.
+
+        Files with one of these ``digests`` are first moved into this round's folder.
+        """
         for folder in self._rounds.glob(f"{self._task}-*"):
             _, _, number = folder.name.partition("-")
             if number.isdecimal() and int(number) < self._round:

@@ -67,12 +67,12 @@ class NodeChecks:
             self._clock.sleep(_CHAIN_POLL_S)
 
     def require_in_time(self, view: RoundView) -> None:
-        """Refuse if the current phase's deadline has passed by the chain's clock."""
+        """Raise NodeRefusalError if the deadline of the round's current phase has passed on chain."""
         if self._clock.now_unix_s() > self._deadline_here_unix_s(view):
             raise NodeRefusalError("too_late", f"the deadline of phase {view.phase.label} has passed")
 
     def require_signing_key(self, key_address: str) -> None:
-        """Refuse if the key is not the node's registered signer; the chain would reject its signatures."""
+        """Raise NodeRefusalError unless ``key_address`` is the node's registered signing key on chain."""
         signer = self._chain.node(self._address).signer
         if signer != key_address:
             raise NodeRefusalError(
@@ -80,7 +80,10 @@ class NodeChecks:
             )
 
     def require_drawn(self, drawn: Sequence[str], role: str) -> None:
-        """Refuse unless this node is among ``drawn``. ``role`` is used in the error message."""
+        """Raise NodeRefusalError unless this node is among ``drawn``, a round's proposers or voters.
+
+        ``role`` names which of the two, for the error message.
+        """
         if self._address not in drawn:
             raise NodeRefusalError("not_drawn", f"{self._address} is not a {role} of this round")
 
@@ -95,15 +98,21 @@ class NodeChecks:
         return view.terms.spec_digest
 
     def approved_policy_digest(self, task: int) -> str:
-        """Return the digest of the network policy with which this node approved the task."""
+        """Return the digest of the hospitals' policies that this node signed when it approved the task."""
         return self._chain.approved_policy_digest(task, self._address)
 
     def scheduled_round(self, task: int) -> int:
-        """Return the open round's 1-based position in the training schedule, ignoring aborted rounds."""
+        """Return the number of a task's current round, from 1, not counting aborted rounds.
+
+        This sets the position in the learning rate schedule.
+        """
         return self._chain.task(task).rounds_played + 1
 
     def work_deadline_unix_s(self, view: RoundView) -> float:
-        """Return the local time by which work must finish for the reply to reach the chain in time."""
+        """Return the local time by which training or evaluation must end in the round's current phase.
+
+        This is the phase's deadline, less a margin for the node's reply to reach the chain.
+        """
         deadline_unix_s = self._deadline_here_unix_s(view)
         left_s = deadline_unix_s - self._clock.now_unix_s()
         return deadline_unix_s - min(DELIVERY_MARGIN_S, DELIVERY_MARGIN_SHARE * left_s)

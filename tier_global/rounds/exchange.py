@@ -187,4 +187,4 @@ def build_identity_text(chain_id: int, node: str, task: int, round_number: int, 
         challenge: The coordinator's 32 random bytes, as 0x-prefixed hex.
     """
     place = f"round {round_number} of task {task} on chain {chain_id}"
-    return f"Collegium: node {node} answers {challenge} in {place}"
+    return f"Collegium: node {node} responds to {challenge} in {place}"

@@ -36,7 +36,7 @@ class Store(Protocol):
         """
 
     def upload(self, digest: str, file: Path) -> None:
-        """Upload a file unless the store already has it, resuming an interrupted upload."""
+        """Upload a file to the artifact store unless it is already there, resuming an interrupted upload."""
 
 
 class RoundFileMissingError(HubRejectedError):
@@ -62,7 +62,7 @@ class RoundFiles:
         self.fetched_bytes = self.stored_bytes = 0
 
     def has(self, digest: str) -> bool:
-        """Return whether the file exists locally and matches its digest."""
+        """Return whether the round's local folder holds an intact file with this SHA-256 digest."""
         path = self._folder / digest
         if digest not in self._checked and path.exists() and file_digest(path) == digest:
             self._checked.add(digest)
@@ -90,21 +90,33 @@ class RoundFiles:
         return path
 
     def spec(self, digest: str) -> TaskSpec:
-        """Load the task spec with this digest; raise InvalidTaskSpecError if it is invalid."""
+        """Load the task spec with this digest, downloading it if needed.
+
+        Raises:
+            InvalidTaskSpecError: The file is not a valid spec.
+        """
         return TaskSpec.parse(self.path(digest, MAX_SPEC_BYTES).read_bytes())
 
     def parent(self, spec: TaskSpec, digest: str) -> Parent:
-        """Open the parent with this digest; raise InvalidAdapterError if it does not fit the spec."""
+        """Open the parent adapter with this digest, downloading it if needed.
+
+        Raises:
+            InvalidAdapterError: Its tensors do not fit the task spec.
+        """
         return open_parent(spec, digest, self.path(digest, spec.parent_manifest.file_bytes))
 
     def adapter(self, manifest: Manifest, digest: str) -> FileTensors:
-        """Open a proposal's tensors; raise InvalidAdapterError if they do not match the manifest."""
+        """Open the proposed adapter with this digest, downloading it if needed.
+
+        Raises:
+            InvalidAdapterError: Its tensors' names, shapes or dtypes differ from ``manifest``.
+        """
         # Allow the size that the hub accepts from a proposer, so that a non-adapter counts as broken, not
         # missing.
         return FileTensors(manifest, self.path(digest, max(manifest.file_bytes, MAX_REPORT_BYTES)))
 
     def write_bytes(self, data: bytes) -> str:
-        """Durably store data that cannot be recomputed, and return its digest."""
+        """Write ``data`` durably to the round's local folder, named by its SHA-256; return that digest."""
         digest = sha256_digest(data)
         atomic_write(self._folder / digest, data, is_private=True)
         self._checked.add(digest)
@@ -129,12 +141,12 @@ class RoundFiles:
         return digest
 
     def upload(self, digest: str) -> None:
-        """Upload a local file to the store."""
+        """Upload the round's local file with this digest to the hub's artifact store."""
         self._store.upload(digest, self._folder / digest)
         self.stored_bytes += (self._folder / digest).stat().st_size
 
     def remove_partial(self) -> None:
-        """Delete partial files left by a killed process."""
+        """Delete the half-written files that a killed process left in the round's local folder."""
         for path in self._folder.glob(f"{PARTIAL_PREFIX}*"):
             path.unlink(missing_ok=True)
 

@@ -66,7 +66,7 @@ class Hub(Store, Protocol):
         """Return the digest of the task's spec."""
 
     def signers(self) -> Mapping[str, str]:
-        """Return the address of the signing key for each node address."""
+        """Return the address of each node's signing key, by node address."""
 
     def accepts(self, node: str, digest: str, signature: str) -> bool:
         """Return whether the contracts would accept a signature as the node's.
@@ -78,7 +78,7 @@ class Hub(Store, Protocol):
         """
 
     def has_artifact(self, digest: str) -> bool:
-        """Return whether the hub's store has the artifact."""
+        """Return whether the hub stores the artifact with this SHA-256 digest."""
 
     def grant(self, task: int, round_number: int, node: str) -> str:
         """Issue a token for a round's files to a drawn node, revoking the node's previous one.
@@ -99,16 +99,16 @@ class Hub(Store, Protocol):
         """
 
     def open(self, opening: Opening) -> None:
-        """Submit the digests behind a sealed proposal."""
+        """Submit the adapter and report digests of a sealed proposal, for the hub to relay to the chain."""
 
     def commit(self, commit: Commit, signature: str) -> None:
-        """Submit a signed commitment to scores."""
+        """Submit a voter's signed hash of its scores, for the hub to relay to the chain."""
 
     def reveal(self, reveal: Reveal) -> None:
-        """Submit the scores behind a commitment."""
+        """Submit the scores that a voter committed to earlier, for the hub to relay to the chain."""
 
     def attest(self, attestation: Attestation, signature: str) -> None:
-        """Submit a signed attestation."""
+        """Submit a voter's signed attestation of the round's aggregate, for the hub to relay to the chain."""
 
     def report_absences(
         self, task: int, round_number: int, phase: Phase, notes: Sequence[NodeAbsence]
@@ -194,7 +194,7 @@ class HttpHub(HttpStore):
         return self._api.task(task).spec_digest
 
     def signers(self) -> Mapping[str, str]:
-        """Fetch the address of the signing key for each node address."""
+        """Fetch the address of each node's signing key from the hub, by node address."""
         return {node.node: node.signer for node in self._api.nodes()}
 
     def accepts(self, node: str, digest: str, signature: str) -> bool:
@@ -255,19 +255,19 @@ class HttpHub(HttpStore):
         )
 
     def open(self, opening: Opening) -> None:
-        """Submit the digests behind a sealed proposal."""
+        """Post the adapter and report digests of a sealed proposal, for the hub to relay to the chain."""
         self._submit_round_message("openings", opening)
 
     def commit(self, commit: Commit, signature: str) -> None:
-        """Submit a signed commitment to scores."""
+        """Post a voter's signed hash of its scores, for the hub to relay to the chain."""
         self._submit_round_message("commits", commit, signature=signature)
 
     def reveal(self, reveal: Reveal) -> None:
-        """Submit the scores behind a commitment."""
+        """Post the scores that a voter committed to earlier, for the hub to relay to the chain."""
         self._submit_round_message("reveals", reveal)
 
     def attest(self, attestation: Attestation, signature: str) -> None:
-        """Submit a signed attestation of the round's aggregate."""
+        """Post a voter's signed attestation of the round's aggregate, for the hub to relay to the chain."""
         self._submit_round_message("attestations", attestation, signature=signature)
 
     def report_absences(

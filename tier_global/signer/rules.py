@@ -133,7 +133,7 @@ class ValidatingSigner:
         return self._signer.sign(message)
 
     def identify(self, task: int, round_number: int, challenge: str) -> str:
-        """Sign an identity challenge, but only for an open round.
+        """Sign the round coordinator's random challenge to prove the node's identity, if the round is open.
 
         Args:
             task: The task's number.

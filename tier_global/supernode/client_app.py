@@ -27,7 +27,10 @@ log = logging.getLogger("collegium.node")
 @app.train()
 @app.evaluate()
 def handle_message(message: Message, _context: Context) -> Message:
-    """Handle one request from the coordinator; return an error reply instead of raising."""
+    """Carry out the round coordinator's request in a Flower message, and return the node's reply.
+
+    Errors are returned as error replies, not raised.
+    """
     try:
         return _handle(message)
     except MalformedMessageError as error:
