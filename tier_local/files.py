@@ -92,15 +92,15 @@ def make_output_folder(path: Path) -> None:
 
 
 def list_newest_first(folder: Path) -> list[Path]:
-    """List the complete files of a folder by modification time, newest first."""
+    """List a folder's files, most recently modified first, skipping half-written temporary files."""
     files = [file for file in folder.iterdir() if not file.name.startswith(PARTIAL_PREFIX)]
     return sorted(files, key=lambda file: file.lstat().st_mtime_ns, reverse=True)
 
 
 def keep_newest(file: Path, max_files: int) -> None:
-    """Keep `file` and the newest files beside it, `max_files` in all, and delete the rest.
+    """Delete the oldest files in the folder of `file`, so that at most `max_files` remain, including it.
 
-    This includes partial files of killed writers, so the caller must hold the lock that writers take.
+    Half-written temporary files are deleted too, so the caller must hold the lock that writers take.
     """
     others = [other for other in list_newest_first(file.parent) if other != file]
     for other in set(file.parent.iterdir()) - {file, *others[: max_files - 1]}:

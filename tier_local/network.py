@@ -113,7 +113,7 @@ class Network(BaseModel):
 
     @property
     def required_sites(self) -> int:
-        """The number of replies that an inner round needs."""
+        """The number of sites that must reply for a job to succeed: `min_sites`, or else all of them."""
         return len(self.sites) if self.min_sites is None else self.min_sites
 
     @property

@@ -108,7 +108,7 @@ class FailureReport(BaseModel):
     """The site that refused; None if the network itself did."""
 
     def write(self, folder: Path) -> None:
-        """Write ``failure.json`` into ``folder``."""
+        """Write this description of a failed command to ``failure.json`` in ``folder``, atomically."""
         atomic_write(folder / FAILURE_FILE, self.model_dump_json(exclude_none=True).encode())
 
 

@@ -230,7 +230,7 @@ def write_split(checked: CheckResult, folder: Path) -> Split:
 
 
 def record_text(line: bytes) -> str:
-    """Return the text by which a record is deduplicated: all content but the system message."""
+    """Return the text of a JSON Lines record for duplicate detection: all content but the system message."""
     fields = json.loads(line)
     if "text" in fields:
         return str(fields["text"])

@@ -53,10 +53,10 @@ def group_near_duplicates(texts: Sequence[str]) -> NDArray[np.int64]:
 
 
 def group_including_prefix(texts: Sequence[str]) -> NDArray[np.int64] | None:
-    """Cluster near-duplicate texts, counting a prefix that nearly all of them share as content.
+    """Cluster near-duplicate texts like `group_near_duplicates`, but without ignoring a shared prefix.
 
-    One letter followed by different names looks like one instruction followed by different inputs. Only the
-    user can tell which it is, so this grouping is used for a warning.
+    A long shared prefix may be an instruction, or a form letter that makes the records duplicates. Only the
+    user can tell which, so this result is used for a warning.
 
     Returns:
         Each text's cluster id, int64 `(N,)`, or None if the texts share no prefix.

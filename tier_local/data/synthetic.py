@@ -16,7 +16,7 @@ _OPTIONS = ("one tablet", "two tablets", "three tablets", "four tablets")
 
 
 def synthetic_conversation(line: bytes, data: ChatData | ChoicesData, has_options: bool) -> Conversation:
-    """Build a record with placeholder text for a task.
+    """Build a record with placeholder text, to preview a task's format without showing patient data.
 
     Args:
         line: A real record. In a chat task, its sequence of roles is copied; its text is never used.

@@ -80,8 +80,11 @@ class MetricValues:
 def summarize_metrics(columns: Sequence[MetricValues]) -> dict[str, dict[Metric, MetricResult]]:
     """Return each metric's mean and 95% confidence interval, by model name and then by metric.
 
-    An adapter's result also has its paired difference from the base model, which every column must include
-    under the name `BASE`.
+    An adapter's result also has its paired difference from the base model.
+
+    Args:
+        columns: For each metric, the per-example values of every model. Each must include the base model,
+            under the name `BASE`.
     """
     results: dict[str, dict[Metric, MetricResult]] = {}
     for column in columns:
@@ -129,7 +132,7 @@ class ModelComparison:
         """Ids of the tokens that end a completion."""
 
     def evaluate(self, examples: Sequence[Example]) -> dict[str, PerExampleMetrics]:
-        """Return each model's loss and correctness for every example."""
+        """Return per-example loss and correctness for the base model and for each adapter, by name."""
 
         def progress(done: int, total: int) -> None:
             self._on_progress("evaluating", done, total)
@@ -139,7 +142,11 @@ class ModelComparison:
     def generate(
         self, prompts: Sequence[NDArray[np.int32]], max_new_tokens: int
     ) -> dict[str, list[list[int]]]:
-        """Return each model's greedy completions, as token ids, for prompts of int32 ids `(T,)`."""
+        """Complete the prompts greedily with the base model and with each adapter.
+
+        Returns:
+            By model name, the token ids of the completion of each prompt (int32 ids, `(T,)`).
+        """
         done, total = 0, len(prompts) * len(self._adapters)
 
         def progress(delta: int) -> None:

@@ -75,7 +75,7 @@ class Benchmark:
 
 
 def load_benchmark(path: Path, which: MedicalSet) -> Benchmark:
-    """Load the benchmark `which` from a file.
+    """Load the questions and labels of a medical benchmark, such as PubMedQA, from a local file.
 
     Raises:
         InvalidInputError: The file is missing or empty, or a row is not in one of the benchmark's formats.
@@ -98,12 +98,12 @@ def load_benchmark(path: Path, which: MedicalSet) -> Benchmark:
 
 
 def format_leaderboard_prompt(question: Question) -> str:
-    """Wrap a question in the fixed ChatML-style prompt that the leaderboard uses for every model."""
+    """Wrap a benchmark question in the fixed ChatML-style prompt of the FlowerTune LLM Leaderboard."""
     return f"<|im_start|>question\n{question.prompt}<|im_end|>\n<|im_start|>answer\n"
 
 
 def parse_leaderboard_completion(completion: str, labels: Sequence[str]) -> str | None:
-    """Return the label that the leaderboard reads from a completion, or None if none matches.
+    """Return the label that a completion names, as the FlowerTune LLM Leaderboard parses it, or None.
 
     It compares the first letter, or for PubMedQA the whole text, ignoring case and punctuation.
     """

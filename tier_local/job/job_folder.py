@@ -74,7 +74,7 @@ def write_job_folder(parent: Path, job: JobFile, spec: bytes, adapters: Mapping[
 
 
 def chunk_file_names(prefix: str, data: Buffer) -> tuple[str, ...]:
-    """Return, in order, the names of the chunk files that hold `data` in a job folder."""
+    """Return the file names (`<prefix>-0`, `<prefix>-1`, ...) for `data` split into 8 MiB chunks."""
     return tuple(f"{prefix}-{number}" for number in range(math.ceil(len(data) / _CHUNK_BYTES)))
 
 

@@ -49,7 +49,10 @@ class JobRequest:
 
     @property
     def reply_deadline_unix_s(self) -> float | None:
-        """The time after which sites without a reply are left out, or None if the network sets none."""
+        """The time after which the job continues without sites that have not replied.
+
+        None if the network's settings have no `reply_timeout_seconds`.
+        """
         if self.network.reply_timeout_seconds is None:
             return None
         return min(self.asked_unix_s + self.network.reply_timeout_seconds, self.deadline_unix_s)

@@ -108,9 +108,10 @@ class InboundLimiter:
             sizes_bytes[key] = size_bytes
 
     def settle(self, chunk: Message) -> None:
-        """Stop counting a chunk's message against its sender's limit if it is now complete or has failed.
+        """Release a streamed message from its sender's in-flight limit if it is complete or has failed.
 
-        Call after NVFlare has processed a chunk that `admit` accepted. An incomplete message stays counted.
+        Call after NVFlare has processed a `chunk` of it that `admit` accepted. An incomplete message stays
+        counted.
         """
         site = get_chunk_sender(chunk, self._untrusted)
         if site is None:
@@ -181,7 +182,10 @@ class PendingRequestLimiter:
                 self._remove(incoming.headers.get(MessageHeaderKey.ORIGIN), "")
 
     def forget_stream(self, sent: Any) -> None:
-        """Replace `TxTask.remove_task`: release a request once its reply is delivered or abandoned."""
+        """Stop counting a peer's request as pending once the reply to it, `sent`, is delivered or abandoned.
+
+        Installed in place of NVFlare's `TxTask.remove_task`, which it calls first.
+        """
         self._forget_stream(sent)
         if request_id := _request_id(sent.headers or {}):
             self._remove(sent.target, request_id)

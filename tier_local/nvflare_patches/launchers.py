@@ -31,7 +31,7 @@ class ServerJobLauncher(ServerProcessJobLauncher):  # type: ignore[misc] # NVFla
     """Launcher of a job's process on the server."""
 
     def get_command(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> str:
-        """Return the command line of the job's process."""
+        """Return the command line that starts a job's server process with Collegium's NVFlare patches."""
         return _build_command(super().get_command, job_meta, fl_ctx, "server")
 
 
@@ -39,7 +39,7 @@ class SiteJobLauncher(ClientProcessJobLauncher):  # type: ignore[misc] # NVFlare
     """Launcher of a job's process at a site."""
 
     def launch_job(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> JobHandleSpec:
-        """Start the job's process.
+        """Start the process for an NVFlare job at this site, unless too many are running.
 
         Raises:
             RuntimeError: `MAX_JOBS` are already running. The policy limits memory per job, so their number
@@ -51,7 +51,7 @@ class SiteJobLauncher(ClientProcessJobLauncher):  # type: ignore[misc] # NVFlare
         return super().launch_job(job_meta, fl_ctx)
 
     def get_command(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> str:
-        """Return the command line of the job's process."""
+        """Return the command line that starts a job's site process with Collegium's NVFlare patches."""
         return _build_command(super().get_command, job_meta, fl_ctx, "site")
 
 

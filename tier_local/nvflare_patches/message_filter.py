@@ -173,25 +173,31 @@ def _unwrap_returned(origin: _Cell, sender: _Cell, message: Message) -> tuple[_C
 
 
 def is_from(message: Message, parties: Collection[Party]) -> bool:
-    """Return whether an already checked message comes from one of these parties."""
+    """Return whether an NVFlare message's sender has one of these roles, such as server or site.
+
+    Trusts the message's headers, so call it only after `check_message`.
+    """
     return _Cell.parse(message.get_header(MessageHeaderKey.ORIGIN)).party in parties
 
 
 def get_chunk_sender(message: Message, parties: Collection[Party]) -> str | None:
-    """Return the sending site or server if the message is a stream chunk from `parties`, else None."""
+    """Return the name of the site or server that sent this chunk of a streamed NVFlare message.
+
+    Returns None if the message is not such a chunk, or if its sender's role is not in `parties`.
+    """
     origin = _Cell.parse(message.get_header(MessageHeaderKey.ORIGIN))
     is_piece = message.get_header(MessageHeaderKey.TOPIC) == STREAM_DATA
     return origin.name if is_piece and origin.party in parties else None
 
 
 def get_job_site(sender: str) -> str | None:
-    """Return the site's name if `sender` names a site's job cell, else None."""
+    """Return the site's name from the NVFlare address of a site's job process (`SITE.JOB`), else None."""
     cell = _Cell.parse(sender)
     return cell.name if cell.party is Party.SITE_JOB else None
 
 
 def is_admin_command_allowed(sender: str, command: str) -> bool:
-    """Return whether a site accepts this admin command from the cell named `sender`."""
+    """Return whether the allowlist lets the NVFlare endpoint `sender` send this admin command to a site."""
     return may_send(_Cell.parse(sender).party, Party.SITE, ADMIN_CHANNEL, command)
 
 

@@ -223,7 +223,10 @@ _ROUTES = {(rule.channel, rule.topic): frozenset(rule.routes) for rule in MESSAG
 
 
 def is_listed(channel: str, topic: str) -> bool:
-    """Return whether the table has a rule for this topic; for `*`, any rule for the channel."""
+    """Return whether the allowlist of NVFlare messages has a rule for this channel and topic.
+
+    The topic `*` matches any rule for the channel.
+    """
     if topic == "*":
         return any(rule.channel == channel for rule in MESSAGE_RULES)
     return (channel, topic) in _ROUTES or (channel, "*") in _ROUTES
@@ -242,7 +245,7 @@ def may_send(sender: Party, receiver: Party, channel: str, topic: str) -> bool:
 
 
 def render_markdown() -> str:
-    """Render the table as the Markdown reference page."""
+    """Render the allowlist of NVFlare messages as a Markdown page for the documentation."""
     return _INTRODUCTION + "".join(map(_row, MESSAGE_RULES))
 
 

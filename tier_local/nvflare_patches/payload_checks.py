@@ -56,14 +56,14 @@ class _SingleUseDatumRefDecomposer(DataClassDecomposer):  # type: ignore[misc] #
 
 
 def reject_file_references() -> None:
-    """Make this process reject every message that refers to a file or carries one."""
+    """Patch NVFlare's decoder in this process to reject every message that refers to or carries a file."""
     # fobs.register would keep the decomposer that is already registered.
     fobs._decomposers[get_class_name(Datum)] = _RejectingDatumDecomposer()
     lobs.get_datum_dir = _refuse_file
 
 
 def restrict_decodable_types() -> None:
-    """Make this process decode only types that it has registered itself."""
+    """Patch NVFlare's decoder in this process to accept only registered types, not any that a peer names."""
     # NVFlare registers the rest of what a round needs before the first message can come.
     fobs.register_enum_types(DataKind, JobMetaKey, ParamsType)
     fobs._type_name_whitelist = set()
@@ -81,7 +81,7 @@ def resolve_datums_once() -> None:
 
 
 def disable_array_downloads() -> None:
-    """Stop this process from downloading the arrays that a message points to."""
+    """Patch NVFlare in this process so that it does not download arrays that an incoming message refers to."""
     channels = frozenset({CellChannel.SERVER_COMMAND, CellChannel.AUX_COMMUNICATION, OBJ_DOWNLOADER_CHANNEL})
     # A class-level property covers every cell from its first message, and ignores assignments.
     Cell.decode_pass_through_channels = property(lambda _cell: channels, lambda _cell, _value: None)

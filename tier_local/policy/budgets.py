@@ -14,12 +14,12 @@ YEAR_S = 365 * DAY_S
 
 
 def count_steps_in_day(rows: Sequence[EgressRow], now_unix_s: int) -> int:
-    """Count the training steps that were started in the last 24 hours."""
+    """Count the training steps that a hospital's egress log shows as started in the last 24 hours."""
     return sum(entry.steps for entry in _training_events(rows) if entry.time_unix_s > now_unix_s - DAY_S)
 
 
 def count_task_steps(rows: Sequence[EgressRow], task_digest: str) -> int:
-    """Count all training steps that were ever started for a task."""
+    """Count the training steps that a hospital's egress log shows as started for a task, in all rounds."""
     return sum(entry.steps for entry in _training_events(rows) if entry.task_digest == task_digest)
 
 
@@ -66,7 +66,7 @@ def has_charged_update(rows: Sequence[EgressRow], task_digest: str, parent_diges
 
 
 def was_charged(rows: Sequence[EgressRow], payload: Payload) -> bool:
-    """Return whether the egress log has this exact payload with a privacy cost already counted."""
+    """Return whether the egress log shows this exact payload as sent and charged to the privacy budget."""
     return any(
         isinstance(row.entry, EgressEvent)
         and row.entry.privacy_cost is not None

@@ -71,7 +71,7 @@ class ConsentLedger:
         self._database, self._key = database, key
 
     def hash_records(self, records: Iterable[Sequence[Message]]) -> set[bytes]:
-        """Return the keyed hashes that identify these records, each given as its messages."""
+        """Return the HMACs that identify patient records in the consent database, given their messages."""
         return set(map(self._hash, records))
 
     def without_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
@@ -104,7 +104,7 @@ class ConsentLedger:
         self._database.execute("INSERT OR IGNORE INTO uses VALUES (?, ?, ?, ?, ?, ?, ?)", row)
 
     def withdraw(self, hashes: set[bytes], now_unix_s: int) -> None:
-        """Permanently exclude the records with these hashes from future work."""
+        """Mark the records with these hashes (from `hash_records`) as withdrawn, so no later job uses them."""
         rows = [(each, now_unix_s) for each in hashes]
         self._database.executemany("INSERT OR IGNORE INTO withdrawn VALUES (?, ?)", rows)
 
@@ -123,21 +123,29 @@ class ConsentLedger:
         ]
 
     def withdrawn_hashes(self) -> set[bytes]:
-        """Return the hashes of all withdrawn records."""
+        """Return the keyed hashes of all records whose patients have withdrawn consent."""
         return {each for (each,) in self._database.execute("SELECT hash FROM withdrawn")}
 
     def vote_groups(self, min_records: int) -> list[list[bytes]]:
-        """Return the stored vote groups that were formed with this minimum size."""
+        """Return the stored groups of held-out records, as keyed hashes, formed with this minimum size.
+
+        A group is only ever evaluated as a whole, so that no reported loss singles out a patient.
+        """
         rows = self._database.execute("SELECT hashes FROM vote_groups WHERE min_records = ?", (min_records,))
         return [list(_split_hashes(joined)) for (joined,) in rows]
 
     def add_vote_groups(self, min_records: int, groups: Iterable[Sequence[bytes]]) -> None:
-        """Store new groups of keyed hashes permanently."""
+        """Permanently store new groups of held-out records that may only be evaluated as a whole.
+
+        Args:
+            min_records: The minimum group size with which they were formed.
+            groups: The keyed hashes of each group's records.
+        """
         rows = [(min_records, b"".join(group)) for group in groups]
         self._database.executemany("INSERT INTO vote_groups VALUES (?, ?)", rows)
 
     def keyed_hash(self, content: bytes) -> bytes:
-        """Return the truncated HMAC-SHA256 of `content` under the ledger's secret key."""
+        """Return the truncated HMAC-SHA256 of `content` under the consent database's secret key."""
         return hmac.digest(self._key, content, "sha256")[:_HASH_BYTES]
 
     def _hash(self, messages: Sequence[Message]) -> bytes:
@@ -147,9 +155,12 @@ class ConsentLedger:
 
 
 def first_training_uses(uses: Iterable[RecordUse]) -> list[RecordUse]:
-    """Reduce record uses, given oldest first, to one per task: the first round that trained on them.
+    """Return, for each task, the first round that trained on any of a set of records.
 
     Each result's `hashes` is the union over all of that task's training rounds. Evaluations are ignored.
+
+    Args:
+        uses: The rounds that used the records, oldest first, from `ConsentLedger.find_uses`.
     """
     first: dict[str, RecordUse] = {}
     for each in uses:

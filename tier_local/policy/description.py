@@ -12,7 +12,7 @@ _GIB = 1 << 30
 
 
 def describe_policy(policy: Policy) -> list[str]:
-    """Return one line of text for each setting of the policy."""
+    """Explain a hospital's policy in plain English, with one line for each setting."""
     return list(_describe(policy))
 
 

@@ -91,16 +91,22 @@ class Enforcer(Protocol):
     """
 
     def admit(self, spec: TaskSpec) -> None:
-        """Check that the task is permitted, and apply the memory limit. Call before opening any record."""
+        """Check that the hospital's policy permits the task, and apply its memory limit to this process.
+
+        Call before opening any record.
+        """
 
     def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
         """Return the records for which consent has not been withdrawn."""
 
     def check_record_count(self, records: int) -> None:
-        """Check the number of records against the policy, without charging any budget."""
+        """Raise `PolicyRefusalError` if the hospital's policy forbids running the job on this many records.
+
+        Unlike `begin_work`, this spends no budget.
+        """
 
     def log_dry_run(self) -> None:
-        """Log a successful dry run as an egress event."""
+        """Write to the egress log that the site is telling the server that it would accept the job."""
 
     def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
         """Return the indices of the records to evaluate, each mapped to whether its loss is pooled.
@@ -109,28 +115,40 @@ class Enforcer(Protocol):
         """
 
     def min_group_records(self) -> int:
-        """Return the minimum number of records that a count or a sum may describe."""
+        """Return the fewest patient records that a count or loss sum sent to the server may cover."""
 
     def withholds_metrics(self) -> bool:
-        """Return whether the policy forbids sending anything about the records without noise."""
+        """Return whether the hospital's policy forbids sending record counts and losses to the server."""
 
     def trainable_mask(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
-        """Return for each record whether its completion is short enough to be trained on."""
+        """Return for each completion length, in tokens, whether the hospital's policy permits training on it."""
 
     def begin_work(self, records: int) -> None:
-        """Check the number of records and, for training, charge the steps to the budgets."""
+        """Check that the hospital's policy permits the job on this many records, just before it starts.
+
+        A training job's steps are counted against the policy's daily and per-task limits.
+        """
 
     def limit_gpu(self) -> None:
-        """Apply the GPU memory limit. Call after importing torch and before it uses a GPU."""
+        """Apply the hospital policy's GPU memory limit. Call after importing torch, before it uses a GPU."""
 
     def check_still_permitted(self) -> None:
-        """Re-check policy and kill switch, at most once per second. Call between steps."""
+        """Raise `PolicyRefusalError` if the hospital's policy or kill switch now forbids the running job.
+
+        Call between training steps. Both are re-read at most once per second.
+        """
 
     def log_record_use(self, records: Sequence[Record], round_number: int) -> None:
-        """Write to the consent ledger which records a round used. Call before `release_result`."""
+        """Store which records a round used, so that a later withdrawal can be traced to it.
+
+        Call before `release_result`.
+        """
 
     def export_summary(self) -> EgressSummary | None:
-        """Return a summary of the egress log and log its release, or None if it is not shared."""
+        """Return per-task totals of the egress log for the hub, or None if the policy does not share them.
+
+        The release of the summary is itself written to the egress log.
+        """
 
     def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
         """Apply the policy to a job's result, write it to the egress log, and return what may be sent.
@@ -145,85 +163,85 @@ class Enforcer(Protocol):
         """
 
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
-        """Return the form of an error that may be sent, and log the original locally."""
+        """Return a version of an error that is safe to send to the server, and log the original locally."""
 
     def log_locally(self, message: str) -> None:
-        """Append a line to the hospital's local log, which never leaves."""
+        """Append a line to the site's log file, which is never sent outside the hospital."""
 
 
 class AllowAllEnforcer:
     """Enforcer for a simulated site without a policy: permits everything and logs nothing."""
 
     def admit(self, spec: TaskSpec) -> None:
-        """Admit any task."""
+        """Accept any task without checks, as a simulated site without a policy does."""
 
     def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
-        """Return all records."""
+        """Return all records; a site without a policy does not track withdrawals of consent."""
         return records
 
     def check_record_count(self, records: int) -> None:
-        """Accept any number of records."""
+        """Accept any number of records; a site without a policy has no minimum."""
 
     def log_dry_run(self) -> None:
-        """Do nothing; there is no egress log."""
+        """Do nothing; a site without a policy has no egress log in which to record a dry run."""
 
     def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
-        """Select every record, each reported in its own stratum."""
+        """Select all held-out records for evaluation: map each index to False (not pooled across strata)."""
         return dict.fromkeys(range(len(records)), False)
 
     def min_group_records(self) -> int:
-        """Return 1, which disables grouping."""
+        """Return 1: without a policy, a reported count or loss sum may cover a single record."""
         return 1
 
     def withholds_metrics(self) -> bool:
-        """Return False."""
+        """Return False: without a policy, record counts and losses may be sent to the server."""
         return False
 
     def trainable_mask(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
-        """Permit training on every record."""
+        """Return True for every record: without a policy, no completion is too long to train on."""
         return [True] * len(completion_lengths)
 
     def begin_work(self, records: int) -> None:
-        """Do nothing; there are no budgets."""
+        """Let the job start; a site without a policy has no limits on records or training steps."""
 
     def limit_gpu(self) -> None:
         """Leave GPU memory unlimited."""
 
     def check_still_permitted(self) -> None:
-        """Do nothing; there is no policy that could change."""
+        """Let the running job continue; there is no policy or kill switch that could stop it."""
 
     def log_record_use(self, records: Sequence[Record], round_number: int) -> None:
-        """Do nothing; there is no consent ledger."""
+        """Do nothing; a site without a policy does not track which records a round used."""
 
     def export_summary(self) -> EgressSummary | None:
-        """Return None; there is no egress log."""
+        """Return None; a site without a policy has no egress log to summarize."""
         return None
 
     def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
-        """Return the result unchanged."""
+        """Return a job's result unchanged for sending to the server, without noise or logging."""
         return result
 
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
-        """Return the error unchanged."""
+        """Return the error unchanged; without a policy, its details may be sent to the server."""
         return error
 
     def log_locally(self, message: str) -> None:
-        """Discard the message."""
+        """Discard the message; a site without a policy keeps no log file of its own."""
 
 
 class DenyAllEnforcer(AllowAllEnforcer):
     """Enforcer for a deployed site without a policy: refuses everything."""
 
     def admit(self, spec: TaskSpec) -> None:
-        """Refuse any task."""
+        """Raise `PolicyRefusalError` for any task, because this deployed site has no policy."""
         raise PolicyRefusalError(Rule.POLICY_FILE, "no policy is configured for this site")
 
     def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
-        """Refuse to release any result."""
+        """Raise `PolicyRefusalError`, because no result may leave a deployed site that has no policy."""
         raise PolicyRefusalError(Rule.POLICY_FILE, "no policy is configured for this site")
 
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
-        """Strip the details from every error except a refusal, which has none."""
+        """Replace an error's message with a fixed one that is safe to send; return a policy refusal as is."""
         return error if isinstance(error, PolicyRefusalError) else strip_error_details(error)
 
 
@@ -279,7 +297,7 @@ class PolicyEnforcer:
         resources.limit_memory(policy.resources)
 
     def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
-        """Return the records that the consent ledger does not list as withdrawn."""
+        """Return the records whose patients have not withdrawn consent, according to the consent database."""
         self._has_read_records = True
         with consent.open_ledger(self._state_folder) as ledger:
             self._withdrawn = ledger.withdrawn_hashes()
@@ -329,15 +347,18 @@ class PolicyEnforcer:
         return selected
 
     def min_group_records(self) -> int:
-        """Return the policy's `min_group_records`."""
+        """Return the fewest records that the policy lets a count or loss sum sent to the server cover."""
         return self._permitting_policy(self._admitted()).min_group_records
 
     def withholds_metrics(self) -> bool:
-        """Return whether the policy's `privacy.metrics` is `withheld`."""
+        """Return whether the hospital's policy forbids sending record counts and losses to the server."""
         return self._permitting_policy(self._admitted()).withholds_metrics
 
     def trainable_mask(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
-        """Return for each completion length whether it is within `max_completion_tokens`."""
+        """Return for each completion length, in tokens, whether the hospital's policy permits training on it.
+
+        The limit is the policy's `max_completion_tokens`.
+        """
         limit = self._permitting_policy(self._admitted()).max_completion_tokens
         return [limit is None or tokens <= limit for tokens in completion_lengths]
 
@@ -370,7 +391,7 @@ class PolicyEnforcer:
             )
 
     def limit_gpu(self) -> None:
-        """Apply the policy's `gpu_memory_fraction`."""
+        """Limit torch to the share of GPU memory that the hospital's policy permits (`gpu_memory_fraction`)."""
         resources.limit_gpu(read_policy(self._policy_file).resources)
 
     def check_still_permitted(self) -> None:
@@ -506,7 +527,7 @@ class PolicyEnforcer:
         return redacted
 
     def log_locally(self, message: str) -> None:
-        """Append a line to `site.log` in the state folder."""
+        """Append a line to `site.log` in the site's state folder, which is never sent outside the hospital."""
         _append_site_log(self._state_folder, message)
 
     def _admitted(self) -> TaskSpec:

@@ -41,7 +41,10 @@ _UNIFORM_BITS = 53
 
 
 def mu_squared_per_update(settings: PrivacySettings) -> float:
-    """Return the privacy cost μ² of one noised update. Costs compose by addition."""
+    """Return the cost of sending one noised update, as μ² in Gaussian differential privacy (μ-GDP).
+
+    The costs of several updates add up.
+    """
     return (_SENSITIVITY_IN_CLIP_NORMS / settings.noise_multiplier) ** 2
 
 

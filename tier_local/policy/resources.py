@@ -101,7 +101,10 @@ def uses_gpu() -> bool:
 
 
 def to_memory_refusal(error: Exception) -> PolicyRefusalError | None:
-    """Return a refusal under the policy's GPU or memory rule for an out-of-memory error, else None."""
+    """Convert an out-of-memory error to a refusal that names the policy's GPU or RAM limit.
+
+    Returns None for any other error.
+    """
     if not is_out_of_memory(error):
         return None
     if type(error).__name__ == "OutOfMemoryError":

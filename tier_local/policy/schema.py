@@ -121,7 +121,7 @@ class AllowedHours(_PolicyModel):
     windows: Annotated[tuple[TimeWindow, ...], Field(min_length=1, max_length=50)]
 
     def contains(self, now_unix_s: float) -> bool:
-        """Return whether the given time falls in one of the windows."""
+        """Return whether a Unix time falls within the hours in which the hospital's policy permits work."""
         local = datetime.fromtimestamp(now_unix_s, tz=UTC).astimezone(ZoneInfo(self.time_zone))
         today, yesterday = _DAYS[local.weekday()], _DAYS[(local - timedelta(days=1)).weekday()]
         return any(_covers(window, local.time(), today, yesterday) for window in self.windows)
@@ -182,9 +182,10 @@ class Policy(_PolicyModel):
 
     @property
     def digest(self) -> str:
-        """SHA-256 of the policy as canonical JSON (RFC 8785), with a list of tasks counted as empty.
+        """SHA-256 of the policy as canonical JSON (RFC 8785), leaving out the list of approved tasks.
 
-        A network signs this digest for each task. Approving or revoking one task must not stop the others.
+        A network signs this digest for each task, so it must not change when another task is approved or
+        revoked.
         """
         fields = self.model_dump(mode="json", by_alias=True)
         return sha256_digest(rfc8785.dumps(fields if self.tasks == "any" else fields | {"tasks": []}))
@@ -305,7 +306,10 @@ def read_policy(path: Path) -> Policy:
 
 
 def require_kill_switch_off(policy_file: Path, policy: Policy) -> None:
-    """Raise `PolicyRefusalError` if the kill switch file exists or cannot be checked."""
+    """Raise `PolicyRefusalError` if the hospital has stopped all work by creating its kill switch file.
+
+    Also raises if that cannot be checked. The policy names the file, relative to `policy_file`'s folder.
+    """
     switch = policy_file.parent / policy.kill_switch_file
     try:
         switch.lstat()

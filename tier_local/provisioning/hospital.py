@@ -69,15 +69,15 @@ class HospitalSettings(BaseModel):
 
     @property
     def has_kit(self) -> bool:
-        """Whether a signed certificate has been installed."""
+        """Whether the hospital has an NVFlare startup kit, that is, a signed certificate is installed."""
         return (self.kit / "startup").exists()
 
     def signed_file(self, settings_file: Path) -> Path:
-        """Return the path, next to the settings file, at which the signed certificate is expected."""
+        """Return where the certificate signed by the network's CA must be put: next to `settings_file`."""
         return settings_file.with_name(self.name + provision.SIGNED_SUFFIX)
 
     def site_file(self) -> SiteFile:
-        """Convert these settings to the `SiteFile` that job processes read, with absolute paths."""
+        """Return the subset of the hospital's settings that its job processes need, with absolute paths."""
         workspace = Kit(self.kit.resolve(), Role.SITE, self.name).workspace
         return SiteFile(
             site=self.name,
@@ -174,7 +174,10 @@ def init_hospital(settings_file: Path, text: str | None) -> HospitalSettings:
 
 
 def create_signing_request(hospital: HospitalSettings) -> None:
-    """Create a new key and signing request. An existing kit keeps its key until this is signed."""
+    """Write a new private key and certificate signing request for a hospital.
+
+    An existing startup kit keeps its old key until the new certificate is installed.
+    """
     provision.create_request(hospital.request_file.parent, hospital.network, hospital.name, Role.SITE)
 
 
@@ -246,7 +249,7 @@ def fetch_base_model(hospital: HospitalSettings, spec: BaseModelSpec, at: Path |
 
 
 def missing_certificate_message(hospital: HospitalSettings, settings_file: Path) -> str:
-    """Return the instructions for a hospital whose request has not been signed yet."""
+    """Return the message that tells a hospital without a certificate how to get its request signed."""
     return (
         f"{hospital.name} has no certificate yet: send {hospital.request_file} to the network, "
         f"and put the signed file it returns at {hospital.signed_file(settings_file)}"

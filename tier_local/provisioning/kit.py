@@ -158,7 +158,7 @@ class Kit:
         return replace(kit, name=kit.certificate().common_name)
 
     def certificate(self) -> Certificate:
-        """Read the holder's certificate.
+        """Read the TLS certificate of the server, site or admin that this startup kit belongs to.
 
         Raises:
             InvalidInputError: It is missing or invalid.
@@ -167,12 +167,12 @@ class Kit:
 
     @property
     def certificate_file(self) -> Path:
-        """The holder's certificate."""
+        """The path of the TLS certificate in this startup kit."""
         return self.folder / "startup" / f"{_CERTIFICATE[self.role]}.crt"
 
     @property
     def key_file(self) -> Path:
-        """The holder's private key."""
+        """The path of the TLS private key in this startup kit."""
         return self.folder / "startup" / f"{_CERTIFICATE[self.role]}.key"
 
     @property
@@ -182,7 +182,7 @@ class Kit:
 
     @property
     def site_files_folder(self) -> Path:
-        """The folder that holds the site's `SiteFile`."""
+        """The folder in this startup kit from which a site's job processes read their local settings."""
         return self.folder / SITE_FILES_FOLDER
 
     @property

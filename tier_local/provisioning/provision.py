@@ -71,7 +71,7 @@ class SigningRequest(BaseModel):
 
     @property
     def role(self) -> Role:
-        """The requested role."""
+        """The role that the certificate is requested for: server, site or admin."""
         return _ROLE[self.kind]
 
 
@@ -128,7 +128,7 @@ def read_ca_fingerprint(ca_folder: Path) -> str:
 
 
 def create_request(folder: Path, network: str, name: str, role: Role, server_port: int | None = None) -> Path:
-    """Create a private key and a signing request, and return the path of the request.
+    """Create a private key and a certificate signing request, and return the path of the request.
 
     Any existing key and request in the folder are replaced; this is how a certificate is renewed.
 
@@ -169,7 +169,7 @@ def create_request(folder: Path, network: str, name: str, role: Role, server_por
 
 
 def read_request(request_file: Path) -> SigningRequest:
-    """Read the claims of a signing request, without verifying them.
+    """Read the name, role and key fingerprint in a certificate signing request, without verifying them.
 
     Raises:
         InvalidInputError: The file is not a signing request.
@@ -340,7 +340,7 @@ def provision_locally(
 
 
 def admin_name(network: str) -> str:
-    """Return the certificate name of a network's node."""
+    """Return the name in the NVFlare admin certificate with which a network's node submits jobs."""
     return f"node{NODE_NAME_MARKER}{_project_name(network).replace('_', '-')}.local"
 
 

@@ -37,7 +37,7 @@ def build_kit_profile(kit: Kit) -> Sandbox:
 
 
 def build_site_profile(site: SiteFile) -> Sandbox:
-    """Return a profile that can read a site's data, models and policy, write its state and use GPUs."""
+    """Return sandbox rules that allow reading a site's data, models and policy, writing its state, and GPUs."""
     writes = () if site.state_folder is None else (site.state_folder,)
     return Sandbox(
         read=tuple(path for path in _readable_paths(site) if path.exists()), write=writes, gpus=True
@@ -45,7 +45,7 @@ def build_site_profile(site: SiteFile) -> Sandbox:
 
 
 def scratch_folder(kit: Kit) -> Path:
-    """Return the kit's folder for temporary files."""
+    """Return the folder for the temporary files of a startup kit's NVFlare processes."""
     return kit.folder / "tmp"
 
 
@@ -94,10 +94,10 @@ def _readable_paths(site: SiteFile) -> Iterator[Path]:
 
 
 def has_dedicated_folder(site: SiteFile, policy_file: Path) -> bool:
-    """Return whether the policy file's folder contains only the site's own files.
+    """Return whether a site's policy file is in a folder that holds nothing but that site's own files.
 
-    If so, the sandbox allows the whole folder, and the site sees a replaced policy file. Otherwise it allows
-    only the file that exists at start-up.
+    If so, the site's sandbox may read the whole folder, and so notices when the policy file is replaced.
+    Otherwise it may read only the file that exists at start-up.
     """
     own = {policy_file, site.data_folder, site.state_folder, site.model_cache}
     own |= {site.data_folder / name for name in (TRAINING_FILE, HELDOUT_FILE)}

@@ -129,7 +129,10 @@ class LanguageModel:
         self._max_packed_tokens = 0
 
     def enable_packing(self) -> None:
-        """Compute prefixes that rows share only once (see `packing`), if the model supports it."""
+        """Make later forward passes compute a prefix that rows of a batch share only once, to save time.
+
+        Does nothing if a trial shows that the model does not support the attention mask that this needs.
+        """
         if packing.supports_packing(self._run_decoder, self._model.device, self._model.dtype):
             self._max_packed_tokens = packing.max_pack_length(self._model.config.get_text_config())
 

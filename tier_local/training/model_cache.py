@@ -142,7 +142,7 @@ def resolve_source(text: str, cache: Path) -> Source:
 
 
 def add_by_name(text: str, cache: Path) -> str:
-    """Add the model that a source string or a folder path names to the cache; return its digest."""
+    """Add a base model to the cache, given a source such as `hub:NAME` or a folder's path; return its digest."""
     return add(resolve_source(text, cache), cache)
 
 

@@ -29,7 +29,10 @@ class ModelCard:
     loader: AutoClassName
 
     def text(self, supports_system_role: bool) -> str:
-        """Render the card. Without `supports_system_role`, its example inlines the system prompt."""
+        """Render an exported model's Hugging Face model card as Markdown.
+
+        If `supports_system_role` is false, its usage example puts the system prompt into the user's message.
+        """
         return (
             f"{self._front_matter()}\n{self._summary()}\n{self._usage(supports_system_role)}\n{_LIMITATIONS}"
         )

@@ -45,16 +45,19 @@ class Objective(Protocol):
     """A training objective: which rows the model sees, and which logits the loss covers."""
 
     def training_row(self, example: Example) -> Example:
-        """Return the sequence to train on for an example."""
+        """Return the token sequence that the model is trained on for an example."""
 
     def evaluation_rows(self, example: Example) -> Sequence[Example]:
-        """Return the sequences needed to evaluate an example: one, or one per label."""
+        """Return the token sequences that the model must score to evaluate an example: one, or one per label."""
 
     def target_positions(self, batch: Batch) -> TargetPositions:
-        """Return the positions whose logits enter the loss, with their targets."""
+        """Return the positions in a batch whose logits enter the loss, and the target class at each."""
 
     def select_logits(self, logits_NV: Tensor) -> Tensor:
-        """Return the logits of the candidate classes, `(N, V)` or `(N, S)`, in float32 or wider."""
+        """Reduce `(N, vocabulary)` logits to the classes that the loss compares, in float32 or wider.
+
+        These are the whole vocabulary, or only the labels' tokens in a single-token classification task.
+        """
 
 
 class NextTokenObjective:
@@ -68,7 +71,7 @@ class NextTokenObjective:
         self._label_token_ids = label_token_ids
 
     def training_row(self, example: Example) -> Example:
-        """Return the example, with its label appended in a classification task."""
+        """Return the token sequence to train on: the example, plus its label's tokens in a classification task."""
         return (
             _append_completion(example, self._label_token_ids[example.stratum])
             if self._label_token_ids
@@ -76,16 +79,19 @@ class NextTokenObjective:
         )
 
     def evaluation_rows(self, example: Example) -> Sequence[Example]:
-        """Return the example, or in a classification task one copy per label with that label appended."""
+        """Return the token sequences to score: the example, or in a classification task one copy per label.
+
+        Each copy has that label's tokens appended.
+        """
         return [_append_completion(example, completion) for completion in self._label_token_ids] or [example]
 
     def target_positions(self, batch: Batch) -> TargetPositions:
-        """Return the positions that predict a token in the loss mask, shifted left by one."""
+        """Return the positions in a batch whose next token is in the loss mask, with that token as the target."""
         rows, positions = np.nonzero(batch.loss_mask[:, 1:])
         return TargetPositions(rows, positions, batch.input_ids[rows, positions + 1])
 
     def select_logits(self, logits_NV: Tensor) -> Tensor:
-        """Return all logits, float32 `(N, V)`."""
+        """Return the `(N, vocabulary)` logits as float32; next-token loss uses the whole vocabulary."""
         return logits_NV.float()
 
 
@@ -100,11 +106,11 @@ class ClassificationObjective:
         self._label_ids_S = torch.tensor(label_ids_S)
 
     def training_row(self, example: Example) -> Example:
-        """Return the example unchanged; it holds only the prompt."""
+        """Return the example unchanged as the sequence to train on; the label is predicted after its last token."""
         return example
 
     def evaluation_rows(self, example: Example) -> Sequence[Example]:
-        """Return the example as the only row, since one forward pass scores all labels."""
+        """Return the example as the only sequence to score, since one forward pass gives all labels' logits."""
         return [example]
 
     def target_positions(self, batch: Batch) -> TargetPositions:
@@ -112,7 +118,10 @@ class ClassificationObjective:
         return TargetPositions(np.arange(len(batch.last_positions)), batch.last_positions, batch.strata)
 
     def select_logits(self, logits_NV: Tensor) -> Tensor:
-        """Return the labels' logits `(N, S)` in float64, so that summation order does not matter."""
+        """Reduce `(N, vocabulary)` logits to those of the labels' tokens, `(N, labels)`.
+
+        The result is float64, so that summation order does not matter.
+        """
         return logits_NV[:, self._label_ids_S.to(logits_NV.device)].double()
 
 

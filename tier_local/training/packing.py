@@ -150,9 +150,10 @@ class PackedBatch:
 
 
 def max_pack_length(config: PretrainedConfig) -> int:
-    """Return the longest pack that fits all attention windows and position tables; 0 if unknown.
+    """Return the most tokens that may be packed into one sequence for this model; 0 if unknown.
 
-    Architectures call these `sliding_window`, `window_size`, `attention_chunk_size`, `n_positions` and so on.
+    The sequence must fit every attention window and position table in `config`, such as `sliding_window`,
+    `window_size`, `attention_chunk_size` or `n_positions`.
     """
     limits = [value for name, value in vars(config).items() if value and _CONTEXT_LIMIT_KEY.search(name)]
     return min(_MAX_TOKENS, *limits) if limits else 0

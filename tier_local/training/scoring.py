@@ -67,7 +67,7 @@ class StratumSums:
 
     @classmethod
     def zeros(cls, strata: int) -> "StratumSums":
-        """Return empty sums for the given number of strata."""
+        """Return loss sums and record counts of zero for the given number of strata."""
         return cls(np.zeros(strata, dtype=np.float64), np.zeros(strata, dtype=np.int64))
 
     @classmethod
@@ -93,11 +93,11 @@ class StratumSums:
 
     @property
     def records(self) -> int:
-        """Records in all strata and in the pool."""
+        """The total number of records, including those that are reported without a stratum."""
         return int(self.record_counts.sum()) + self.pooled_records
 
     def has_group_below(self, min_records: int) -> bool:
-        """Return whether a stratum or the pool holds some records, but fewer than ``min_records``."""
+        """Return whether any loss sum covers at least one record but fewer than `min_records`."""
         return any(0 < count < min_records for count in (*self.record_counts, self.pooled_records))
 
     def count_strata(self, min_records: int) -> int:

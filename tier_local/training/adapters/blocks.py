@@ -30,7 +30,7 @@ def get_blocks(model: PreTrainedModel) -> nn.ModuleList:
 
 
 def resolve_block_indices(model: PreTrainedModel, selected: LayerIndices) -> Sequence[int]:
-    """Return the sorted indices of the blocks to adapt, expanding `"all"`.
+    """Return the sorted indices of the transformer blocks that `selected` lists, expanding `"all"`.
 
     Raises:
         InvalidInputError: An index is out of range for this model.

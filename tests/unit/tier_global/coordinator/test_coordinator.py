@@ -201,7 +201,7 @@ def test_reply_that_the_hub_defers_is_retried_without_blocking_others(
     def busy(proposal: Proposal, signature: str, opening: Opening) -> None:
         attempts.append(proposal.node)
         if proposal.node == first and attempts.count(first) < 3:
-            raise HubUnavailableError("the orchestrator answers 503")
+            raise HubUnavailableError("the hub responded with 503")
         propose(proposal, signature, opening)
         came_unix_s[proposal.node] = sim.clock.now_unix_s()
 

@@ -145,7 +145,7 @@ def test_failure_to_store_the_aggregate_does_not_block_attestations(
     advance = sim.chain.advance
 
     def full(*_: object) -> None:
-        raise HubUnavailableError("the orchestrator answers 507")
+        raise HubUnavailableError("the hub responded with 507")
 
     restarted = list[int]()
 
@@ -184,7 +184,7 @@ def test_coordinator_keeps_running_until_the_last_aggregate_is_stored(
     def busy(digest: str, file: Path) -> None:
         tried.append(sim.chain.phase)
         if tried.count(Phase.FINAL) < 2:
-            raise HubRejectedError("another piece is on its way", 409, "upload_under_way")
+            raise HubRejectedError("another chunk is being uploaded", 409, "upload_under_way")
         upload(digest, file)
 
     monkeypatch.setattr(sim.hub, "upload", busy)

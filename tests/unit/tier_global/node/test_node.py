@@ -199,7 +199,7 @@ def test_repeated_request_does_not_retrain(sim: Sim) -> None:
 
 def test_failed_upload_does_not_cause_retraining(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     def unavailable(*_: object) -> None:
-        raise HubUnavailableError("the orchestrator answered 507")
+        raise HubUnavailableError("the hub responded with 507")
 
     with monkeypatch.context() as patch:
         patch.setattr(global_sim.SimStore, "upload", unavailable)
