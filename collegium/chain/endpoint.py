@@ -72,11 +72,11 @@ class Capability(Generic[Value]):
 
     @property
     def value(self) -> Value:
-        """The recently detected value, or else the default."""
+        """The endpoint's recently detected capability, such as its batch size limit, or else the default."""
         return self._found if time.monotonic() < self._until_s else self._default
 
     def learn(self, found: Value) -> None:
-        """Record a detected value for ``CAPABILITY_TTL_S`` seconds."""
+        """Remember a detected capability of an RPC endpoint, in place of the default, for ``CAPABILITY_TTL_S``."""
         if found != self.value:
             self._found, self._until_s = found, time.monotonic() + CAPABILITY_TTL_S
 

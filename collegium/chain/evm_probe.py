@@ -59,7 +59,9 @@ def require_evm_version(rpc: Rpc) -> None:
 
 
 def probe_block_semantics(rpc: Rpc, block: int) -> BlockSemantics:
-    """Compare ``block.number`` and ``blockhash`` in a call at ``block`` with what the RPC reports.
+    """Detect whether contracts on this chain see the same block numbers and hashes as its RPC reports.
+
+    They differ on some rollups, such as Arbitrum. The probe is an ``eth_call`` at ``block``.
 
     Raises:
         ChainError: The endpoint failed or its response is unusable.

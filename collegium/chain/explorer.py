@@ -59,7 +59,13 @@ def build_standard_json(name: abi.ContractName, libraries: Mapping[str, str]) ->
 
 
 def write_explorer_input(rpc: Rpc, deployment: Deployment, out: Path) -> None:
-    """Write ``NAME.input.json`` for each contract, and ``contracts.json`` with the other form fields.
+    """Write the files that a block explorer needs to verify the source code of deployed contracts.
+
+    Args:
+        rpc: The connection to the chain.
+        deployment: The contracts' addresses.
+        out: The folder that receives solc's input (``NAME.input.json``) for each contract, and
+            ``contracts.json`` with their addresses, compiler version, constructor arguments and libraries.
 
     Raises:
         ExplorerInputError: The compiler is missing, or the contracts were not created from this version.

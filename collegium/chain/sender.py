@@ -63,12 +63,12 @@ class TransactionSender:
         return self._eth.get_transaction_count(self._account.address, block_number)
 
     def market(self) -> FeeEstimate:
-        """Return the current base fee and the suggested tip."""
+        """Fetch the chain's current base fee and suggested priority fee, in wei per gas."""
         prices = fetch_gas_prices(self._rpc)
         return FeeEstimate(prices.base_fee_wei or 0, prices.tip_wei)
 
     def replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
-        """Sign the same transaction again, at the same nonce and with other fees."""
+        """Sign a pending transaction again with the same nonce and new fees, to replace it. Does not send it."""
         return self._sign_fields(reprice_transaction(transaction.raw, fees.max_wei, fees.tip_wei), fees)
 
     def broadcast(self, transaction: SignedTransaction) -> None:

@@ -17,7 +17,7 @@ _DATA = re.compile(r"0x[0-9a-fA-F]*")
 
 
 def parse_quantity(value: object, what: str) -> int:
-    """Parse a hex-encoded integer of at most 256 bits."""
+    """Parse a JSON-RPC hex integer of at most 256 bits, or raise a ``ChainError`` that calls it ``what``."""
     if not isinstance(value, str) or _QUANTITY.fullmatch(value) is None:
         raise _unusable(what, value)
     return int(value, 16)
@@ -40,14 +40,14 @@ def parse_bytes(value: object, what: str, *, length: int | None = None) -> bytes
 
 
 def parse_object(value: object, what: str) -> dict[str, Any]:
-    """Return ``value`` if it is a JSON object."""
+    """Return ``value`` if it is a JSON object, or raise a ``ChainError`` that calls it ``what``."""
     if not isinstance(value, dict):
         raise _unusable(what, value)
     return value
 
 
 def parse_array(value: object, what: str) -> list[Any]:
-    """Return ``value`` if it is a JSON array."""
+    """Return ``value`` if it is a JSON array, or raise a ``ChainError`` that calls it ``what``."""
     if not isinstance(value, list):
         raise _unusable(what, value)
     return value

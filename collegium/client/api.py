@@ -68,7 +68,7 @@ class Client(Session):
         return parse_response(GovernanceActionResponse, self.get(f"/v1/governance-actions/{digest}"))
 
     def submit_action(self, file: GovernanceActionFile) -> GovernanceActionResponse:
-        """Submit a governance action with the signatures collected so far."""
+        """Send a governance action to the hub, with the council signatures collected so far."""
         return parse_response(
             GovernanceActionResponse, self.post("/v1/governance-actions", file.model_dump(mode="json"))
         )
@@ -109,13 +109,24 @@ class Client(Session):
         )
 
     def unpause_task(self, task: int, *, if_match: str | None = None) -> GovernanceActionResponse:
-        """Draft the governance action that resumes a paused task. ``if_match`` is as in ``pause_task``."""
+        """Draft the governance action that resumes a paused task. It takes effect once the council has signed
+        it.
+
+        Args:
+            task: The task's number.
+            if_match: An ETag; the request fails if the task has changed since.
+        """
         return parse_response(
             GovernanceActionResponse, self.delete(f"/v1/tasks/{task}/pause", if_match=if_match)
         )
 
     def cancel_task(self, task: int, *, if_match: str | None = None) -> GovernanceActionResponse:
-        """Draft the governance action that cancels a task. ``if_match`` is as in ``pause_task``."""
+        """Draft the governance action that cancels a task. It takes effect once the council has signed it.
+
+        Args:
+            task: The task's number.
+            if_match: An ETag; the request fails if the task has changed since.
+        """
         return parse_response(
             GovernanceActionResponse, self.post(f"/v1/tasks/{task}/cancellation", if_match=if_match)
         )

@@ -20,7 +20,10 @@ _deadline_s = ContextVar("deadline", default=math.inf)
 
 @contextmanager
 def deadline(seconds: float) -> Iterator[None]:
-    """Make this thread's I/O through ``DeadlineBackend`` time out ``seconds`` after entering the block."""
+    """Limit the total time of this thread's HTTP requests inside the ``with`` block to ``seconds``.
+
+    Applies only to connections that are made through ``DeadlineBackend``.
+    """
     token = _deadline_s.set(time.monotonic() + seconds)
     try:
         yield
@@ -34,7 +37,15 @@ class DeadlineBackend(httpcore.SyncBackend):
     def connect_tcp(
         self, host: str, port: int, timeout: float | None = None, *more: Any, **options: Any
     ) -> httpcore.NetworkStream:
-        """Open a TCP connection within the remaining time."""
+        """Open a TCP connection whose operations all time out at the end of the enclosing ``deadline``.
+
+        Args:
+            host: The server's host name or IP address.
+            port: The server's port.
+            timeout: Seconds allowed for connecting; shortened to the time that is left.
+            *more: Passed to httpcore.
+            **options: Passed to httpcore.
+        """
         left_s = _remaining_s(timeout, httpcore.ConnectTimeout)
         return _Stream(super().connect_tcp(host, port, left_s, *more, **options))
 

@@ -30,17 +30,17 @@ class Check(BaseModel):
 
 
 def ok(name: str, detail: str) -> Check:
-    """Return a passed check."""
+    """Return the result of a ``doctor`` health check that passed."""
     return Check(name=name, state="ok", detail=detail)
 
 
 def note(name: str, detail: str) -> Check:
-    """Return a warning: action is needed, but nothing is broken yet."""
+    """Return a ``doctor`` health check's warning: action is needed, but nothing is broken yet."""
     return Check(name=name, state="note", detail=detail)
 
 
 def failed(name: str, detail: str) -> Check:
-    """Return a failed check."""
+    """Return the result of a ``doctor`` health check that failed."""
     return Check(name=name, state="failed", detail=detail)
 
 

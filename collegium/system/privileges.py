@@ -130,9 +130,10 @@ def require_root_only(path: Path, *, may_be_new: bool = True, recursive: bool = 
 
 
 def require_delegated(path: Path, user: Account) -> None:
-    """Refuse a path that ``user`` chose for root to act on, unless it lies below a folder of that user.
+    """Check that a path which an unprivileged user gave to root lies below a folder that this user owns.
 
-    ``find_owner`` then returns that user, or one to whom root gave a subfolder; never root.
+    This keeps the user from pointing root at someone else's files: ``find_owner`` then returns that user, or
+    one to whom root gave a subfolder; never root.
 
     Raises:
         UnsafePathError: The path lies elsewhere.

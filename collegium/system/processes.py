@@ -138,7 +138,10 @@ class ProcessTree:
 
     @property
     def has_watchdog(self) -> bool:
-        """Whether the watchdog is alive. If not, the supervisor should stop the tree and exit."""
+        """Whether the watchdog process, which kills the tree if this process dies, is still running.
+
+        If not, the caller should stop the tree and exit.
+        """
         return self._watchdog.poll() is None
 
     def environment(self, base: Mapping[str, str] | None = None) -> dict[str, str]:
@@ -154,7 +157,7 @@ class ProcessTree:
         return environment
 
     def mark_children(self) -> None:
-        """Add the mark to ``os.environ``, so that processes started by libraries join the tree too."""
+        """Add this tree's identity to ``os.environ``, so that subprocesses that libraries start join it too."""
         os.environ[MARK_VARIABLE] = self.environment()[MARK_VARIABLE]
 
     def start(

@@ -35,7 +35,7 @@ class InvalidSettingsError(ProtocolError):
 
 
 def default_folder(machine: Machine) -> Path:
-    """Return the default folder of ``init``: below /var/lib for root, otherwise in the home folder."""
+    """Return the default folder of a node or hospital: in /var/lib for root, otherwise in the home folder."""
     return _system_folder(machine) if os.geteuid() == 0 else Path.home() / f"collegium-{machine}"
 
 

@@ -158,7 +158,11 @@ class ChainSource:
         return result
 
     def is_last_closed(self, task: int, last: Checkpoint | None) -> bool:
-        """Return whether ``last`` is still the task's latest closed round, in the same block."""
+        """Return whether a task's latest closed round on chain is still ``last``, in the same block.
+
+        False means that another round has closed, or the chain was reorganised. None stands for no closed
+        round.
+        """
         count = self._task_view(task).rounds_closed
         if last is None:
             return count == 0

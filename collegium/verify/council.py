@@ -87,7 +87,7 @@ class CouncilChecks:
         return call if event.target == deployment.addresses.get(call.CONTRACT) else None
 
     def set_member(self, call: SetMember) -> None:
-        """Apply a governance action that adds or removes a member."""
+        """Replay a governance action that adds or removes a council member, and check its on-chain event."""
         others = set(self._council.members) - {call.member}
         members = others | {call.member} if call.is_member else others
         self._council = CouncilChanged(sort_addresses(members), call.threshold)
@@ -99,7 +99,7 @@ class CouncilChecks:
         self._log.expect(HelperNamed(helper))
 
     def expected_views(self) -> dict[ViewCall, object]:
-        """Return the results that the contracts' view functions must report for the council."""
+        """Return the replayed council members, threshold and helper, keyed by the view call that must agree."""
         return {
             ViewCall("Council", "members"): self._council.members,
             ViewCall("Council", "threshold"): self._council.threshold,

@@ -66,7 +66,9 @@ class CrossCheckedChain:
         self.block_time_unix_s = self._chains[0][1].block_time_unix_s
 
     def is_last_closed(self, task: int, last: Checkpoint | None) -> bool:
-        """Return whether all endpoints still show ``last`` as the latest closed round. Two requests each.
+        """Return whether every RPC endpoint still shows ``last`` as a task's latest closed round.
+
+        Costs two requests per endpoint.
 
         Raises:
             ChainError: An endpoint failed.

@@ -30,21 +30,24 @@ class EventLog:
 
     @property
     def now_unix_s(self) -> int:
-        """The time of ``block``."""
+        """The timestamp of the block whose events are being replayed."""
         return self._facts.blocks[self.block].time_unix_s
 
     def next_step(self) -> Event | None:
-        """Move to the next event's block and return the event. At the end, move to the verified block."""
+        """Move the replay to the block of the next on-chain event, and return that event without consuming it.
+
+        If no event is left, moves to the block at which the task is verified and returns None.
+        """
         self.block = self._events[0].block if self._events else self._facts.block
         return self.peek()
 
     def peek(self, ahead: int = 0) -> Event | None:
-        """Return an upcoming event of the current block without consuming it, or None."""
+        """Return the next event to replay, skipping ``ahead`` events; None if it is not in the current block."""
         is_there = ahead < len(self._events) and self._events[ahead].block == self.block
         return self._events[ahead].event if is_there else None
 
     def take(self) -> LoggedEvent:
-        """Consume and return the next event."""
+        """Remove and return the next on-chain event to replay."""
         return self._events.popleft()
 
     def expect(self, event: Event) -> None:

@@ -76,7 +76,10 @@ class TaskFacts:
 
     @property
     def checkpoints(self) -> tuple[Checkpoint, ...]:
-        """The model after each closed round. Only the first close counts, as a second may be unverified."""
+        """For each closed round of the task: the block that closed it, and the resulting adapter's digest.
+
+        If the events close a round twice, only the first counts, because the second may be unverified.
+        """
         found: dict[int, Checkpoint] = {}
         for logged in self.events:
             event = logged.event

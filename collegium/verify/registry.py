@@ -41,7 +41,7 @@ class RegistryChecks:
         self._compare = compare
 
     def node(self, node: str) -> NodeView:
-        """Return the state of a node, which must have been admitted at some time."""
+        """Return a node's replayed registry entry. Raises ``MismatchError`` if it was never admitted."""
         if node not in self.nodes:
             raise build_mismatch("the admission", expected="in the events", found=None, node=node)
         return self.nodes[node]
@@ -71,7 +71,7 @@ class RegistryChecks:
         self._log.expect(NodeDismissed(node))
 
     def rotate(self, event: SignerRotated) -> None:
-        """Check and apply a change of signing key, which the node's own account must sign."""
+        """Replay the rotation of a node's signing key, and check that the node's own account signed it."""
         self.nodes[event.node] = replace(self.node(event.node), signer=event.signer)
         self._log.take()
         self._signatures.check_rotation(event)
@@ -100,12 +100,12 @@ class RegistryChecks:
                 self.owners[event.group] = self.payees[event.group] = event.owner
 
     def is_pay_held(self, group: int) -> bool:
-        """Return whether the owner or the payee of a known group is a dismissed node."""
+        """Return whether a group's payouts are frozen, because its owner or payee is a dismissed node."""
         accounts = (self.owners[group], self.payees[group])
         return any(not self.nodes[account].admitted for account in accounts if account in self.nodes)
 
     def expected_views(self) -> dict[ViewCall, object]:
-        """Return the results that the registry's view functions must report."""
+        """Return the replayed nodes, group owners and payees, keyed by the view call that must agree."""
         return {
             **{ViewCall("Registry", "nodeOf", (node,)): view for node, view in self.nodes.items()},
             **{ViewCall("Registry", "ownerOf", (group,)): owner for group, owner in self.owners.items()},

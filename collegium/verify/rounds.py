@@ -102,7 +102,11 @@ class RoundChecks:
 
     @property
     def confirms_parent(self) -> bool:
-        """Whether a majority of voters provably signed a context of this round, and thereby its parent."""
+        """Whether a majority of the drawn voters provably agree on the adapter that this round started from.
+
+        The proof is a verified signature on a message of this round, whose context includes that adapter's
+        digest.
+        """
         voters = {node for nodes in self._proven.values() for node in nodes} & {*self.view.voters}
         return settlement.is_majority(len(voters), len(self.view.voters))
 
@@ -241,7 +245,7 @@ class RoundChecks:
             self._tally()
 
     def abort(self) -> None:
-        """Close the round as aborted, without faults."""
+        """Replay an abort of the round, for which no node is at fault, and check its on-chain events."""
         self._close(Phase.ABORTED, ())
 
     def _draw(self) -> None:
@@ -394,7 +398,7 @@ class RoundChecks:
 
 
 def model_after(view: RoundView) -> str:
-    """Return the digest of the model that the next round starts from."""
+    """Return the digest of a closed round's aggregate if it is final, or else of its unchanged parent."""
     return view.aggregate_digest if view.phase is Phase.FINAL else view.parent_digest
 
 

@@ -125,7 +125,7 @@ class SignatureChecks:
         self._compare.actions += 1
 
     def check_rotation(self, event: SignerRotated) -> None:
-        """Check a change of signing key, which the node's own account must sign."""
+        """Check that a node's own account signed the rotation of its signing key."""
         self._unproven_keys.discard(event.node)
         # Pinned keys need no rotation to prove them.
         if not self.check_message(event, event.node) and not self.pinned.nodes:
@@ -176,7 +176,10 @@ class SignatureChecks:
         return True
 
     def use_nonce(self, event: SignedEvent) -> int:
-        """Return the node's next nonce at the event's contract, and increment it."""
+        """Return the nonce that the signed message behind an event must have had, and count it as used.
+
+        Each node has one sequence of nonces per contract.
+        """
         key = _MESSAGES[type(event)][1], event.node
         self._nonces[key] += 1
         return self._nonces[key] - 1

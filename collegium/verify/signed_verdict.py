@@ -43,7 +43,7 @@ class SignedVerdict(Checkpoint):
 
     @property
     def text(self) -> str:
-        """The canonical text that is signed."""
+        """The verdict on a round as the canonical text that the validator signs."""
         return _TEXT.format(**self.model_dump())
 
     def is_about(self, deployment: Deployment, task: int) -> bool:

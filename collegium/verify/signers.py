@@ -22,7 +22,7 @@ class PinnedSigners:
 
     @property
     def pins(self) -> tuple[str, ...]:
-        """Which of "council" and "nodes" are pinned."""
+        """The kinds of keys that the validator's signers file lists: "council", "nodes", both or neither."""
         return tuple(name for name, known in (("council", self.council), ("nodes", self.nodes)) if known)
 
 

@@ -76,7 +76,7 @@ class TaskChecks:
 
     @property
     def earned(self) -> int:
-        """The sum of all positive point balances."""
+        """The total reward of all groups in the task, in thousandths of a point. Negative balances count as 0."""
         return sum(max(0, balance) for balance in self.points.values())
 
     # Messages from nodes
@@ -131,7 +131,7 @@ class TaskChecks:
         self.view = replace(view, rounds_requested=number)
 
     def apply_message(self, event: RoundMessage) -> None:
-        """Check and apply a message of the open round."""
+        """Replay and check a node's proposal, opening, commit, reveal or attestation in the open round."""
         checks = self._require_open(event.round)
         checks.apply_message(event, self._registry.node(event.node).signer)
         if self.unconfirmed_rounds and checks.confirms_parent:
@@ -165,7 +165,7 @@ class TaskChecks:
                 self._set_paused(True)
 
     def expire(self) -> None:
-        """End a task that has been idle for too long."""
+        """Replay the expiry of a task: check that it was idle for too long, abort any open round, and end it."""
         self._compare.require("a task that expires was idle", self._is_idle() and not self.view.is_over)
         self._abort()
         if not self.view.is_over:
@@ -239,7 +239,7 @@ class TaskChecks:
         self._compare.assert_fields_equal("Lens.taskOf", self.view, self._facts.view)
 
     def expected_views(self) -> dict[ViewCall, object]:
-        """Return the results that the view functions for points must report."""
+        """Return each group's replayed points and their total, keyed by the view call that must agree."""
         points = {
             ViewCall("Rounds", "pointsOf", (self._number, g)): self.points[g] for g in self._registry.owners
         }

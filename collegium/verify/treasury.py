@@ -114,7 +114,10 @@ class TreasuryChecks:
         self._log.expect(Waived(self._number, call.round, call.node, amount))
 
     def expected_views(self) -> dict[ViewCall, object]:
-        """Return what the treasury's views must report. Other tasks' events are taken as given."""
+        """Return the replayed pool, collateral and amounts owed, keyed by the view call that must agree.
+
+        The total owed includes the events of other tasks, which are not verified.
+        """
         task = self._number
         events = (logged.event for logged in self._facts.events)
         return {

@@ -33,7 +33,7 @@ class Suspect(StrEnum):
 
     @property
     def advice(self) -> str:
-        """A description of the suspect and what to do next."""
+        """A message that says who probably caused a verification mismatch, and what to do next."""
         return _ADVICE[self]
 
 
@@ -140,12 +140,12 @@ class Verdict(_Part):
 
     @property
     def ok(self) -> bool:
-        """Whether everything compared agrees, unconditionally."""
+        """Whether verification found no mismatch, and that result rests on no unproven assumption."""
         return self.wrong is None and not self.condition
 
     @property
     def condition(self) -> str:
-        """The assumptions that the unconfirmed rounds and the audit log depend on, if any."""
+        """What must be assumed for the verdict to hold, such as "no attestation of round 3 is hidden", or ""."""
         rounds = ", ".join(map(str, self.unconfirmed_rounds))
         of_rounds = [f"no attestation of round {rounds} is hidden"] if rounds else []
         return " and ".join([*of_rounds, *self.audit_conditions])

@@ -90,7 +90,7 @@ class Scratch:
         self._near_B = {dtype: np.empty(block, dtype=dtype) for dtype in (np.float32, np.float16)}
 
     def zeros(self, length: int) -> Float64Array:
-        """Return the float64 accumulator, reset to +0."""
+        """Return ``length`` zeros in a reused float64 buffer, to sum into. The next call overwrites them."""
         total = self._total_B[:length]
         total.fill(0.0)
         return total

@@ -90,17 +90,24 @@ class Stack:
             self._units_S1[rows] = unit
 
     def rows(self, index: int) -> slice:
-        """Return the rows of ``values_SD`` that hold the matrix at ``index``."""
+        """Return the slice of rows that the ``index``-th of the vertically stacked matrices occupies."""
         return slice(index * self.rank, (index + 1) * self.rank)
 
     def times(self, factor_QD: Float64Array) -> Float64Array:
-        """Return ``factor_QD @ matrix.T`` for each matrix, shape (Q, N, R). The factor must be rounded."""
+        """Multiply a (Q, D) matrix by the transpose of each of the N stacked (R, D) matrices, reproducibly.
+
+        Args:
+            factor_QD: The left operand, already rounded with ``round_to``.
+
+        Returns:
+            The N products, shape (Q, N, R).
+        """
         return product(factor_QD, self.values_SD.T).reshape(len(factor_QD), self.count, self.rank)
 
     def combined(self, coefficients_QNR: Float64Array) -> Float64Array:
-        """Return the sum of ``coefficients @ matrix`` over all matrices, shape (Q, D).
+        """Return the (Q, D) sum of ``coefficients_QNR[:, n] @ matrix_n`` over the N stacked (R, D) matrices.
 
-        The coefficients are rounded first, so that the sum is exact.
+        The coefficients are rounded first, so that the sum is exact and the same on every machine.
         """
         coefficients_QS = coefficients_QNR.reshape(-1, self.count * self.rank) * self._units_S1[:, 0]
         # Give all terms of a row the same unit, so that their sum is exact too.

@@ -69,7 +69,7 @@ class TrimmedMean(_CoordinateWiseRule):
 
     @property
     def min_contributions(self) -> int:
-        """The count at which one value remains after trimming."""
+        """The number of adapters needed so that one value remains after trimming ``trim`` from each end."""
         return 2 * self.trim + 1
 
 
@@ -90,7 +90,7 @@ class Krum(_AnySpaceRule):
 
     @property
     def min_contributions(self) -> int:
-        """The count that Krum's guarantee needs: n > 2 · byzantine + 2."""
+        """The number of adapters needed for Krum to tolerate ``byzantine`` malicious ones."""
         return 2 * self.byzantine + 3
 
 
@@ -112,7 +112,7 @@ class MultiKrum(_AnySpaceRule):
 
     @property
     def min_contributions(self) -> int:
-        """Krum's minimum, and enough to select ``keep`` honest contributions."""
+        """The number of adapters needed to tolerate ``byzantine`` malicious ones and select ``keep`` honest."""
         return max(2 * self.byzantine + 3, self.keep + self.byzantine)
 
 

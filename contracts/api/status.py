@@ -109,11 +109,11 @@ class SiteHeartbeat(_StatusModel):
         if earlier is None:
             return self
         kept = {"summary": earlier.summary, "keeps_summary": earlier.keeps_summary}
-        ends = {
+        expiry = {
             "certificate_expires_unix_s": self.certificate_expires_unix_s
             or earlier.certificate_expires_unix_s
         }
-        return self.model_copy(update=ends | (kept if self.keeps_summary else {}))
+        return self.model_copy(update=expiry | (kept if self.keeps_summary else {}))
 
 
 HEARTBEATS: TypeAdapter[tuple[SiteHeartbeat, ...]] = TypeAdapter(
@@ -144,7 +144,7 @@ class NetworkStatus(_StatusModel):
 
 
 def derive_site_state(problem: SiteProblem | None) -> SiteState:
-    """Map a site's problem, if any, to whether the site can work."""
+    """Return "ready", "paused" or "unavailable" for a hospital site that reports this problem, or none."""
     if problem is None or problem == "certificate_expiring":
         return "ready"
     return "paused" if problem == "stopped" else "unavailable"

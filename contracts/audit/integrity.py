@@ -36,12 +36,12 @@ class Gap:
 
     @property
     def reason(self) -> str:
-        """The exact ``reason`` text that the restore row must contain."""
+        """The text with which a backup restore must declare these audit log rows lost: "rows 3 to 5 are lost"."""
         return f"{describe_rows(self.first, self.last)} lost"
 
     @property
     def sentence(self) -> str:
-        """A description of the gap for auditors."""
+        """A message for auditors that says which audit log rows were lost in a backup restore."""
         return f"gap: {self.reason}; row {self.last + 1} says that a backup was restored. Ask the admin why"
 
 

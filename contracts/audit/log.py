@@ -103,5 +103,9 @@ def read_rows(file: IO[bytes], *, checks_fields: bool = True) -> Iterator[AuditR
 
 
 def epoch_root(rows: Iterable[AuditRow]) -> str:
-    """Return the Merkle root of an epoch's rows, which must be in order and not empty."""
+    """Return the Merkle root that anchors a range of audit log rows on chain.
+
+    Args:
+        rows: At least one row, in order.
+    """
     return "0x" + merkle_root([row.leaf() for row in rows]).hex()

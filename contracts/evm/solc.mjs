@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-// Speaks the two dialects of the native compiler that forge uses (`--version`, `--standard-json`) and answers with
+// Implements the two options of the native compiler that forge uses (`--version`, `--standard-json`) with
 // the pinned WebAssembly build from npm, so that no compiler is downloaded.
 import { readFileSync, writeSync } from "node:fs";
 import solc from "solc";

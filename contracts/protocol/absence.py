@@ -26,7 +26,7 @@ class AbsenceReason(StrEnum):
 
     @classmethod
     def from_code(cls, code: str) -> "AbsenceReason":
-        """Map a node's error code to a public reason. Unknown codes become ``REFUSED``."""
+        """Map a node's error code to the published reason why it missed a phase; ``REFUSED`` if unknown."""
         try:
             return cls(code)
         except ValueError:

@@ -436,7 +436,7 @@ EVENTS: Mapping[abi.ContractName, tuple[type[Event], ...]] = {
 
 
 def emitter_addresses(deployment: Deployment) -> list[str]:
-    """Return the addresses of the contracts listed in ``EVENTS``, for a log filter."""
+    """Return the addresses of the contracts that emit protocol events, for an ``eth_getLogs`` filter."""
     return [address for name, address in deployment.addresses.items() if name in EVENTS]
 
 
@@ -459,9 +459,9 @@ class EventDecoder:
 
     @property
     def state_changing_topics(self) -> list[str]:
-        """The first topics of all events except ``RelaySkipped``.
+        """The signature hashes (topic 0) of the protocol events that change state, for filtering logs.
 
-        That event changes no state, and anyone can emit it without limit.
+        Only ``RelaySkipped`` is left out, which anyone can emit without limit.
         """
         return [
             "0x" + topic.hex()

@@ -95,7 +95,7 @@ class Admit(_Call):
     group: Annotated[int, Field(ge=1, lt=1 << 64)]
 
     def describe(self) -> tuple[str, ...]:
-        """Describe the call and its consequences."""
+        """Return sentences that tell council members which node they would admit, and to which group."""
         return (
             f"Admit the node {self.node} to group {self.group}, with the signing key {self.signer}.",
             "A group's nodes share one seat. Its first node owns it; any other needs the owner's consent.",
@@ -112,7 +112,7 @@ class Dismiss(_Call):
     node: Address
 
     def describe(self) -> tuple[str, ...]:
-        """Describe the call and its consequences."""
+        """Return sentences that tell council members which node they would dismiss, and the consequences."""
         return (
             f"Dismiss the node {self.node}.",
             "It gets no seat in new rounds. It keeps its points and its collateral.",
@@ -130,7 +130,7 @@ class NameHelper(_Call):
     helper: Address
 
     def describe(self) -> tuple[str, ...]:
-        """Describe the call and its consequences."""
+        """Return sentences that tell council members which account they would allow to request rounds."""
         return (f"Make {self.helper} the helper, in place of the present one.", "It may only request rounds.")
 
 
@@ -145,15 +145,15 @@ class CreateTask(_Call):
 
     @classmethod
     def abi_types(cls) -> list[str]:
-        """Return the single tuple type of the ``Terms`` argument."""
+        """Return the ABI types of the Solidity function's parameters: one tuple, the ``Terms`` struct."""
         return [f"({','.join(super().abi_types())})"]
 
     def signed_values(self) -> list[object]:
-        """Return the terms' fields, which are signed flat so that wallets can display them."""
+        """Return the values that council members sign: the task's terms, flattened so that wallets show them."""
         return [value for _, value in self.terms]
 
     def describe(self) -> tuple[str, ...]:
-        """Describe the call and its consequences."""
+        """Return sentences that tell council members the terms of the task that they would create."""
         return (f"Create a task with the terms {self.terms.digest}.", *self.terms.describe())
 
 
@@ -167,7 +167,7 @@ class Pause(_Call):
     task: TaskNumber
 
     def describe(self) -> tuple[str, ...]:
-        """Describe the call and its consequences."""
+        """Return sentences that tell council members which task they would pause, and the consequences."""
         return (f"Pause task {self.task}.", "An open round is aborted, and nobody is at fault for it.")
 
 
@@ -181,7 +181,7 @@ class Unpause(_Call):
     task: TaskNumber
 
     def describe(self) -> tuple[str, ...]:
-        """Describe the call and its consequences."""
+        """Return a sentence that tells council members which task they would resume."""
         return (f"Resume the paused task {self.task}.",)
 
 
@@ -195,7 +195,7 @@ class Cancel(_Call):
     task: TaskNumber
 
     def describe(self) -> tuple[str, ...]:
-        """Describe the call and its consequences."""
+        """Return sentences that tell council members which task they would cancel, and the consequences."""
         return (f"Cancel task {self.task}.", "An open round runs to completion. This cannot be undone.")
 
 
@@ -210,7 +210,7 @@ class VoidRound(_Call):
     round: RoundNumber
 
     def describe(self) -> tuple[str, ...]:
-        """Describe the call and its consequences."""
+        """Return sentences that tell council members which round's points they would annul."""
         return (
             f"Void the points of round {self.round} of task {self.task}.",
             "Its model and its faults stay. This cannot be undone.",
@@ -229,7 +229,7 @@ class Waive(_Call):
     node: Address
 
     def describe(self) -> tuple[str, ...]:
-        """Describe the call and its consequences."""
+        """Return a sentence that tells council members which node's fine they would waive."""
         return (f"Waive the fine of the node {self.node} for round {self.round} of task {self.task}.",)
 
 
@@ -245,7 +245,7 @@ class SetMember(_Call):
     threshold: Annotated[int, Field(ge=1, le=MAX_MEMBERS)]
 
     def describe(self) -> tuple[str, ...]:
-        """Describe the call and its consequences."""
+        """Return a sentence that tells council members whom they would add or remove, and the new threshold."""
         change = f"Make {self.member} a member of" if self.is_member else f"Remove {self.member} from"
         return (f"{change} the council; from then on {self.threshold} of its members must sign an action.",)
 

@@ -282,12 +282,19 @@ class Opening(_Message):
     report_digest: Digest
 
     def seal(self, parent_digest: str) -> str:
-        """Return ``keccak256(abi.encode(node, parentDigest, adapterDigest, reportDigest))``."""
+        """Return the hash with which a proposer commits to its adapter and report before disclosing them.
+
+        It is ``keccak256(abi.encode(node, parentDigest, adapterDigest, reportDigest))``.
+        """
         values = [self.node, parent_digest, self.adapter_digest, self.report_digest]
         return format_digest(keccak(abi_encode(["address", "bytes32", "bytes32", "bytes32"], values)))
 
     def proposal(self, parent_digest: str) -> Proposal:
-        """Build the sealed proposal for this opening, given the round's parent."""
+        """Build the unsigned message that a proposer sends first, with only a hash of the digests in this one.
+
+        Args:
+            parent_digest: The adapter that the round started from, which the hash includes.
+        """
         seal = self.seal(parent_digest)
         return Proposal(node=self.node, task=self.task, round=self.round, context=self.context, seal=seal)
 
@@ -388,6 +395,9 @@ class Enrolment(_SignedMessage):
     """SHA-256 of the invite's secret text, which binds the statement to one invite."""
 
     def check_number(self, domain: Domain) -> str:
-        """Return a fingerprint of the statement to compare by phone: six groups of five digits (99 bits)."""
+        """Return a fingerprint of a network's enrolment, for its operator and the hub's admin to compare.
+
+        It has six groups of five digits (99 bits), so that it can be read out by phone.
+        """
         digits = f"{int.from_bytes(self.digest(domain), 'big') % 10**30:030}"
         return " ".join(digits[start : start + 5] for start in range(0, 30, 5))

@@ -385,7 +385,7 @@ class Votes:
 
     @cached_property
     def scores(self) -> Mapping[str, _Scores]:
-        """The judges' scores, by proposer."""
+        """The scores that each proposal got from the drawn voters other than its proposer, by proposer."""
         return _scores_by_proposal(self.opened, self.voters, self.reveals)
 
     @cached_property
@@ -416,10 +416,10 @@ def compute_points(votes: Votes) -> dict[str, int]:
 
 
 def proposer_points(votes: Votes) -> dict[str, int]:
-    """Share the proposers' points by each proposal's margin: its median score plus the tolerance.
+    """Return each proposer's reward for a round, based on its proposal's median score plus the tolerance.
 
-    Leave-one-out scores of equally good proposals are noise around 0. Measured from the refusal threshold
-    instead of from 0, that noise is small beside the margin.
+    Leave-one-out scores of equally good proposals are noise around 0. Adding the tolerance gives the margin
+    above the refusal threshold, beside which that noise is small.
 
     Returns:
         Thousandths of a point by proposer, for the proposals that were accepted or refused. A refused
@@ -521,7 +521,7 @@ def find_faults(
 
 
 def build_results(earned: Mapping[str, int], faults: Mapping[str, Fault]) -> tuple[Result, ...]:
-    """Combine points and faults as the chain reports them, omitting nodes that have neither."""
+    """Merge a round's points and faults into one ``Result`` per node that has either, sorted by address."""
     nodes = sort_addresses({*faults, *(node for node, units in earned.items() if units)})
     return tuple(Result(node, earned.get(node, 0), faults.get(node, Fault.NONE)) for node in nodes)
 
@@ -546,7 +546,7 @@ def compute_payout(funded: int, rounds: int, balance: int) -> int:
     Args:
         funded: The task's total pool.
         rounds: The number of rounds in the task's terms.
-        balance: The group's points, in units. A negative balance pays nothing.
+        balance: The group's balance, in thousandths of a point. A negative balance pays nothing.
     """
     return funded * max(0, balance) // (rounds * ROUND_POINTS)
 
@@ -557,7 +557,7 @@ def compute_refund(funded: int, rounds: int, earned: int, part: int) -> int:
     Args:
         funded: The task's total pool.
         rounds: The number of rounds in the task's terms.
-        earned: The sum of all positive balances, in units.
+        earned: The sum of all positive balances, in thousandths of a point.
         part: The amount that this funder contributed.
     """
     return (funded - compute_payout(funded, rounds, earned)) * part // funded if funded else 0

@@ -113,7 +113,11 @@ class Terms(BaseModel):
             raise InvalidTermsError(f"terms.{describe_validation_error(error)}") from error
 
     def require_creatable(self, *, min_phase_s: int, now_unix_s: int) -> None:
-        """Check the limits that depend on the deployment and on the current time.
+        """Check that the contracts would accept these phase durations and this start time for a new task.
+
+        Args:
+            min_phase_s: The shortest duration that the deployed contracts allow.
+            now_unix_s: The current time.
 
         Raises:
             InvalidTermsError: A duration is below ``min_phase_s``, or the start is too far in the future.
@@ -143,7 +147,7 @@ class Terms(BaseModel):
     def longest_round_s(self) -> int:
         """The duration of a round in which every phase runs to its deadline.
 
-        Requested has the same limit as Training, and Opening the same as Revealing.
+        The Requested phase may last as long as Training, and Opening as long as Revealing.
         """
         return 2 * self.training_s + self.committing_s + 2 * self.revealing_s + self.attesting_s
 

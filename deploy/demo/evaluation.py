@@ -37,12 +37,12 @@ class Evaluation:
 
     @property
     def metric(self) -> Metric:
-        """The name of the metric that ``score`` holds."""
+        """The name of the metric to report: "accuracy" if the task has one, otherwise "loss_nats"."""
         return "loss_nats" if self.accuracy is None else "accuracy"
 
     @property
     def score(self) -> Interval:
-        """The accuracy if there is one, otherwise the loss."""
+        """The test accuracy if the task has one, otherwise the loss in nats, with its confidence interval."""
         return self.accuracy or self.loss_nats
 
 

@@ -17,12 +17,12 @@ class RunLayout:
 
     @property
     def marker(self) -> Path:
-        """Marks the folder as the demo's own, which the next run may delete."""
+        """The file that marks a folder as created by the demo, so that the next run may delete it."""
         return self.folder / ".collegium-run"
 
     @property
     def logs(self) -> Path:
-        """One log file per daemon and command."""
+        """The folder with one log file per daemon and command."""
         return self.folder / "logs"
 
     @property
@@ -37,27 +37,27 @@ class RunLayout:
 
     @property
     def keys(self) -> Path:
-        """The hub's private keys."""
+        """The folder of the hub's private keys."""
         return self.hub / "keys"
 
     @property
     def tokens(self) -> Path:
-        """The hub's API tokens, one file per role."""
+        """The folder of the hub's API tokens, one file per role."""
         return self.hub / "tokens"
 
     @property
     def chain_state(self) -> Path:
-        """Anvil's saved state."""
+        """The file in which Anvil, the local Ethereum chain, saves its state."""
         return self.folder / "chain" / "state.json"
 
     @property
     def chain_history(self) -> Path:
-        """Anvil's disk cache of old states; a restarted Anvil cannot use it."""
+        """The folder in which Anvil, the local chain, caches old states; it is useless after a restart."""
         return self.folder / "chain" / "history"
 
     @property
     def deployment(self) -> Path:
-        """The addresses of the contracts."""
+        """The JSON file with the contracts' addresses."""
         return self.hub / "deployment.json"
 
     @property
@@ -87,7 +87,7 @@ class RunLayout:
 
     @property
     def ports(self) -> Path:
-        """The ports of the chain and the hub, saved for ``--reopen``."""
+        """The JSON file with the ports of the chain and the hub, saved for ``collegium demo --reopen``."""
         return self.folder / "ports.json"
 
     @property
@@ -97,42 +97,42 @@ class RunLayout:
 
     @property
     def data(self) -> Path:
-        """The hospitals' records and the test set."""
+        """The folder of the hospitals' records and the test set."""
         return self.folder / "data"
 
     @property
     def test_records(self) -> Path:
-        """The test set, which no hospital holds."""
+        """The JSONL file of the test set, which no hospital holds."""
         return self.data / "test.jsonl"
 
     @property
     def task(self) -> Path:
-        """The task's spec, terms and initial adapter."""
+        """The folder of the task's spec, terms and initial adapter."""
         return self.folder / "task"
 
     @property
     def spec(self) -> Path:
-        """The task spec."""
+        """The JSON file of the task spec."""
         return self.task / "task.json"
 
     @property
     def initial_adapter(self) -> Path:
-        """The parent of the first round."""
+        """The safetensors file of the adapter that the first round starts from."""
         return self.task / "adapter.safetensors"
 
     @property
     def evaluations(self) -> Path:
-        """The adapters that were downloaded for evaluation."""
+        """The folder of the adapters that were downloaded for evaluation."""
         return self.folder / "evaluations"
 
     @property
     def baselines(self) -> Path:
-        """The adapters that the networks trained alone."""
+        """The folder of the adapters that each network trained alone, for comparison."""
         return self.folder / "baselines"
 
     @property
     def result(self) -> Path:
-        """The final adapter, in PEFT format."""
+        """The folder of the final adapter, in PEFT format."""
         return self.folder / "adapter"
 
     @property
@@ -142,17 +142,17 @@ class RunLayout:
 
     @property
     def approved_actions(self) -> Path:
-        """The governance calls that the council members may currently sign."""
+        """The JSON file that lists the governance actions that the simulated council may currently sign."""
         return self.folder / "council" / "approved-actions.json"
 
     @property
     def pinned_council(self) -> Path:
-        """The council's addresses, for ``collegium verify --signers``."""
+        """The file with the council members' addresses, for ``collegium verify --signers``."""
         return self.folder / "council" / "signers.txt"
 
     @property
     def funder_key(self) -> Path:
-        """The key of the account that holds the test tokens."""
+        """The key file of the account that funds the demo's rewards with test tokens."""
         return self.folder / "funder" / "key"
 
     def council_key(self, member: str) -> Path:

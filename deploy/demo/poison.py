@@ -33,7 +33,7 @@ def main() -> int:
     """Run a network's training or evaluation job as an attacker would, and return the exit code.
 
     The first argument selects the attack; the others are those of ``python -m tier_local``. ``poison``
-    reverses and amplifies the trained update, and reports made-up losses instead of evaluating. ``break``
+    reverses and amplifies the trained update, and reports fake losses instead of evaluating. ``break``
     overwrites the adapter of round 1 with huge values. For any other job, the honest command replaces this
     process.
     """

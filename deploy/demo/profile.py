@@ -38,7 +38,7 @@ class Profile:
     networks: tuple[str, ...] = NETWORK_NAMES
 
     def with_terms(self, **terms: int) -> Self:
-        """Return a copy with the given terms replaced."""
+        """Return a copy of this demo profile with some of the task's terms replaced, such as ``rounds=2``."""
         return replace(self, terms={**self.terms, **terms})
 
 

@@ -133,7 +133,7 @@ def read_inner_progress(layout: RunLayout, since_unix_s: float) -> list[InnerPro
 
 
 def describe_phase(resource: RoundResponse) -> str:
-    """Return details about a round's current phase, or an empty string if there are none."""
+    """Return a progress note on a round's phase, such as "3 of 4 proposals accepted", or an empty string."""
     match resource.phase:
         case Phase.TRAINING:
             return f"{len(resource.proposers)} proposers"

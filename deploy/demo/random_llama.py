@@ -27,7 +27,10 @@ _END = "<|end|>"
 
 
 def write(folder: Path) -> None:
-    """Write the model in the format of ``save_pretrained``, with identical bytes on every machine."""
+    """Write a tiny Llama with random weights, and its tokenizer, in the format of ``save_pretrained``.
+
+    The bytes are identical on every machine.
+    """
     folder.mkdir(parents=True, exist_ok=True)
     (folder / "config.json").write_text(json.dumps(_CONFIG, indent=2) + "\n")
     save_file(_weights(), folder / "model.safetensors", metadata={"format": "pt"})

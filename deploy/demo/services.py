@@ -44,17 +44,17 @@ class HubAddresses:
 
     @classmethod
     def allocate(cls, host: Host = THIS_MACHINE, *, proxy: bool = False) -> "HubAddresses":
-        """Choose ports that are free at the moment."""
+        """Choose currently free ports for the demo's chain, API, Flower SuperLink and proxy."""
         chain_port, api_port, superlink_port, proxy_port = free_ports(4)
         return cls(host, chain_port, api_port, superlink_port, proxy_port, has_proxy=proxy)
 
     @classmethod
     def load(cls, file: Path) -> "HubAddresses":
-        """Read the ports that ``save`` wrote; the result is on this machine and has no proxy."""
+        """Read an earlier demo run's ports from a JSON file, to reopen it on this machine without a proxy."""
         return cls(THIS_MACHINE, **json.loads(file.read_bytes()), has_proxy=False)
 
     def save(self, file: Path) -> None:
-        """Write the ports to a JSON file."""
+        """Write the ports of the demo's chain and hub to a JSON file, so that the run can be reopened."""
         write_json(file, {name: port for name, port in vars(self).items() if name.endswith("_port")})
 
     @property

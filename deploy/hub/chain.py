@@ -151,5 +151,5 @@ def _randomness_check(chain: Rpc, deployment: Deployment) -> Check:
 
 
 def read_anchored_epochs(settings: Settings, senders: Sequence[str]) -> tuple[AnchoredEpoch, ...]:
-    """Return the audit log epochs that the accounts ``senders`` have anchored on chain."""
+    """Read from the chain the audit log row ranges and Merkle roots that ``senders`` have anchored."""
     return read_anchors(settings.chain_rpc_url(), settings.deployment(), senders)

@@ -47,7 +47,7 @@ class Component(StrEnum):
 
 
 def listen_addresses(settings: Settings) -> dict[Component, tuple[str, int]]:
-    """Return the host and port of each component that listens."""
+    """Return the host and port on which the hub's API, Flower SuperLink and proxy each listen."""
     return {
         Component.API: (settings.host, settings.port),
         Component.SUPERLINK: ("127.0.0.1", settings.superlink_port),

@@ -27,7 +27,7 @@ def require_setting(value: Value | None, name: str) -> Value:
 
 
 def superlink_folder(settings: Settings) -> Path:
-    """Return the SuperLink's ``FLWR_HOME``."""
+    """Return the state folder (``FLWR_HOME``) of the hub's Flower SuperLink."""
     return settings.state_folder / "superlink"
 
 

@@ -74,7 +74,7 @@ class ProxySettings:
 
     @property
     def file(self) -> Path:
-        """The default path of the configuration file."""
+        """The default path of the generated ``nginx.conf``."""
         return self.proxy_folder / "nginx.conf"
 
     def write(self, file: Path | None = None) -> None:

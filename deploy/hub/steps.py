@@ -71,7 +71,7 @@ def ensure_keys(settings: Settings) -> Progress:
 
 
 def has_own_ca(settings: Settings, config: Path) -> bool:
-    """Return whether the hub's certificate is issued by a CA that ``init`` creates."""
+    """Return whether the hub's TLS certificate comes from the private CA that ``collegium hub init`` creates."""
     return (settings.ca_file, settings.certificate_file) == (
         config.parent / CA_FILE,
         config.parent / CERTIFICATE_FILE,
@@ -147,7 +147,11 @@ def migrate_database(settings: Settings) -> str:
 
 
 def ensure_schema(settings: Settings) -> Progress:
-    """Create the tables of an empty database. An outdated one is rejected: ``upgrade`` backs it up first."""
+    """Create the hub's tables if the database is empty, and yield a description if it did.
+
+    An outdated schema raises an error: only ``collegium hub upgrade`` migrates, because it makes a backup
+    first.
+    """
     if read_schema_revision(settings) is None:
         yield f"the database's tables, revision {migrate_database(settings)}"
     with acting_as(find_service_user(settings)):

@@ -71,7 +71,7 @@ class WatchFolder:
                 raise InvalidInputError(f"{path} belongs to another {name}; use a new folder")
 
     def save_status(self) -> None:
-        """Write ``status.json`` and ``metrics.prom``."""
+        """Write the watcher's status as JSON (``status.json``) and for Prometheus (``metrics.prom``)."""
         atomic_write(self._path / "status.json", self.status.model_dump_json(indent=2).encode())
         atomic_write(self._path / "metrics.prom", self.status.metrics().encode())
 
@@ -81,20 +81,20 @@ class WatchFolder:
         return next((SignedVerdict.read(file) for file in files if file.exists()), None)
 
     def sign(self, verdict: SignedVerdict) -> None:
-        """Sign a verdict and store it among the current ones."""
+        """Sign a round's verdict with the validator's key, and write it to the ``verdicts`` subfolder."""
         file = self._file("verdicts", verdict)
         atomic_write(file, verdict.to_file(self._private_key))
         self.verdicts[verdict] = file
         self._file("withdrawn", verdict).unlink(missing_ok=True)
 
     def require_room(self) -> None:
-        """Raise ``InvalidInputError`` if the folder of withdrawn verdicts is full."""
+        """Raise ``InvalidInputError`` if chain reorganisations have invalidated ``MAX_WITHDRAWN`` verdicts."""
         withdrawn = self._path / "withdrawn"
         if len(list(withdrawn.iterdir())) >= MAX_WITHDRAWN:
             raise InvalidInputError(f"{withdrawn} is full; use another endpoint, and move these files away")
 
     def withdraw(self, verdict: SignedVerdict) -> None:
-        """Move a verdict whose block was reorganised out of the chain to the withdrawn ones."""
+        """Move a signed verdict to the ``withdrawn`` subfolder, after a chain reorganisation removed its block."""
         self.verdicts.pop(verdict).replace(self._file("withdrawn", verdict))
 
     def _file(self, name: str, verdict: SignedVerdict) -> Path:

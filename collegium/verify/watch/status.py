@@ -40,7 +40,7 @@ class Status(BaseModel):
 
     @property
     def ok(self) -> bool:
-        """Whether nothing is wrong and the last check completed."""
+        """Whether the watcher's last verification completed, and no mismatch is recorded."""
         return self.wrong is None and self.outage is None
 
     def change_to(self, wrong: WrongFact | None, outage: str | None) -> list[Alert]:

@@ -1,5 +1,5 @@
-// Runs forge with the arguments given, and ends as it ends. The package's own launcher ends with 0 whatever forge
-// says, so that a failing test would pass unnoticed.
+// Runs forge with the given arguments and exits with its exit code. The npm package's own launcher always exits
+// with 0, which would hide failing tests.
 
 import { spawnSync } from "node:child_process";
 import { createRequire } from "node:module";
