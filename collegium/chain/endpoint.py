@@ -75,7 +75,7 @@ class Capability(Generic[Value]):
         """The endpoint's recently detected capability, such as its batch size limit, or else the default."""
         return self._found if time.monotonic() < self._until_s else self._default
 
-    def learn(self, found: Value) -> None:
+    def record(self, found: Value) -> None:
         """Remember a detected capability of an RPC endpoint, in place of the default, for ``CAPABILITY_TTL_S``."""
         if found != self.value:
             self._found, self._until_s = found, time.monotonic() + CAPABILITY_TTL_S
@@ -133,7 +133,7 @@ class Endpoint:
                 return results
         results = self._send_largest_batch([*map(_without_pending, requests)], timeout_s)
         if not any(isinstance(each, RpcRejectedError) for each in results):
-            self.supports_pending.learn(False)
+            self.supports_pending.record(False)
         return results
 
     def _send_largest_batch(self, requests: Sequence[Request], timeout_s: float) -> list[Any]:
@@ -151,10 +151,10 @@ class Endpoint:
             except (RpcTimeoutError, RpcRateLimitError) as error:
                 # The batch may be too large for the timeout, or for a per-second rate limit.
                 if count > 1 and (isinstance(error, RpcTimeoutError) or self._rate_limit_count > 1):
-                    self.max_batch_size.learn(count // 2)
+                    self.max_batch_size.record(count // 2)
                 raise
             if count < len(requests):
-                self.max_batch_size.learn(count)
+                self.max_batch_size.record(count)
             self._rate_limit_count = 0
             return results
 

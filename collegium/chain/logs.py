@@ -105,7 +105,7 @@ def fetch_block_logs(rpc: Rpc, addresses: Collection[str], headers: Sequence[dic
         except ChainError as error:
             failures.append(error)
         else:
-            rpc.supports_logs_by_hash.learn(by_hash)
+            rpc.supports_logs_by_hash.record(by_hash)
             return logs
     raise failures[0]
 

@@ -14,7 +14,7 @@ from collegium.chain.evm_probe import BlockSemantics, probe_block_semantics
 from collegium.chain.logs import Log, iter_log_ranges, parse_log
 from collegium.chain.values import parse_bytes, parse_quantity
 from collegium.verify.errors import UnknownTaskError
-from collegium.verify.facts import Block, LoggedEvent, TaskFacts, ViewCall, concerns
+from collegium.verify.facts import Block, LoggedEvent, TaskFacts, ViewCall, applies_to_task
 from collegium.verify.verdict import Checkpoint
 from contracts.digests import is_digest
 from contracts.protocol.deployment import Deployment
@@ -132,7 +132,11 @@ class ChainSource:
         """
         view = self._task_view(task)
         logged = self._events()
-        own = [each for each in logged if concerns(each.event, task) or isinstance(each.event, TaskCreated)]
+        own = [
+            each
+            for each in logged
+            if applies_to_task(each.event, task) or isinstance(each.event, TaskCreated)
+        ]
         events = [each.event for each in own]
         numbers = sorted({event.round for event in events if isinstance(event, RoundRequested)})
         rounds = self.views({ViewCall("Lens", "roundOf", (task, number)): RoundView for number in numbers})

@@ -8,7 +8,7 @@ reordered unnoticed.
 from collections import deque
 
 from collegium.verify.comparison import Comparison, build_mismatch
-from collegium.verify.facts import LoggedEvent, TaskFacts, concerns
+from collegium.verify.facts import LoggedEvent, TaskFacts, applies_to_task
 from contracts.protocol.events import Approved, Event, Revoked, TaskCreated
 
 _COUNTED_OVER_ALL_TASKS = (TaskCreated, Approved, Revoked)
@@ -25,7 +25,7 @@ class EventLog:
         self._events = deque(
             logged
             for logged in facts.events
-            if concerns(logged.event, facts.task) or isinstance(logged.event, _COUNTED_OVER_ALL_TASKS)
+            if applies_to_task(logged.event, facts.task) or isinstance(logged.event, _COUNTED_OVER_ALL_TASKS)
         )
 
     @property

@@ -93,6 +93,6 @@ class TaskFacts:
         return tuple(found.values())
 
 
-def concerns(event_or_action: object, task: int) -> bool:
+def applies_to_task(event_or_action: object, task: int) -> bool:
     """Return whether an event or governance call belongs to this task or to the whole consortium."""
     return getattr(event_or_action, "task", task) == task

@@ -10,7 +10,7 @@ from collegium.verify.cache import Cache
 from collegium.verify.comparison import Comparison, MismatchError, build_mismatch
 from collegium.verify.council import CouncilChecks
 from collegium.verify.event_log import EventLog
-from collegium.verify.facts import TaskFacts, concerns
+from collegium.verify.facts import TaskFacts, applies_to_task
 from collegium.verify.registry import RegistryChecks
 from collegium.verify.rounds import RoundMessage
 from collegium.verify.seeds import report_seed_limits
@@ -105,7 +105,7 @@ class Replay:
         match event:
             case ActionExecuted():
                 self._log.take()
-                if (call := council.check_action(event)) and concerns(call, self._facts.task):
+                if (call := council.check_action(event)) and applies_to_task(call, self._facts.task):
                     self._execute(call, council)
             case SignerRotated():
                 self._registry.rotate(event)

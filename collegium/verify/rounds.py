@@ -367,7 +367,9 @@ class RoundChecks:
         view = self.view = replace(self.view, results=results, closed_unix_s=self._log.now_unix_s)
         nodes, points = tuple(each.node for each in results), tuple(each.points for each in results)
         self._log.expect(Settled(self._task, self._number, nodes, points, tuple(r.fault for r in results)))
-        self._log.expect(RoundClosed(self._task, self._number, phase, model_after(view), view.closed_unix_s))
+        self._log.expect(
+            RoundClosed(self._task, self._number, phase, next_parent_digest(view), view.closed_unix_s)
+        )
 
     def _enter(self, phase: Phase, context: str, length_s: int | None) -> None:
         deadline_unix_s = 0 if length_s is None else self._log.now_unix_s + length_s
@@ -397,7 +399,7 @@ class RoundChecks:
         self._compare.assert_equal(fact, expected=expected, found=found, round_number=self._number, node=node)
 
 
-def model_after(view: RoundView) -> str:
+def next_parent_digest(view: RoundView) -> str:
     """Return the digest of a closed round's aggregate if it is final, or else of its unchanged parent."""
     return view.aggregate_digest if view.phase is Phase.FINAL else view.parent_digest
 

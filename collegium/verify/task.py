@@ -10,7 +10,7 @@ from collegium.verify.comparison import Comparison, build_mismatch
 from collegium.verify.event_log import EventLog
 from collegium.verify.facts import TaskFacts, ViewCall
 from collegium.verify.registry import RegistryChecks
-from collegium.verify.rounds import RoundChecks, RoundMessage, model_after
+from collegium.verify.rounds import RoundChecks, RoundMessage, next_parent_digest
 from collegium.verify.seeds import expected_seed_block
 from collegium.verify.signed import SignatureChecks
 from contracts.protocol import settlement
@@ -267,7 +267,9 @@ class TaskChecks:
         if checks.depends_on_missing_attestations:
             self.unconfirmed_rounds.append(len(self.rounds))
         self._credit(closed, 1)
-        self.view = replace(self.view, rounds_closed=len(self.rounds), parent_digest=model_after(closed))
+        self.view = replace(
+            self.view, rounds_closed=len(self.rounds), parent_digest=next_parent_digest(closed)
+        )
         if closed.phase is not Phase.ABORTED:
             self.view = replace(self.view, rounds_played=self.view.rounds_played + 1)
             self._aborts_in_a_row, self._idle_since_unix_s = 0, closed.closed_unix_s

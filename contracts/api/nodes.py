@@ -80,7 +80,7 @@ class PrivacySpentResponse(ResponseModel):
     has_exact_metrics: bool
 
     @classmethod
-    def of_sites(cls, node: str, sites: int, egress: Sequence[TaskEgress]) -> Self:
+    def from_sites(cls, node: str, sites: int, egress: Sequence[TaskEgress]) -> Self:
         """Summarize the differential privacy budget that a network's sites report to have spent on one task.
 
         Epsilon and delta are the maxima over the sites that sent updates. They are None unless every one of

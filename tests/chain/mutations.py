@@ -7,7 +7,7 @@ from typing import Any
 
 from pydantic import BaseModel
 
-from collegium.verify.facts import TaskFacts, concerns
+from collegium.verify.facts import TaskFacts, applies_to_task
 from contracts.protocol.events import Event
 
 
@@ -43,7 +43,7 @@ def find_event(facts: TaskFacts, kind: type[Event]) -> int:
     """Return the index of the task's first event of a type."""
     events = (logged.event for logged in facts.events)
     return next(
-        i for i, event in enumerate(events) if isinstance(event, kind) and concerns(event, facts.task)
+        i for i, event in enumerate(events) if isinstance(event, kind) and applies_to_task(event, facts.task)
     )
 
 

@@ -13,7 +13,7 @@ from collegium.verify.artifact_source import FolderSource
 from collegium.verify.cache import Cache
 from collegium.verify.chain_source import ChainSource
 from collegium.verify.checks import verify_facts
-from collegium.verify.facts import SignedEvent, TaskFacts, concerns
+from collegium.verify.facts import SignedEvent, TaskFacts, applies_to_task
 from collegium.verify.signers import PinnedSigners, parse_signers
 from collegium.verify.verdict import Suspect
 from contracts.digests import sha256_digest
@@ -101,7 +101,7 @@ def test_history_with_every_kind_of_event_verifies(history: ChainHistory, honest
     assert {each.fault for each in honest.rounds[history.faulty].results} == set(Fault)
     assert verdict.actions == sum(isinstance(logged.event, ActionExecuted) for logged in honest.events)
     assert verdict.signatures == sum(
-        isinstance(e.event, SignedEvent) and concerns(e.event, history.task) for e in honest.events
+        isinstance(e.event, SignedEvent) and applies_to_task(e.event, history.task) for e in honest.events
     )
     other = verify(history.driver, history.other_task)
     assert (other.wrong, other.notes, len(other.rounds)) == (None, (), 6)

@@ -38,7 +38,7 @@ class SingleRoundChain(SimRound):
 
 @settings(max_examples=60, deadline=None)
 @given(
-    questions=st.lists(
+    requests=st.lists(
         st.one_of(
             st.binary(max_size=200),
             JSON.map(lambda value: json.dumps(value).encode()),
@@ -63,7 +63,7 @@ class SingleRoundChain(SimRound):
         max_size=20,
     ),
 )
-def test_only_one_proposal_of_the_round_is_ever_signed(questions: list[Any]) -> None:
+def test_only_one_proposal_of_the_round_is_ever_signed(requests: list[Any]) -> None:
     with TemporaryDirectory() as folder:
         sim = Sim(Path(folder))
         sim.chain._enter(Phase.TRAINING)
@@ -77,7 +77,7 @@ def test_only_one_proposal_of_the_round_is_ever_signed(questions: list[Any]) -> 
             "context": sim.chain.context,
         }
         signed = set()
-        for request in questions:
+        for request in requests:
             if isinstance(request, bytes):
                 data = request
             else:

@@ -136,6 +136,6 @@ def load_privacy_spent(unit: UnitOfWork, task: int) -> list[PrivacySpentResponse
         tasks = () if text is None else EgressSummary.model_validate_json(text).tasks
         reported[node] += [each for each in tasks if each.spec_digest == digest]
     return [
-        PrivacySpentResponse.of_sites(node, sites[node], reported[node])
+        PrivacySpentResponse.from_sites(node, sites[node], reported[node])
         for node in unit[ProjectionRepository].approvals(task)
     ]

@@ -150,10 +150,10 @@ def test_expiry_is_announced_weeks_ahead(
     maintenance_rig: MaintenanceRig, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     rig, now_unix_s = maintenance_rig.rig, SystemClock().now_unix_s()
-    ensure_ca(authority := tmp_path / "ca.pem")
+    ensure_ca(ca_file := tmp_path / "ca.pem")
     rig.artifacts.put(sha256_digest(bytes(600)), [bytes(600)])
     maintenance_rig.settings = maintenance_rig.settings.model_copy(
-        update={"ca_file": authority, "artifact_quota_bytes": 2000}
+        update={"ca_file": ca_file, "artifact_quota_bytes": 2000}
     )
     rig.clock.unix_s, maintenance_rig.rounds_of_gas = now_unix_s, 29
     disk, gas = maintenance_rig.run_due_checks()

@@ -244,15 +244,15 @@ def test_member_can_only_push_replies_in_its_own_name(
 
 def test_rate_limit_applies_per_node_and_not_per_address(outside_client: httpx.Client, keys: Keys) -> None:
     # The proxy counts a request before it checks the HTTP method.
-    def status_of(key: ec.EllipticCurvePrivateKey) -> int:
+    def fetch_status(key: ec.EllipticCurvePrivateKey) -> int:
         return outside_client.get("/v1/fleet/get-run", headers=identity_header(key)).status_code
 
     responses = 0
-    while status_of(keys[1]) == 403:
+    while fetch_status(keys[1]) == 403:
         responses += 1
         assert responses < 100 * REQUEST_BURST, "nobody counts"
     assert responses >= REQUEST_BURST
-    assert status_of(keys[0]) == 403
+    assert fetch_status(keys[0]) == 403
 
 
 def test_spoofing_a_public_key_from_another_address_does_not_lock_the_node_out(

@@ -19,9 +19,9 @@ from contracts.api.models import ResultsResponse
     ],
 )
 def test_difference_interval_matches_published_values(
-    second: tuple[int, int], first: tuple[int, int], ends: tuple[float, float]
+    second: tuple[int, int], first: tuple[int, int], interval: tuple[float, float]
 ) -> None:
-    assert newcombe_interval(first, second) == pytest.approx(ends, abs=1e-4)
+    assert newcombe_interval(first, second) == pytest.approx(interval, abs=1e-4)
 
 
 def test_interval_contains_the_proportion_at_the_extremes() -> None:
