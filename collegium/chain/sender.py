@@ -62,12 +62,12 @@ class TransactionSender:
         """Return the account's next nonce as of the end of a block."""
         return self._eth.get_transaction_count(self._account.address, block_number)
 
-    def market(self) -> FeeEstimate:
+    def estimate_fees(self) -> FeeEstimate:
         """Fetch the chain's current base fee and suggested priority fee, in wei per gas."""
         prices = fetch_gas_prices(self._rpc)
         return FeeEstimate(prices.base_fee_wei or 0, prices.tip_wei)
 
-    def replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
+    def sign_replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
         """Sign a pending transaction again with the same nonce and new fees, to replace it. Does not send it."""
         return self._sign_fields(reprice_transaction(transaction.raw, fees.max_wei, fees.tip_wei), fees)
 
@@ -85,14 +85,14 @@ class TransactionSender:
             # Some clients execute on arrival. The transaction is mined, and its receipt shows the failure.
             return
         except ChainError as error:
-            if self.knows(transaction.hash):
+            if self.has_transaction(transaction.hash):
                 return
             if self.next_nonce() > transaction.nonce:
                 message = f"another transaction took nonce {transaction.nonce} of {self.sender}"
                 raise NonceUsedError(message) from error
             raise
 
-    def knows(self, transaction_hash: str) -> bool:
+    def has_transaction(self, transaction_hash: str) -> bool:
         """Return whether the chain has the transaction, mined or pending."""
         return self._rpc.request("eth_getTransactionByHash", transaction_hash) is not None
 

@@ -280,10 +280,10 @@ class TransactionLane(Protocol):
         the receipt reports it. At least one call is taken or refused.
         """
 
-    def market(self) -> FeeEstimate:
+    def estimate_fees(self) -> FeeEstimate:
         """Return the current base fee and the suggested tip."""
 
-    def replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
+    def sign_replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
         """Sign the same transaction again, at the same nonce and with other fees."""
 
     def broadcast(self, transaction: SignedTransaction) -> None:
@@ -293,7 +293,7 @@ class TransactionLane(Protocol):
             NonceUsedError: It can never be mined, because another transaction used its nonce.
         """
 
-    def knows(self, transaction_hash: str) -> bool:
+    def has_transaction(self, transaction_hash: str) -> bool:
         """Return whether the chain has the transaction, mined or pending."""
 
     def receipt(self, transaction_hash: str) -> Receipt | None:

@@ -111,12 +111,12 @@ def test_underpriced_transaction_is_replaced(world: World, paused_mining: Callab
     anvil.rpc("anvil_setNextBlockBaseFeePerGas", hex(4 * first.fees.max_wei))
     paused_mining()
     assert lane.receipt(first.hash) is None
-    fees = replacement_fees(first.fees, lane.market(), 10**15)
+    fees = replacement_fees(first.fees, lane.estimate_fees(), 10**15)
     assert fees is not None
-    second = lane.replacement(first, fees)
+    second = lane.sign_replacement(first, fees)
     assert (second.nonce, second.fees) == (nonce, fees)
     lane.broadcast(second)
-    assert lane.knows(second.hash)
+    assert lane.has_transaction(second.hash)
     paused_mining()
     assert world.receipt(second).succeeded
     assert lane.receipt(first.hash) is None
@@ -135,7 +135,7 @@ def test_fees_never_exceed_the_limit(world: World, tmp_path: Path) -> None:
     task = world.create_task()
     world.send(RequestRound(task))
     world.anvil.mine(2)
-    base_fee_wei = world.lane.market().base_fee_wei
+    base_fee_wei = world.lane.estimate_fees().base_fee_wei
 
     def lane_up_to(max_fee_wei: int) -> TransactionLane:
         return open_lane(

@@ -90,10 +90,10 @@ def test_transactions_are_priced_and_replaced(played: World, quirks: Quirks, tmp
     with played.anvil.rolled_back(), running_provider(played.anvil.rpc_url, quirks) as provider:
         lane = open_lane(provider.url, played.deployment, key)
         first = lane.sign(ExecuteAction(played.signed(CreateTask(terms=DEFAULT_TERMS))), lane.next_nonce())
-        assert lane.replacement(first, first.fees) == first
+        assert lane.sign_replacement(first, first.fees) == first
         played.anvil.rpc("evm_setAutomine", False)
         lane.broadcast(first)
-        second = lane.replacement(first, Fees(2 * first.fees.max_wei, 2 * first.fees.tip_wei))
+        second = lane.sign_replacement(first, Fees(2 * first.fees.max_wei, 2 * first.fees.tip_wei))
         lane.broadcast(second)
         played.anvil.mine()
         receipt = lane.receipt(second.hash)

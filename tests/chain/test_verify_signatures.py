@@ -213,7 +213,7 @@ def test_an_endpoint_that_fails_is_reported_without_its_secrets(history: ChainHi
 
 def test_signers_file_needs_a_council_or_nodes() -> None:
     node, first, second = (derive_address(new_private_key()) for _ in range(3))
-    text = f"# from their letters\n\n{node} {first}  # Northern Hospitals\n{node.lower()}\t{second}\n"
+    text = f"# received by post\n\n{node} {first}  # Northern Hospitals\n{node.lower()}\t{second}\n"
     assert parse_signers(text) == PinnedSigners(nodes={node: {first, second}})
     assert parse_signers(f"council 1 {first} {second}") == parse_signers(
         f"council 1 {second.lower()} {first}"

@@ -296,7 +296,7 @@ class LaneDouble:
     def nonce_at(self, block_number: int) -> int:
         return self.chain._mined(block_number).state.account_nonces.get(self.sender, 0)
 
-    def knows(self, transaction_hash: str) -> bool:
+    def has_transaction(self, transaction_hash: str) -> bool:
         waits = any(each.hash == transaction_hash for each in list(self.chain._pool.values()))
         return waits or self.receipt(transaction_hash) is not None
 
@@ -319,11 +319,11 @@ class LaneDouble:
             _priced(fields, Fees(2 * self.chain.base_fee_wei + TIP_WEI, TIP_WEI)), taken, refused
         )
 
-    def market(self) -> FeeEstimate:
+    def estimate_fees(self) -> FeeEstimate:
         self.chain._require_up()
         return FeeEstimate(self.chain.base_fee_wei, TIP_WEI)
 
-    def replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
+    def sign_replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
         return _priced(json.loads(transaction.raw), fees)
 
     def broadcast(self, transaction: SignedTransaction) -> None:

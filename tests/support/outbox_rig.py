@@ -57,14 +57,14 @@ class KillableLane:
     def nonce_at(self, block_number: int) -> int:
         return self.lane.nonce_at(block_number)
 
-    def knows(self, transaction_hash: str) -> bool:
-        return self.lane.knows(transaction_hash)
+    def has_transaction(self, transaction_hash: str) -> bool:
+        return self.lane.has_transaction(transaction_hash)
 
-    def market(self) -> FeeEstimate:
-        return self.lane.market()
+    def estimate_fees(self) -> FeeEstimate:
+        return self.lane.estimate_fees()
 
-    def replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
-        return self.lane.replacement(transaction, fees)
+    def sign_replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
+        return self.lane.sign_replacement(transaction, fees)
 
     def sign_batch(self, calls: Sequence[RoundMessageCall], nonce: int) -> SignedBatch:
         self.kill_switch.step()

@@ -20,17 +20,17 @@ contract AdmitTest is Base {
         vm.assume(sender != COUNCIL);
         vm.expectRevert(Errors.OnlyCouncil.selector);
         vm.prank(sender);
-        registry.admit(node(9), STRANGER, 9);
+        registry.admit(node(9), OUTSIDER, 9);
     }
 
     function test_NothingIsZero() public {
         vm.startPrank(COUNCIL);
         vm.expectRevert(Errors.ZeroAddress.selector);
-        registry.admit(address(0), STRANGER, 9);
+        registry.admit(address(0), OUTSIDER, 9);
         vm.expectRevert(Errors.ZeroAddress.selector);
         registry.admit(node(9), address(0), 9);
         vm.expectRevert(Errors.ZeroGroup.selector);
-        registry.admit(node(9), STRANGER, 0);
+        registry.admit(node(9), OUTSIDER, 0);
     }
 
     function test_NotTwice() public {
@@ -48,12 +48,12 @@ contract AdmitTest is Base {
     function test_ADismissedNodeComesBackWithTheKeyThatItHasNow() public {
         vm.prank(COUNCIL);
         registry.dismiss(node(0));
-        c.rotate(0, STRANGER);
+        c.rotate(0, OUTSIDER);
         vm.expectRevert(abi.encodeWithSelector(Errors.NodeKnown.selector, node(0)));
         c.admit(0, 1);
         vm.warp(block.timestamp + 7);
         vm.prank(COUNCIL);
-        registry.admit(node(0), STRANGER, 1);
+        registry.admit(node(0), OUTSIDER, 1);
         vm.assertEq(registry.nodeOf(node(0)).admittedAt, block.timestamp);
         vm.assertEq(registry.nodes().length, 4);
     }

@@ -111,19 +111,19 @@ contract AttacksTest is Funded {
 
     function test_07_OneUnitBuysNoFines() public {
         task = c.start(4, 4, 4);
-        c.fund(STRANGER, 1);
+        c.fund(OUTSIDER, 1);
         c.score(ALL, 0, BROKEN_SCORE);
         c.play();
         c.finishTask();
         vm.assertEq(held(0), 80 * TOKEN);
-        vm.assertEq(treasury.refund(task, STRANGER), 1);
+        vm.assertEq(treasury.refund(task, OUTSIDER), 1);
     }
 
     function test_08_ThereAreNoLateFunders() public {
         c.play();
         c.play();
         vm.expectRevert(abi.encodeWithSelector(ITreasury.FundingClosed.selector, task));
-        c.fund(STRANGER, 1000 * TOKEN);
+        c.fund(OUTSIDER, 1000 * TOKEN);
         c.finishTask();
         vm.assertEq(treasury.refund(task, FUNDER), 1000 * TOKEN);
     }
@@ -160,8 +160,8 @@ contract AttacksTest is Funded {
     }
 
     function test_12_NobodyUsesUpTheRoundsWhileTheHubIsDown() public {
-        vm.expectRevert(abi.encodeWithSelector(Errors.MayNotRequest.selector, STRANGER));
-        vm.prank(STRANGER);
+        vm.expectRevert(abi.encodeWithSelector(Errors.MayNotRequest.selector, OUTSIDER));
+        vm.prank(OUTSIDER);
         rounds.requestRound(task);
         for (uint256 i; i < 4; ++i) {
             vm.prank(node(0));

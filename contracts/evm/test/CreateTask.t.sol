@@ -28,24 +28,24 @@ contract CreateTaskTest is Base {
     function test_EveryBoundHoldsAtBothEnds() public {
         _refused(0, 0, "specDigest");
         _refused(1, 0, "initialAdapterDigest");
-        _bounded(2, 1, 1000, "rounds");
-        _bounded(3, 2, 16, "proposers");
-        _bounded(4, 3, 64, "voters");
-        _bounded(5, 2, 256, "minSeats");
-        _bounded(6, 0, 2_000_000, "toleranceMicronats");
-        _bounded(7, 60, 7 days, "trainingSeconds");
-        _bounded(8, 60, 7 days, "committingSeconds");
-        _bounded(9, 60, 7 days, "revealingSeconds");
-        _bounded(10, 60, 7 days, "attestingSeconds");
-        _bounded(11, 60, 30 days, "appealSeconds");
-        _bounded(12, 0, 30 days, "noticeSeconds");
-        _bounded(13, 0, block.timestamp + 90 days, "notBefore");
-        _refused(14, uint160(STRANGER), "gate");
+        _checkLimits(2, 1, 1000, "rounds");
+        _checkLimits(3, 2, 16, "proposers");
+        _checkLimits(4, 3, 64, "voters");
+        _checkLimits(5, 2, 256, "minSeats");
+        _checkLimits(6, 0, 2_000_000, "toleranceMicronats");
+        _checkLimits(7, 60, 7 days, "trainingSeconds");
+        _checkLimits(8, 60, 7 days, "committingSeconds");
+        _checkLimits(9, 60, 7 days, "revealingSeconds");
+        _checkLimits(10, 60, 7 days, "attestingSeconds");
+        _checkLimits(11, 60, 30 days, "appealSeconds");
+        _checkLimits(12, 0, 30 days, "noticeSeconds");
+        _checkLimits(13, 0, block.timestamp + 90 days, "notBefore");
+        _refused(14, uint160(OUTSIDER), "gate");
     }
 
     function test_WithMoneyTheNoticeCoversAnAppeal() public {
         c.useTreasury("TestToken.sol:TestToken", 0);
-        _bounded(12, APPEAL_SECONDS, 30 days, "noticeSeconds");
+        _checkLimits(12, APPEAL_SECONDS, 30 days, "noticeSeconds");
     }
 
     function test_TheLongestPhasesAreNotCutShort() public {
@@ -58,11 +58,11 @@ contract CreateTaskTest is Base {
         }
     }
 
-    function _bounded(uint256 field, uint256 least, uint256 most, string memory name) private {
-        c.create(_with(field, least), 0);
-        c.create(_with(field, most), 0);
-        if (least != 0) _refused(field, least - 1, name);
-        _refused(field, most + 1, name);
+    function _checkLimits(uint256 field, uint256 min, uint256 max, string memory name) private {
+        c.create(_with(field, min), 0);
+        c.create(_with(field, max), 0);
+        if (min != 0) _refused(field, min - 1, name);
+        _refused(field, max + 1, name);
     }
 
     function _refused(uint256 field, uint256 value, string memory name) private {

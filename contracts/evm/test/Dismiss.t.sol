@@ -23,8 +23,8 @@ contract DismissTest is Base {
 
     function test_OnlyAdmittedNodes() public {
         vm.startPrank(COUNCIL);
-        vm.expectRevert(abi.encodeWithSelector(Errors.NodeUnknown.selector, STRANGER));
-        registry.dismiss(STRANGER);
+        vm.expectRevert(abi.encodeWithSelector(Errors.NodeUnknown.selector, OUTSIDER));
+        registry.dismiss(OUTSIDER);
         registry.dismiss(node(0));
         vm.expectRevert(abi.encodeWithSelector(Errors.NotAdmitted.selector, node(0)));
         registry.dismiss(node(0));

@@ -27,10 +27,10 @@ contract ExecuteTest is ActionSigning {
         execute(draft(address(c.treasury()), "Waive(uint64 task,uint32 round,address node", call, 2));
         call = abi.encodeCall(IRounds.voidRound, (task, 1));
         execute(draft(address(rounds), "VoidRound(uint64 task,uint32 round", call, 2));
-        call = abi.encodeCall(IRegistry.admit, (node(4), STRANGER, 5));
+        call = abi.encodeCall(IRegistry.admit, (node(4), OUTSIDER, 5));
         execute(draft(address(registry), "Admit(address node,address signer,uint64 group", call, 2));
         execute(draft(address(registry), "Dismiss(address node", abi.encodeCall(IRegistry.dismiss, (node(4))), 2));
-        call = abi.encodeCall(IRegistry.nameHelper, (STRANGER));
+        call = abi.encodeCall(IRegistry.nameHelper, (OUTSIDER));
         execute(draft(address(registry), "NameHelper(address helper", call, 2));
         execute(draftPause(2));
         execute(draft(address(tasks), "Unpause(uint64 task", abi.encodeCall(ITasks.unpause, (task)), 2));
@@ -113,8 +113,8 @@ contract ExecuteTest is ActionSigning {
         Action memory action = draftPause(2);
         vm.expectRevert(abi.encodeWithSelector(Errors.TaskPaused.selector, task));
         execute(action);
-        action = draft(STRANGER, "Pause(uint64 task", action.call, 2);
-        vm.expectRevert(abi.encodeWithSelector(Address.AddressEmptyCode.selector, STRANGER));
+        action = draft(OUTSIDER, "Pause(uint64 task", action.call, 2);
+        vm.expectRevert(abi.encodeWithSelector(Address.AddressEmptyCode.selector, OUTSIDER));
         execute(action);
     }
 

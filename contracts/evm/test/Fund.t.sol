@@ -7,8 +7,8 @@ contract FundTest is Funded {
     function testFuzz_AnyoneAddsToThePool(uint80 amount) public {
         vm.assume(amount != 0);
         vm.expectEmit();
-        emit ITreasury.Funded(task, STRANGER, amount);
-        c.fund(STRANGER, amount);
+        emit ITreasury.Funded(task, OUTSIDER, amount);
+        c.fund(OUTSIDER, amount);
         vm.assertEq(treasury.fundedOf(task), 3000 * TOKEN + amount);
         vm.assertEq(treasury.totalOwed(), 3400 * TOKEN + amount);
         vm.assertEq(token.balanceOf(address(treasury)), treasury.totalOwed());

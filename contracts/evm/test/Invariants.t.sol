@@ -70,7 +70,7 @@ contract Handler {
         _try(address(treasury), abi.encodeCall(ITreasury.withdraw, (task, node(i))));
         uint256 balance = c.token().balanceOf(address(treasury));
         _try(address(treasury), abi.encodeCall(ITreasury.claim, (task, uint64(i + 1))));
-        _try(address(treasury), abi.encodeCall(ITreasury.refund, (task, i % 2 == 0 ? FUNDER : STRANGER)));
+        _try(address(treasury), abi.encodeCall(ITreasury.refund, (task, i % 2 == 0 ? FUNDER : OUTSIDER)));
         paid[task] += balance - c.token().balanceOf(address(treasury));
     }
 
@@ -81,7 +81,7 @@ contract Handler {
             _try(address(c), abi.encodeCall(c.join, (i)));
         }
         c.fund(FUNDER, 1 + entropy % 1e21);
-        c.fund(STRANGER, 1 + entropy % 999);
+        c.fund(OUTSIDER, 1 + entropy % 999);
     }
 
     function _chooseScores(uint256 entropy) private {
@@ -121,7 +121,7 @@ contract InvariantsTest is Funded {
     function invariant_TheBooksAreTrueAndNobodysKeyOrGroupChanges() public view {
         uint256 owed;
         for (uint64 each = 1; each <= c.task(); ++each) {
-            uint256 due = treasury.refundableOf(each, FUNDER) + treasury.refundableOf(each, STRANGER);
+            uint256 due = treasury.refundableOf(each, FUNDER) + treasury.refundableOf(each, OUTSIDER);
             for (uint64 i; i < NODES; ++i) {
                 owed += treasury.collateralOf(each, node(i));
                 due += treasury.claimableOf(each, i + 1);

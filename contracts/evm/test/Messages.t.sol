@@ -13,9 +13,9 @@ contract MessagesTest is Base {
 
     function test_EachIsTakenOnce() public inEveryPhase {
         bytes memory call = c.callOf(0);
-        c.sendAs(STRANGER, call);
+        c.sendAs(OUTSIDER, call);
         vm.expectRevert(abi.encodeWithSelector(Errors.AlreadySent.selector, node(0)));
-        c.sendAs(STRANGER, call);
+        c.sendAs(OUTSIDER, call);
     }
 
     function test_NoneInAnotherPhase() public inEveryPhase {

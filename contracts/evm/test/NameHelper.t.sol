@@ -6,18 +6,18 @@ import "./helpers/Base.sol";
 contract NameHelperTest is Base {
     function test_TheNewOneRequestsAndTheOldOneDoesNot() public {
         vm.expectEmit();
-        emit IRegistry.HelperNamed(STRANGER);
+        emit IRegistry.HelperNamed(OUTSIDER);
         vm.prank(COUNCIL);
-        registry.nameHelper(STRANGER);
+        registry.nameHelper(OUTSIDER);
         vm.expectRevert(abi.encodeWithSelector(Errors.MayNotRequest.selector, HELPER));
         c.request();
-        vm.prank(STRANGER);
+        vm.prank(OUTSIDER);
         rounds.requestRound(task);
     }
 
     function test_OnlyTheCouncil() public {
         vm.expectRevert(Errors.OnlyCouncil.selector);
         vm.prank(HELPER);
-        registry.nameHelper(STRANGER);
+        registry.nameHelper(OUTSIDER);
     }
 }

@@ -5,8 +5,8 @@ import "./helpers/Base.sol";
 
 contract RefundTest is Funded {
     function test_WhatNobodyEarnedGoesBackByParts() public {
-        c.fund(STRANGER, 1000 * TOKEN);
-        c.fund(STRANGER, 500 * TOKEN);
+        c.fund(OUTSIDER, 1000 * TOKEN);
+        c.fund(OUTSIDER, 500 * TOKEN);
         c.play();
         vm.assertEq(treasury.refundableOf(task, FUNDER), 0);
         c.finishTask();
@@ -14,22 +14,22 @@ contract RefundTest is Funded {
         emit ITreasury.Refunded(task, FUNDER, 2000 * TOKEN);
         treasury.refund(task, FUNDER);
         vm.assertEq(token.balanceOf(FUNDER), 2000 * TOKEN);
-        vm.assertEq(treasury.refund(task, STRANGER), 1000 * TOKEN);
+        vm.assertEq(treasury.refund(task, OUTSIDER), 1000 * TOKEN);
         vm.expectRevert(abi.encodeWithSelector(ITreasury.NothingToRefund.selector, FUNDER));
         treasury.refund(task, FUNDER);
     }
 
     function testFuzz_AllIsPaidButDust(uint80 amount, int24 score) public {
-        c.fund(STRANGER, uint256(amount) + 1);
+        c.fund(OUTSIDER, uint256(amount) + 1);
         c.score(ALL, 0, score / 2);
         c.play();
         c.finishTask();
-        uint256 paid = treasury.refundableOf(task, FUNDER) + treasury.refundableOf(task, STRANGER);
+        uint256 paid = treasury.refundableOf(task, FUNDER) + treasury.refundableOf(task, OUTSIDER);
         for (uint64 group = 1; group <= 4; ++group) {
             paid += treasury.claimableOf(task, group);
         }
         vm.assertLe(treasury.fundedOf(task) - paid, 5);
-        vm.assertLe(treasury.refundableOf(task, STRANGER), uint256(amount) + 1);
+        vm.assertLe(treasury.refundableOf(task, OUTSIDER), uint256(amount) + 1);
     }
 
     function test_AnUnfundedTaskRefundsNothing() public {

@@ -34,8 +34,8 @@ contract RelayTest is Base {
     }
 
     function test_AContractSignerCannotBurnTheBatchsGas() public {
-        vm.etch(STRANGER, hex"fe");
-        c.rotate(1, STRANGER);
+        vm.etch(OUTSIDER, hex"fe");
+        c.rotate(1, OUTSIDER);
         _skipsSecond(c.callOf(1), Errors.WrongSignature.selector);
     }
 

@@ -52,11 +52,11 @@ contract RequestRoundTest is Base {
         c.admit(5, 1);
         c.join(4);
         c.join(5);
-        uint8[3] memory turns = [4, 5, 0];
+        uint8[3] memory seatedNodes = [4, 5, 0];
         for (uint256 i; i < 3; ++i) {
-            vm.assertEq(c.nextSeats(), first(4) & ~only(0) | only(turns[i]));
+            vm.assertEq(c.nextSeats(), first(4) & ~only(0) | only(seatedNodes[i]));
             c.play();
-            vm.assertTrue(c.seat(turns[i]).hasRevealed);
+            vm.assertTrue(c.seat(seatedNodes[i]).hasRevealed);
         }
         vm.assertEq(rounds.pointsOf(task, 5), 0);
         vm.assertEq(c.points(0), 314_285 + 340_000 + 160_000);

@@ -43,8 +43,8 @@ contract RevealTest is Base {
         Reveal memory message = c.reveal(3);
         vm.expectRevert(abi.encodeWithSelector(Errors.NotCommitted.selector, node(3)));
         rounds.reveal(message);
-        message.node = STRANGER;
-        vm.expectRevert(abi.encodeWithSelector(Errors.NotDrawn.selector, STRANGER));
+        message.node = OUTSIDER;
+        vm.expectRevert(abi.encodeWithSelector(Errors.NotDrawn.selector, OUTSIDER));
         rounds.reveal(message);
     }
 

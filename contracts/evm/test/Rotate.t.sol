@@ -10,7 +10,7 @@ contract RotateTest is Base {
 
     function setUp() public override {
         super.setUp();
-        message = Rotation(vm.addr(KEY), STRANGER, 0, uint64(block.timestamp));
+        message = Rotation(vm.addr(KEY), OUTSIDER, 0, uint64(block.timestamp));
         signature = sign(KEY, c.digest(message));
         vm.prank(COUNCIL);
         registry.admit(message.node, signer(9), 9);
@@ -18,10 +18,10 @@ contract RotateTest is Base {
 
     function testFuzz_AnyoneRelaysItOnce(address sender) public {
         vm.expectEmit();
-        emit IRegistry.SignerRotated(message.node, STRANGER, 0, message.expiry, signature);
+        emit IRegistry.SignerRotated(message.node, OUTSIDER, 0, message.expiry, signature);
         vm.prank(sender);
         registry.rotate(message, signature);
-        vm.assertEq(registry.signerOf(message.node), STRANGER);
+        vm.assertEq(registry.signerOf(message.node), OUTSIDER);
         vm.expectRevert(abi.encodeWithSelector(Nonces.InvalidAccountNonce.selector, message.node, 1));
         registry.rotate(message, signature);
     }
@@ -43,7 +43,7 @@ contract RotateTest is Base {
     }
 
     function testFuzz_AnAlteredKeyIsRefused(address key) public {
-        vm.assume(key != STRANGER && key != address(0));
+        vm.assume(key != OUTSIDER && key != address(0));
         message.signer = key;
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, message.node));
         registry.rotate(message, signature);
@@ -59,7 +59,7 @@ contract RotateTest is Base {
         vm.expectRevert(Errors.ZeroAddress.selector);
         c.rotate(0, address(0));
         vm.expectRevert(abi.encodeWithSelector(Errors.NodeUnknown.selector, node(7)));
-        c.rotate(7, STRANGER);
+        c.rotate(7, OUTSIDER);
     }
 
     function test_FromThenOnOnlyTheNewKeySpeaks() public {

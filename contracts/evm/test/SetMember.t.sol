@@ -26,7 +26,7 @@ contract SetMemberTest is ActionSigning {
 
     function test_TheThresholdAlone() public {
         execute(draftMember(member(101), true, 3, 2));
-        execute(draftMember(STRANGER, false, 1, 3));
+        execute(draftMember(OUTSIDER, false, 1, 3));
         execute(draftPause(1));
         vm.assertEq(council.members().length, 3);
     }
@@ -46,12 +46,12 @@ contract SetMemberTest is ActionSigning {
         }
         vm.assertEq(council.members().length, 16);
         vm.expectRevert(Errors.TooManyMembers.selector);
-        council.setMember(STRANGER, true, 2);
+        council.setMember(OUTSIDER, true, 2);
     }
 
     function test_OnlyByAnAction() public {
         vm.prank(member(101));
         vm.expectRevert(Errors.OnlyCouncil.selector);
-        council.setMember(STRANGER, true, 1);
+        council.setMember(OUTSIDER, true, 1);
     }
 }

@@ -2,7 +2,7 @@
 pragma solidity ^0.8.30;
 
 import "./helpers/Base.sol";
-import {Answer} from "./helpers/ContractSigner.sol";
+import {Behaviour} from "./helpers/ContractSigner.sol";
 
 /// Tests who can sign for a node. `Lens` must agree with `Rounds`.
 contract SignersTest is Base {
@@ -41,28 +41,28 @@ contract SignersTest is Base {
     }
 
     function testFuzz_AContractSpeaksForWhatItAccepts(bytes memory signature) public {
-        _useWallet("another", Answer.Honest);
+        _useWallet("another", Behaviour.Honest);
         _check(signature, false);
-        _useWallet(c.digestOf(0), Answer.Honest);
+        _useWallet(c.digestOf(0), Behaviour.Honest);
         _check(signature, true);
     }
 
     function test_ASignatureHasAtMost1024Bytes() public {
-        _useWallet(c.digestOf(0), Answer.Honest);
+        _useWallet(c.digestOf(0), Behaviour.Honest);
         _check(new bytes(1025), false);
         _check(new bytes(1024), true);
     }
 
     function test_AnyOtherAnswerIsNone() public {
-        Answer[4] memory answers = [Answer.Burn, Answer.Revert, Answer.Short, Answer.OtherWord];
+        Behaviour[4] memory behaviours = [Behaviour.Burn, Behaviour.Revert, Behaviour.Short, Behaviour.OtherWord];
         for (uint256 i; i < 4; ++i) {
-            _useWallet(c.digestOf(0), answers[i]);
+            _useWallet(c.digestOf(0), behaviours[i]);
             _check("", false);
         }
     }
 
     function test_AHugeAnswerCostsNoMoreThanTheCap() public {
-        _useWallet(c.digestOf(0), Answer.Huge);
+        _useWallet(c.digestOf(0), Behaviour.Huge);
         _check("", true);
     }
 
@@ -71,8 +71,8 @@ contract SignersTest is Base {
         vm.assertFalse(c.lens().isSignedBy(address(4), 0, ""));
     }
 
-    function _useWallet(bytes32 accepted, Answer answer) private {
-        c.rotate(0, vm.deployCode("ContractSigner.sol:ContractSigner", abi.encode(accepted, answer)));
+    function _useWallet(bytes32 accepted, Behaviour behaviour) private {
+        c.rotate(0, vm.deployCode("ContractSigner.sol:ContractSigner", abi.encode(accepted, behaviour)));
     }
 
     function _check(bytes memory signature, bool isTaken) private {

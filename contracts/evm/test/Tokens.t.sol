@@ -93,7 +93,7 @@ contract TokensTest is Funded {
             odd.arm(address(treasury), abi.encodeWithSelector(calls[i], task, 1));
             vm.prank(address(c));
             treasury.fund(task, 1);
-            vm.assertEq(odd.answer(), abi.encodeWithSignature("ReentrancyGuardReentrantCall()"));
+            vm.assertEq(odd.reentryResult(), abi.encodeWithSignature("ReentrancyGuardReentrantCall()"));
         }
     }
 }

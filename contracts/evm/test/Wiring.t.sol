@@ -15,14 +15,14 @@ contract WiringTest is Base {
     }
 
     function test_RoundsNeedTasksThatExpectThem() public {
-        _refused("Rounds.sol:Rounds", abi.encode(registry, tasks, STRANGER), Errors.ContractMismatch.selector);
+        _refused("Rounds.sol:Rounds", abi.encode(registry, tasks, OUTSIDER), Errors.ContractMismatch.selector);
     }
 
     function test_RoundsAndTasksHaveOneRegistry() public {
         address other = vm.deployCode("Registry.sol:Registry", abi.encode(COUNCIL, HELPER));
         address future = vm.computeCreateAddress(address(this), vm.getNonce(address(this)) + 1);
         address itsTasks = vm.deployCode("Tasks.sol:Tasks", abi.encode(other, future, 1));
-        _refused("Rounds.sol:Rounds", abi.encode(registry, itsTasks, STRANGER), Errors.ContractMismatch.selector);
+        _refused("Rounds.sol:Rounds", abi.encode(registry, itsTasks, OUTSIDER), Errors.ContractMismatch.selector);
     }
 
     function test_ConstructorsRefuseWhatCannotWork() public {
@@ -30,7 +30,7 @@ contract WiringTest is Base {
         _refused("Tasks.sol:Tasks", abi.encode(registry, 0, 1), Errors.ZeroAddress.selector);
         _refused("Tasks.sol:Tasks", abi.encode(registry, rounds, 0), Errors.InvalidTerms.selector);
         _refused("Tasks.sol:Tasks", abi.encode(registry, rounds, 7 days + 1), Errors.InvalidTerms.selector);
-        _refused("Treasury.sol:Treasury", abi.encode(rounds, STRANGER, 0), Errors.ContractMismatch.selector);
+        _refused("Treasury.sol:Treasury", abi.encode(rounds, OUTSIDER, 0), Errors.ContractMismatch.selector);
         _refused("Council.sol:Council", abi.encode(new address[](1), 1), Errors.ZeroAddress.selector);
     }
 

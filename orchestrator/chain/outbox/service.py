@@ -220,7 +220,7 @@ class OutboxProcessor:
             max(each.fees.max_wei for each in slot.transactions),
             max(each.fees.tip_wei for each in slot.transactions),
         )
-        fees = replacement_fees(paid, self.lane.market(), self.rules.max_fee_wei)
+        fees = replacement_fees(paid, self.lane.estimate_fees(), self.rules.max_fee_wei)
         if fees is None:
             logger.warning(
                 "nonce %d of %s is stuck: not mined, and its fees are not being raised",
@@ -228,7 +228,7 @@ class OutboxProcessor:
                 slot.sender,
             )
             return slot
-        transaction = self.lane.replacement(slot.current, fees)
+        transaction = self.lane.sign_replacement(slot.current, fees)
         logger.warning(
             "nonce %d of %s was replaced with a maximum fee of %d wei", slot.nonce, slot.sender, fees.max_wei
         )
@@ -278,7 +278,9 @@ class OutboxProcessor:
             return
         except ChainError:
             # Not an error if the mempool holds another transaction of this slot that pays more.
-            if not any(self.lane.knows(each.hash) for each in slot.transactions if each != slot.current):
+            if not any(
+                self.lane.has_transaction(each.hash) for each in slot.transactions if each != slot.current
+            ):
                 raise
         after = {IntentStatus.SIGNED: IntentStatus.SENT, IntentStatus.REORGED: IntentStatus.RESENT}
         if slot.status in after:

@@ -22,7 +22,7 @@ TOOLS = REPOSITORY / "var" / "tools" / "bin"
 STEP_S = 1800.0
 _STORE = REPOSITORY / "var" / "containers"
 _BASE = "docker.io/library/debian:bookworm-slim"
-_CA_BUNDLE = "/run/pip-authorities.pem"
+_CA_BUNDLE = "/run/pip-ca-bundle.pem"
 
 
 @dataclass(frozen=True)

@@ -25,7 +25,7 @@ bytes32 constant AGGREGATE = keccak256("aggregate");
 address constant COUNCIL = address(0xC0);
 address constant HELPER = address(0x4E1);
 address constant FUNDER = address(0xF0);
-address constant STRANGER = address(0xBAD);
+address constant OUTSIDER = address(0xBAD);
 // A set of nodes is a mask: bit i is node i.
 uint256 constant ALL = type(uint256).max;
 

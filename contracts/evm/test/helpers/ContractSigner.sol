@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import {IERC1271} from "@openzeppelin/contracts/interfaces/IERC1271.sol";
 
 /// How a contract signer responds.
-enum Answer {
+enum Behaviour {
     /// Accepts one digest, as ERC-1271 says.
     Honest,
     /// Consumes all gas.
@@ -21,18 +21,18 @@ enum Answer {
 /// A signer that is a contract.
 contract ContractSigner is IERC1271 {
     bytes32 public accepted;
-    Answer public answer;
+    Behaviour public behaviour;
 
-    constructor(bytes32 accepted_, Answer answer_) {
-        (accepted, answer) = (accepted_, answer_);
+    constructor(bytes32 accepted_, Behaviour behaviour_) {
+        (accepted, behaviour) = (accepted_, behaviour_);
     }
 
     function isValidSignature(bytes32 digest, bytes calldata signature) external view returns (bytes4) {
         bytes32 word = _accepts(digest, signature) ? bytes32(IERC1271.isValidSignature.selector) : bytes32(0);
-        if (answer == Answer.Revert) revert();
-        while (answer == Answer.Burn) {}
-        if (answer == Answer.OtherWord) word |= bytes32(uint256(1));
-        uint256 size = answer == Answer.Huge ? 100_000 : answer == Answer.Short ? 4 : 32;
+        if (behaviour == Behaviour.Revert) revert();
+        while (behaviour == Behaviour.Burn) {}
+        if (behaviour == Behaviour.OtherWord) word |= bytes32(uint256(1));
+        uint256 size = behaviour == Behaviour.Huge ? 100_000 : behaviour == Behaviour.Short ? 4 : 32;
         assembly {
             mstore(0, word)
             return(0, size)

@@ -13,10 +13,10 @@ contract MisbehavingGate {
     }
 
     fallback() external {
-        (uint256 answer, uint256 length, bool fails) = (word, size, reverts);
+        (uint256 returned, uint256 length, bool fails) = (word, size, reverts);
         while (gasleft() > gasToLeave) {}
         assembly {
-            mstore(0, answer)
+            mstore(0, returned)
             if fails { revert(0, length) }
             return(0, length)
         }

@@ -12,7 +12,7 @@ contract MisbehavingToken is ERC20("Odd", "ODD") {
     address private target;
     bytes private message;
     /// The result of the last reentrant call.
-    bytes public answer;
+    bytes public reentryResult;
 
     constructor(address holder) {
         _mint(holder, type(uint256).max);
@@ -61,6 +61,6 @@ contract MisbehavingToken is ERC20("Odd", "ODD") {
         if (takesFee) super._update(to, address(0), (amount + 99) / 100);
         address once = target;
         target = address(0);
-        if (once != address(0)) (, answer) = once.call(message);
+        if (once != address(0)) (, reentryResult) = once.call(message);
     }
 }

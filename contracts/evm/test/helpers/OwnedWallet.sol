@@ -3,13 +3,13 @@ pragma solidity ^0.8.30;
 
 import {ECDSA} from "@openzeppelin/contracts/utils/cryptography/ECDSA.sol";
 
-import {Answer, ContractSigner} from "./ContractSigner.sol";
+import {Behaviour, ContractSigner} from "./ContractSigner.sol";
 
 /// An ERC-1271 wallet that accepts its owner's signatures. The hub's tests deploy it on a real node.
 contract OwnedWallet is ContractSigner {
     address public immutable owner;
 
-    constructor(address owner_, Answer answer_) ContractSigner(0, answer_) {
+    constructor(address owner_, Behaviour behaviour_) ContractSigner(0, behaviour_) {
         owner = owner_;
     }
 

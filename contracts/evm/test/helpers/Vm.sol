@@ -56,8 +56,8 @@ interface Vm {
 Vm constant vm = Vm(address(uint160(uint256(keccak256("hevm cheat code")))));
 
 /// Maps `value` into the given range.
-function bound(uint256 value, uint256 least, uint256 most) pure returns (uint256) {
-    if (value >= least && value <= most) return value;
-    uint256 size = most - least;
-    return size == type(uint256).max ? value : least + value % (size + 1);
+function bound(uint256 value, uint256 min, uint256 max) pure returns (uint256) {
+    if (value >= min && value <= max) return value;
+    uint256 size = max - min;
+    return size == type(uint256).max ? value : min + value % (size + 1);
 }

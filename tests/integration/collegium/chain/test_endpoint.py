@@ -195,9 +195,9 @@ UNUSABLE_RESPONSES = {
     "an error of another shape": b'{"id": 1, "error": "busy"}',
     "a page": b"<html>maintenance</html>",
     "no text": b"\xff\xfe",
-    "no answer": b"null",
+    "no response": b"null",
     "depth": b"[" * 100_000,
-    "one answer of two": b'[{"id": 1, "result": "0x1"}]',
+    "one response of two": b'[{"id": 1, "result": "0x1"}]',
     "ids of two kinds": b'[{"id": 1, "result": "0x1"}, {"id": "a", "result": "0x1"}]',
 }
 TWO = b'[{"id": 1, "result": "0x7"}, {"id": 2, "result": "0x7"}]'

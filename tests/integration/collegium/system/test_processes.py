@@ -188,7 +188,7 @@ def test_process_is_still_tracked_during_exec(tmp_path: Path, monkeypatch: pytes
     assert processes._marked("tree") == [7]
 
 
-def test_guardian_kills_the_tree_when_the_supervisor_is_killed(scratch: Path) -> None:
+def test_watchdog_kills_the_tree_when_the_supervisor_is_killed(scratch: Path) -> None:
     supervisor, identity, _ = start_and_read_identity(SUPERVISOR, str(scratch))
     assert len(find_marked_processes(identity)) == 4
     supervisor.kill()
@@ -197,7 +197,7 @@ def test_guardian_kills_the_tree_when_the_supervisor_is_killed(scratch: Path) ->
     wait_until(lambda: not scratch.exists(), "the scratch folder is gone")
 
 
-def test_supervisor_detects_a_killed_guardian_and_can_still_stop() -> None:
+def test_supervisor_detects_a_killed_watchdog_and_can_still_stop() -> None:
     with ProcessTree.create() as tree:
         tree.start([sys.executable, "-c", DAEMON])
         wait_until(lambda: len(tree.members()) == 2, "the daemon and its child run")
@@ -219,7 +219,7 @@ def test_parent_death_optionally_kills_the_tree(scratch: Path, exits: bool) -> N
         os.kill(supervisor, signal.SIGKILL)
         wait_until(
             lambda: not find_marked_processes(identity),
-            "the guardian of the killed supervisor ended the tree",
+            "the watchdog of the killed supervisor ended the tree",
         )
 
 

@@ -1,4 +1,4 @@
-"""The demo's way from people's own file to what its rounds need, and what it shows at the end."""
+"""The demo with a user's data file: preparation, evaluation and sample completions."""
 
 import json
 from io import StringIO
@@ -39,26 +39,26 @@ def prepare(layout: RunLayout, file: Path) -> str:
     )
 
 
-def test_conversations_are_dealt_measured_and_shown(tmp_path: Path) -> None:
+def test_conversations_are_partitioned_evaluated_and_shown(tmp_path: Path) -> None:
     layout = RunLayout(tmp_path / "run")
     layout.make()
     write_questions(tmp_path / "questions.json", 150)
-    dealt = prepare(layout, tmp_path / "questions.json")
-    assert "150 records of questions.json" in dealt
-    assert "warning:" in dealt
+    summary = prepare(layout, tmp_path / "questions.json")
+    assert "150 records of questions.json" in summary
+    assert "warning:" in summary
     spec = init_adapter(layout.folder / "draft.json", layout.folder / "models", layout.task)
     files = sorted(layout.data.rglob("*.jsonl"))
     assert len(files) == 17
     assert sum(len(read_records(file, spec.data)) for file in files) == 150
 
-    tested = evaluation.Evaluator(
+    evaluator = evaluation.Evaluator(
         CommandRunner(layout.logs, common_environment()), layout, layout.folder / "models"
     )
-    measured = tested.evaluate("first", layout.initial_adapter, samples=2).result()
-    tested.close()
-    assert (measured.metric, measured.accuracy) == ("loss_nats", None)
+    result = evaluator.evaluate("first", layout.initial_adapter, samples=2).result()
+    evaluator.close()
+    assert (result.metric, result.accuracy) == ("loss_nats", None)
     output = StringIO()
-    print_samples(measured.samples, Console(file=output, width=200))
+    print_samples(result.samples, Console(file=output, width=200))
     assert "it is" in output.getvalue()
     assert all("it is" not in log.read_text() for log in layout.logs.iterdir())
 

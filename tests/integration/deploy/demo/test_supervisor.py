@@ -67,22 +67,22 @@ def test_a_failed_command_shows_the_end_of_its_log(tmp_path: Path) -> None:
         commands.run("migrate", FAILING, timeout_s=10)
 
 
-def test_a_command_that_takes_too_long_is_ended(tmp_path: Path) -> None:
+def test_command_is_killed_at_its_timeout(tmp_path: Path) -> None:
     commands = CommandRunner(tmp_path, {})
     with pytest.raises(DemoTimeoutError, match="sleeper"):
         commands.run("sleeper", SLEEPER, timeout_s=0.5)
 
 
-def test_a_command_gets_its_environment_and_gives_its_output(tmp_path: Path) -> None:
+def test_command_gets_its_environment_and_returns_its_output(tmp_path: Path) -> None:
     commands = CommandRunner(tmp_path, {"COLOUR": "red", "SIZE": "1"})
     code = "import json, os; print(json.dumps([os.environ['COLOUR'], os.environ['SIZE']]))"
-    answer = commands.run_json(
+    output = commands.run_json(
         "printer", [sys.executable, "-c", code], timeout_s=10, environment={"COLOUR": "blue"}
     )
-    assert answer == ["blue", "1"]
+    assert output == ["blue", "1"]
 
 
-def test_daemons_and_commands_run_where_their_host_says(tmp_path: Path, supervisor: Supervisor) -> None:
+def test_daemons_and_commands_run_on_their_host(tmp_path: Path, supervisor: Supervisor) -> None:
     elsewhere = Host("192.0.2.1", ("env", "PLACE=elsewhere"))
     tell = [sys.executable, "-c", "import os, time; print(os.environ['PLACE'], flush=True); time.sleep(600)"]
     log = tmp_path / "teller.log"
@@ -100,7 +100,7 @@ def test_daemons_and_commands_run_where_their_host_says(tmp_path: Path, supervis
 
 
 @pytest.mark.parametrize("host", [THIS_MACHINE, Host(command_prefix=("env", "PLACE=elsewhere"))])
-def test_a_host_says_whether_one_of_its_ports_is_listened_at(host: Host) -> None:
+def test_host_detects_a_listening_port(host: Host) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
         assert host.accepts_connections(port)

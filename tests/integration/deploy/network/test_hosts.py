@@ -82,8 +82,8 @@ def test_partitioned_host_is_silent_and_recovers() -> None:
             accepted_socket, _ = listener.accept()
             with accepted_socket:
                 hosts.cut("right")
-                caller.sendall(b"ask")
-                accepted_socket.sendall(b"answer")
+                caller.sendall(b"request")
+                accepted_socket.sendall(b"reply")
                 for end in (caller, accepted_socket):
                     end.settimeout(SILENCE_S)
                     with pytest.raises(TimeoutError):
@@ -97,7 +97,7 @@ def test_partitioned_host_is_silent_and_recovers() -> None:
                 assert not hosts.has_caught_up("left")
                 assert hosts.has_caught_up("other")
                 hosts.heal("right")
-                assert (accepted_socket.recv(10), caller.recv(10)) == (b"ask", b"answer")
+                assert (accepted_socket.recv(10), caller.recv(10)) == (b"request", b"reply")
                 until(lambda: hosts.has_caught_up("right"), DEADLINE_S, "all to be acknowledged")
         connect(hosts["right"], hosts["left"]).close()
 

@@ -304,13 +304,13 @@ def test_replacement_supersedes_an_underpriced_transaction(chain: Chain) -> None
     nonce = lane.next_nonce()
     first = lane.sign(chain.signed_execution(admission(0)), nonce)
     lane.broadcast(first)
-    assert lane.knows(first.hash)
+    assert lane.has_transaction(first.hash)
     chain.set_base_fee(4 * first.fees.max_wei)
     chain.mine()
     assert lane.receipt(first.hash) is None
-    fees = replacement_fees(first.fees, lane.market(), 10**15)
+    fees = replacement_fees(first.fees, lane.estimate_fees(), 10**15)
     assert fees is not None
-    second = lane.replacement(first, fees)
+    second = lane.sign_replacement(first, fees)
     lane.broadcast(second)
     chain.mine()
     receipt = lane.receipt(second.hash)

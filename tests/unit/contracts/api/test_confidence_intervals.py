@@ -8,7 +8,7 @@ from contracts.api.models import ResultsResponse
 
 
 @pytest.mark.parametrize(
-    ("second", "first", "ends"),
+    ("second", "first", "interval"),
     # Newcombe 1998, table II, method 10.
     [
         ((56, 70), (48, 80), (0.0524, 0.3339)),

@@ -1,4 +1,4 @@
-"""The demo's folder: it removes only what it made itself, and says nothing secret in its logs."""
+"""The demo deletes only folders that it created, and writes no secrets to its logs."""
 
 from pathlib import Path
 
@@ -12,21 +12,21 @@ from deploy.demo.cli import new_run_folder
 from deploy.demo.services import HubAddresses
 
 
-def test_a_runs_folder_is_replaced(tmp_path: Path) -> None:
+def test_earlier_run_folder_is_replaced(tmp_path: Path) -> None:
     with new_run_folder(tmp_path / "run") as layout:
         layout.report.write_text("old")
     with new_run_folder(tmp_path / "run") as layout:
         assert not layout.report.exists()
 
 
-def test_an_empty_folder_is_taken(tmp_path: Path) -> None:
+def test_empty_folder_is_accepted(tmp_path: Path) -> None:
     (tmp_path / "run").mkdir()
     with new_run_folder(tmp_path / "run") as layout:
         assert layout.logs.is_dir()
 
 
 @pytest.mark.parametrize("name", ["logs/thesis.txt", "keys/mine", "report.json"])
-def test_somebody_elses_folder_is_left_alone(tmp_path: Path, name: str) -> None:
+def test_unrelated_folder_is_not_deleted(tmp_path: Path, name: str) -> None:
     precious = tmp_path / "run" / name
     precious.parent.mkdir(parents=True, exist_ok=True)
     precious.write_text("precious")
@@ -36,7 +36,7 @@ def test_somebody_elses_folder_is_left_alone(tmp_path: Path, name: str) -> None:
     assert precious.read_text() == "precious"
 
 
-def test_the_logs_are_their_owners(tmp_path: Path) -> None:
+def test_logs_are_private(tmp_path: Path) -> None:
     with new_run_folder(tmp_path / "run") as layout:
         modes = {folder.stat().st_mode & 0o777 for folder in (layout.logs, layout.keys, layout.tokens)}
     assert modes == {0o700}

@@ -1,4 +1,4 @@
-"""The council of a local run signs what it agreed on, and not whatever the hub asks for."""
+"""The demo's council signs only approved governance actions, whatever the hub presents."""
 
 from pathlib import Path
 
@@ -15,7 +15,7 @@ DEPLOYMENT = Deployment.model_validate(
 )
 
 
-def test_only_the_agreed_action_is_signed_and_only_meanwhile(tmp_path: Path) -> None:
+def test_only_the_approved_action_is_signed_and_only_while_approved(tmp_path: Path) -> None:
     layout = RunLayout(tmp_path)
     action = GovernanceAction.draft(Pause(task=1), DEPLOYMENT, expiry_unix_s=1)
     with council_approval(layout, Pause(task=1)):

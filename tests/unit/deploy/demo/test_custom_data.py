@@ -1,4 +1,4 @@
-"""The demo on people's own records: who gets which, and how much a laptop is asked to do."""
+"""Sampling and partitioning of a user's data file, and sizing the workload for a laptop."""
 
 import json
 from pathlib import Path
@@ -15,29 +15,31 @@ PARAMETERS = 135_000_000
 
 @pytest.mark.parametrize("records", [100, 4000])
 @pytest.mark.parametrize("strata", [1, 2, 18])
-def test_every_record_is_in_one_file_and_every_file_has_some(records: int, strata: int) -> None:
+def test_every_record_is_in_one_file_and_no_file_is_empty(records: int, strata: int) -> None:
     sizes = Workload.for_laptop(PARAMETERS, record_tokens=30, passes_per_record=1)
-    dealt = partition(np.arange(records) % strata, sizes, seed=1)
-    assert sorted(np.concatenate(list(dealt.values())).tolist()) == list(range(records))
-    assert len(dealt) == 1 + 2 * len(NETWORK_NAMES) * HOSPITALS_PER_NETWORK
-    assert min(map(len, dealt.values())) >= 1
+    partitions = partition(np.arange(records) % strata, sizes, seed=1)
+    assert sorted(np.concatenate(list(partitions.values())).tolist()) == list(range(records))
+    assert len(partitions) == 1 + 2 * len(NETWORK_NAMES) * HOSPITALS_PER_NETWORK
+    assert min(map(len, partitions.values())) >= 1
 
 
-def test_networks_differ_as_strata_do_and_the_test_file_has_all() -> None:
+def test_networks_are_skewed_by_stratum_and_the_test_set_is_balanced() -> None:
     strata = np.arange(2000) % 4
-    dealt = partition(strata, Workload.for_laptop(PARAMETERS, record_tokens=30, passes_per_record=1), seed=1)
+    partitions = partition(
+        strata, Workload.for_laptop(PARAMETERS, record_tokens=30, passes_per_record=1), seed=1
+    )
     favourites = []
     for network in NETWORK_NAMES:
-        shares = np.bincount(strata[dealt[f"{network}/hospital-1/train.jsonl"]], minlength=4)
+        shares = np.bincount(strata[partitions[f"{network}/hospital-1/train.jsonl"]], minlength=4)
         assert shares.min() > 0
         assert shares.max() > shares.sum() / 2
         favourites.append(int(shares.argmax()))
     assert sorted(favourites) == [0, 1, 2, 3]
-    in_test = np.bincount(strata[dealt["test.jsonl"]])
+    in_test = np.bincount(strata[partitions["test.jsonl"]])
     assert in_test.max() - in_test.min() <= 1
 
 
-def test_large_models_and_long_records_get_less_to_do() -> None:
+def test_workload_shrinks_for_large_models_and_long_records() -> None:
     small = Workload.for_laptop(PARAMETERS, record_tokens=30, passes_per_record=1)
     large = Workload.for_laptop(10 * PARAMETERS, record_tokens=300, passes_per_record=1)
     assert small.steps * small.batch_size > 20 * large.steps * large.batch_size
@@ -48,13 +50,13 @@ def test_large_models_and_long_records_get_less_to_do() -> None:
     )
 
 
-def test_some_rows_are_from_all_over_the_file_and_always_the_same(tmp_path: Path) -> None:
+def test_sample_spans_the_file_and_is_reproducible(tmp_path: Path) -> None:
     file = tmp_path / "records.jsonl"
     file.write_text("\n".join(json.dumps({"text": str(number)}) for number in range(1000)))
     some = SampledRows.sample(file, 100)
-    places = [row.number for row in some.rows()]
-    assert len(places) == 100
-    assert places == sorted(set(places))
-    assert places[0] < 100 < 900 < places[-1]
+    numbers = [row.number for row in some.rows()]
+    assert len(numbers) == 100
+    assert numbers == sorted(set(numbers))
+    assert numbers[0] < 100 < 900 < numbers[-1]
     assert list(SampledRows.sample(file, 100).rows()) == list(some.rows())
     assert len(list(SampledRows.sample(file, 5000).rows())) == 1000

@@ -1,4 +1,4 @@
-"""The demo's data: dealt without overlap, with specialties, the same for the same seed."""
+"""The demo's ICD-10 data: disjoint partitions, skewed by specialty, reproducible from the seed."""
 
 import json
 from collections import Counter
@@ -23,7 +23,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def test_sizes_are_kept_and_no_code_is_in_two_places(folder: Path) -> None:
+def test_splits_have_the_requested_sizes_and_are_disjoint(folder: Path) -> None:
     files = sorted(folder.rglob("*.jsonl"))
     sizes = Counter(len(records(file)) for file in files)
     assert sizes == {40: 8, 20: 8, 54: 1}
@@ -49,7 +49,7 @@ def test_held_out_records_are_spread_like_the_training_records(folder: Path) -> 
         assert abs(sum(label in specialty for label in heldout) - 28) <= 2
 
 
-def test_the_seed_decides(folder: Path, tmp_path: Path) -> None:
+def test_output_depends_only_on_the_seed(folder: Path, tmp_path: Path) -> None:
     build(1, tmp_path / "same", NAMES, 2, SIZES)
     build(2, tmp_path / "other", NAMES, 2, SIZES)
     for file in folder.rglob("*.jsonl"):

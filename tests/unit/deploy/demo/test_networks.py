@@ -1,4 +1,4 @@
-"""What the demo gives to the networks."""
+"""The keys, settings and policies that the demo writes for its networks."""
 
 import os
 from dataclasses import replace
@@ -19,7 +19,7 @@ from tier_local.rules import Rule
 
 
 class CommandsDouble:
-    """Remembers the commands."""
+    """Records the commands."""
 
     def __init__(self) -> None:
         self.ran: list[list[str]] = []

@@ -1,4 +1,4 @@
-"""The attacker of the poisoned run does what the documents say of it."""
+"""The demo's simulated attacker behaves as documented."""
 
 import json
 import sys

@@ -1,4 +1,4 @@
-"""What the demo says of a round."""
+"""The demo's progress output for a round."""
 
 import os
 import time
@@ -40,7 +40,7 @@ CAME_IN = "2 proposals, 2 commits, 1 reveals, 1 attestations"
         ("rejected", CAME_IN),
     ],
 )
-def test_a_round_that_ends_without_a_new_parent_says_what_came_in(phase: str, output: str) -> None:
+def test_round_without_a_new_parent_shows_its_message_counts(phase: str, output: str) -> None:
     assert output in describe_phase(round_with(**ROUND, phase=phase))
 
 
@@ -67,7 +67,7 @@ def write_progress(file: Path, stage: Stage, done: int, age_s: int = 0) -> None:
     os.utime(file, (NOW_UNIX_S - age_s, NOW_UNIX_S - age_s))
 
 
-def test_the_newest_job_of_a_simulated_network_says_how_far_it_is(tmp_path: Path) -> None:
+def test_simulated_network_shows_the_progress_of_its_newest_job(tmp_path: Path) -> None:
     layout = RunLayout(tmp_path)
     rounds = layout.network("east") / "state" / "rounds"
     write_progress(rounds / "1" / "training" / "progress.json", Stage.DONE, 14, age_s=100)
@@ -78,7 +78,7 @@ def test_the_newest_job_of_a_simulated_network_says_how_far_it_is(tmp_path: Path
     ]
 
 
-def test_the_hospitals_of_a_deployed_network_say_how_far_the_slowest_are(tmp_path: Path) -> None:
+def test_deployed_network_shows_the_progress_of_its_slowest_hospitals(tmp_path: Path) -> None:
     layout = RunLayout(tmp_path)
     write_progress(layout.network("east") / "state" / "rounds" / "progress.json", Stage.TRAINING, 0)
     federation = layout.federation("east")

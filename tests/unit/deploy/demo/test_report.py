@@ -1,4 +1,4 @@
-"""What a local run says of its test file: accuracy where answers are chosen, else the loss."""
+"""The demo's report shows test accuracy for classification tasks, and otherwise the loss."""
 
 from io import StringIO
 
@@ -11,7 +11,7 @@ from deploy.demo.report import RunReport, build_test_set_report, print_report
 from tier_local.evaluation.intervals import Interval
 
 
-def measured(loss_nats: float, accuracy: float | None) -> Evaluation:
+def make_evaluation(loss_nats: float, accuracy: float | None) -> Evaluation:
     return Evaluation(
         records=40,
         loss_nats=Interval(value=loss_nats, low=loss_nats - 0.1, high=loss_nats + 0.1),
@@ -23,7 +23,7 @@ def measured(loss_nats: float, accuracy: float | None) -> Evaluation:
 
 
 @pytest.mark.parametrize(
-    ("accuracies", "title", "figures"),
+    ("accuracies", "title", "metrics"),
     [
         ((0.25, 0.75), "Accuracy on 40", ("0.250", "0.750", "0.650 to 0.850")),
         (
@@ -33,11 +33,11 @@ def measured(loss_nats: float, accuracy: float | None) -> Evaluation:
         ),
     ],
 )
-def test_the_figures_of_the_test_file_are_shown(
-    accuracies: tuple[float | None, float | None], title: str, figures: tuple[str, ...]
+def test_test_set_metrics_are_shown(
+    accuracies: tuple[float | None, float | None], title: str, metrics: tuple[str, ...]
 ) -> None:
     """Round 1 was aborted."""
-    base, after = measured(2.5, accuracies[0]), measured(1.5, accuracies[1])
+    base, after = make_evaluation(2.5, accuracies[0]), make_evaluation(1.5, accuracies[1])
     report = RunReport(
         profile="tiny",
         seed=1,
@@ -58,5 +58,5 @@ def test_the_figures_of_the_test_file_are_shown(
     output = StringIO()
     print_report(report, Console(file=output, width=200))
     assert title in output.getvalue()
-    assert all(figure in output.getvalue() for figure in figures)
+    assert all(metric in output.getvalue() for metric in metrics)
     assert "baselines" not in report.to_json()["test_set"]  # type: ignore[operator]
