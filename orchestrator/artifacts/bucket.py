@@ -85,7 +85,18 @@ class BucketArtifactStore(ArtifactStore):
             self._s3 = session.create_client("s3", endpoint_url=server, verify=verify, config=_CONFIG)
 
     def put(self, digest: str, chunks: Iterable[bytes], length_bytes: int | None = None) -> bool:
-        """Store an artifact. See `ArtifactStore.put`."""
+        """Upload an artifact to the bucket, after verifying its digest. Return whether it is new.
+
+        Args:
+            digest: Expected SHA-256, as 0x-prefixed hex.
+            chunks: The content.
+            length_bytes: Its size if known, so that a lack of space is detected early.
+
+        Raises:
+            DigestMismatchError: The content does not match the digest.
+            TooLargeError: It exceeds the size limit.
+            StorageFullError: There is no space left.
+        """
         receiving.require_valid_digest(digest)
         with self._file(length_bytes or 0) as file:
             receiving.write_chunks(file, chunks, self._space)
@@ -98,6 +109,12 @@ class BucketArtifactStore(ArtifactStore):
 
         The last chunk verifies the SHA-256 digest and stores the artifact. Of two concurrent chunks at the
         same offset one wins; the digest check catches a wrong one.
+
+        Args:
+            digest: Expected SHA-256 of the whole artifact.
+            uploader: The uploader's account; each has its own partial uploads.
+            upload_range: Where the chunk belongs.
+            chunks: The chunk's content.
 
         Raises:
             ConflictError: The offset is wrong, or the uploader has too many unfinished uploads.
@@ -166,7 +183,16 @@ class BucketArtifactStore(ArtifactStore):
         raise NotFoundError(f"artifact {digest[:80]} is not stored")
 
     def chunks(self, digest: str, start: int = 0, stop: int | None = None) -> Generator[bytes]:
-        """Stream a byte range of an artifact. See `ArtifactStore.chunks`."""
+        """Stream a byte range of an artifact from the bucket.
+
+        Args:
+            digest: The artifact's digest.
+            start: First byte.
+            stop: End of the range, exclusive; the end of the artifact if None.
+
+        Raises:
+            NotFoundError: The artifact is not stored.
+        """
         size_bytes = self.size_bytes(digest)
         return self._read(f"stored/{digest}", range(size_bytes)[start:stop])
 

@@ -21,10 +21,13 @@ class Downloads:
         self._lock = threading.Lock()
 
     def limit(self, principal: Principal, chunks: Generator[bytes]) -> Generator[bytes]:
-        """Yield an empty chunk once the download has a slot, then `chunks`. Closing frees the slot.
+        """Stream `chunks` while counting them against the caller's limit of concurrent downloads.
+
+        The first item is an empty chunk, so that the limit can be checked before the response starts. Closing
+        the generator ends the download.
 
         Raises:
-            TooManyRequestsError: The principal has reached its limit of concurrent downloads.
+            TooManyRequestsError: The caller has reached its limit of concurrent downloads.
         """
         account, limit = principal.account, MAX_PER_PRINCIPAL[principal.role]
         with self._lock:

@@ -50,6 +50,11 @@ class FolderArtifactStore(ArtifactStore):
     def put(self, digest: str, chunks: Iterable[bytes], length_bytes: int | None = None) -> bool:
         """Write an artifact to the folder atomically, after verifying its digest. Return whether it is new.
 
+        Args:
+            digest: Expected SHA-256, as 0x-prefixed hex.
+            chunks: The content.
+            length_bytes: Its size if known, so that a lack of space is detected early.
+
         Raises:
             DigestMismatchError: The content does not match the SHA-256 digest.
             TooLargeError: It exceeds the size limit.
@@ -75,6 +80,12 @@ class FolderArtifactStore(ArtifactStore):
 
         The last chunk verifies the SHA-256 digest and stores the artifact. An artifact that is already stored
         is reported as complete at once.
+
+        Args:
+            digest: Expected SHA-256 of the whole artifact.
+            uploader: The uploader's account; each has its own partial uploads.
+            upload_range: Where the chunk belongs.
+            chunks: The chunk's content.
 
         Raises:
             ConflictError: The offset is wrong, another chunk is in progress, or too many uploads are
@@ -111,7 +122,16 @@ class FolderArtifactStore(ArtifactStore):
         raise NotFoundError(f"artifact {digest[:80]} is not stored")
 
     def chunks(self, digest: str, start: int = 0, stop: int | None = None) -> Generator[bytes]:
-        """Stream a byte range of an artifact. See `ArtifactStore.chunks`."""
+        """Stream a byte range of an artifact from its file.
+
+        Args:
+            digest: The artifact's digest.
+            start: First byte.
+            stop: End of the range, exclusive; the end of the artifact if None.
+
+        Raises:
+            NotFoundError: The artifact is not stored.
+        """
         size_bytes = self.size_bytes(digest)
         return self._read_chunks(digest, start, size_bytes if stop is None else min(stop, size_bytes))
 

@@ -92,7 +92,7 @@ def require_offset(start: int | None, offset_bytes: int) -> None:
 
 
 def require_upload_slot(others: int) -> None:
-    """Raise `ConflictError` if the uploader already has the maximum number of unfinished uploads."""
+    """Raise `ConflictError` if an uploader with `others` unfinished uploads may not start another."""
     if others >= MAX_UNFINISHED_UPLOADS:
         raise ConflictError(f"{others} uploads of yours are unfinished; finish one", code="too_many_uploads")
 

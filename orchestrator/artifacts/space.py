@@ -22,7 +22,10 @@ class Space:
     reserve_bytes: int = 0
 
     def require(self, more_bytes: int) -> None:
-        """Raise `StorageFullError` unless `more_bytes` fit, counting unfinished uploads too."""
+        """Raise `StorageFullError` unless `more_bytes` fit in the artifact folder's quota and on its disk.
+
+        Unfinished uploads count as used space.
+        """
         if self.quota_bytes is not None:
             used_bytes = sum(file_sizes(self.folder))
             if used_bytes + more_bytes > self.quota_bytes:

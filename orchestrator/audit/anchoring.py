@@ -92,7 +92,7 @@ def _is_anchored(unit: UnitOfWork, epoch: AuditEpoch) -> bool:
 
 
 def anchor_key(epoch: AuditEpoch) -> str:
-    """Return the outbox key of an epoch's anchor transaction."""
+    """Return the idempotency key of the outbox call that anchors a range of audit rows (an epoch)."""
     return f"anchor:{epoch.first}"
 
 

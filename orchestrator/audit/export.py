@@ -13,7 +13,7 @@ _CHUNK_ROWS = 500
 
 
 def last_row_number(unit: UnitOfWork) -> int:
-    """Return the number of the newest row, or 0 for an empty log."""
+    """Return the number of the audit log's newest row, or 0 if the log is empty."""
     return unit.scalar(select(func.max(AuditLogRow.number))) or 0
 
 

@@ -125,13 +125,13 @@ class AuditRepository(Repository):
             yield _audit_row(row)
 
     def first_with_other_role(self, role: str, number: int) -> AuditRow | None:
-        """Return the first row, from `number` on, whose role is not `role`."""
+        """Return the first audit row, from row `number` on, whose caller did not have `role`; else None."""
         query = select(AuditLogRow).where(AuditLogRow.number >= number, AuditLogRow.role != role)
         row = self._session.scalar(query.order_by(AuditLogRow.number).limit(1))
         return None if row is None else _audit_row(row)
 
     def last_epoch(self) -> AuditEpoch | None:
-        """Return the newest epoch, or None if none has been closed."""
+        """Return the newest range of audit rows that was queued for anchoring on chain, or None."""
         return self._session.scalar(select(AuditEpoch).order_by(AuditEpoch.first.desc()).limit(1))
 
 

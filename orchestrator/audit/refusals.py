@@ -146,7 +146,7 @@ def _count(unit: UnitOfWork, refused: _Waiting, now_unix_s: int) -> None:
 
 
 def without_subject(entry: AuditEntry) -> AuditEntry:
-    """Return the entry without its task, round and node."""
+    """Return a copy of an audit entry with its task, round and node cleared."""
     return entry.model_copy(update={"task": None, "round": None, "node": None})
 
 

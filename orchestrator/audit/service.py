@@ -80,7 +80,7 @@ class AuditService:
             logger.error("a refusal of %s is not in the audit log: %s", entry.operation, error)
 
     def close(self) -> None:
-        """Write the refusals that are still buffered."""
+        """Write the refused requests that are still buffered to the audit log. Failures are only logged."""
         try:
             self.refusals.flush()
         except OrchestratorError as error:
@@ -112,5 +112,8 @@ def search_log(unit: UnitOfWork, after: Key | None, limit: int, filters: AuditFi
 
 
 def mask_digest(digest: str) -> str:
-    """Return the hash of an artifact's digest, which is logged instead since sealed digests are secret."""
+    """Return the SHA-256 of an artifact's digest, to be logged in its place.
+
+    The digest of a sealed proposal must stay secret until the proposal is opened.
+    """
     return sha256_digest(digest.encode())

@@ -156,7 +156,7 @@ class RelayProposal(_Relay):
 
     @property
     def opening(self) -> Opening:
-        """The message that opens this proposal's seal."""
+        """The message that reveals this sealed proposal's adapter and report digests."""
         header = self.message.model_dump(exclude={"seal"})
         return Opening(**header, adapter_digest=self.adapter_digest, report_digest=self.report_digest)
 
@@ -247,10 +247,10 @@ class ChainReader(Protocol):
         """Return all events of the deployment's contracts in an inclusive block range, in order."""
 
     def is_due(self, task: int) -> bool:
-        """Return whether ``advance`` would end the current phase of the task's round in the next block."""
+        """Return whether a task's open round can move to its next phase in the next block."""
 
     def seats(self, task: int) -> tuple[str, ...]:
-        """Return the nodes that would take part if the task's next round were requested now."""
+        """Return the addresses of the nodes that would be in the draw if the task requested a round now."""
 
 
 class TransactionLane(Protocol):
@@ -258,7 +258,7 @@ class TransactionLane(Protocol):
 
     @property
     def sender(self) -> str:
-        """The account's address."""
+        """The address of the account that signs and pays for the transactions."""
 
     def next_nonce(self) -> int:
         """Return the account's next nonce, counting only mined transactions."""

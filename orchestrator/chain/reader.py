@@ -54,7 +54,7 @@ class RpcChainReader:
         ]
 
     def is_due(self, task: int) -> bool:
-        """Return whether ``advance`` would end the current phase of the task's round in the next block."""
+        """Return whether a task's open round can move to its next phase in the next block."""
         with parsing_response():
             return self._pending.read(bool, "Rounds", "isDue", task)
 

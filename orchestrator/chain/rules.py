@@ -77,7 +77,7 @@ class ContractSigners(Protocol):
     """Checks the signatures of contract wallets (ERC-1271) on the chain."""
 
     def have_signed(self, claim: SignatureClaim) -> bool:
-        """Return whether the contracts would accept the signature now, from the account's key or wallet.
+        """Check on chain whether a signature is valid for an account, by its key or its ERC-1271 wallet.
 
         Raises:
             ChainError: The chain is unreachable.

@@ -31,7 +31,7 @@ class RpcContractSigners:
         self._deployment = deployment
 
     def have_signed(self, claim: SignatureClaim) -> bool:
-        """Return whether the contracts would accept the signature as the account's now."""
+        """Check on chain whether a signature is valid for an account, by its key or its ERC-1271 wallet."""
         data = calldata("Lens", "isSignedBy", *astuple(claim))
         return int.from_bytes(self._rpc.call(self._deployment.lens, data, gas=hex(_CALL_GAS))) == 1
 

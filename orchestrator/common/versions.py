@@ -22,6 +22,9 @@ def compute_task_version(view: TaskResponse) -> str:
 
 
 def check_version(version: str, expected: frozenset[str] | None) -> None:
-    """Raise `PreconditionFailedError` unless `version` is one of `expected`. None accepts any version."""
+    """Raise `PreconditionFailedError` unless a resource's `version` is among the `If-Match` values.
+
+    If `expected` is None, any version is accepted.
+    """
     if expected is not None and version not in expected:
         raise PreconditionFailedError("the resource has changed since you read it; read it again and retry")

@@ -21,7 +21,7 @@ router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 
 @router.get("/stream", name="follow_events")
 async def follow(ctx: PageContextDep) -> Response:
-    """Stream change notifications, starting after the latest event."""
+    """Stream a server-sent event whenever the hub has new events, so that open pages can refresh."""
     feed = ctx.services[EventFeed]
     batches = feed.follow(await run_in_threadpool(feed.last_event_id), ctx.session)
     return ClosingStream(stream_changes(batches), {"X-Accel-Buffering": "no"}, "text/event-stream")

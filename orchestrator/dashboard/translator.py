@@ -83,7 +83,7 @@ class Translator:
         return sign + self.number(abs(number), digits)
 
     def nats(self, micronats: int) -> str:
-        """Format micronats as signed nats: `−2.200`."""
+        """Format a score in micronats (millionths of a nat of loss) as signed nats: `−2.200`."""
         return self.signed(micronats / 1_000_000, 3)
 
     def points(self, units: int) -> str:
@@ -91,7 +91,7 @@ class Translator:
         return self.number(round(units / UNITS_PER_POINT, 1) or 0.0, 1)
 
     def money(self, amount: int) -> str:
-        """Format base units as tokens, rounded down to two decimals: `1,250.00`."""
+        """Format an amount in the ERC-20 token's base units as tokens, rounded down: `1,250.00`."""
         units, hundredths = divmod(amount * 100 // UNITS_PER_TOKEN, 100)
         return f"{units:,}.{hundredths:02d}".translate(_SEPARATORS[self.language])
 

@@ -55,7 +55,10 @@ class UnitOfWork(Session):
         super().close()
 
     def take_changes(self) -> bool:
-        """Return whether audited state has changed since the last call, and reset that flag."""
+        """Return whether this transaction made changes that need an audit row since the last call.
+
+        Resets that flag.
+        """
         if any(map(_is_state, _pending(self))):
             self.flush()
         return bool(self.info.pop(_CHANGED, False))

@@ -22,7 +22,7 @@ class WriteLock:
             return
         if not self._lock.acquire(timeout=LOCK_TIMEOUT_S):
             raise DatabaseUnavailableError("timed out waiting for other database writers")
-        # Without this pause, this process would always win the database's lock again.
+        # Without this delay, this process would always win the database's lock again.
         time.sleep(LOCK_POLL_S)
 
     def __exit__(self, *_: object) -> None:

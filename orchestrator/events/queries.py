@@ -59,7 +59,12 @@ class StreamRepository(Repository):
         return self._session.scalar(select(func.max(StreamRow.id))) or 0
 
     def remove_before(self, unix_s: int, needed: Iterable[int | None]) -> None:
-        """Delete events older than `unix_s`, keeping the newest and all from the lowest `needed` id on."""
+        """Delete events older than `unix_s`, except the newest event and those that are still needed.
+
+        Args:
+            unix_s: The cutoff time.
+            needed: Event ids. The lowest one and all later events are kept; None values are ignored.
+        """
         first = min(number for number in (self.last_id(), *needed) if number is not None)
         self._session.execute(
             delete(StreamRow).where(StreamRow.created_unix_s < unix_s, StreamRow.id < first)

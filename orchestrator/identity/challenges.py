@@ -29,7 +29,7 @@ class Challenge:
 
 
 def load_challenge_key(database: Database) -> str:
-    """Return the HMAC key that all API processes share, creating it on first use."""
+    """Return the HMAC key for sign-in challenges, which all API processes share. Creates it on first use."""
     with database.write() as unit:
         kept = unit.scalar(select(ChallengeKeyRow)) or ChallengeKeyRow(key=secrets.token_hex(32))
         unit.add(kept)

@@ -27,7 +27,10 @@ _KINDS: dict[type[Issuer], str] = {
 
 
 def format_label(record: Issuer) -> str:
-    """Return the name under which a credential appears in ``issuers``. Row ids are never reused."""
+    """Return the ``kind:id`` string by which derived credentials refer to this user or credential.
+
+    It is unique forever, because row ids are never reused.
+    """
     return f"{_KINDS[type(record)]}:{record.id}"
 
 
@@ -49,7 +52,10 @@ def is_live(record: TokenRecord | SessionRecord, node: NodeState | None, now_uni
 
 
 def load_nodes(unit: UnitOfWork, holders: Iterable[Principal | TokenRecord]) -> dict[str | None, NodeState]:
-    """Load the nodes of some credentials by address; runs no query if none has a node."""
+    """Return the state of the nodes that the given tokens or callers belong to, keyed by address.
+
+    Runs no query if none belongs to a node.
+    """
     addresses = {each.node for each in holders if each.node is not None}
     states = unit[ProjectionRepository].get_nodes(addresses).values() if addresses else ()
     return {state.node: state for state in states}
@@ -148,9 +154,10 @@ def _drop_missing(unit: UnitOfWork, labels: Collection[str]) -> list[str]:
 
 
 def load_own_sign_in(unit: UnitOfWork, caller: Principal) -> list[Issuer]:
-    """Return the passkey that the caller signed in with and its session, for ``revoke(keep=...)``.
+    """Return the caller's current passkey and session, so that a cascading revocation can spare them.
 
-    Without this exception an admin who removes the colleague who invited them would lock themselves out.
+    Otherwise an admin who removes the colleague who invited them would lock themselves out. The list is empty
+    if the caller did not sign in with a passkey.
     """
     if caller.passkey is None:
         return []

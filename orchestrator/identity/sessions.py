@@ -47,7 +47,11 @@ class SessionService:
         return secret
 
     def create_link(self, caller: Principal) -> TicketResponse:
-        """Create a sign-in link for the caller. Raises `UnauthenticatedError`."""
+        """Create a single-use link that signs a browser in to the dashboard as the caller.
+
+        Raises:
+            UnauthenticatedError: The caller's credential has just been revoked.
+        """
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:
             return add_link(unit, caller, now_unix_s, revocation.collect_issuers(unit, caller, now_unix_s))

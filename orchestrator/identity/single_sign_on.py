@@ -23,7 +23,10 @@ class OidcAttempt:
 
     @classmethod
     def from_secret(cls, secret: str) -> Self:
-        """Derive the three values from a 256-bit secret. None of them reveals the secret or the others."""
+        """Derive the OIDC state, nonce and PKCE verifier from a 256-bit secret.
+
+        None of them reveals the secret or the others.
+        """
         state, nonce, verifier = (
             sha256(f"{part}:{secret}".encode()).hexdigest() for part in ("state", "nonce", "verifier")
         )
@@ -55,7 +58,10 @@ class RoleMap:
 
     @classmethod
     def parse(cls, mapping: Mapping[str, str]) -> Self:
-        """Parse a mapping such as `{"group": "admin", "other": "operator:0x…"}`, or raise `ValueError`."""
+        """Parse a mapping from identity provider groups to roles, or raise `ValueError`.
+
+        Example: `{"it-staff": "admin", "clinic": "operator:0x…"}`.
+        """
         return cls(tuple((value, _grant(text)) for value, text in mapping.items()))
 
     def grant_for(self, identity: OidcIdentity) -> RoleGrant:

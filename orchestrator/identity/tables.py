@@ -102,7 +102,10 @@ class UserRecord(Record):
     )
 
     def holder(self, method: str, expires_unix_s: int) -> Principal:
-        """Return the principal for a session. Its name includes the sign-in `method`, for the audit log."""
+        """Return this user as the `Principal` of a new session.
+
+        Its name includes the sign-in `method`, for the audit log.
+        """
         name = f"{self.name[:80]} ({method})"
         return Principal(name, self.role, expires_unix_s, self.node, user=self.id)
 

@@ -40,7 +40,12 @@ class ModelService:
     artifacts: ArtifactStore
 
     def card(self, digest: str) -> ModelCardResponse:
-        """Return a model's card. See `build_model_card`."""
+        """Return a model's card: base model, lineage, each network's contribution, and evaluation results.
+
+        Raises:
+            NotFoundError: No final round produced this model.
+            UnprocessableError: The task spec is not stored.
+        """
         with self.database.read() as unit:
             return build_model_card(unit, self.artifacts, digest)
 

@@ -44,7 +44,7 @@ class SpecRepository(Repository):
         return {row.subject: row.name for row in self._session.scalars(select(NameRow).where(_OF_A_TASK))}
 
     def unindexed(self, limit: int) -> list[str]:
-        """Return up to `limit` digests of specs that have a name but no metadata row yet."""
+        """Return up to `limit` digests of drafted task specs whose metadata has not been extracted yet."""
         query = select(NameRow.subject).outerjoin(SpecMetadata, _SAME_SPEC)
         return list(
             self._session.scalars(query.where(_OF_A_TASK, SpecMetadata.spec_digest.is_(None)).limit(limit))
@@ -58,7 +58,11 @@ class SpecRepository(Repository):
         return note
 
     def sources(self) -> dict[str, str]:
-        """Map spec digests to the model that their initial adapter was extracted from, if it differs."""
+        """Return the digest of the model that each task continues from, keyed by spec digest.
+
+        Only tasks whose initial adapter is a copy of that model without its outer optimiser state are
+        included.
+        """
         query = select(SpecMetadata.spec_digest, SpecMetadata.source_digest)
         return {spec: source for spec, source in self._session.execute(query) if source is not None}
 

@@ -84,7 +84,7 @@ class Connections:
         return Connection(self, config, server_state, app_state, _loop)
 
     def enter(self, connection: "Connection", address: str) -> None:
-        """Register a new connection, evicting another if a limit is reached."""
+        """Register a new HTTP connection from an IP address, evicting an older one if a limit is reached."""
         self._open.add(connection)
         if not self._is_watched:
             self._is_watched = True
@@ -102,7 +102,10 @@ class Connections:
         self._anonymous[connection] = None
 
     def begin(self, connection: "Connection") -> None:
-        """Reset a proxy's connection to unauthenticated, since each request may come from another client."""
+        """Mark a reverse proxy's connection as unauthenticated again when a new request starts on it.
+
+        Each of its requests may come from a different client. Direct connections are not affected.
+        """
         if connection.is_from_proxy and connection.owner is not None:
             self._take(connection)
             self._give(connection, _BEHIND_A_PROXY)
@@ -171,7 +174,10 @@ class Connections:
 
 
 def assign_to_account(scope: Scope, principal: Principal) -> None:
-    """Attribute a request's connection to its authenticated caller. A no-op under other ASGI servers."""
+    """Count a request's connection against its authenticated caller's connection limit.
+
+    Does nothing unless the server uses this module's `Connection` protocol.
+    """
     connection = scope.get("state", {}).get(CONNECTION)
     if connection is not None:
         connection.registry.assign_to_account(connection, principal)
@@ -227,31 +233,31 @@ class Connection(HttpToolsProtocol):
         self.scope["state"][CONNECTION] = self
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """Limit the number of headers and trailers."""
+        """Store a parsed HTTP header or trailer, and reject the request if it has too many."""
         if len(self.headers) > MAX_HEADERS:
             self._is_too_large = True
             raise ValueError("too many headers")
         super().on_header(name, value)
 
     def on_headers_complete(self) -> None:
-        """Stop the header timeout, and limit pipelining."""
+        """Stop the header timeout and dispatch the request, unless too many requests are pipelined."""
         if len(self.pipeline) >= MAX_PIPELINED:
             raise ValueError("too many pipelined requests")
         self._due_s, self._unread_bytes = None, 0
         super().on_headers_complete()
 
     def on_body(self, body: bytes) -> None:
-        """Reset the count of unparsed bytes."""
+        """Pass a chunk of the request body to uvicorn, so that it does not count towards the header size limit."""
         self._unread_bytes = 0
         super().on_body(body)
 
     def on_message_complete(self) -> None:
-        """Reset the count of unparsed bytes."""
+        """Finish parsing a request, and reset the byte count that enforces the header size limit."""
         self._unread_bytes = 0
         super().on_message_complete()
 
     def on_response_complete(self) -> None:
-        """Start the timeout for the rest of this request and for the next one."""
+        """After a response, set the deadline by which the next request's headers must have arrived."""
         super().on_response_complete()
         if self.timeout_keep_alive_task is not None:
             self._due_s = self.loop.time() + IDLE_S + HEADER_TIMEOUT_S
@@ -264,7 +270,7 @@ class Connection(HttpToolsProtocol):
             self._refuse(HTTPStatus.BAD_REQUEST, "bad_request", "malformed HTTP request")
 
     def is_overdue(self, now_s: float) -> bool:
-        """Return whether the headers are late, or the client is not reading the end of a response."""
+        """Return whether the client has timed out while sending headers, or while reading its last response."""
         if self._due_s is None and self.transport.is_closing():
             self._due_s = now_s + IDLE_S
         return self._due_s is not None and now_s >= self._due_s

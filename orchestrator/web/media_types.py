@@ -32,15 +32,25 @@ class JsonRequest(Request):
 
     @classmethod
     def wrap(cls, request: Request) -> "JsonRequest":
-        """Wrap a request whose body has not been read yet."""
+        """Return the request as a `JsonRequest`, which limits body size and nesting. The body must be unread."""
         return request if isinstance(request, cls) else cls(request.scope, request.receive)
 
     async def body(self) -> bytes:
-        """Read the body with the default size limit. Raises like `read_body`."""
+        """Read and cache the request body, up to the default size limit.
+
+        Raises:
+            TooLargeError: The body is too large.
+            RequestTimeoutError: It did not arrive in time.
+        """
         return await self.body_within(BODY_LIMIT_BYTES)
 
     async def body_within(self, limit_bytes: int) -> bytes:
-        """Read the body with the given size limit. Raises like `read_body`."""
+        """Read and cache the request body, up to `limit_bytes`.
+
+        Raises:
+            TooLargeError: The body is too large.
+            RequestTimeoutError: It did not arrive in time.
+        """
         if not hasattr(self, "_body"):
             self._body = await read_body(self, limit_bytes)
         return self._body

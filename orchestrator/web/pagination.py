@@ -40,7 +40,7 @@ class Listing:
         return ListPage(items=page.items, next_cursor=self.cursor(page.next_key))
 
     def cursor(self, key: Key | None) -> str | None:
-        """Encode a sort key as a cursor."""
+        """Encode the sort key of a page's last item as an opaque pagination cursor. None stays None."""
         if key is None:
             return None
         text = json.dumps([self.name, *key], separators=(",", ":"))
@@ -76,7 +76,7 @@ class Paging:
         return None if self.cursor is None else listing.key(self.cursor)
 
     def number(self, listing: Listing, beginning: int = 0) -> int:
-        """Return the integer key to start after, or `beginning` for the first page."""
+        """Decode the request's cursor for a list that is sorted by one integer; `beginning` if there is none."""
         return beginning if self.cursor is None else int(listing.key(self.cursor)[0])
 
 

@@ -43,7 +43,17 @@ class HttpReceivers:
         self._target(url)
 
     def post(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:
-        """Send a webhook and return the HTTP status. See `WebhookReceivers.post`."""
+        """Send a webhook as a POST request and return its HTTP status, even an error status.
+
+        Args:
+            url: The receiver's URL, which is checked again.
+            body: The payload.
+            headers: Request headers, including the signature.
+
+        Raises:
+            WebhookRefusedError: The URL is no longer allowed.
+            WebhookDeliveryError: The receiver did not respond in time.
+        """
         return asyncio.run(self._post(url, body, headers))
 
     async def _post(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:

@@ -21,7 +21,11 @@ class Replica(Indexer):
     """An indexer that builds a fresh projection in a separate database."""
 
     def follow(self, until: Block) -> None:
-        """Index the chain up to the given block. On ChainError, the progress made so far is kept."""
+        """Index the chain into the replica's own database, up to the block `until`.
+
+        Raises:
+            ChainError: The chain is unavailable, or was reorganised meanwhile. Progress so far is kept.
+        """
         indexer = replace(self, until=until)
         last = _last_block(self.database)
         if last is not None and last.number > until.number:

@@ -171,7 +171,7 @@ class OutboxRepository(Repository):
         return {kind: int(gas) for kind, gas in self._session.execute(query)}
 
     def charge(self, intent: Intent) -> None:
-        """Count all gas of the intent, including earlier attempts, against its node's allowance."""
+        """Mark an intent so that its gas, over all attempts, counts against its node's daily allowance."""
         self._session.execute(update(IntentRow).filter_by(id=intent.id).values(is_charged=True))
 
     def charged_gas(self, node: str, since_unix_s: int) -> int:
@@ -189,7 +189,10 @@ class OutboxRepository(Repository):
         return self._session.scalar(query.limit(1)) is not None
 
     def backlog(self) -> Sequence[Row[str, int, int]]:
-        """Return one row per ``status``, with the count ``intents`` and the ``oldest_unix_s``."""
+        """Return one row per intent status: `status`, the count `intents`, and `oldest_unix_s`.
+
+        `oldest_unix_s` is when the oldest intent with that status was created.
+        """
         oldest = func.min(IntentRow.created_unix_s).label("oldest_unix_s")
         query = select(IntentRow.status, func.count().label("intents"), oldest).group_by(IntentRow.status)
         return self._session.execute(query).all()

@@ -78,14 +78,18 @@ class Intent:
 
     @property
     def can_requeue(self) -> bool:
-        """Whether it may be queued again. It is harmless if a reorganisation revives the first attempt."""
+        """Whether the call was rejected, so that it may be queued again.
+
+        Requeueing is harmless even if a chain reorganisation revives the first attempt.
+        """
         return self.status is IntentStatus.REFUSED
 
     @property
     def is_one_shot(self) -> bool:
-        """Whether a node or the council submitted it once, so that nobody retries it after a refusal.
+        """Whether nobody retries this call if the chain rejects it.
 
-        In contrast, the hub retries its own calls, and nodes resend their round messages.
+        True for governance actions, and for a node's messages outside rounds. The hub retries its own calls,
+        and nodes resend their round messages.
         """
         return isinstance(self.call, NodeMessageCall | chain.ExecuteAction)
 
@@ -104,18 +108,21 @@ class Slot:
 
     @property
     def status(self) -> IntentStatus:
-        """The status of the slot's intents, which is the same for all while they are in flight."""
+        """The status that all intents at this nonce share until their transaction is mined."""
         return self.intents[0].status
 
     @property
     def current(self) -> SignedTransaction:
-        """The transaction to broadcast: the newest, or the one that was mined before a reorganisation."""
+        """The transaction to broadcast at this nonce: the newest, or one that a reorganisation undid."""
         wanted = self.intents[0].transaction_hash
         return next(each for each in self.transactions if each.hash == wanted)
 
 
 def reset_to_queued(intent: Intent, now_unix_s: int) -> Intent:
-    """Return the intent without its slot and in status QUEUED, keeping its gas total."""
+    """Return a copy of an intent in status QUEUED, with its nonce and transaction cleared.
+
+    Its total gas and number of attempts are kept.
+    """
     fresh = Intent(intent.id, intent.key, intent.call, IntentStatus.QUEUED, intent.attempts, now_unix_s)
     return replace(fresh, gas_used=intent.gas_used, correlation_id=intent.correlation_id)
 

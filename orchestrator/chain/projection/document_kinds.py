@@ -45,7 +45,7 @@ class Label(StrEnum):
 
 
 def extract_labels(value: state.Projected) -> Iterator[tuple[Label, str]]:
-    """Yield the (label, value) pairs under which a projected value is indexed."""
+    """Yield the secondary index entries, as (label, value), for a task, round or other projected state."""
     match value:
         case state.TaskState():
             yield Label.SPEC, value.terms.spec_digest

@@ -111,7 +111,7 @@ class DocumentStore:
         return _parse(kind, self._session.scalars(query, {"of_kind": KINDS[kind]}))
 
     def has(self, label: Label, value: str) -> bool:
-        """Return whether any document has the label with this value."""
+        """Return whether the secondary index `label` has an entry with this value."""
         query = select(LABELS.c.key).filter_by(label=label, value=value).limit(1)
         return self._session.scalar(query) is not None
 
@@ -153,7 +153,7 @@ class DocumentStore:
         return _parse(kind, self._session.scalars(query, {"of_kind": KINDS[kind]}))
 
     def label_values(self, label: Label, *, under: str) -> frozenset[str]:
-        """Return the distinct values of a label among documents with the key prefix ``under``."""
+        """Return the distinct values in the secondary index `label`, for document keys below `under`."""
         query = select(LABELS.c.value).where(LABELS.c.label == label, _within(LABELS.c.key, under))
         return frozenset(self._session.scalars(query))
 
@@ -169,7 +169,7 @@ class DocumentStore:
         return [(label, key, value) for label, key, value in self._session.execute(query)]
 
     def count(self, label: Label) -> dict[str, int]:
-        """Return the number of documents for each value of a label."""
+        """Return the number of documents for each value in the secondary index `label`."""
         query = select(LABELS.c.value, func.count()).where(LABELS.c.label == label).group_by(LABELS.c.value)
         return {value: int(count) for value, count in self._session.execute(query)}
 
@@ -216,7 +216,7 @@ class DocumentStore:
         )
 
     def prune(self, block: int) -> None:
-        """Delete the versions that only a rewind to before this block would need."""
+        """Delete document versions replaced in `block` or earlier. Rewinding to before it is then impossible."""
         self._session.execute(delete(DOCUMENTS).where(DOCUMENTS.c.replaced_block <= block))
 
 

@@ -64,7 +64,7 @@ class ProjectionRepository(Repository):
         return self._cursor[1]
 
     def is_final(self, state: Projected) -> bool:
-        """Return whether the block that last changed this value is final."""
+        """Return whether the block that last changed a task, round or other state has enough confirmations."""
         final = self.final_block()
         return final is not None and state.changed_block <= final
 
@@ -104,11 +104,17 @@ class ProjectionRepository(Repository):
         del self._cursor
 
     def save(self, *states: Projected) -> None:
-        """Store each value as the version for its ``changed_block``. Pass older versions first."""
+        """Store new versions of tasks, rounds or other states, each under its ``changed_block``.
+
+        Pass older versions first.
+        """
         self._documents.save(states)
 
     def rewind(self, block_number: int) -> None:
-        """Undo all changes after this block, whose hash must still be stored."""
+        """Undo all changes to the projection after a block, following a chain reorganisation.
+
+        The block's hash must still be stored.
+        """
         self._session.execute(delete(BLOCKS).where(BLOCKS.c.number > block_number))
         self._documents.rewind(block_number)
 
@@ -141,11 +147,14 @@ class ProjectionRepository(Repository):
         return self._documents.get(GroupState, build_key(group))
 
     def consent(self, owner: str, member: str) -> ConsentState | None:
-        """Return an owner's latest consent to a node's admission, which may be used or expired."""
+        """Return a group owner's latest consent to the node ``member`` joining its group, or None.
+
+        The consent may already be used or expired.
+        """
         return self._documents.get(ConsentState, build_key(owner, member))
 
     def is_pay_held(self, group: int) -> bool:
-        """Return whether the group's owner or payee is dismissed, so that the treasury refuses its claims."""
+        """Return whether a group's rewards are frozen because its owner or payee node was dismissed."""
         state = self.group(group)
         nodes = self.get_nodes({state.owner, state.payee}) if state else {}
         return any(not node.admitted for node in nodes.values())
@@ -276,7 +285,7 @@ class ProjectionRepository(Repository):
         return self._documents.label_values(Label.POLICY, under=build_key(node))
 
     def references_digest(self, digest: str) -> bool:
-        """Return whether the chain references an artifact, which makes it public. A seal does not."""
+        """Return whether an artifact's digest is published on chain. Sealed proposals do not count."""
         return self._documents.has(Label.ARTIFACT, digest)
 
 

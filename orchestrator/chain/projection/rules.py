@@ -68,12 +68,16 @@ class Ledger:
         self._block, self._log_index = -1, -1
 
     def find(self, kind: type[State], *key: int | str) -> State | None:
-        """Return the current value of this type with the given key parts, or None."""
+        """Return the current projected state of a type and key, or None: ``find(TaskState, 1)``."""
         self._load(kind, [build_key(*key)])
         return self._current.get((kind, build_key(*key)))
 
     def get(self, kind: type[State], *key: int | str) -> State:
-        """Return the current value like ``find``, but raise ImpossibleEventError if there is none."""
+        """Return the current projected state of a type and key: ``get(TaskState, 1)``.
+
+        Raises:
+            ImpossibleEventError: No event has created it.
+        """
         state = self.find(kind, *key)
         if state is None:
             raise ImpossibleEventError(f"no event created the {kind.__name__} {build_key(*key)}")

@@ -68,7 +68,7 @@ class ConsentState:
     changed_block: int = 0
 
     def allows(self, signer: str, now_unix_s: int) -> bool:
-        """Return whether the registry would accept an admission with this signing key now."""
+        """Return whether a group owner's consent to a new member is unused, unexpired and names ``signer``."""
         return not self.is_used and signer == self.signer and now_unix_s <= self.expiry_unix_s
 
 
@@ -295,7 +295,7 @@ def build_key(*parts: int | str) -> str:
 
 
 def build_state_key(state: Projected) -> str:
-    """Return the key that identifies a value among the documents of its type."""
+    """Return the storage key of a task, round or other projected state. It is unique within its type."""
     match state:
         case CouncilState():
             return build_key()

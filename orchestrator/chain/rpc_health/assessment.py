@@ -46,7 +46,7 @@ def assess_endpoints(
 
 
 def find_first_disputed_block(probes: Sequence[EndpointProbe]) -> int | None:
-    """Return the lowest block on which two endpoints disagree, or None."""
+    """Return the lowest block number on which two RPC endpoints disagree, or None."""
     digests_by_block: dict[int, set[str]] = {}
     for each in probes:
         for number, digest in each.block_digests.items():

@@ -42,7 +42,10 @@ class AuditSearch(BaseModel):
 
 @router.get("", name="list_audit_rows")
 def show_audit(ctx: PageContextDep, search: Annotated[AuditSearch, Query()]) -> Response:
-    """List entries, newest first. The keyword also matches the names of operations, networks and tasks."""
+    """Show the audit log, newest first, filtered by the search form.
+
+    The search text also matches the display names of operations, networks and tasks.
+    """
     t, text = get_request_translator(ctx.request), (search.text or "").lower()
     named = (each.removeprefix("operation-") for each in t.ids if text and each.startswith("operation-"))
     state = ctx.services[AuditSelfCheck].state()
@@ -63,7 +66,7 @@ def show_audit(ctx: PageContextDep, search: Annotated[AuditSearch, Query()]) -> 
 
 @form_route(router, "/check", "verify_audit_log")
 def verify_again(ctx: PageContextDep) -> Response:
-    """Restart the worker's integrity check from the first entry."""
+    """Make the worker check the audit log's integrity again from the first entry."""
 
     def perform() -> str:
         ctx.services[AuditSelfCheck].restart()
@@ -74,7 +77,7 @@ def verify_again(ctx: PageContextDep) -> Response:
 
 @router.get("/log.jsonl", name="export_audit_log")
 def export(ctx: PageContextDep) -> Response:
-    """Download the log in the format that `collegium audit verify` reads."""
+    """Download the audit log in the format that `collegium audit verify` reads."""
     return stream_download(
         ctx.request, ctx.session, ctx.services[EvidenceService].audit_log(), "log.jsonl", MEDIA_TYPE
     )

@@ -18,7 +18,7 @@ class AlertRecord(Record):
 
 
 def load_alerts(unit: Session) -> dict[str, str]:
-    """Return the current alert messages, keyed by subject."""
+    """Return the hub's current maintenance alerts, as messages keyed by subject, such as `disk`."""
     return {
         each.subject: each.message for each in unit.scalars(select(AlertRecord).order_by(AlertRecord.subject))
     }

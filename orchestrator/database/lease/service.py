@@ -78,7 +78,7 @@ class WorkerLease:
     """Keeps a thread that noticed an earlier loss from overwriting a newly acquired lease."""
 
     def hold(self) -> bool:
-        """Acquire or renew the lease. Return False if another worker holds it."""
+        """Acquire or renew the lease that makes this the only active worker. Return False if another has it."""
         now_unix_s = self.clock.now_unix_s()
         held = self._lease
         # Renew only after a third of the duration, because each write waits for the disk.
@@ -146,7 +146,10 @@ class WorkerLease:
             raise LeaseLostError("another worker has taken the lease")
 
     def with_check(self, port: Port, *methods: str) -> Port:
-        """Wrap an object so that the named methods first check the lease, or raise `LeaseLostError`."""
+        """Return a proxy of `port` whose named methods first check that this worker holds the lease.
+
+        The wrapped methods raise `LeaseLostError` if it does not.
+        """
 
         def require() -> None:
             with self.database.read() as unit:
@@ -155,7 +158,7 @@ class WorkerLease:
         return cast(Port, _Checked(port, methods, require))
 
     def with_renewal(self, port: Port, *methods: str) -> Port:
-        """Wrap an object so that the named methods first renew the lease. Use it for long-running work.
+        """Return a proxy of `port` whose named methods first renew the worker's lease, for long-running work.
 
         The wrapped methods raise `LeaseLostError` if another worker has taken the lease.
         """
@@ -190,7 +193,7 @@ class LeasedDatabase:
 
     @contextmanager
     def write(self) -> Iterator[UnitOfWork]:
-        """Open a write transaction, or raise `LeaseLostError`."""
+        """Open a write transaction, or raise `LeaseLostError` if this is no longer the active worker."""
         with self.database.write() as unit:
             self.lease.require(unit)
             yield unit

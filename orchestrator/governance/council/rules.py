@@ -26,7 +26,7 @@ class GovernanceActionRecord:
 
 
 def derive_topic(call: GovernanceCall) -> str:
-    """Return the key under which at most one action may be pending.
+    """Return a governance call's deduplication key. At most one action per key may be pending.
 
     That is the node for an admission, the spec digest for a new task, and otherwise the calldata.
     """

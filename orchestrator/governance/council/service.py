@@ -123,7 +123,11 @@ class GovernanceActionService:
             return self.draft(unit, call)
 
     def draft_action(self, call: GovernanceCall) -> GovernanceActionResponse:
-        """Draft an action in a transaction of its own. See `draft`."""
+        """Store an unsigned governance action for a call, in a new transaction, and return it.
+
+        An identical action that is pending or in effect is returned instead. For a new task, the spec and
+        initial adapter must be stored.
+        """
         if isinstance(call, CreateTask):
             check_stored_task(self.artifacts, call.terms)
         with self.database.write() as unit:
@@ -178,7 +182,11 @@ class GovernanceActionService:
             unit[NameRepository].set_name(node, name)
 
     def free_name(self, unit: UnitOfWork, name: str) -> None:
-        """Release a name held by a node that was never admitted, or raise `ConflictError` if it is in use."""
+        """Make a node name available again if it is only reserved by an admission that never took effect.
+
+        Raises:
+            ConflictError: A node with this name was admitted, or its admission is pending.
+        """
         for holder in [node for node, its in unit[NameRepository].names().items() if its == name]:
             last = self._latest_by_topic(unit, holder)
             if unit[ProjectionRepository].node(holder) is not None or (
@@ -327,7 +335,7 @@ def load_actions(
 
 
 def queue_executable_actions(database: Database, clock: Clock) -> None:
-    """Queue actions that became executable after a council change or a reorganisation."""
+    """Queue signed governance actions that became executable after a council change or a reorganisation."""
     now_unix_s = clock.now_unix_s()
     with database.read() as unit:
         council = unit[ProjectionRepository].council() or CouncilState()

@@ -147,7 +147,7 @@ def list_related_withdrawals(
 
 
 def build_withdrawal_responses(unit: UnitOfWork, rows: Sequence[Withdrawal]) -> list[WithdrawalResponse]:
-    """Build the responses for withdrawal rows, adding the models that each affects."""
+    """Build the API responses for consent withdrawals, each with the models that it affects."""
     if not rows:
         return []
     chain = unit[ProjectionRepository]

@@ -77,7 +77,10 @@ class Consortium:
         ]
 
     def is_in_notice_period(self, task: TaskResponse, node: NodeResponse) -> bool:
-        """Return whether a node joined after the task was created and is still in its notice period."""
+        """Return whether a node must still wait for a seat because it was admitted after the task's creation.
+
+        The wait lasts the task's `notice_s`, counted from the admission.
+        """
         return node.admitted_unix_s > max(task.created_unix_s, self.now_unix_s - task.terms.notice_s)
 
     def missing_seats(self, task: TaskResponse) -> int:
@@ -89,7 +92,11 @@ class Consortium:
         return max(0, task.terms.min_seats - len(groups))
 
     def stage(self, task: TaskResponse) -> str:
-        """Return the task's status, with `active` split into `running` and `waiting`, plus `expired`."""
+        """Return a task's status for display, which is more specific than `task.status`.
+
+        An active task is `waiting` if it has no open round and too few approvals, else `running`. A task that
+        finished before playing all its rounds is `expired`.
+        """
         if task.status == "active":
             return "waiting" if task.open_round is None and self.missing_seats(task) else "running"
         is_short = task.status == "finished" and task.rounds_played < task.terms.rounds

@@ -50,14 +50,17 @@ class CoordinatorRuns:
     _polled_unix_s: dict[int, int] = field(default_factory=dict)
 
     def start(self, run: FlowerRunRecord) -> None:
-        """Schedule the submission of a run that is already stored in the database."""
+        """Start a round coordinator's Flower run in the background. `run` must already be stored."""
         self._busy[run.id] = self._thread.submit(self._submit, run)
 
     def follow(self) -> bool:
-        """Start due background polls of unfinished Flower runs; return whether a submission or poll ended.
+        """Poll the status of unfinished Flower runs in the background, each at most every `follow_every_s`.
 
         A run whose submission was interrupted is marked as lost. Exceptions from background work are raised
         here.
+
+        Returns:
+            Whether a background submission or poll has finished since the last call.
         """
         done = [number for number, future in self._busy.items() if future.done()]
         finished = [self._busy.pop(number) for number in done]
@@ -83,7 +86,7 @@ class CoordinatorRuns:
         return bool(done)
 
     def close(self) -> None:
-        """Wait for the running command and cancel the scheduled ones."""
+        """Wait for the running `flwr` command, and cancel the submissions and polls that have not started."""
         self._thread.shutdown(wait=True, cancel_futures=True)
 
     def _submit(self, run: FlowerRunRecord) -> None:

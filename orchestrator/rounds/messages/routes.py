@@ -38,7 +38,7 @@ def propose(
 def open_proposal(
     task: TaskInPath, round_number: RoundInPath, call: RelayOpening, services: ServicesOfApp, _: Caller
 ) -> Response:
-    """Relay the opening of a sealed proposal whose digests the hub does not have."""
+    """Relay a proposer's adapter and report digests, to open a sealed proposal that the hub cannot open."""
     return _relay(services, task, round_number, call)
 
 
@@ -46,7 +46,7 @@ def open_proposal(
 def commit(
     task: TaskInPath, round_number: RoundInPath, call: RelayCommit, services: ServicesOfApp, _: Caller
 ) -> Response:
-    """Relay a voter's commitment."""
+    """Relay a voter's commitment, the hash of its scores, to the chain."""
     return _relay(services, task, round_number, call)
 
 

@@ -64,7 +64,7 @@ class ConcurrencyLimiter:
 
     @asynccontextmanager
     async def slot(self, principal: str, max_per_key: int) -> AsyncIterator[None]:
-        """Hold a slot for `principal`, waiting while it already has `max_per_key` or none is free."""
+        """Hold a concurrency slot for the block, waiting if none is free or `principal` has `max_per_key`."""
         await self._begin(principal, max_per_key)
         try:
             yield
@@ -123,15 +123,15 @@ class RequestSlots:
         self._lookups = ConcurrencyLimiter(MAX_CREDENTIAL_LOOKUPS)
 
     def for_lookup(self, address: str) -> AbstractAsyncContextManager[None]:
-        """Hold a slot for checking a credential from this address."""
+        """Return a context manager that limits concurrent token and session lookups, fairly by IP address."""
         return self._lookups.slot(normalize_address(address), MAX_CREDENTIAL_LOOKUPS)
 
     def for_principal(self, principal: Principal) -> AbstractAsyncContextManager[None]:
-        """Hold a slot for an authenticated request."""
+        """Return a context manager that waits until an authenticated caller is within its concurrency limit."""
         return self._members.slot(principal.account, MAX_PER_PRINCIPAL[principal.role])
 
     def for_anonymous(
         self, address: str, work: AnonymousWork = "request"
     ) -> AbstractAsyncContextManager[None]:
-        """Hold a slot for an unauthenticated request from this address."""
+        """Return a context manager that limits concurrent unauthenticated requests, per IP address and in total."""
         return self._anonymous[work].slot(normalize_address(address), MAX_PER_ADDRESS[work])

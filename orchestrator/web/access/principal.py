@@ -42,7 +42,10 @@ class Principal:
     """The hash of the API token that was presented; it changes when the token is rotated."""
 
     def is_fresh(self, now_unix_s: int) -> bool:
-        """Return whether the caller may create credentials. Old sessions may not, as cookies get stolen."""
+        """Return whether the caller signed in within the last 30 minutes, or uses an API token.
+
+        Creating credentials requires this, which limits what a stolen session cookie can do.
+        """
         return self.signed_in_unix_s is None or now_unix_s < self.signed_in_unix_s + FRESH_S
 
     @property

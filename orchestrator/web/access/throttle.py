@@ -48,13 +48,17 @@ class Limits:
     processes: int = 1
 
     def check(self) -> None:
-        """Raise `ValueError` if a limit is malformed, or too small to divide among the processes."""
+        """Raise `ValueError` if a rate limit is malformed, or too small to divide among the API processes."""
         for limit in (self.requests, self.contract_signatures):
             if limit is not None:
                 self.share(limit)
 
     def share(self, limit: str) -> Rate:
-        """Return one process's share of a limit. Raises like `check`."""
+        """Divide a rate limit such as `600/minute` by the number of API processes.
+
+        Raises:
+            ValueError: The limit is malformed, or leaves less than one request per process.
+        """
         return Rate.parse(limit).share(self.processes)
 
 
@@ -85,7 +89,11 @@ class Throttle:
             _require(self._requests[principal.role].take(account))
 
     def check_body(self, principal: Principal, size_bytes: int) -> None:
-        """Count a large request body as additional requests."""
+        """Count each 16 KiB of a request body as one more request against the caller's rate limit.
+
+        Raises:
+            TooManyRequestsError: The rate limit is exceeded.
+        """
         if self._requests and size_bytes >= BODY_BYTES_PER_REQUEST:
             limiter = self._requests[principal.role]
             _require(limiter.take(principal.account, cost=size_bytes // BODY_BYTES_PER_REQUEST))
@@ -98,7 +106,15 @@ class Throttle:
         )
 
     def check_contract_signature(self, account: str, anonymous_address: str | None = None) -> None:
-        """Count an ERC-1271 signature check. Pass `anonymous_address` if the caller is unauthenticated."""
+        """Count an on-chain check of a wallet's signature (ERC-1271) against the rate limits for such checks.
+
+        Args:
+            account: The caller's rate limit key.
+            anonymous_address: The client's address if it is unauthenticated, which adds stricter limits.
+
+        Raises:
+            TooManyRequestsError: A rate limit is exceeded.
+        """
         _require(self._contract_signatures.take(account))
         if anonymous_address is not None:
             _require(self._signatures_per_address.take(anonymous_address))

@@ -22,7 +22,10 @@ class PlannedCall:
 
 
 def may_request_round(task: TaskState, now_unix_s: int) -> bool:
-    """Return whether the task is ready for a new round, apart from the on-chain count of seats."""
+    """Return whether a task is active, has no open round, has reached its start, and has enough approvals.
+
+    The caller must still check on chain that enough of the approving nodes have a seat.
+    """
     is_time = task.may_open_rounds and not task.has_open_round and now_unix_s >= task.terms.not_before_unix_s
     return is_time and len(task.approved) >= task.terms.min_seats
 
@@ -37,13 +40,13 @@ def plan_next_step(task: TaskState, open_round: RoundState | None) -> PlannedCal
 
 
 def was_misapplied(intent: Intent, indexed: chain.Block | None) -> bool:
-    """Return whether a final intent, whose step is still pending, performed a different step instead.
+    """Return whether a mined call had a different effect than planned, and so must be sent again.
 
     `RequestRound`, `Advance` and `BookRound` calls name no round or phase. When one is mined again after a
-    reorganisation, it may perform an earlier step.
+    chain reorganisation, it may act on an earlier round or phase.
 
     Args:
-        intent: The intent whose key the reconciler still wants.
+        intent: The outbox entry of a call whose planned effect is still missing from the projection.
         indexed: The last indexed block, or None.
     """
     if not isinstance(intent.call, chain.RequestRound | chain.Advance | chain.BookRound) or indexed is None:
