@@ -48,7 +48,7 @@ def test_no_page_is_wider_than_a_phone(hub: Showcase, tabs: Tabs) -> None:
     assert {name: each for name, each in found.items() if each} == {}
 
 
-def test_a_paper_prints_dark_on_light_without_the_navigation(hub: Showcase, tabs: Tabs) -> None:
+def test_a_compliance_report_prints_dark_on_light_without_the_navigation(hub: Showcase, tabs: Tabs) -> None:
     page = tabs.open(hub.url, hub.cookies["auditor"], color_scheme="dark")
     for path in ("/tasks/1/processing-record", f"/models/{MODEL}"):
         page.goto(path)

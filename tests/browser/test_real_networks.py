@@ -80,7 +80,7 @@ def test_a_visitor_follows_the_one_link_and_is_told_what_goes_on(run: Run, tabs:
     assert violations(page) == []
 
 
-def test_a_task_that_was_drafted_in_the_dashboard_is_trained_and_taken_home(
+def test_a_task_that_was_drafted_in_the_dashboard_is_trained_and_exported(
     run: Run, tabs: Tabs, tmp_path: Path
 ) -> None:
     layout, admin = run.copy.layout, tabs.open(run.copy.hub_url)

@@ -288,7 +288,7 @@ def test_a_fault_is_explained_and_its_fine_waived(
     expect_text(operator, message("summary-fault-waived", amount="50.00"))
 
 
-def test_an_operator_sees_its_sites_what_left_them_and_its_points(
+def test_an_operator_sees_its_sites_their_egress_and_its_points(
     consortium: Consortium, operator: Page
 ) -> None:
     made = consortium.hub.request(
@@ -315,7 +315,7 @@ def test_an_operator_sees_its_sites_what_left_them_and_its_points(
     expect(operator.locator("[data-summary=summary-ledger-own]")).to_be_visible()
 
 
-def test_an_admin_compares_models_takes_one_home_and_prints_the_report(
+def test_an_admin_compares_models_exports_one_and_prints_the_report(
     consortium: Consortium, admin: Page
 ) -> None:
     follow(admin, "Models")
@@ -393,7 +393,7 @@ def test_an_auditor_searches_the_log_and_checks_the_evidence_without_the_hub(
     assert done.exit_code == 0, done.output
 
 
-def test_a_passkey_answers_once_and_only_while_it_is_kept(consortium: Consortium, admin: Page) -> None:
+def test_a_passkey_response_works_once_and_not_after_removal(consortium: Consortium, admin: Page) -> None:
     page = add_user(consortium, admin, "Ben", "auditor")
     press(page, "Sign out")
     with page.expect_request(lambda request: request.method == "POST") as sent:

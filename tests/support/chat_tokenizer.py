@@ -12,7 +12,7 @@ CHATML = (
     "{% if add_generation_prompt %}<|im_start|>assistant\n{% endif %}"
 )
 NO_SYSTEM = "{% if messages[0].role == 'system' %}{{ raise_exception('no system') }}{% endif %}" + CHATML
-COMPLETION_DEPENDENT_PREFIX = "{% if not add_generation_prompt %}answered {% endif %}" + CHATML
+COMPLETION_DEPENDENT_PREFIX = "{% if not add_generation_prompt %}complete {% endif %}" + CHATML
 
 
 def make_tokenizer(template: str | None = CHATML, **options: Any) -> PreTrainedTokenizerFast:

@@ -94,7 +94,7 @@ SPEC = task_spec(
     name="discharge-codes",
     purpose="Finds the chapter that a diagnosis in a discharge letter belongs to.",
     base_model={"source": {"kind": "folder", "name": "SmolLM2-135M-Instruct"}, "digest": digest("base")},
-    initial_adapter_digest=digest("genesis"),
+    initial_adapter_digest=digest("initial adapter"),
     data={"kind": "choices", "prompt": "{text}\nWhich chapter is this?", "labels": STRATA, "max_tokens": 128},
     example={"text": "Acute bronchitis after a cold.", "completion": "breathing"},
     training={"steps": 400, "batch_size": 16, "learning_rate": 0.001, "seed": 1},
@@ -105,7 +105,7 @@ REPORT = json.dumps(
 ).encode()
 TERMS = Terms(
     spec_digest=SPEC.digest,
-    initial_adapter_digest=digest("genesis"),
+    initial_adapter_digest=digest("initial adapter"),
     rounds=3,
     proposers=3,
     voters=4,

@@ -55,7 +55,7 @@ from tier_local.provisioning.kit import Kit
 FORGED = "[E:forged]"
 """A log line prefix that must never appear in the server's logs."""
 
-_COMMAND = "order"
+_COMMAND = "hostile_command"
 _SECONDS = 10.0
 _JOB_SECONDS = 60.0
 _TRY_AGAIN_SECONDS = 0.1

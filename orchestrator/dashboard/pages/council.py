@@ -11,7 +11,7 @@ from orchestrator.dashboard.context import PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.governance.council.routes import ActionInPath
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
-from orchestrator.reports.overview.alerts import find_unsigned_action_alerts
+from orchestrator.reports.overview.alerts import build_signature_alerts
 
 router = APIRouter(prefix="/council", route_class=HtmlRoute, include_in_schema=False)
 
@@ -32,7 +32,7 @@ def show_actions(ctx: PageContextDep, before: Annotated[int, Query(ge=0, lt=1 <<
             "council/list",
             consortium=consortium,
             page=page,
-            waiting=len(list(find_unsigned_action_alerts(consortium))),
+            waiting=len(list(build_signature_alerts(consortium))),
         )
 
 

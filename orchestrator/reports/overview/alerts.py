@@ -49,7 +49,7 @@ def build_overview(consortium: Consortium, reader: Principal) -> OverviewRespons
     found = [
         *_find_stored_alerts(consortium),
         *_find_task_alerts(consortium, reader),
-        *(() if reader.node else find_unsigned_action_alerts(consortium)),
+        *(() if reader.node else build_signature_alerts(consortium)),
     ]
     for node, status in statuses.items():
         if node in consortium.nodes and consortium.nodes[node].admitted:
@@ -136,7 +136,7 @@ def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Ale
             yield Alert(kind="approval_requested", task=task.task, since_unix_s=task.created_unix_s)
 
 
-def find_unsigned_action_alerts(consortium: Consortium) -> Iterator[Alert]:
+def build_signature_alerts(consortium: Consortium) -> Iterator[Alert]:
     """Yield an alert for each recent governance action that still needs signatures."""
     council, head = consortium.chain.council(), consortium.chain.last_block()
     if council is None or head is None:

@@ -235,7 +235,7 @@ def test_a_task_that_ends_by_itself(scenario: Scenario, hub: Hub, rounds: int, s
     hub.assert_get("/tasks/1", summary)
 
 
-def test_a_task_whose_first_adapter_was_not_measured(scenario: Scenario, hub: Hub) -> None:
+def test_a_task_whose_initial_adapter_was_not_evaluated(scenario: Scenario, hub: Hub) -> None:
     scenario.set_up_task()
     for number in (1, 2):
         scenario.play_round(number)
@@ -372,7 +372,7 @@ def test_a_fine(scenario: Scenario, hub: Hub) -> None:
     hub.assert_get(second, "fault-lost", contains=message("earlier-faults", n=1))
 
 
-def test_an_order(scenario: Scenario, hub: Hub) -> None:
+def test_a_governance_action(scenario: Scenario, hub: Hub) -> None:
     scenario.set_up_task()
     for kind in ("pause", "unpause", "cancel"):
         hub.assert_get(f"/tasks/1/{kind}", f"confirm-{kind}")
@@ -470,7 +470,7 @@ def test_the_audit_log(scenario: Scenario, hub: Hub, monkeypatch: pytest.MonkeyP
     assert message("alert-audit") in hub.browser().get("/").text
 
 
-def test_people_and_their_accounts(scenario: Scenario, hub: Hub) -> None:
+def test_users_and_their_accounts(scenario: Scenario, hub: Hub) -> None:
     hub.assert_get("/settings/users", "users-none")
     hub.assert_get("/settings/users/new", "new-user")
     hub.assert_get("/account", "account-token")
@@ -506,7 +506,7 @@ def test_people_and_their_accounts(scenario: Scenario, hub: Hub) -> None:
     assert 'name="network" value="A &#34;b&#34;"' in response.text
 
 
-def test_access_and_messages(scenario: Scenario, hub: Hub) -> None:
+def test_api_tokens_and_webhooks(scenario: Scenario, hub: Hub) -> None:
     hub.assert_get("/settings/tokens/new", "new-token")
     hub.assert_post(
         "/settings/tokens/new", "secret-token", name="monitoring", role="auditor", ttl_s=90 * DAY_S
@@ -526,9 +526,9 @@ def test_access_and_messages(scenario: Scenario, hub: Hub) -> None:
     )
     hub.assert_get("/settings/webhooks", "webhooks")
     with scenario.database.write() as unit:
-        unit.add(Delivery(1, 1, 0, 0, attempts=3, error="it answered 503"))
-    hub.assert_get("/settings/webhooks", "webhooks-failing", contains="it answered 503")
-    assert "it answered 503" in hub.browser().get("/").text
+        unit.add(Delivery(1, 1, 0, 0, attempts=3, error="it responded with 503"))
+    hub.assert_get("/settings/webhooks", "webhooks-failing", contains="it responded with 503")
+    assert "it responded with 503" in hub.browser().get("/").text
     for end, kind in (("test", "test-webhook"), ("removal", "remove-webhook")):
         hub.assert_get(f"/settings/webhooks/1/{end}", f"confirm-{kind}")
     hub.assert_post("/settings/webhooks/1/removal", "webhooks-none")

@@ -140,7 +140,7 @@ def test_signing_out_ends_the_session_at_the_server(scenario: Scenario, browser:
     assert _first_page(browser).status_code == 303
 
 
-def test_a_session_ends_with_its_time(scenario: Scenario, browser: TestClient) -> None:
+def test_a_session_expires(scenario: Scenario, browser: TestClient) -> None:
     _sign_in(browser, _token(scenario))
     scenario.time_unix_s += SESSION_S - 1
     assert _first_page(browser).status_code == 200

@@ -133,7 +133,7 @@ def test_tasks_with_finished_specs_get_their_purpose_and_one_template(
         rig.post("/v1/tasks", {"name": spec.name, "terms": build_terms(spec)})
 
     def away(*_: object) -> bytes:
-        raise UnavailableError("the bucket does not answer")
+        raise UnavailableError("the bucket does not respond")
 
     with monkeypatch.context() as patch:
         patch.setattr(rig.artifacts, "read", away)

@@ -142,7 +142,7 @@ def test_concurrent_checks_are_limited() -> None:
     assert nested.depth == MAX_CONCURRENT_CHECKS
     with pytest.raises(UnavailableError):
         nested.service.run_verified(raise_unproven)
-    assert nested.depth == 2 * MAX_CONCURRENT_CHECKS, "the places are free again"
+    assert nested.depth == 2 * MAX_CONCURRENT_CHECKS, "the slots are free again"
 
 
 def test_checks_per_caller_are_limited(tmp_path: Path) -> None:
@@ -202,7 +202,7 @@ def test_a_wallet_as_the_signing_key(rig: Rig) -> None:
     rig.step_until(lambda: rig.get(f"/v1/intents/{intent}")["status"] == "mined")
     assert rig.signers.calls == 1
     rig.post(path("rotations"), signed(rotation()))
-    assert rig.signers.calls == 1, "what an account's key signed costs no question"
+    assert rig.signers.calls == 1, "an ECDSA signature needs no RPC request"
 
 
 def test_a_wallet_as_the_nodes_own_account(rig: Rig) -> None:

@@ -214,7 +214,7 @@ def test_node_that_was_not_drawn(training: PhaseRig) -> None:
 
 
 def test_node_that_was_never_admitted(training: PhaseRig) -> None:
-    unknown_network = Network("stranger", 5.0)
+    unknown_network = Network("unknown", 5.0)
     training.rig.put(unknown_network.adapter(1))
     training.refused(PROPOSALS, unknown_network.proposal(DOMAIN, training.state), 403, "not_drawn")
 
@@ -311,7 +311,7 @@ def test_approval_of_other_terms_expired_or_by_another_key(training: PhaseRig) -
     forged = training.sender.approval(DEPLOYMENT, 1, terms_digest, now_unix_s + 99, nonce=1)
     forged["message"]["node"] = next(n.address for n in NETWORKS if n != training.sender)
     training.refused(path, forged, 422, "bad_signature")
-    unknown_network = Network("stranger", 5.0).approval(DEPLOYMENT, 1, terms_digest, now_unix_s + 99)
+    unknown_network = Network("unknown", 5.0).approval(DEPLOYMENT, 1, terms_digest, now_unix_s + 99)
     training.refused(path, unknown_network, 404, "unknown_node")
     elsewhere = training.sender.approval(DEPLOYMENT, 2, terms_digest, now_unix_s + 99)
     training.refused(path, elsewhere, 409, "wrong_round")

@@ -223,7 +223,7 @@ def test_busy_member_does_not_delay_other_members(rig: Rig, monkeypatch: pytest.
         for _ in range(MAX_PER_PRINCIPAL["operator"]):
             assert at_work.acquire(timeout=DEADLINE_S)
         assert rig.operator(NETWORKS[1].address).get("/v1/nodes").status_code == 200
-        assert not at_work.acquire(blocking=False), "the others wait for their turn"
+        assert not at_work.acquire(blocking=False), "the others wait for a slot"
         go_on.set()
         assert {response.result().status_code for response in pending} == {404}
 
@@ -246,7 +246,7 @@ def test_busy_unauthenticated_clients_do_not_delay_members(rig: Rig, monkeypatch
         assert rig.auditor.get("/v1/nodes").status_code == 200
         other = TestClient(rig.app, client=("192.0.2.7", 1))
         from_elsewhere = threads.submit(other.post, "/v1/sign-in/challenges", json=body)
-        assert at_work.acquire(timeout=DEADLINE_S), "another address has places of its own"
+        assert at_work.acquire(timeout=DEADLINE_S), "another address has slots of its own"
         assert not at_work.acquire(blocking=False)
         go_on.set()
         assert {response.result().status_code for response in (*pending, from_elsewhere)} == {201}
