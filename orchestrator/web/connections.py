@@ -247,7 +247,7 @@ class Connection(HttpToolsProtocol):
         super().on_headers_complete()
 
     def on_body(self, body: bytes) -> None:
-        """Pass a chunk of the request body to uvicorn, so that it does not count towards the header size limit."""
+        """Pass a body chunk to uvicorn, and reset the byte count that enforces the header size limit."""
         self._unread_bytes = 0
         super().on_body(body)
 
@@ -270,7 +270,7 @@ class Connection(HttpToolsProtocol):
             self._refuse(HTTPStatus.BAD_REQUEST, "bad_request", "malformed HTTP request")
 
     def is_overdue(self, now_s: float) -> bool:
-        """Return whether the client has timed out while sending headers, or while reading its last response."""
+        """Return whether the client has timed out sending headers, or reading its last response."""
         if self._due_s is None and self.transport.is_closing():
             self._due_s = now_s + IDLE_S
         return self._due_s is not None and now_s >= self._due_s

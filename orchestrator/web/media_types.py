@@ -32,7 +32,7 @@ class JsonRequest(Request):
 
     @classmethod
     def wrap(cls, request: Request) -> "JsonRequest":
-        """Return the request as a `JsonRequest`, which limits body size and nesting. The body must be unread."""
+        """Convert an unread request into a `JsonRequest`, which limits the body's size and nesting."""
         return request if isinstance(request, cls) else cls(request.scope, request.receive)
 
     async def body(self) -> bytes:

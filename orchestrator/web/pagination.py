@@ -76,7 +76,7 @@ class Paging:
         return None if self.cursor is None else listing.key(self.cursor)
 
     def number(self, listing: Listing, beginning: int = 0) -> int:
-        """Decode the request's cursor for a list that is sorted by one integer; `beginning` if there is none."""
+        """Decode the cursor of a list sorted by one integer. Return `beginning` if there is no cursor."""
         return beginning if self.cursor is None else int(listing.key(self.cursor)[0])
 
 

@@ -216,7 +216,7 @@ class DocumentStore:
         )
 
     def prune(self, block: int) -> None:
-        """Delete document versions replaced in `block` or earlier. Rewinding to before it is then impossible."""
+        """Delete document versions replaced in `block` or earlier, which only a deeper rewind would need."""
         self._session.execute(delete(DOCUMENTS).where(DOCUMENTS.c.replaced_block <= block))
 
 

@@ -64,7 +64,7 @@ class ProjectionRepository(Repository):
         return self._cursor[1]
 
     def is_final(self, state: Projected) -> bool:
-        """Return whether the block that last changed a task, round or other state has enough confirmations."""
+        """Return whether the last change to a task, round or other state has enough confirmations."""
         final = self.final_block()
         return final is not None and state.changed_block <= final
 

@@ -78,7 +78,7 @@ class WorkerLease:
     """Keeps a thread that noticed an earlier loss from overwriting a newly acquired lease."""
 
     def hold(self) -> bool:
-        """Acquire or renew the lease that makes this the only active worker. Return False if another has it."""
+        """Acquire or renew the lease that makes this the only active worker. Return whether it is held."""
         now_unix_s = self.clock.now_unix_s()
         held = self._lease
         # Renew only after a third of the duration, because each write waits for the disk.

@@ -127,11 +127,11 @@ class RequestSlots:
         return self._lookups.slot(normalize_address(address), MAX_CREDENTIAL_LOOKUPS)
 
     def for_principal(self, principal: Principal) -> AbstractAsyncContextManager[None]:
-        """Return a context manager that waits until an authenticated caller is within its concurrency limit."""
+        """Return a context manager that limits concurrent requests, per account and in total."""
         return self._members.slot(principal.account, MAX_PER_PRINCIPAL[principal.role])
 
     def for_anonymous(
         self, address: str, work: AnonymousWork = "request"
     ) -> AbstractAsyncContextManager[None]:
-        """Return a context manager that limits concurrent unauthenticated requests, per IP address and in total."""
+        """Return a context manager that limits concurrent unauthenticated requests, per IP and in total."""
         return self._anonymous[work].slot(normalize_address(address), MAX_PER_ADDRESS[work])
