@@ -76,7 +76,7 @@ class Capability(Generic[Value]):
         return self._found if time.monotonic() < self._until_s else self._default
 
     def record(self, found: Value) -> None:
-        """Remember a detected capability of an RPC endpoint, in place of the default, for ``CAPABILITY_TTL_S``."""
+        """Use a detected capability of an RPC endpoint instead of the default for ``CAPABILITY_TTL_S``."""
         if found != self.value:
             self._found, self._until_s = found, time.monotonic() + CAPABILITY_TTL_S
 

@@ -68,7 +68,7 @@ class TransactionSender:
         return FeeEstimate(prices.base_fee_wei or 0, prices.tip_wei)
 
     def sign_replacement(self, transaction: SignedTransaction, fees: Fees) -> SignedTransaction:
-        """Sign a pending transaction again with the same nonce and new fees, to replace it. Does not send it."""
+        """Sign, without sending, a replacement for a pending transaction: same nonce, new fees."""
         return self._sign_fields(reprice_transaction(transaction.raw, fees.max_wei, fees.tip_wei), fees)
 
     def broadcast(self, transaction: SignedTransaction) -> None:

@@ -109,8 +109,7 @@ class Client(Session):
         )
 
     def unpause_task(self, task: int, *, if_match: str | None = None) -> GovernanceActionResponse:
-        """Draft the governance action that resumes a paused task. It takes effect once the council has signed
-        it.
+        """Draft the governance action that resumes a paused task once the council has signed it.
 
         Args:
             task: The task's number.

@@ -157,7 +157,7 @@ class ProcessTree:
         return environment
 
     def mark_children(self) -> None:
-        """Add this tree's identity to ``os.environ``, so that subprocesses that libraries start join it too."""
+        """Add this tree's identity to ``os.environ``, so that libraries' subprocesses join the tree too."""
         os.environ[MARK_VARIABLE] = self.environment()[MARK_VARIABLE]
 
     def start(

@@ -30,7 +30,7 @@ class Cache:
         self._entries: dict[str, str] = dict(_ENTRY.findall(text))
 
     def get(self, inputs: Sequence[object]) -> str | None:
-        """Return the digest that an earlier verification computed from ``inputs``, or None if none is cached."""
+        """Return the digest that an earlier verification computed from ``inputs``, or None if not cached."""
         return self._entries.get(_key(inputs))
 
     def put(self, inputs: Sequence[object], digest: str) -> None:

@@ -99,7 +99,7 @@ class CouncilChecks:
         self._log.expect(HelperNamed(helper))
 
     def expected_views(self) -> dict[ViewCall, object]:
-        """Return the replayed council members, threshold and helper, keyed by the view call that must agree."""
+        """Return the replayed members, threshold and helper, keyed by the view call that must agree."""
         return {
             ViewCall("Council", "members"): self._council.members,
             ViewCall("Council", "threshold"): self._council.threshold,

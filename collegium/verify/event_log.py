@@ -34,7 +34,7 @@ class EventLog:
         return self._facts.blocks[self.block].time_unix_s
 
     def next_step(self) -> Event | None:
-        """Move the replay to the block of the next on-chain event, and return that event without consuming it.
+        """Move the replay to the next on-chain event's block, and return that event unconsumed.
 
         If no event is left, moves to the block at which the task is verified and returns None.
         """
@@ -42,7 +42,7 @@ class EventLog:
         return self.peek()
 
     def peek(self, ahead: int = 0) -> Event | None:
-        """Return the next event to replay, skipping ``ahead`` events; None if it is not in the current block."""
+        """Return the event to replay after ``ahead`` others, or None if it is not in the current block."""
         is_there = ahead < len(self._events) and self._events[ahead].block == self.block
         return self._events[ahead].event if is_there else None
 

@@ -76,7 +76,7 @@ class TaskChecks:
 
     @property
     def earned(self) -> int:
-        """The total reward of all groups in the task, in thousandths of a point. Negative balances count as 0."""
+        """The sum of all groups' positive point balances in the task, in thousandths of a point."""
         return sum(max(0, balance) for balance in self.points.values())
 
     # Messages from nodes
@@ -165,7 +165,7 @@ class TaskChecks:
                 self._set_paused(True)
 
     def expire(self) -> None:
-        """Replay the expiry of a task: check that it was idle for too long, abort any open round, and end it."""
+        """Replay a task's expiry: check that it was idle for too long, abort any open round, and end it."""
         self._compare.require("a task that expires was idle", self._is_idle() and not self.view.is_over)
         self._abort()
         if not self.view.is_over:

@@ -145,7 +145,7 @@ class Verdict(_Part):
 
     @property
     def condition(self) -> str:
-        """What must be assumed for the verdict to hold, such as "no attestation of round 3 is hidden", or ""."""
+        """What the verdict assumes, such as "no attestation of round 3 is hidden"; empty if nothing."""
         rounds = ", ".join(map(str, self.unconfirmed_rounds))
         of_rounds = [f"no attestation of round {rounds} is hidden"] if rounds else []
         return " and ".join([*of_rounds, *self.audit_conditions])

@@ -112,7 +112,7 @@ class MultiKrum(_AnySpaceRule):
 
     @property
     def min_contributions(self) -> int:
-        """The number of adapters needed to tolerate ``byzantine`` malicious ones and select ``keep`` honest."""
+        """The number of adapters needed to select ``keep`` despite ``byzantine`` malicious ones."""
         return max(2 * self.byzantine + 3, self.keep + self.byzantine)
 
 

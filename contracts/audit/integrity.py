@@ -36,7 +36,7 @@ class Gap:
 
     @property
     def reason(self) -> str:
-        """The text with which a backup restore must declare these audit log rows lost: "rows 3 to 5 are lost"."""
+        """The exact text with which a backup restore must declare these audit log rows lost."""
         return f"{describe_rows(self.first, self.last)} lost"
 
     @property

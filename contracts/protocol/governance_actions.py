@@ -149,7 +149,7 @@ class CreateTask(_Call):
         return [f"({','.join(super().abi_types())})"]
 
     def signed_values(self) -> list[object]:
-        """Return the values that council members sign: the task's terms, flattened so that wallets show them."""
+        """Return the values that council members sign: the task's terms, flattened for wallets to show."""
         return [value for _, value in self.terms]
 
     def describe(self) -> tuple[str, ...]:
@@ -245,7 +245,7 @@ class SetMember(_Call):
     threshold: Annotated[int, Field(ge=1, le=MAX_MEMBERS)]
 
     def describe(self) -> tuple[str, ...]:
-        """Return a sentence that tells council members whom they would add or remove, and the new threshold."""
+        """Return a sentence that tells council members whom they would add or remove, and the threshold."""
         change = f"Make {self.member} a member of" if self.is_member else f"Remove {self.member} from"
         return (f"{change} the council; from then on {self.threshold} of its members must sign an action.",)
 

@@ -290,7 +290,7 @@ class Opening(_Message):
         return format_digest(keccak(abi_encode(["address", "bytes32", "bytes32", "bytes32"], values)))
 
     def proposal(self, parent_digest: str) -> Proposal:
-        """Build the unsigned message that a proposer sends first, with only a hash of the digests in this one.
+        """Build the unsigned message that a proposer sends first, with only a hash of these digests.
 
         Args:
             parent_digest: The adapter that the round started from, which the hash includes.

@@ -71,7 +71,7 @@ def ensure_keys(settings: Settings) -> Progress:
 
 
 def has_own_ca(settings: Settings, config: Path) -> bool:
-    """Return whether the hub's TLS certificate comes from the private CA that ``collegium hub init`` creates."""
+    """Return whether the hub's TLS certificate is issued by the private CA that ``hub init`` creates."""
     return (settings.ca_file, settings.certificate_file) == (
         config.parent / CA_FILE,
         config.parent / CERTIFICATE_FILE,

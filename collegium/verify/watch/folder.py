@@ -88,13 +88,13 @@ class WatchFolder:
         self._file("withdrawn", verdict).unlink(missing_ok=True)
 
     def require_room(self) -> None:
-        """Raise ``InvalidInputError`` if chain reorganisations have invalidated ``MAX_WITHDRAWN`` verdicts."""
+        """Raise ``InvalidInputError`` if chain reorganisations invalidated ``MAX_WITHDRAWN`` verdicts."""
         withdrawn = self._path / "withdrawn"
         if len(list(withdrawn.iterdir())) >= MAX_WITHDRAWN:
             raise InvalidInputError(f"{withdrawn} is full; use another endpoint, and move these files away")
 
     def withdraw(self, verdict: SignedVerdict) -> None:
-        """Move a signed verdict to the ``withdrawn`` subfolder, after a chain reorganisation removed its block."""
+        """Move a signed verdict whose block was lost in a chain reorganisation to ``withdrawn/``."""
         self.verdicts.pop(verdict).replace(self._file("withdrawn", verdict))
 
     def _file(self, name: str, verdict: SignedVerdict) -> Path:
