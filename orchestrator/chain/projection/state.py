@@ -68,7 +68,7 @@ class ConsentState:
     changed_block: int = 0
 
     def allows(self, signer: str, now_unix_s: int) -> bool:
-        """Return whether the owner's consent to a new group member is unused, unexpired and for ``signer``."""
+        """Return whether the owner's consent to a group member is unused, unexpired and for ``signer``."""
         return not self.is_used and signer == self.signer and now_unix_s <= self.expiry_unix_s
 
 
