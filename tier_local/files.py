@@ -97,7 +97,7 @@ def list_newest_first(folder: Path) -> list[Path]:
     return sorted(files, key=lambda file: file.lstat().st_mtime_ns, reverse=True)
 
 
-def keep_newest(file: Path, max_files: int) -> None:
+def prune_old_files(file: Path, max_files: int) -> None:
     """Delete the oldest files in the folder of `file`, so that at most `max_files` remain, including it.
 
     Half-written temporary files are deleted too, so the caller must hold the lock that writers take.

@@ -91,7 +91,7 @@ class Network(BaseModel):
         return self
 
     @model_validator(mode="after")
-    def _sites_can_answer(self) -> Self:
+    def _validate_min_sites(self) -> Self:
         if self.required_sites > len(self.sites):
             raise ValueError("min_sites: exceeds the number of sites")
         if self.required_sites < len(self.sites) and self.reply_timeout_seconds is None:

@@ -5,7 +5,7 @@ from pathlib import Path
 from deploy.demo.layout import RunLayout
 from deploy.demo.profile import HOSPITALS_PER_NETWORK
 from tier_local.policy.approval import approve_task
-from tier_local.provisioning.hospital import default_policy, write_policy
+from tier_local.provisioning.hospital import build_default_policy, write_policy
 
 HOSPITALS = tuple(f"hospital-{number}" for number in range(1, HOSPITALS_PER_NETWORK + 1))
 """The hospitals' names, which are the same in every network."""
@@ -38,7 +38,7 @@ def write_policies(
         has_few_records: Whether the hospitals have so little data that ``min_group_records`` must be 1.
     """
     for hospital in HOSPITALS:
-        policy = default_policy(hospital, layout.data / network / hospital)
+        policy = build_default_policy(hospital, layout.data / network / hospital)
         overrides = {"tasks": [task_digest], "share_error_messages": True, "share_egress_summary": True}
         if has_few_records:
             policy["min_group_records"] = 1

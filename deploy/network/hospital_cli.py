@@ -337,16 +337,16 @@ def withdraw(
     from deploy.network.machine import MachineCommandError, exit_on_error
     from tier_local.errors import PolicyRefusalError
     from tier_local.policy import consent
-    from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, messages_by_line
+    from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, read_messages_by_line
 
     with exit_on_error(as_json):
         if not (records or line or heldout_line):
             raise MachineCommandError("select the records with --records, --line or --heldout-line")
         # Read the caller's file before root switches to the site's user.
-        named = [] if records is None else list(messages_by_line(records).values())
+        named = [] if records is None else list(read_messages_by_line(records).values())
         hospital, _ = _load_hospital(config)
         for name, numbers in ((TRAINING_FILE, line or []), (HELDOUT_FILE, heldout_line or [])):
-            by_line = messages_by_line(hospital.data_folder / name) if numbers else {}
+            by_line = read_messages_by_line(hospital.data_folder / name) if numbers else {}
             if missing := set(numbers) - by_line.keys():
                 raise MachineCommandError(
                     f"{hospital.data_folder / name} has no record in line {min(missing)}"
@@ -364,7 +364,7 @@ def withdraw(
     commands = [
         f"collegium node withdraw --task {each.round_info.task_digest} "
         f"--round {each.round_info.parent_digest} --records {len(each.hashes)}"
-        for each in consent.first_training_uses(found)
+        for each in consent.find_first_training_uses(found)
     ]
     data = {
         "records": len(hashes),

@@ -186,7 +186,7 @@ def renew(settings_file: Path) -> datetime:
         ca_folder = _ca_folder(settings_file)
         if network.admin_kit is not None:
             provision.issue_kit(
-                ca_folder, network.name, provision.admin_name(network.name), network.admin_kit
+                ca_folder, network.name, provision.build_admin_name(network.name), network.admin_kit
             )
         return _sign_request(ca_folder, *csr)
 
@@ -281,7 +281,7 @@ def _make_federation(folder: Path, network: str, host: str, port: int) -> None:
             f"{ca_folder} was created for the server {existing[0]}:{existing[1]}: "
             f"give that host and port, or remove {ca_folder.parent}"
         )
-    for name, kit in ((host, SERVER_KIT), (provision.admin_name(network), ADMIN_KIT)):
+    for name, kit in ((host, SERVER_KIT), (provision.build_admin_name(network), ADMIN_KIT)):
         (folder / kit).mkdir(mode=0o700, exist_ok=True)
         if not (folder / kit / "startup").exists():
             provision.issue_kit(ca_folder, network, name, folder / kit)

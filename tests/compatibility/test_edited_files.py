@@ -20,7 +20,7 @@ from tier_local.data.task_files import read_draft
 from tier_local.errors import InnerRoundError, InvalidInputError, PolicyRefusalError
 from tier_local.network import Network
 from tier_local.policy.schema import read_policy
-from tier_local.provisioning.hospital import HospitalSettings, default_policy, render_settings
+from tier_local.provisioning.hospital import HospitalSettings, build_default_policy, render_settings
 from tier_local.training import model_cache
 
 HOSPITAL = {
@@ -37,7 +37,7 @@ FILES: dict[str, tuple[str, Callable[[Path], object]]] = {
     "network.toml": (NODE, Network.read),
     "hospital.toml": (render_settings(HOSPITAL), HospitalSettings.read),
     "policy.json": (
-        json.dumps(default_policy("nord", Path("/Süd")), indent=2, ensure_ascii=False),
+        json.dumps(build_default_policy("nord", Path("/Süd")), indent=2, ensure_ascii=False),
         read_policy,
     ),
     "draft.json": (DRAFT.read_text(), read_draft),

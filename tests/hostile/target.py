@@ -80,8 +80,8 @@ class Target:
 
     def operations(self) -> list[Operation]:
         """Return every API operation, with path parameters that point at the victim."""
-        places = {"node": self.node(VICTIM).address, "digest": "0x" + "00" * 32}
-        return operations(json.loads(_DESCRIPTION.read_bytes()), places)
+        path_parameters = {"node": self.node(VICTIM).address, "digest": "0x" + "00" * 32}
+        return operations(json.loads(_DESCRIPTION.read_bytes()), path_parameters)
 
     def resource_usage(self) -> ResourceUsage:
         """Measure the hub's memory, database rows and relayed gas."""

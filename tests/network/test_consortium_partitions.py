@@ -148,7 +148,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
     ):
         monkeypatch.setenv(MARK_VARIABLE, tree.environment()[MARK_VARIABLE])
         # The demo itself is at the hub.
-        places = Hosts(
+        demo_hosts = Hosts(
             hub=Host(hosts[HUB].address),
             networks={name: _host(hosts[name]) for name in NETWORK_NAMES},
             hospitals={names: _host(hosts[name]) for names, name in hospitals.items()},
@@ -160,7 +160,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
             proxy=True,
             model_cache=tmp_path / "models",
         )
-        job = DemoRun(TINY, layout, options, Console(file=log), places)
+        job = DemoRun(TINY, layout, options, Console(file=log), demo_hosts)
         try:
             ended = executor.submit(_on, hosts[HUB], job.run)
             yield Run(hosts, job, layout, ended)

@@ -28,7 +28,7 @@ from tier_global.cli.hub_link import connect_hub, request_token
 from tier_global.cli.membership import load_signing_key
 from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError, TierGlobalError
 from tier_global.flower.bundle import installed_bundle
-from tier_global.flower.key import public_flower_key
+from tier_global.flower.key import read_public_flower_key
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import build_hub_transport, build_inner_process, build_signer, read_deployment
@@ -161,7 +161,7 @@ def _check_hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterat
                 "certificate of the hub", not_before, not_after, now, "tell the hub's admin"
             )
         if config.flower_key_file is not None:
-            public_key = base64.b64encode(public_flower_key(config.flower_key_file, as_pem=True))
+            public_key = base64.b64encode(read_public_flower_key(config.flower_key_file, as_pem=True))
             yield _check_superlink(client, config.effective_superlink_url, public_key.decode(), is_admitted)
 
 

@@ -10,7 +10,7 @@ from contracts.protocol.messages import Enrolment
 from tier_global.cli.hub_link import connect_hub
 from tier_global.cli.membership import load_signing_key
 from tier_global.errors import NodeRefusalError
-from tier_global.flower.key import public_flower_key
+from tier_global.flower.key import read_public_flower_key
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import read_deployment
@@ -42,7 +42,7 @@ def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: 
             f"this must be signed by the node's own account, {config.address}, but the key is "
             f"{account.address}'s; pass the account's key with --owner-key-file",
         )
-    flower_key = b"" if config.flower_key_file is None else public_flower_key(config.flower_key_file)
+    flower_key = b"" if config.flower_key_file is None else read_public_flower_key(config.flower_key_file)
     statement = Enrolment.parse(
         {
             "node": config.address,

@@ -12,16 +12,16 @@ from collegium.system.settings_file import CONFIG_VARIABLE, find_settings
 from tier_global.cli.common import NodePart
 from tier_global.cli.settings import open_settings, settings_as_owner
 from tier_global.errors import SetupError
-from tier_global.flower.key import public_flower_key
+from tier_global.flower.key import read_public_flower_key
 from tier_global.flower.version import require_supported_flower
 from tier_global.keys import read_key
 from tier_global.node.config import INNER_COMMAND, NodeConfig
 from tier_global.node.factory import open_node_database, read_deployment
 from tier_global.supernode.message_sandbox import make_scratch_folder, require_node_sandbox
 from tier_global.supernode.supervisor import (
+    build_supernode_commands,
     require_free_port,
     single_instance_lock,
-    supernode_commands,
     supervise_node,
 )
 
@@ -89,7 +89,7 @@ def _run_with_supernode(config: NodeConfig, commands: dict[str, list[str]]) -> i
     require_supported_flower()
     require_node_sandbox()
     if config.flower_key_file is not None:
-        public_flower_key(config.flower_key_file)
+        read_public_flower_key(config.flower_key_file)
     require_free_port(config)
     open_node_database(config).close()
     scratch_folder = make_scratch_folder(config)
@@ -101,7 +101,7 @@ def _run_with_supernode(config: NodeConfig, commands: dict[str, list[str]]) -> i
         "FLWR_DISABLE_UPDATE_CHECK": "1",
     }
     try:
-        return supervise_node(commands | supernode_commands(config), environment)
+        return supervise_node(commands | build_supernode_commands(config), environment)
     finally:
         shutil.rmtree(scratch_folder, ignore_errors=True)
 

@@ -19,7 +19,7 @@ def create_flower_key(file: Path) -> None:
     )
 
 
-def public_flower_key(file: Path, *, as_pem: bool = False) -> bytes:
+def read_public_flower_key(file: Path, *, as_pem: bool = False) -> bytes:
     """Return the public key of a Flower private key file.
 
     Args:

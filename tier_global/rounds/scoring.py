@@ -171,10 +171,10 @@ def score_proposals(
     readable = {index: entry.contribution for index, entry in enumerate(entries) if entry.contribution}
     usable = {index: each for index, each in readable.items() if _max_magnitude(each.tensors) <= limit}
     comparison = _Comparison(files, spec, parent, usable, voter, evaluate)
-    measured = comparison.scores() | dict.fromkeys(readable.keys() - usable.keys(), BROKEN_SCORE)
+    scores_by_index = comparison.scores() | dict.fromkeys(readable.keys() - usable.keys(), BROKEN_SCORE)
     return Vote(
         tuple(
-            0 if entry.node == voter else entry.sentinel_micronats or measured[index]
+            0 if entry.node == voter else entry.sentinel_micronats or scores_by_index[index]
             for index, entry in enumerate(entries)
         ),
         comparison.losses_nats,

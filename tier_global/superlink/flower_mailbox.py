@@ -80,11 +80,11 @@ class FlowerMailbox:
 
     def _find_lost(self, replied: Collection[str]) -> list[str]:
         """Return the messages with no trace of a reply although their node replied to a later one."""
-        lost, newer_answered = [], set[int]()
+        lost, replied_to_newer = [], set[int]()
         for message_id, sent in reversed(self._pending.items()):
             if message_id in replied:
-                newer_answered.add(sent.node_id)
-            elif sent.node_id in newer_answered and not self._replies.is_in_transit(message_id):
+                replied_to_newer.add(sent.node_id)
+            elif sent.node_id in replied_to_newer and not self._replies.is_in_transit(message_id):
                 lost.append(message_id)
         return lost
 

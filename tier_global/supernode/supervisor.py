@@ -60,7 +60,7 @@ def supervise_node(commands: Mapping[str, Sequence[str]], environment: Mapping[s
     return supervise(programs, _RESTART_POLICY)
 
 
-def supernode_commands(config: NodeConfig) -> dict[str, list[str]]:
+def build_supernode_commands(config: NodeConfig) -> dict[str, list[str]]:
     """Return the command lines of Flower's client daemon (SuperNode) and the node's message handler, by name.
 
     Also writes a new random secret to the state folder, with which the handler authenticates to the daemon.

@@ -42,8 +42,8 @@ def add(
 @model_app.command(name="list")
 def list_models(model_cache: CacheOption, as_json: JsonOption = False) -> None:
     """List the cached base models."""
-    from tier_local.training.model_cache import known_sources
+    from tier_local.training.model_cache import read_known_sources
 
-    known = known_sources(model_cache)
+    known = read_known_sources(model_cache)
     lines = [f"{source} {digest}" for source, digest in sorted(known.items())]
     print_result({"models": known}, "\n".join(lines) or f"no base models in {model_cache}", as_json)

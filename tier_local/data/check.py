@@ -21,7 +21,7 @@ from contracts.task.data import ChatData, ChoicesData
 from tier_local.data.layouts import Conversation, Layout
 from tier_local.data.row_files import RowFile
 from tier_local.data.split import Split, split_records
-from tier_local.data.synthetic import synthetic_conversation
+from tier_local.data.synthetic import build_synthetic_conversation
 from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
 from tier_local.training.encoding import Encoder, Example
@@ -135,7 +135,7 @@ class DataChecker:
             line: A real record. Only its sequence of roles is used.
             has_options: Whether to show a multiple-choice question.
         """
-        return self._preview(synthetic_conversation(line, self._data, has_options))
+        return self._preview(build_synthetic_conversation(line, self._data, has_options))
 
     def preview_row(self, file: RowFile, layout: Layout, number: int) -> str:
         """Render one row of a file as the model sees it, with the loss mask between ⟦ and ⟧.

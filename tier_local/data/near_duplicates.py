@@ -96,8 +96,8 @@ def _common_prefix(texts: Sequence[str]) -> str:
     # Deduplicate first, or a very frequent record would become the prefix and hide its near-duplicates.
     ordered = sorted(set(texts))
     others = int(_PREFIX_OUTLIER_FRACTION * len(ordered))
-    letters = zip(ordered[others], ordered[-1 - others], strict=False)
-    prefix = "".join(letter for letter, _ in takewhile(lambda pair: pair[0] == pair[1], letters))
+    character_pairs = zip(ordered[others], ordered[-1 - others], strict=False)
+    prefix = "".join(letter for letter, _ in takewhile(lambda pair: pair[0] == pair[1], character_pairs))
     # Keep its last characters, so that the following text occurs in as many shingles as any other.
     return prefix[: 1 - _SHINGLE_BYTES]
 

@@ -15,7 +15,9 @@ _TEXTS = {
 _OPTIONS = ("one tablet", "two tablets", "three tablets", "four tablets")
 
 
-def synthetic_conversation(line: bytes, data: ChatData | ChoicesData, has_options: bool) -> Conversation:
+def build_synthetic_conversation(
+    line: bytes, data: ChatData | ChoicesData, has_options: bool
+) -> Conversation:
     """Build a record with placeholder text, to preview a task's format without showing patient data.
 
     Args:

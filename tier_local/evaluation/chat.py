@@ -8,7 +8,7 @@ from transformers import TextStreamer
 from contracts.task.data import ChatData, ChoicesData
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.comparison import ModelComparison
-from tier_local.training.generation import greedy_config
+from tier_local.training.generation import build_greedy_config
 from tier_local.training.records import Message
 
 
@@ -46,7 +46,7 @@ class ChatSession:
         output_ids = model.generate(
             input_ids=input_ids,
             attention_mask=torch.ones_like(input_ids),
-            generation_config=greedy_config(max_new_tokens, self._models.stop_token_ids),
+            generation_config=build_greedy_config(max_new_tokens, self._models.stop_token_ids),
             streamer=_CallbackStreamer(self._models.tokenizer, write),
         )
         if isinstance(self._data, ChatData):

@@ -24,7 +24,7 @@ from tier_local.evaluation.intervals import (
     wilson_interval,
 )
 from tier_local.training.encoding import Encoder, Example, load_tokenizer
-from tier_local.training.generation import generate_completions, get_stop_token_ids, greedy_config
+from tier_local.training.generation import build_greedy_config, generate_completions, get_stop_token_ids
 from tier_local.training.learner import Learner, PerExampleMetrics
 
 BASE = "base"
@@ -156,7 +156,10 @@ class ModelComparison:
 
         return {
             name: generate_completions(
-                self.activate(name), prompts, greedy_config(max_new_tokens, self.stop_token_ids), progress
+                self.activate(name),
+                prompts,
+                build_greedy_config(max_new_tokens, self.stop_token_ids),
+                progress,
             )
             for name in self._adapters
         }

@@ -186,8 +186,8 @@ def get_chunk_sender(message: Message, parties: Collection[Party]) -> str | None
     Returns None if the message is not such a chunk, or if its sender's role is not in `parties`.
     """
     origin = _Cell.parse(message.get_header(MessageHeaderKey.ORIGIN))
-    is_piece = message.get_header(MessageHeaderKey.TOPIC) == STREAM_DATA
-    return origin.name if is_piece and origin.party in parties else None
+    is_chunk = message.get_header(MessageHeaderKey.TOPIC) == STREAM_DATA
+    return origin.name if is_chunk and origin.party in parties else None
 
 
 def get_job_site(sender: str) -> str | None:

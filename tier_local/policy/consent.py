@@ -154,7 +154,7 @@ class ConsentLedger:
         return self.keyed_hash(text.encode())
 
 
-def first_training_uses(uses: Iterable[RecordUse]) -> list[RecordUse]:
+def find_first_training_uses(uses: Iterable[RecordUse]) -> list[RecordUse]:
     """Return, for each task, the first round that trained on any of a set of records.
 
     Each result's `hashes` is the union over all of that task's training rounds. Evaluations are ignored.

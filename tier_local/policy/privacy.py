@@ -121,8 +121,8 @@ def clip_and_add_noise(parent: Tensors, trained: Tensors, settings: PrivacySetti
 def _cast_like(like: FloatArray, values: Float64Array) -> FloatArray:
     # Noise can overflow float16, and an adapter must be finite.
     max_value = float(np.finfo(like.dtype).max)
-    bounded = np.clip(values, -max_value, max_value)
-    return bounded.astype(np.float16) if like.dtype == np.float16 else bounded.astype(np.float32)
+    clamped = np.clip(values, -max_value, max_value)
+    return clamped.astype(np.float16) if like.dtype == np.float16 else clamped.astype(np.float32)
 
 
 def _iter_update_blocks(parent: Tensors, trained: Tensors) -> Iterator[tuple[FloatArray, Float64Array]]:

@@ -15,7 +15,7 @@ from contracts.adapter.manifest import FloatArray, Manifest, Tensors
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from tier_local.errors import JobFailedError
-from tier_local.files import keep_newest, mmap_copy
+from tier_local.files import mmap_copy, prune_old_files
 from tier_local.policy.schema import PrivacySettings
 
 UPDATES_FOLDER = "noised-updates"
@@ -79,7 +79,7 @@ def store_update(path: Path, manifest: Manifest, update: Tensors) -> None:
     """
     path.parent.mkdir(mode=0o700, exist_ok=True)
     # Prune before writing, so that the limit holds even if this process is killed.
-    keep_newest(path, MAX_STORED_UPDATES)
+    prune_old_files(path, MAX_STORED_UPDATES)
     with atomic_writer(path, is_private=True) as file:
         file.writelines(manifest.iter_chunks(update))
     sync_folder(path.parent)

@@ -93,7 +93,7 @@ class HospitalSettings(BaseModel):
         )
 
 
-def default_policy(site: str, data_folder: Path) -> dict[str, object]:
+def build_default_policy(site: str, data_folder: Path) -> dict[str, object]:
     """Return a new hospital's policy as JSON data: it permits no work until a task is approved.
 
     Approved tasks may train and evaluate on `data_folder` with the built-in trainer. Updates get no
@@ -167,7 +167,7 @@ def init_hospital(settings_file: Path, text: str | None) -> HospitalSettings:
     make_output_folder(hospital.model_cache)
     hospital.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     if not hospital.policy_file.exists():
-        write_policy(hospital.policy_file, default_policy(hospital.name, hospital.data_folder))
+        write_policy(hospital.policy_file, build_default_policy(hospital.name, hospital.data_folder))
     if not hospital.has_kit and not hospital.request_file.exists():
         create_signing_request(hospital)
     return hospital
@@ -203,7 +203,7 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
             ) from error
         signed_file.unlink()
     if not hospital.has_kit:
-        raise InvalidInputError(missing_certificate_message(hospital, settings_file))
+        raise InvalidInputError(format_missing_certificate_message(hospital, settings_file))
     kit = Kit.load(hospital.kit)
     if kit.name != hospital.name:
         raise InvalidInputError(
@@ -248,7 +248,7 @@ def fetch_base_model(hospital: HospitalSettings, spec: BaseModelSpec, at: Path |
     return model_cache.find(spec, hospital.model_cache)
 
 
-def missing_certificate_message(hospital: HospitalSettings, settings_file: Path) -> str:
+def format_missing_certificate_message(hospital: HospitalSettings, settings_file: Path) -> str:
     """Return the message that tells a hospital without a certificate how to get its request signed."""
     return (
         f"{hospital.name} has no certificate yet: send {hospital.request_file} to the network, "

@@ -331,7 +331,11 @@ def provision_locally(
         InvalidInputError: The folder already has a CA, or NVFlare rejects a name or the address.
     """
     ca = create_ca(folder / "ca", network, host, port)
-    folder_names = {host: Role.SERVER, **{site: site for site in sites}, admin_name(network): Role.ADMIN}
+    folder_names = {
+        host: Role.SERVER,
+        **{site: site for site in sites},
+        build_admin_name(network): Role.ADMIN,
+    }
     kits = {
         name: issue_kit(ca.folder, network, name, folder / folder_name)
         for name, folder_name in folder_names.items()
@@ -339,7 +343,7 @@ def provision_locally(
     return LocalFederation(ca, kits)
 
 
-def admin_name(network: str) -> str:
+def build_admin_name(network: str) -> str:
     """Return the name in the NVFlare admin certificate with which a network's node submits jobs."""
     return f"node{NODE_NAME_MARKER}{_project_name(network).replace('_', '-')}.local"
 

@@ -42,7 +42,7 @@ SITE_ENVIRONMENT = {
 _NOT_INHERITED = ("NVFLARE_SIMULATOR_WORKSPACE_ROOT", "NVFL_WORKSPACE")
 
 
-def federation_environment(threads: int, site_files: Path) -> dict[str, str]:
+def build_federation_environment(threads: int, site_files: Path) -> dict[str, str]:
     """Return this process's environment with the settings that all NVFlare processes need.
 
     Args:

@@ -16,10 +16,10 @@ from tier_local.policy.description import ANY_TASK_WARNING
 from tier_local.policy.egress import lock_egress_log
 from tier_local.policy.enforcer import CLOCK_TOLERANCE_S
 from tier_local.policy.schema import read_policy, require_kill_switch_off
-from tier_local.provisioning.hospital import HospitalSettings, missing_certificate_message
+from tier_local.provisioning.hospital import HospitalSettings, format_missing_certificate_message
 from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.kit_checks import check_certificate, check_server
-from tier_local.runners.environment import SITE_ENVIRONMENT, federation_environment
+from tier_local.runners.environment import SITE_ENVIRONMENT, build_federation_environment
 from tier_local.runners.participant import get_running_pid
 from tier_local.runners.sandbox_profiles import build_site_profile, has_dedicated_folder
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, count_records
@@ -124,7 +124,7 @@ def _check_records(hospital: HospitalSettings, name: str) -> str:
 
 def _check_connection(hospital: HospitalSettings, settings_file: Path, now: datetime) -> Iterator[Check]:
     if not hospital.has_kit:
-        yield note("certificate", missing_certificate_message(hospital, settings_file))
+        yield note("certificate", format_missing_certificate_message(hospital, settings_file))
         return
     try:
         kit = Kit.load(hospital.kit)
@@ -151,7 +151,7 @@ def _check_dry_run(hospital: HospitalSettings, spec: TaskSpec) -> list[Check]:
             replace(profile, write=(*profile.write, scratch)).command(
                 [sys.executable, "-P", "-m", "tier_local.job.dry_run", name]
             ),
-            env=federation_environment(site.threads, scratch)
+            env=build_federation_environment(site.threads, scratch)
             | SITE_ENVIRONMENT
             | {"TMPDIR": name, "HOME": name},
             stdin=subprocess.DEVNULL,

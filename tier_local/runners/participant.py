@@ -24,7 +24,7 @@ from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.provisioning.kit_checks import check_certificate
-from tier_local.runners.environment import SERVER_ENVIRONMENT, SITE_ENVIRONMENT, federation_environment
+from tier_local.runners.environment import SERVER_ENVIRONMENT, SITE_ENVIRONMENT, build_federation_environment
 from tier_local.runners.sandbox_profiles import build_kit_profile, make_workspace, scratch_folder
 
 LOG_FILE = "collegium.log"
@@ -92,7 +92,7 @@ def _run(
     stop_signals: "SimpleQueue[int]",
 ) -> int | None:
     """Run NVFlare once; return its exit code, or None if a stop signal arrived."""
-    command, environment = sandboxed_command(kit)
+    command, environment = build_sandboxed_command(kit)
     with (kit.folder / LOG_FILE).open("ab") as log:
         process = tree.start(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
     while not _wait_for_signal(stop_signals, _POLL_SECONDS):
@@ -177,7 +177,7 @@ def _require_servable(kit: Kit) -> None:
         raise InvalidInputError(str(error)) from error
 
 
-def sandboxed_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
+def build_sandboxed_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
     """Return the command and environment that run a startup kit's NVFlare server or site in a sandbox.
 
     Also creates the kit's writable folders and symlinks, and empties its folder for temporary files.
@@ -219,5 +219,5 @@ def build_environment(kit: Kit) -> dict[str, str]:
     """
     is_site = kit.role is Role.SITE
     threads = SiteFile.load(kit.site_files_folder, kit.name).threads if is_site else 1
-    environment = federation_environment(threads, kit.site_files_folder)
+    environment = build_federation_environment(threads, kit.site_files_folder)
     return environment | (SITE_ENVIRONMENT if is_site else SERVER_ENVIRONMENT)

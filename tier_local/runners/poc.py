@@ -25,9 +25,9 @@ from tier_local.job.exchange import Outcome, SiteFile
 from tier_local.job.request import LOG_FILE, JobRequest
 from tier_local.provisioning.admin_session import ServerUnavailableError
 from tier_local.provisioning.kit import Kit, Role
-from tier_local.provisioning.provision import admin_name, provision_locally
+from tier_local.provisioning.provision import build_admin_name, provision_locally
 from tier_local.report import PROGRESS_FILE, Progress, Stage
-from tier_local.runners.participant import sandboxed_command
+from tier_local.runners.participant import build_sandboxed_command
 from tier_local.runners.production import open_session, run_in_session
 
 _SERVER_TIMEOUT_S = 60.0
@@ -61,7 +61,9 @@ def run_poc(request: JobRequest) -> tuple[Outcome, memoryview | None]:
             kits = _make_kits(request, scratch)
             processes = _start(request, kits, tree)
             _wait_for_server(request, kits[_HOST], processes)
-            network = request.network.model_copy(update={"admin_kit": kits[admin_name(_PROJECT)].folder})
+            network = request.network.model_copy(
+                update={"admin_kit": kits[build_admin_name(_PROJECT)].folder}
+            )
             deployed = replace(request, network=network)
 
             def run() -> tuple[Outcome, memoryview | None]:
@@ -119,7 +121,7 @@ def _start(
         started = {}
         for name, kit in kits.items():
             if kit.role is not Role.ADMIN:
-                command, environment = sandboxed_command(kit)
+                command, environment = build_sandboxed_command(kit)
                 started[name] = tree.start(
                     command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
                 )

@@ -22,7 +22,7 @@ from tier_local.job.exchange import OUTCOME_FILE, RESULT_FILE, Outcome, SiteFile
 from tier_local.job.job_folder import CONTROLLER_CLASS, EXECUTOR_CLASS
 from tier_local.job.request import LOG_FILE, JobRequest
 from tier_local.report import PROGRESS_FILE, Progress, Stage
-from tier_local.runners.environment import SITE_ENVIRONMENT, federation_environment
+from tier_local.runners.environment import SITE_ENVIRONMENT, build_federation_environment
 
 _POLL_SECONDS = 0.2
 _MAX_ATTEMPTS = 3
@@ -103,7 +103,7 @@ def _start(request: JobRequest, scratch: Path, tree: ProcessTree) -> subprocess.
         return tree.start(
             command,
             # Temporary files of killed processes are removed with the scratch folder.
-            env=federation_environment(request.network.threads_per_site, scratch)
+            env=build_federation_environment(request.network.threads_per_site, scratch)
             | SITE_ENVIRONMENT
             | {"TMPDIR": str(scratch / "tmp")},
             stdin=subprocess.DEVNULL,
@@ -192,8 +192,8 @@ class ProcessMonitor:
         dead = [site for site, process in started.items() if process and not is_alive(int(process))]
         if len(self._process_files) - len(dead) < self._min_sites:
             return JobFailedError(f"no reply from {dead[0]}: {PROCESS_KILLED_MESSAGE}")
-        could_answer = len(self._process_files) - len(dead) - len(late)
-        return self._too_late(late) if started and could_answer < self._min_sites else None
+        remaining_sites = len(self._process_files) - len(dead) - len(late)
+        return self._too_late(late) if started and remaining_sites < self._min_sites else None
 
     def _too_late(self, sites: Sequence[str]) -> JobFailedError | None:
         now = time.monotonic()

@@ -43,7 +43,7 @@ def get_stop_token_ids(
     return sorted(token for token in found if token is not None)
 
 
-def greedy_config(max_new_tokens: int, stop_token_ids: Sequence[int]) -> GenerationConfig:
+def build_greedy_config(max_new_tokens: int, stop_token_ids: Sequence[int]) -> GenerationConfig:
     """Build a `GenerationConfig` for greedy decoding that overrides the model's own sampling settings."""
     from transformers import GenerationConfig
 
@@ -71,7 +71,7 @@ def generate_completions(
     Args:
         model: A Transformers or PEFT model.
         prompts: Token ids of each prompt, int32 `(T,)`.
-        config: A config from `greedy_config`.
+        config: A config from `build_greedy_config`.
         progress: Called after each batch with the number of prompts in it.
 
     Returns:

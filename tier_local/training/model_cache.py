@@ -102,7 +102,7 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
     if folder is None and (cached_digest := _cached_digest(source, cache)) is not None:
         return cached_digest
     with _lock(cache):
-        known, cached_digest = known_sources(cache), _cached_digest(source, cache)
+        known, cached_digest = read_known_sources(cache), _cached_digest(source, cache)
         if folder is None and cached_digest is not None:
             return cached_digest
         digest = _add_atomically(lambda target: fetch(source, folder, target), cache)
@@ -156,7 +156,7 @@ def parse_model_name(text: str, cache: Path) -> Source:
     """
     name = text.removeprefix("hub:")
     if name != text and "@" not in name:
-        cached = [source for source in known_sources(cache) if source.startswith(f"{text}@")]
+        cached = [source for source in read_known_sources(cache) if source.startswith(f"{text}@")]
         return parse_source(cached[-1]) if cached else resolve_latest_revision(name)
     try:
         return parse_source(text)
@@ -164,7 +164,7 @@ def parse_model_name(text: str, cache: Path) -> Source:
         raise InvalidInputError(str(error)) from error
 
 
-def known_sources(cache: Path) -> dict[str, str]:
+def read_known_sources(cache: Path) -> dict[str, str]:
     """Return each cached model's digest by source, such as `folder:NAME`; empty if they cannot be read."""
     try:
         found: dict[str, str] = json.loads((cache / _SOURCES_FILE).read_bytes())
@@ -174,7 +174,7 @@ def known_sources(cache: Path) -> dict[str, str]:
 
 
 def _cached_digest(source: Source, cache: Path) -> str | None:
-    digest = known_sources(cache).get(str(source))
+    digest = read_known_sources(cache).get(str(source))
     if digest is None or not model_path(digest, cache).is_dir():
         return None
     _require_unchanged(source, digest, cache)

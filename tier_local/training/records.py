@@ -110,7 +110,7 @@ def count_records(path: Path) -> int:
     return len(_read(path, lambda line: bool(_parse_messages(line))))
 
 
-def messages_by_line(path: Path) -> dict[int, tuple[Message, ...]]:
+def read_messages_by_line(path: Path) -> dict[int, tuple[Message, ...]]:
     """Return each record's messages by line number (from 1), without reference to a task.
 
     Raises:

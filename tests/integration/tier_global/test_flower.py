@@ -28,7 +28,7 @@ from tests.support.hub_double import TOKEN_TEXT, HubDouble
 from tests.support.node_settings import set_settings
 from tests.support.paths import REPOSITORY
 from tier_global.flower.bundle import installed_bundle
-from tier_global.flower.key import create_flower_key, public_flower_key
+from tier_global.flower.key import create_flower_key, read_public_flower_key
 from tier_global.node.config import NodeConfig
 from tier_global.node.status import read_status
 
@@ -385,26 +385,26 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
         rig = consortium.rig
         node, other = consortium.world.nodes
         register = partial(register_node, rig.client_home)
-        keys = {name: make_flower_key(tmp_path / name) for name in ("honest", "thief", "stranger")}
+        keys = {name: make_flower_key(tmp_path / name) for name in ("honest", "thief", "unregistered")}
         assert register(node, keys["honest"])
         assert register(other, keys["thief"])
         assert not register(other, keys["thief"])
         # This key was registered once.
-        assert register(node, keys["stranger"])
-        unregister_node(rig.client_home, registered(rig)[keys["stranger"]].id)
+        assert register(node, keys["unregistered"])
+        unregister_node(rig.client_home, registered(rig)[keys["unregistered"]].id)
         assert {key: each.node for key, each in registered(rig).items()} == {
             keys["honest"]: node,
             keys["thief"]: other,
         }
         # The thief has the node's account key and the other node's Flower key. The third Flower key is not
         # enrolled.
-        for name, account in (("honest", node), ("thief", node), ("stranger", other)):
+        for name, account in (("honest", node), ("thief", node), ("unregistered", other)):
             key_file = str(tmp_path / name)
             write_node(consortium, account, name, hub_ca_file=str(tls[0]), flower_key_file=key_file)
             consortium.start_node(name)
         until(lambda: "SuperNode ID" in rig.read_log("honest"), REPLY_TIMEOUT_S, "the honest node")
         until(lambda: "SuperNode ID" in rig.read_log("thief"), REPLY_TIMEOUT_S, "the thief")
-        until(lambda: "; restarting in" in rig.read_log("stranger"), REPLY_TIMEOUT_S, "a refusal")
+        until(lambda: "; restarting in" in rig.read_log("unregistered"), REPLY_TIMEOUT_S, "a refusal")
         task = consortium.open_round()
 
         rig.submit(task, 1)
@@ -417,9 +417,9 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
             "the node's proposal",
         )
         assert consortium.jobs("honest") == ["train"]
-        assert consortium.jobs("thief") == consortium.jobs("stranger") == []
-        assert "SuperNode ID" not in rig.read_log("stranger")
-        assert not rig.has_ended("stranger")
+        assert consortium.jobs("thief") == consortium.jobs("unregistered") == []
+        assert "SuperNode ID" not in rig.read_log("unregistered")
+        assert not rig.has_ended("unregistered")
 
 
 def registered(rig: FlowerRig) -> dict[str, Registration]:
@@ -432,4 +432,4 @@ def registered(rig: FlowerRig) -> dict[str, Registration]:
 def make_flower_key(file: Path) -> str:
     """Create a key like `ssh-keygen -t ecdsa -b 384`; return the public key in enrolment format."""
     create_flower_key(file)
-    return public_flower_key(file).decode()
+    return read_public_flower_key(file).decode()

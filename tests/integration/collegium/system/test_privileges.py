@@ -52,7 +52,7 @@ from tier_global.errors import SetupError
 from tier_local.cli import jobs as inner_cli
 from tier_local.errors import InvalidInputError
 from tier_local.provisioning.hospital import HospitalSettings
-from tier_local.runners.environment import federation_environment
+from tier_local.runners.environment import build_federation_environment
 from tier_local.training import model_cache
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
@@ -429,7 +429,7 @@ def test_every_path_option_is_checked_or_opened_as_the_services_user() -> None:
 
 def test_federation_processes_do_not_import_from_the_working_directory(root_folder: Path) -> None:
     write(root_folder / "users/planted.py", user=USER)
-    environment = federation_environment(1, root_folder)
+    environment = build_federation_environment(1, root_folder)
     done = subprocess.run(
         [sys.executable, "-m", "planted"], cwd=root_folder / "users", env=environment, check=False
     )

@@ -26,7 +26,7 @@ from orchestrator.governance.enrolment.service import invite_digest
 from tests.support.databases import Databases, all_rows
 from tests.support.node_settings import set_settings
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig
-from tier_global.flower.key import create_flower_key, public_flower_key
+from tier_global.flower.key import create_flower_key, read_public_flower_key
 
 DEADLINE_S = 30.0
 FLOWER_KEY = "ecdsa-sha2-nistp384 " + "A" * 180
@@ -312,7 +312,7 @@ def test_enrolment_through_the_hub_and_node_commands(
     # A hub without TLS knows no Flower keys.
     create_flower_key(node / "flower.key")
     set_settings(node / "node.toml", flower_key_file="flower.key", superlink_url="https://127.0.0.1:1")
-    flower_key = public_flower_key(node / "flower.key").decode()
+    flower_key = read_public_flower_key(node / "flower.key").decode()
     made = run.invoke(node_app, [*init, str(invite_file)])
     assert made.exit_code == 0, made.output
     assert invite.secret not in made.output

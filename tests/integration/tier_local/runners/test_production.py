@@ -397,10 +397,10 @@ def test_a_certificate_is_renewed_with_a_new_key(federation: Federation, world: 
         with pytest.raises(InvalidInputError, match=f"site hospital-1, not {other}"):
             sign_request(folder / "ca", request, other, fingerprint, result)
     sign_request(folder / "ca", request, kit.name, fingerprint, result, days=400)
-    authority = read_ca_fingerprint(folder / "ca")
+    ca_digest = read_ca_fingerprint(folder / "ca")
     with pytest.raises(InvalidInputError, match="nvflare package"):
         install_kit(kit.folder / "request", result, "SHA256:" + "00:" * 31 + "00", kit.folder)
-    renewed = install_kit(kit.folder / "request", result, authority, kit.folder).certificate()
+    renewed = install_kit(kit.folder / "request", result, ca_digest, kit.folder).certificate()
     assert renewed.valid_until > before.valid_until
     assert kit.key_file.read_bytes() != key
     assert renewed.matches(kit.key_file)

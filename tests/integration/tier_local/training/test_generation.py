@@ -5,7 +5,7 @@ import pytest
 from transformers import PreTrainedModel
 
 from deploy.demo import random_llama
-from tier_local.training.generation import generate_completions, greedy_config
+from tier_local.training.generation import build_greedy_config, generate_completions
 from tier_local.training.language_model import load_model_as_stored
 
 PROMPTS = [np.arange(start, start + length, dtype=np.int32) for start, length in ((5, 3), (40, 30), (90, 11))]
@@ -19,17 +19,17 @@ def model(tmp_path_factory: pytest.TempPathFactory) -> PreTrainedModel:
 
 
 def test_completion_does_not_depend_on_the_rest_of_the_batch(model: PreTrainedModel) -> None:
-    how = greedy_config(12, stop_token_ids=[256])
+    how = build_greedy_config(12, stop_token_ids=[256])
     together = generate_completions(model, PROMPTS, how)
     assert together == [generate_completions(model, [prompt], how)[0] for prompt in PROMPTS]
     assert len({tuple(completion) for completion in together}) == len(PROMPTS)
 
 
 def test_completion_stops_at_an_end_token(model: PreTrainedModel) -> None:
-    whole = generate_completions(model, PROMPTS, greedy_config(12, stop_token_ids=[]))
+    whole = generate_completions(model, PROMPTS, build_greedy_config(12, stop_token_ids=[]))
     assert [len(completion) for completion in whole] == [12] * len(PROMPTS)
     end = whole[1][5]
-    cut = generate_completions(model, PROMPTS, greedy_config(12, stop_token_ids=[end]))
+    cut = generate_completions(model, PROMPTS, build_greedy_config(12, stop_token_ids=[end]))
     assert cut[1] == whole[1][: whole[1].index(end)]
 
 
@@ -38,6 +38,8 @@ def test_all_prompts_are_completed_and_counted(
 ) -> None:
     monkeypatch.setattr("tier_local.training.generation._BATCH_ROWS", 2)
     counted: list[int] = []
-    completions = generate_completions(model, PROMPTS, greedy_config(2, stop_token_ids=[]), counted.append)
+    completions = generate_completions(
+        model, PROMPTS, build_greedy_config(2, stop_token_ids=[]), counted.append
+    )
     assert counted == [2, 1]
     assert all(completions)

@@ -93,7 +93,7 @@ def test_corrupt_model_is_rejected(tmp_path: Path, spoil: Callable[[Path], None]
     spoil(tmp_path / "made")
     with pytest.raises(InvalidInputError, match=reason):
         model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
-    assert model_cache.known_sources(tmp_path / "cache") == {}
+    assert model_cache.read_known_sources(tmp_path / "cache") == {}
 
 
 def test_non_causal_model_is_rejected(tmp_path: Path) -> None:
@@ -120,7 +120,7 @@ def test_model_with_dropout_trains_deterministically(tmp_path: Path) -> None:
     chat = {"kind": "chat", "template": "plain", "max_tokens": 64}
     steps = {"steps": 2, "batch_size": 2, "learning_rate": 0.01, "seed": 1}
     record = Record((Message(role="user", content="Why?"), Message(role="assistant", content="So.")), 0)
-    learnt = []
+    trained_files = []
     for gradient_checkpointing in (False, True):
         fields = draft(
             adapter={"method": "lora", "rank": 2, "alpha": 4},
@@ -134,8 +134,8 @@ def test_model_with_dropout_trains_deterministically(tmp_path: Path) -> None:
         first = spec.manifest.decode((tmp_path / "task" / "adapter.safetensors").read_bytes())
         examples = encoder.encode([record]).examples
         trained = Learner(folder, spec, encoder, threads=1).train(first, examples, "1", 1, lambda *_: None)
-        learnt.append(spec.manifest.encode(trained.tensors))
-    assert learnt[0] == learnt[1]
+        trained_files.append(spec.manifest.encode(trained.tensors))
+    assert trained_files[0] == trained_files[1]
 
     (tmp_path / "draft.json").write_text(json.dumps(fields | {"data": chat | {"max_tokens": 65}}))
     with pytest.raises(InvalidInputError, match="context length is 64"):

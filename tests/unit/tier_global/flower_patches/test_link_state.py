@@ -96,8 +96,10 @@ def test_concurrent_announcements_do_not_deadlock(
     state, is_ending = pending.state, threading.Event()
     state._object_push_sessions[pending.session].expires_at -= timedelta(days=1)
     # Daemon threads, so that a deadlock cannot keep pytest from exiting.
-    ends = threading.Thread(target=state.get_object, args=(pending.run, pending.missing[0]), daemon=True)
-    announces = threading.Thread(
+    expiry_thread = threading.Thread(
+        target=state.get_object, args=(pending.run, pending.missing[0]), daemon=True
+    )
+    announce_thread = threading.Thread(
         target=pending.announce_reply,
         args=(ObjectTree(object_id="a" * 64), pending.tree.object_id),
         daemon=True,
@@ -105,13 +107,13 @@ def test_concurrent_announcements_do_not_deadlock(
     keep = state.store_message_res
 
     def store_concurrently(message: Message) -> str | None:
-        ends.start()
+        expiry_thread.start()
         is_ending.wait(0.2)
         return keep(message)
 
     monkeypatch.setattr(state, "store_message_res", store_concurrently)
     monkeypatch.setattr(state.object_store, "delete", lambda _: is_ending.set())
-    announces.start()
-    for thread in (announces, ends):
+    announce_thread.start()
+    for thread in (announce_thread, expiry_thread):
         thread.join(5)
         assert not thread.is_alive()

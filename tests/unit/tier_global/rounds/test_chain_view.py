@@ -147,19 +147,19 @@ def test_malformed_response_is_reported(result: object) -> None:
 def test_briefly_unavailable_endpoint_is_retried() -> None:
     endpoint = FakeEndpoint([httpx.ConnectError("refused"), response(429, {}), rpc(error={"code": -32005})])
     assert endpoint.view(retry_timeout_s=30).rpc.request_int("eth_blockNumber") == 1
-    assert endpoint.questions == 4
+    assert endpoint.request_count == 4
 
     away = FakeEndpoint([httpx.ConnectError("refused")] * 2)
     with pytest.raises(ChainError):
         away.view().rpc.request_int("eth_blockNumber")
-    assert away.questions == 1
+    assert away.request_count == 1
 
 
 def test_revert_is_not_retried() -> None:
     endpoint = FakeEndpoint([rpc(error={"code": 3, "data": "0x12345678"})])
     with pytest.raises(ContractRevertError):
         endpoint.view(retry_timeout_s=30).rpc.call(ADDRESS, b"")
-    assert endpoint.questions == 1
+    assert endpoint.request_count == 1
 
 
 def response(status_code: int, body: object) -> httpx.Response:
@@ -175,13 +175,13 @@ class FakeEndpoint:
 
     def __init__(self, responses: list[httpx.Response | Exception]) -> None:
         self.responses = responses
-        self.questions = 0
+        self.request_count = 0
 
     def view(self, retry_timeout_s: float = 0.0) -> JsonRpcChainView:
         return make_view(self._respond, retry_timeout_s)
 
     def _respond(self, _: dict[str, Any]) -> httpx.Response:
-        self.questions += 1
+        self.request_count += 1
         outcome = self.responses.pop(0) if self.responses else rpc(result="0x1")
         if isinstance(outcome, Exception):
             raise outcome

@@ -69,9 +69,9 @@ def test_adapters_per_evaluation_are_limited_to_what_a_round_needs() -> None:
     """Each adapter costs the hospital disk space and time."""
     file = FileReference(owner_cell="server.job", reference="R1")
     task = {"kind": "evaluate", "spec": "{}", "parent_digest": ZERO_DIGEST, "round_number": 1}
-    for adapters, is_taken in ((MAX_PROPOSERS + 1, True), (MAX_PROPOSERS + 2, False)):
+    for adapters, is_accepted in ((MAX_PROPOSERS + 1, True), (MAX_PROPOSERS + 2, False)):
         offered = {str(number): file.model_dump() for number in range(adapters)}
-        with nullcontext() if is_taken else pytest.raises(InvalidInputError):
+        with nullcontext() if is_accepted else pytest.raises(InvalidInputError):
             decode_assignment({"assignment": task | {"adapters": offered}})
 
 

@@ -195,11 +195,11 @@ def test_forbidden_messages_are_rejected(case: str) -> None:
 def test_site_cannot_abort_a_stream_to_another_site(monkeypatch: pytest.MonkeyPatch) -> None:
     """NVFlare's stream IDs are sequential, so a site can guess those of other sites."""
     monkeypatch.setattr(ByteStreamer, "tx_task_map", {7: SimpleNamespace(target="two.J")})
-    ends = {"sm__id": 7, "sm__em": "too large"}
-    own = message("two.J", "server.J", "sm__STREAM", "sm__ACK", **ends)
+    abort_headers = {"sm__id": 7, "sm__em": "too large"}
+    own = message("two.J", "server.J", "sm__STREAM", "sm__ACK", **abort_headers)
     check_message(SERVER, "server.J", "server", SERVER.own, own)
     for origin, more in (("one.J", {}), ("one.J", {"sm__fd": "two.J"})):
-        forged = message(origin, "server.J", "sm__STREAM", "sm__ACK", **ends, **more)
+        forged = message(origin, "server.J", "sm__STREAM", "sm__ACK", **abort_headers, **more)
         with pytest.raises(MessageRefusedError):
             check_message(SERVER, "server.J", "server", SERVER.own, forged)
 

@@ -33,7 +33,12 @@ from tier_local.policy.approval import (
 from tier_local.policy.enforcer import PolicyEnforcer
 from tier_local.policy.schema import read_policy
 from tier_local.policy.task_review import describe_task, find_risks
-from tier_local.provisioning.hospital import HospitalSettings, default_policy, render_settings, write_policy
+from tier_local.provisioning.hospital import (
+    HospitalSettings,
+    build_default_policy,
+    render_settings,
+    write_policy,
+)
 from tier_local.rules import Rule
 from tier_local.runners.hospital_checks import hospital_checks
 
@@ -67,7 +72,7 @@ def hospital(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> HospitalSetting
 
 
 def set_policy(hospital: HospitalSettings, **changes: object) -> None:
-    write_policy(hospital.policy_file, default_policy(hospital.name, hospital.data_folder) | changes)
+    write_policy(hospital.policy_file, build_default_policy(hospital.name, hospital.data_folder) | changes)
 
 
 def make_assignment(spec: TaskSpec, **changes: Any) -> Assignment:

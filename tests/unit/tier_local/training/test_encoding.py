@@ -252,7 +252,7 @@ def test_a_batch_is_padded_to_its_longest_row_and_knows_the_last_positions() -> 
 
 def test_batches_by_length_hold_every_example_once_with_little_padding() -> None:
     batches = list(batches_by_length([example(length) for length in (9, 2, 8, 1, 3)], 16))
-    assert [(places, batch.input_ids.shape) for places, batch in batches] == [
+    assert [(indices, batch.input_ids.shape) for indices, batch in batches] == [
         ([3, 1, 4], (3, 3)),
         ([2], (1, 8)),
         ([0], (1, 9)),
@@ -261,7 +261,7 @@ def test_batches_by_length_hold_every_example_once_with_little_padding() -> None
 
 def test_the_rows_of_one_record_stay_neighbours_in_the_batches() -> None:
     rows = [example(length) for length in (5, 7, 2, 3, 6, 6)]
-    assert [places for places, _ in batches_by_length(rows, 20, group=2)] == [[2, 3, 4], [5, 0], [1]]
+    assert [indices for indices, _ in batches_by_length(rows, 20, group=2)] == [[2, 3, 4], [5, 0], [1]]
 
 
 @pytest.mark.parametrize(
