@@ -97,7 +97,7 @@ def _common_prefix(texts: Sequence[str]) -> str:
     ordered = sorted(set(texts))
     others = int(_PREFIX_OUTLIER_FRACTION * len(ordered))
     character_pairs = zip(ordered[others], ordered[-1 - others], strict=False)
-    prefix = "".join(letter for letter, _ in takewhile(lambda pair: pair[0] == pair[1], character_pairs))
+    prefix = "".join(first for first, _ in takewhile(lambda pair: pair[0] == pair[1], character_pairs))
     # Keep its last characters, so that the following text occurs in as many shingles as any other.
     return prefix[: 1 - _SHINGLE_BYTES]
 

@@ -224,9 +224,9 @@ def _generate_samples(
     reference: Sequence[str],
     max_tokens: int,
 ) -> list[Sample]:
-    questions = [models.encoder.encode_prompt(messages) for messages in conversations]
-    fitting = [index for index, question in enumerate(questions) if len(question) < data.max_tokens]
-    completions = models.generate([questions[index] for index in fitting], max_tokens)
+    prompts = [models.encoder.encode_prompt(messages) for messages in conversations]
+    fitting = [index for index, prompt in enumerate(prompts) if len(prompt) < data.max_tokens]
+    completions = models.generate([prompts[index] for index in fitting], max_tokens)
     return [
         Sample(
             prompt=conversations[index][-1].content,

@@ -400,10 +400,10 @@ class Encoder:
 
     def _append_eos(self, text: str) -> str:
         """Append the EOS token unless the text already ends with a control token."""
-        ends: str | None = self._tokenizer.eos_token
-        if ends is None or any(found.end() == len(text.rstrip()) for found in self._control.finditer(text)):
+        eos: str | None = self._tokenizer.eos_token
+        if eos is None or any(found.end() == len(text.rstrip()) for found in self._control.finditer(text)):
             return text
-        return text.rstrip("\n") + ends if self._data.template == "plain" else text + ends
+        return text.rstrip("\n") + eos if self._data.template == "plain" else text + eos
 
     def _end_of_turn(self, text: str) -> int:
         """Return the offset where the last turn ends, excluding whitespace after its control token."""

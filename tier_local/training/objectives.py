@@ -71,7 +71,7 @@ class NextTokenObjective:
         self._label_token_ids = label_token_ids
 
     def training_row(self, example: Example) -> Example:
-        """Return the token sequence to train on: the example, plus its label's tokens in a classification task."""
+        """Return the token sequence to train on: the example, plus its label in a classification task."""
         return (
             _append_completion(example, self._label_token_ids[example.stratum])
             if self._label_token_ids
@@ -86,7 +86,7 @@ class NextTokenObjective:
         return [_append_completion(example, completion) for completion in self._label_token_ids] or [example]
 
     def target_positions(self, batch: Batch) -> TargetPositions:
-        """Return the positions in a batch whose next token is in the loss mask, with that token as the target."""
+        """Return a batch's positions whose next token is in the loss mask, with that token as target."""
         rows, positions = np.nonzero(batch.loss_mask[:, 1:])
         return TargetPositions(rows, positions, batch.input_ids[rows, positions + 1])
 
@@ -106,7 +106,7 @@ class ClassificationObjective:
         self._label_ids_S = torch.tensor(label_ids_S)
 
     def training_row(self, example: Example) -> Example:
-        """Return the example unchanged as the sequence to train on; the label is predicted after its last token."""
+        """Return the example, which holds only the prompt, unchanged as the sequence to train on."""
         return example
 
     def evaluation_rows(self, example: Example) -> Sequence[Example]:

@@ -1,4 +1,4 @@
-"""Whole rounds over real Flower daemons and a real chain; inner tier and orchestrator are doubles."""
+"""Whole rounds over real Flower daemons and a real chain; inner tier and hub are doubles."""
 
 import json
 import os
@@ -93,7 +93,7 @@ def obey(message, context):
 
 @dataclass
 class Consortium:
-    """Two networks' nodes on Flower, a chain and a fake orchestrator."""
+    """Two networks' nodes on Flower, a chain and a fake hub."""
 
     world: World
     hub: HubDouble
@@ -151,7 +151,7 @@ def consortium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]
 
 @contextmanager
 def consortium_in(folder: Path, tls: tuple[Path, Path] | None = None) -> Iterator[Consortium]:
-    """Start a chain, a fake orchestrator and a SuperLink, but no nodes yet."""
+    """Start a chain, a fake hub and a SuperLink, but no nodes yet."""
     with running_anvil(folder / "anvil.log") as anvil:
         world = World.build(anvil, folder, groups=range(1, NODES + 1))
         deployment_file = folder / "deployment.json"

@@ -68,7 +68,7 @@ class RunningJob:
         self.process = start(world.job("train", out, *more), **{name: value})
 
     def members(self) -> list[int]:
-        """All living processes of the job, its supervisor and guardian included."""
+        """All living processes of the job, its supervisor and watchdog included."""
         return [pid for pid in map(int, filter(str.isdigit, os.listdir("/proc"))) if self._is_member(pid)]
 
     def sites(self) -> list[int]:

@@ -83,7 +83,7 @@ def test_chunk_without_a_session_is_not_attributed_to_the_hub(pending: PendingMe
 
 def test_refused_announcements_leave_no_session(pending: PendingMessage) -> None:
     for _ in range(3):
-        assert not pending.announce_reply(ObjectTree(object_id="a" * 64), "no such question")
+        assert not pending.announce_reply(ObjectTree(object_id="a" * 64), "no such request")
     assert list(pending.state._object_push_sessions) == [pending.session]
     assert pending.announce_reply(ObjectTree(object_id="a" * 64), pending.tree.object_id)
     assert len(pending.state._object_push_sessions) == 2

@@ -38,7 +38,7 @@ def find_announcement_error(
     store: HardenedObjectStore, tree: ObjectTree, seconds: float = 1.0, **metadata: object
 ) -> str | None:
     """Return the validation error for announcing a reply with these chunks, if any."""
-    fields = {"message_id": tree.object_id, "src_node_id": NODE, "reply_to_message_id": "question"} | metadata
+    fields = {"message_id": tree.object_id, "src_node_id": NODE, "reply_to_message_id": "request"} | metadata
     message = Message(metadata=Metadata(**fields))  # type: ignore[arg-type]
     request = PushMessagesRequest(
         node=Node(node_id=NODE),
@@ -153,13 +153,13 @@ def test_reply_size_is_limited_whatever_the_hub_sent(store: HardenedObjectStore)
 def test_only_a_complete_hub_message_can_be_confirmed(store: HardenedObjectStore) -> None:
     """Flower deletes confirmed messages, so the rest of the hub's upload would be lost."""
     below, child_bytes = serialize_chunk(b"below")
-    message, message_bytes = serialize_chunk(b"letter")
+    message, message_bytes = serialize_chunk(b"message")
     store.preregister(RUN, tree(message, tree(below)))
     store.put(message, message_bytes)
     assert not store.is_complete_hub_message(message)
     store.put(below, child_bytes)
     assert store.is_complete_hub_message(message)
-    reply, reply_bytes = serialize_chunk(b"answer")
+    reply, reply_bytes = serialize_chunk(b"reply")
     with store.node_announcement():
         store.preregister(RUN, tree(reply))
     store.put(reply, reply_bytes)

@@ -17,7 +17,7 @@ CONTEXT = Context(run_id=1, node_id=2, node_config={}, state=RecordDict(), run_c
 def call_app(records: RecordDict) -> Message:
     metadata = Metadata(
         run_id=1,
-        message_id="letter",
+        message_id="message",
         src_node_id=1,
         dst_node_id=2,
         reply_to_message_id="",

@@ -48,7 +48,7 @@ def bounce(origin: str, sent: Message) -> Message:
 
 def bounce_as_reply() -> Message:
     back = bounce("one", message("server", "one", "admin", "admin"))
-    back.payload = b"an answer"
+    back.payload = b"a reply"
     return back
 
 
@@ -89,7 +89,7 @@ PASS = {
         *(SERVER, "server", "_admin_1", "node@example"),
         streamed_message("_admin_1", "server", "hci_channel", "command"),
     ),
-    "the server could not deliver a question": (
+    "the server could not deliver a request": (
         *(SITE, "two.J", "server", "flare.example"),
         bounce("server", streamed_message("two.J", "server.J", "server_command", "get_task")),
     ),
@@ -157,7 +157,7 @@ REFUSED = {
     ),
     "a site replies to a command as if it were a goodbye": (
         *FROM_ONE,
-        goodbye_as_reply(b"an answer"),
+        goodbye_as_reply(b"a reply"),
     ),
     "a site replies to a command by bouncing it": (*FROM_ONE, bounce_as_reply()),
     "many messages in one": (*FROM_ONE, message("one", "server", "cellnet.channel", "bulk")),
