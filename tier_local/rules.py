@@ -40,7 +40,7 @@ class Rule(Enum):
 
     @property
     def public_message(self) -> str:
-        """The fixed text that a site sends when this policy rule refuses a job; it reveals no local details."""
+        """The fixed text, free of local details, that a site sends when this policy rule refuses a job."""
         return _PUBLIC_MESSAGES[self]
 
 

@@ -30,7 +30,10 @@ class Mailbox(Protocol):
         """
 
     def send(self, request: Request, to: int) -> str | None:
-        """Send a request to the node with Flower node ID ``to``; return the message ID, or None on failure."""
+        """Send a request to the node with Flower node ID ``to``; return its message ID, or None.
+
+        None means that sending failed.
+        """
 
     def collect(self) -> list[Delivery]:
         """Return the nodes' replies and the failed requests since the last call, without blocking."""

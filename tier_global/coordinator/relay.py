@@ -70,7 +70,7 @@ class Relay:
         self._refused: set[tuple[str, Stage]] = set()
 
     def has(self, node: str, stage: Stage) -> bool:
-        """Return whether a node's reply for one step of the round is queued for the hub or submitted to it."""
+        """Return whether a node's reply for one step of the round is queued or submitted to the hub."""
         waits = any((entry.node, entry.stage) == (node, stage) for entry in self._waiting)
         return waits or (node, stage) in self._submitted
 

@@ -107,7 +107,7 @@ class HardenedObjectStore(InMemoryObjectStore):
                 with_room[0].left_bytes -= size_bytes
 
     def delete(self, object_id: str) -> None:
-        """Delete an unreferenced chunk of a Flower message, and its descendants that nothing else references."""
+        """Delete an unreferenced chunk of a Flower message, and its unreferenced descendants."""
         with self.lock_store:
             if object_id in self._quotas:
                 # Another reply may list this ID as a chunk, which would keep all its children alive.
@@ -117,7 +117,7 @@ class HardenedObjectStore(InMemoryObjectStore):
                 self._quotas.pop(object_id, None)
 
     def is_hub_owned(self, name: str) -> bool:
-        """Return whether the Flower message chunk with ID ``name`` is registered, and not as a node's reply."""
+        """Return whether the Flower message chunk with ID ``name`` is known and is not a node's reply."""
         with self.lock_store:
             return name in self.store and name not in self._quotas
 

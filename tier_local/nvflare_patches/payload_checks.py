@@ -81,7 +81,7 @@ def resolve_datums_once() -> None:
 
 
 def disable_array_downloads() -> None:
-    """Patch NVFlare in this process so that it does not download arrays that an incoming message refers to."""
+    """Patch NVFlare in this process to never download arrays that an incoming message refers to."""
     channels = frozenset({CellChannel.SERVER_COMMAND, CellChannel.AUX_COMMUNICATION, OBJ_DOWNLOADER_CHANNEL})
     # A class-level property covers every cell from its first message, and ignores assignments.
     Cell.decode_pass_through_channels = property(lambda _cell: channels, lambda _cell, _value: None)

@@ -104,7 +104,7 @@ class ConsentLedger:
         self._database.execute("INSERT OR IGNORE INTO uses VALUES (?, ?, ?, ?, ?, ?, ?)", row)
 
     def withdraw(self, hashes: set[bytes], now_unix_s: int) -> None:
-        """Mark the records with these hashes (from `hash_records`) as withdrawn, so no later job uses them."""
+        """Mark records as withdrawn, given their hashes from `hash_records`, so no later job uses them."""
         rows = [(each, now_unix_s) for each in hashes]
         self._database.executemany("INSERT OR IGNORE INTO withdrawn VALUES (?, ?)", rows)
 

@@ -121,7 +121,7 @@ class Enforcer(Protocol):
         """Return whether the hospital's policy forbids sending record counts and losses to the server."""
 
     def trainable_mask(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
-        """Return for each completion length, in tokens, whether the hospital's policy permits training on it."""
+        """Return for each completion length, in tokens, whether the policy permits training on it."""
 
     def begin_work(self, records: int) -> None:
         """Check that the hospital's policy permits the job on this many records, just before it starts.
@@ -241,7 +241,7 @@ class DenyAllEnforcer(AllowAllEnforcer):
         raise PolicyRefusalError(Rule.POLICY_FILE, "no policy is configured for this site")
 
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
-        """Replace an error's message with a fixed one that is safe to send; return a policy refusal as is."""
+        """Replace an error's message with a fixed one that is safe to send; keep a policy refusal."""
         return error if isinstance(error, PolicyRefusalError) else strip_error_details(error)
 
 
@@ -391,7 +391,7 @@ class PolicyEnforcer:
             )
 
     def limit_gpu(self) -> None:
-        """Limit torch to the share of GPU memory that the hospital's policy permits (`gpu_memory_fraction`)."""
+        """Limit torch to the fraction of GPU memory that the hospital's policy permits."""
         resources.limit_gpu(read_policy(self._policy_file).resources)
 
     def check_still_permitted(self) -> None:

@@ -77,7 +77,7 @@ def describe_task(spec: TaskSpec) -> list[str]:
 
 
 def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:
-    """Return a warning for each setting of a task or a hospital's policy that could expose a single record."""
+    """Return a warning for each task or policy setting that could expose a single patient record."""
     return [*_training_risks(spec), *_adapter_risks(spec), *_data_risks(spec), *_policy_risks(policy)]
 
 

@@ -37,7 +37,7 @@ def build_kit_profile(kit: Kit) -> Sandbox:
 
 
 def build_site_profile(site: SiteFile) -> Sandbox:
-    """Return sandbox rules that allow reading a site's data, models and policy, writing its state, and GPUs."""
+    """Return a site's sandbox rules: read its data, models and policy, write its state, use GPUs."""
     writes = () if site.state_folder is None else (site.state_folder,)
     return Sandbox(
         read=tuple(path for path in _readable_paths(site) if path.exists()), write=writes, gpus=True

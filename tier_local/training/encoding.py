@@ -72,7 +72,7 @@ class EncodedDataset:
     too_long: int
 
     def filter(self, permitted: Sequence[bool]) -> EncodedDataset:
-        """Return a copy with only the examples whose `permitted` flag is true; count the others as too long."""
+        """Return a copy with only the examples flagged in `permitted`; count the others as too long."""
         kept = [index for index, is_permitted in enumerate(permitted) if is_permitted]
         return EncodedDataset(
             examples=[self.examples[index] for index in kept],

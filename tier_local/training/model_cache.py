@@ -142,7 +142,7 @@ def resolve_source(text: str, cache: Path) -> Source:
 
 
 def add_by_name(text: str, cache: Path) -> str:
-    """Add a base model to the cache, given a source such as `hub:NAME` or a folder's path; return its digest."""
+    """Add a base model, given as a source (`hub:NAME`) or a path, to the cache; return its digest."""
     return add(resolve_source(text, cache), cache)
 
 

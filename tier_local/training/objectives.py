@@ -48,7 +48,7 @@ class Objective(Protocol):
         """Return the token sequence that the model is trained on for an example."""
 
     def evaluation_rows(self, example: Example) -> Sequence[Example]:
-        """Return the token sequences that the model must score to evaluate an example: one, or one per label."""
+        """Return the token sequences to score when evaluating an example: one, or one per label."""
 
     def target_positions(self, batch: Batch) -> TargetPositions:
         """Return the positions in a batch whose logits enter the loss, and the target class at each."""
@@ -110,7 +110,7 @@ class ClassificationObjective:
         return example
 
     def evaluation_rows(self, example: Example) -> Sequence[Example]:
-        """Return the example as the only sequence to score, since one forward pass gives all labels' logits."""
+        """Return the example as the only sequence to score, since one forward pass scores all labels."""
         return [example]
 
     def target_positions(self, batch: Batch) -> TargetPositions:
