@@ -527,7 +527,7 @@ class PolicyEnforcer:
         return redacted
 
     def log_locally(self, message: str) -> None:
-        """Append a line to `site.log` in the site's state folder, which is never sent outside the hospital."""
+        """Append a line to `site.log` in the site's state folder, which never leaves the hospital."""
         _append_site_log(self._state_folder, message)
 
     def _admitted(self) -> TaskSpec:
