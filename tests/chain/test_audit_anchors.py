@@ -268,8 +268,8 @@ def test_rewritten_log_is_detected_only_through_anchors(anchored: Log) -> None:
     )
     code, output = anchored.verify()
     assert code == 1
-    assert "rows 1 to 5 are not what" in output
-    assert "rows 6 to 10 are not what" in output
+    assert re.search(r"\b1 to 5 .*root", output)
+    assert re.search(r"\b6 to 10 .*root", output)
 
 
 def test_export_verifies_and_tampering_is_reported(anchored: Log, tmp_path: Path) -> None:
@@ -318,7 +318,7 @@ def _verify_nothing() -> tuple[int, str]:
 def test_wrong_anchors_contract_is_rejected(anchored: Log) -> None:
     deployment = anchored.world.deployment
     elsewhere = deployment.model_copy(update={"anchors": deployment.lens})
-    with pytest.raises(ChainError, match="not the Anchors contract"):
+    with pytest.raises(ChainError, match=f"(?i){deployment.lens} .*Anchors"):
         read_anchors(anchored.world.anvil.rpc_url, elsewhere)
 
 
@@ -338,4 +338,5 @@ def test_database_older_than_an_anchor_is_detected(anchored: Log) -> None:
     assert refused is not None
     assert (refused.status, refused.error) == (IntentStatus.REFUSED, "RowsOutOfOrder")
     code, output = anchored.verify()
-    assert (code, "rows 6 to 10 are not what" in output) == (1, True)
+    assert code == 1
+    assert re.search(r"\b6 to 10 .*root", output)

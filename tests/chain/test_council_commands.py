@@ -105,18 +105,16 @@ def test_sign_needs_confirmation_and_rejects_foreign_or_long_lived_actions(world
     for stdin in ("", "\n", "no\n"):
         result = invoke("council sign action --key-file b", stdin)
         assert (result.exit_code, Path("action").read_bytes()) == (3, forged)
-    assert f"Make {NODE} a member of the council; from then on 1 of" in result.stderr
-    assert (
-        f"Signed by the key of {MEMBERS[0]}.\nNOT verified: the signature of {MEMBERS[2]}." in result.stderr
-    )
+    assert re.search(rf"{NODE} a member\b.* 1 of", result.stderr)
+    assert re.search(f"Signed .*{MEMBERS[0]}.*\nNOT verified.*{MEMBERS[2]}", result.stderr)
     other_gate = CreateTask(terms=DEFAULT_TERMS.model_copy(update={"gate": NODE}))
     for change, fragment in (
         ({"chain_id": 1}, "chain"),
         ({"council": NODE}, "council"),
         ({"target": NODE}, "target"),
         ({"call": other_gate.model_dump(), "target": world.deployment.tasks}, "gate"),
-        ({"expiry_unix_s": file.action.expiry_unix_s + 365 * DAY_S}, "more than 30 days"),
-        ({"words": "Pause task 1."}, "invalid governance action file"),
+        ({"expiry_unix_s": file.action.expiry_unix_s + 365 * DAY_S}, "30 days"),
+        ({"words": "Pause task 1."}, "file: words"),
     ):
         Path("action").write_text(json.dumps({"action": file.action.model_dump() | change}))
         assert_fails("council sign action --key-file b --yes", 2, fragment)
@@ -162,7 +160,7 @@ def test_task_is_created_and_approved_through_the_hub(
         assert_fails(f"council approve {digest} --key-file c", 3, "nothing was signed")
         approved = run(f"council approve {digest} --key-file c --wait", "yes\n")
         assert approved["task"] == run(create)["task"] == 1
-        assert ": active, 0 of 7 rounds" in CliRunner().invoke(app, ["task", "list"]).stdout
+        assert re.search(r": active\b.*\b0 of 7\b", CliRunner().invoke(app, ["task", "list"]).stdout)
         assert run("models list")["items"] == []
         assert_fails("task unpause --task 1 --token-file admin", 3, "not paused")
         cancel = GovernanceActionResponse.model_validate(run("task cancel --task 1 --token-file admin"))

@@ -102,7 +102,7 @@ def test_invalid_init_options_cost_no_gas(hub: HubFolder) -> None:
         ((*one, "--collateral=5"), "--token"),
         ((*one, "--set=prot=1"), "port?"),
         ((*one, "--public-url=http://hub.test"), "https"),
-        ((*one, "--public-url=hub.test"), "public_url must be like"),
+        ((*one, "--public-url=hub.test"), "https://hub.example.org"),
         ((*one, "--database-url=mysql://x"), "neither"),
         ((*one, f"--certificate-file={__file__}", f"--certificate-key-file={__file__}"), "PEM"),
     ):
@@ -145,7 +145,7 @@ def test_doctor_reports_each_misconfiguration(
         "artifacts": "",
         "relayer": "name_helper",
         "gas": "pay 0x",
-        "certificate": "is not the key",
+        "certificate": "not the key",
         "proxy": "nginx rejects",
         "ports": str(settings.port),
     }

@@ -1,6 +1,7 @@
 """``collegium projection …`` on a real chain: exit codes and audit log entries."""
 
 import json
+import re
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
@@ -75,8 +76,8 @@ def test_difference_is_detected_and_repaired(hub: Hub) -> None:
     )
     code, envelope = hub.run("check")
     assert (code, envelope["error"]["code"]) == (1, "projection_differs")
-    assert envelope["error"]["message"].startswith("chain_documents, kind round, key 0000000001/0000000001, ")
-    assert ": deadline_unix_s is 1, " in envelope["error"]["message"]
+    assert re.match(r"chain_documents\b.*round.*0000000001/0000000001", envelope["error"]["message"])
+    assert "deadline_unix_s is 1," in envelope["error"]["message"]
     assert "collegium projection rebuild" in envelope["error"]["message"]
     code, envelope = hub.run("rebuild", "--scratch", str(hub.scratch))
     assert (code, envelope["ok"]) == (0, True)

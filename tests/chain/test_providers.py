@@ -138,7 +138,7 @@ def test_long_rate_limit_fails_fast_and_blocks_the_provider(played: World) -> No
     ) as provider:
         rpc, began_s = Rpc(provider.url, timeout_s=600, retry_timeout_s=600), time.monotonic()
         for _ in range(2):
-            with pytest.raises(RpcRateLimitError, match=r"quota of .*127\.0\.0\.1.* for 3\d\d\d s"):
+            with pytest.raises(RpcRateLimitError, match=r"quota.*127\.0\.0\.1.* 3\d\d\d s"):
                 rpc.head()
         assert provider.exchanges == 1
         assert Rpc(EndpointPool([provider.url, played.anvil.rpc_url]), timeout_s=7_200).head()

@@ -82,9 +82,9 @@ def test_blocks_link_by_hash(played: World) -> None:
 
 def test_a_block_that_is_not_there_is_an_error_and_not_empty(played: World) -> None:
     beyond = played.reader.head().number + 1
-    with pytest.raises(chain.ChainError, match=f"does not know block {beyond}"):
+    with pytest.raises(chain.ChainError, match=f"know block {beyond}"):
         played.reader.events(1, beyond)
-    with pytest.raises(chain.ChainError, match=f"does not know block {beyond}"):
+    with pytest.raises(chain.ChainError, match=f"know block {beyond}"):
         played.reader.block(beyond)
 
 

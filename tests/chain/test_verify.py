@@ -1,5 +1,6 @@
 """The verifier on a real chain: an honest history passes, and every kind of tampering is reported."""
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -215,7 +216,8 @@ def test_a_missing_report_is_counted_as_not_checked(history: ChainHistory) -> No
         verdict = verify(history.driver, history.task)
     assert verdict.ok
     assert verdict.facts_unchecked == 1
-    assert verdict.notes == (f"round 1: the report of {reporter} is not among the artifacts",)
+    (note,) = verdict.notes
+    assert re.match(f"round 1: .*report.*{reporter}", note)
 
 
 def test_an_adapter_that_was_not_accepted_is_checked_if_it_is_there(history: ChainHistory) -> None:
@@ -232,8 +234,9 @@ def test_an_adapter_that_was_not_accepted_is_checked_if_it_is_there(history: Cha
     with changed(path, None):
         verdict = verify(history.driver, history.task)
     assert verdict.ok
-    note = f"round {history.faulty}: {fact} of {broken.node} is not among the artifacts"
-    assert (verdict.facts_unchecked, verdict.notes) == (1, (note,))
+    (note,) = verdict.notes
+    assert verdict.facts_unchecked == 1
+    assert note.startswith(f"round {history.faulty}: {fact} of {broken.node}")
 
 
 # Colluding voters
@@ -286,7 +289,7 @@ def test_an_accepted_adapter_that_breaks_the_manifest_is_reported(
     wrong = verify(driver, task).wrong
     assert wrong is not None
     assert (wrong.round, wrong.node, wrong.fact) == (number, bad, "the accepted adapter")
-    assert wrong.found.startswith("broken: the adapter is not a safetensors file")
+    assert re.match("broken: .*not a safetensors", wrong.found)
     assert wrong.suspect is Suspect.NODE
 
 

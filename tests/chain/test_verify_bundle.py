@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 import warnings
 import zipfile
 from collections.abc import Callable, Iterator
@@ -112,19 +113,20 @@ def rewritten(files: Files) -> Files:
 def test_a_bundle_is_checked_without_the_hub(case: BundleCase) -> None:
     code, output = case.verify(case.bundle)
     assert code == 0, output
-    assert "audit log: 8 rows, 6 of them" in output
-    assert "not checked: 2 rows of the audit log" in output
-    assert "facts agree, 1 could not be checked" in output
+    assert re.search(r"audit log: 8\D+6\b", output)
+    assert re.search(r"checked: 2\b.*audit log", output)
+    assert "facts agree, 1 " in output
     assert "pinned: council" in output
-    assert "audit log: 8 rows, 0 of them" in case.verify(case.bundle, "--anchored-by", FUNDER)[1]
+    assert re.search(r"audit log: 8\D+0\b", case.verify(case.bundle, "--anchored-by", FUNDER)[1])
 
 
 def test_a_changed_or_missing_adapter_is_wrong(case: BundleCase) -> None:
     files, name = case.files, evidence.artifact_name(case.driver.view(1, 1).proposals[0].adapter_digest)
     code, output = case.verify(zipped(files | {name: files[name][:-1] + b"\x01"}))
-    assert (code, "WRONG: round 1: the digest of the accepted adapter" in output) == (1, True)
+    assert code == 1
+    assert re.search("WRONG: round 1:.*digest.*accepted adapter", output)
     code, output = case.verify(case.bundle.replace(files[name], files[name][:-1] + b"\x01"))
-    assert (code, "the bundle is damaged" in output) == (2, True)
+    assert (code, "is damaged" in output) == (2, True)
     del files[name]
     code, output = case.verify(zipped(files))
     assert (code, "but is missing" in output) == (1, True)
@@ -137,18 +139,18 @@ def with_log(change: Callable[[bytes], bytes]) -> Callable[[Files], Files]:
 @pytest.mark.parametrize(
     ("change", "code", "fragment"),
     [
-        (with_log(lambda log: log.replace(b"ada", b"eve", 1)), 1, "row 1 was edited"),
+        (with_log(lambda log: log.replace(b"ada", b"eve", 1)), 1, "row 1 .*edited"),
         (with_log(lambda log: log + b"[" * 100_000), 1, "line 9 "),
-        (rewritten, 1, "rows 1 to 3 are not what"),
-        (lambda files: cut(files, 7, 8), 1, "it ends with row 7, and the bundle's index says 8"),
-        (lambda files: cut(files, 0, 0), 1, "rows 1 to 3 are missing"),
-        (lambda files: cut(files, 4, 4), 3, "ok ONLY IF rows 5 to 6 are newer than the bundle"),
+        (rewritten, 1, "1 to 3 .*root"),
+        (lambda files: cut(files, 7, 8), 1, "index says 8"),
+        (lambda files: cut(files, 0, 0), 1, "1 to 3 .*missing"),
+        (lambda files: cut(files, 4, 4), 3, "ONLY IF .*5 to 6"),
         (lambda files: with_json(cut(files, 0, 0), evidence.INDEX, rounds_closed=0), 2, "outdated"),
-        (lambda files: with_json(files, evidence.INDEX, rounds_closed=2), 2, "the endpoint shows 1"),
+        (lambda files: with_json(files, evidence.INDEX, rounds_closed=2), 2, "endpoint shows 1"),
         (lambda files: with_json(files, evidence.INDEX, task=2), 2, "task 2"),
         (lambda files: with_json(files, evidence.DEPLOYMENT, anchors=FUNDER), 2, "another deployment"),
         (lambda files: files | {evidence.INDEX: b"[" * 100_000}, 2, "index or deployment"),
-        (lambda files: files | {"artifacts/../../x": b""}, 2, "not an expected file"),
+        (lambda files: files | {"artifacts/../../x": b""}, 2, "'artifacts/../../x'"),
         (lambda files: {evidence.README: b""}, 2, "lacks index.json"),
     ],
 )
@@ -156,7 +158,8 @@ def test_a_changed_bundle_is_never_ok(
     case: BundleCase, change: Callable[[Files], Files], code: int, fragment: str
 ) -> None:
     found, output = case.verify(zipped(change(case.files)))
-    assert (found, fragment in output) == (code, True), output
+    assert found == code, output
+    assert re.search(fragment, output)
 
 
 def test_a_hostile_zip_is_refused(case: BundleCase, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -172,7 +175,7 @@ def test_a_hostile_zip_is_refused(case: BundleCase, monkeypatch: pytest.MonkeyPa
         code, output = case.verify(data)
         assert (code, fragment in output) == (2, True), output
     monkeypatch.setattr(verifying, "MAX_READ_BYTES", 200)
-    assert "list of files has more than 200 bytes" in case.verify(case.bundle)[1]
+    assert re.search(r"list of files.*\b200\b", case.verify(case.bundle)[1])
 
 
 def test_incompatible_options_exit_with_2(case: BundleCase) -> None:

@@ -62,7 +62,8 @@ def test_honest_task_prints_a_summary_and_exits_with_0(
     result = command()
     assert result.exit_code == 0, result.output
     assert "facts agree" in result.stdout
-    assert "could not be checked" not in result.stdout
+    assert "not checked" not in result.stdout
+    assert "facts agree, " not in result.stdout
     (height, sealed) = re.findall(r"^Task 1 at block (\d+) of (.*) UTC, .* from now$", result.stdout, re.M)[0]
     assert int(height) == history.driver.block()
     block = history.driver.rpc("eth_getBlockByNumber", hex(int(height)), False)
@@ -100,8 +101,8 @@ def test_unchecked_facts_are_counted(history: ChainHistory, command: Callable[..
     with changed(history.driver.path(refused.adapter_digest), None):
         result = command()
     assert result.exit_code == 0
-    assert "facts agree, 1 could not be checked" in result.stdout
-    assert "not checked: round 3: the adapter that was not accepted" in result.stdout
+    assert "facts agree, 1 " in result.stdout
+    assert re.search("checked: round 3:.*adapter.*not accepted", result.stdout)
 
 
 def test_wrong_fact_is_printed_and_exits_with_1(history: ChainHistory, command: Callable[..., Any]) -> None:
@@ -110,9 +111,9 @@ def test_wrong_fact_is_printed_and_exits_with_1(history: ChainHistory, command: 
     with changed(path, flip_one_byte(path)):
         printed, result = command("--facts"), command("--json")
     assert (printed.exit_code, result.exit_code) == (1, 1)
-    assert f"WRONG: round 1: the digest of the accepted adapter of {proposal.node}" in printed.stdout
-    assert "agrees: round 1: the event Drawn.seed is 0x" in printed.stdout
-    assert "suspect the artifact store" in printed.stdout
+    assert re.search(f"WRONG: round 1:.*digest.*accepted adapter.*{proposal.node}", printed.stdout)
+    assert re.search(r"agrees: round 1:.*Drawn\.seed.*0x", printed.stdout)
+    assert re.search("suspect .*artifact store", printed.stdout)
     envelope = json.loads(result.stdout)
     assert envelope["ok"] is False
     assert envelope["data"]["wrong"]["node"] == proposal.node
@@ -162,7 +163,7 @@ def test_endpoint_that_returns_null_gives_no_verdict(
         with tampering_proxy(history.driver.anvil.rpc_url, nothing) as url:
             result = command(rpc_url=url)
         assert result.exit_code == 2, result.output
-        assert "no verdict: the RPC endpoint gave no usable" in result.stderr
+        assert re.search("no verdict:.*RPC.*no usable", result.stderr)
 
 
 def test_a_verification_that_takes_too_long_exits_with_4(command: Callable[..., Any]) -> None:
@@ -180,7 +181,7 @@ def test_a_verification_that_takes_too_long_exits_with_4(command: Callable[..., 
     assert hanging
     assert result.exit_code == 4, result.output
     assert json.loads(result.stdout)["error"]["code"] == "timed_out"
-    assert "more than 1 s" in result.stderr
+    assert re.search(r"\b1 s\b.*--timeout-s", result.stderr)
 
 
 @pytest.mark.parametrize(

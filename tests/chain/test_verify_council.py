@@ -1,5 +1,6 @@
 """A pinned council against a forger who runs the real contracts, at the real addresses, on a fake chain."""
 
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any
@@ -278,9 +279,9 @@ def test_round_that_hidden_attestations_could_reject_is_unconfirmed(
     driver.rpc("evm_revert", snapshot)
     driver.play(1, number, replace(script, silent_attesters=frozenset(driver.nodes[:1])))
     print_verdict(verdict := verify(driver, 1), as_json=False)
-    assert "ok ONLY IF no attestation of round 2 is hidden" in capsys.readouterr().out.splitlines()[-1]
+    assert re.search(r"ONLY IF.*attestation.*round 2\b", capsys.readouterr().out.splitlines()[-1])
     (note,) = verdict.notes
-    assert note.startswith("round 2: whether the endpoint hides attestations")
+    assert re.match("round 2:.*hides attestations", note)
     # On the true chain, nodes continue from that model. A single one may be the forger's ally.
     driver.submit_phase(1, driver.open_round(1), RoundScript(silent_proposers=frozenset(driver.nodes[1:])))
     assert verify(driver, 1).unconfirmed_rounds == (2,)
@@ -292,4 +293,4 @@ def test_round_that_hidden_attestations_could_reject_is_unconfirmed(
 def test_an_aborted_round_may_have_been_final(driver: ChainDriver) -> None:
     driver.play(1, driver.open_round(1), RoundScript(silent_attesters=frozenset(driver.nodes)))
     (note,) = verify(driver, 1).notes
-    assert "could have made it final" in note
+    assert "made it final" in note

@@ -251,7 +251,7 @@ def test_changed_seed_block_is_reported_and_a_missing_one_gives_no_verdict(histo
     wrong = verify_tampered(history, another).wrong
     assert wrong is not None
     assert (wrong.round, wrong.fact, wrong.expected) == (history.final, "the event Drawn.seed", OTHER_HASH)
-    with pytest.raises(ChainError, match=f"does not know block {int(seed_block, 16)}"):
+    with pytest.raises(ChainError, match=f"know block {int(seed_block, 16)}"):
         verify_tampered(history, forgotten)
 
 
@@ -401,7 +401,7 @@ def test_a_chain_that_is_replaced_while_it_is_read_gives_no_verdict(history: Cha
                 result["hash"] = OTHER_HASH
         return result
 
-    with pytest.raises(ChainError, match="was replaced while it was read"):
+    with pytest.raises(ChainError, match=r"block \d+ .*replaced"):
         verify_tampered(history, alter)
 
 
@@ -447,7 +447,7 @@ def test_malformed_response_raises_a_printable_chain_error(body: bytes) -> None:
 
 def test_responses_are_limited_in_size_and_time() -> None:
     with endpoint(lambda request: (200, b" " * 5_000 + b"{}")) as url:
-        with pytest.raises(ChainError, match="more than 4999 bytes"):
+        with pytest.raises(ChainError, match="4999 bytes"):
             Rpc(EndpointPool([url], max_bytes=4_999)).request("eth_chainId")
         with pytest.raises(ChainError, match="timed out"):
             Rpc(url, timeout_s=1e-9).request("eth_chainId")

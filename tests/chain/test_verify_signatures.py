@@ -113,7 +113,7 @@ def test_registry_keys_that_differ_from_pinned_keys_are_reported(
     some = parse_signers(f"{COUNCIL_LINE}\n# {signers_file(driver)}")
     wrong = verify(driver, task, signers=some).wrong
     assert wrong is not None
-    assert (wrong.node, wrong.expected) == (unpinned, "by a key in the signers file")
+    assert (wrong.node, "signers file" in wrong.expected) == (unpinned, True)
 
 
 # Several endpoints
@@ -178,7 +178,7 @@ def test_one_endpoint_of_several_cannot_hide_the_newest_blocks(
         assert verify(driver, task, honest, url).block == before
         monkeypatch.setattr("collegium.verify.endpoints.time.time", lambda: sealed_unix_s + 301)
         for urls in ((honest, url), (url, honest)):
-            with pytest.raises(ChainError, match=f"^{url.removeprefix('http://')} has no block after"):
+            with pytest.raises(ChainError, match=f"^{url.removeprefix('http://')} .*no block"):
                 verify(driver, task, *urls)
 
 

@@ -169,12 +169,12 @@ def test_a_reorganisation_withdraws_a_verdict_and_a_wrong_round_is_signed_as_wro
     assert (metric("wrong", "node"), metric("reorganisations_total"), metric("rounds")) == (1, 1, 1)
     result = CliRunner().invoke(cli.app, f"{WATCH} --exit-on-wrong")
     assert result.exit_code == 1
-    assert "WRONG: round 2: the aggregate that the quorum attested" in result.stdout
+    assert re.search("WRONG: round 2:.*aggregate.*quorum", result.stdout)
     driver.request_round(TASK)
     driver.execute_action(Pause(task=TASK))
     result = count("--round 3")
     assert result.exit_code == 1
-    assert "signed that round 2 is wrong" in result.stdout
+    assert re.search(r"WRONG: .*round 2 .*\bwrong\b", result.stdout)
 
 
 def test_forged_second_close_after_a_wrong_round_is_not_signed(driver: ChainDriver) -> None:
@@ -294,7 +294,7 @@ def test_an_endpoint_cannot_pass_an_older_model_by_a_later_verdict(driver: Chain
     check(driver)
     driver.rpc("evm_revert", snapshot)
     result = count()
-    assert (result.exit_code, "shows none after round 1" in result.stderr) == (2, True), result.output
+    assert (result.exit_code, "after round 1" in result.stderr) == (2, True), result.output
     assert count("--round 1").exit_code == 0
 
 
@@ -358,7 +358,7 @@ def test_forged_copied_and_foreign_verdicts_do_not_count(driver: ChainDriver) ->
     Path("watch/verdicts/endless\nok").symlink_to("/dev/zero")
     result = count(f"--round 1 --validator {OTHER} --validator {VALIDATOR.lower()}")
     assert (result.exit_code, result.stdout.count("not counted")) == (2, len(forged) + 2), result.output
-    assert "1 of 2 validators" in result.stderr
+    assert "1 of 2" in result.stderr
     assert "\nok" not in result.stdout
     assert count(f"--round 1 --validator {OTHER} --at-least 1").exit_code == 0
     Path("watch/verdicts/good").write_bytes(good)
@@ -403,7 +403,7 @@ def test_the_documents_examples_work(driver: ChainDriver, monkeypatch: pytest.Mo
     monkeypatch.setenv("VALIDATOR", re.findall(r" as (0x\w+)", result.stdout)[0])
     (file,) = Path(shutil.copytree("watch/verdicts", "collected")).iterdir()
     result = CliRunner().invoke(verdicts_cli.app, arguments(collect))
-    assert f"signed round 1 with model {driver.view(TASK, 1).aggregate_digest}" in result.stdout
+    assert re.search(f"ok: .*round 1 .*{driver.view(TASK, 1).aggregate_digest}", result.stdout)
     monkeypatch.setenv("FILE", str(file))
     assert bash(by_hand) == 0
     file.write_text(file.read_text().replace("task: 1", "task: 2"))

@@ -1,5 +1,6 @@
 """A whole round behind quirky RPC providers and on Hardhat, as seen by hub, node and verifier."""
 
+import re
 from dataclasses import replace
 from pathlib import Path
 
@@ -67,9 +68,9 @@ def test_exhausted_quota_is_reported_and_the_round_resumes(initial: Snapshot) ->
         initial.case("a quota", rpc_url=provider.url) as hub,
     ):
         hub.start_worker()
-        eventually(lambda: "the quota of the first RPC endpoint is used up" in hub.api.get("/readyz").text)
+        eventually(lambda: bool(re.search("quota[^;]*first RPC endpoint", hub.api.get("/readyz").text)))
         log = hub.folder / "worker.log"
-        eventually(lambda: "the quota of the RPC endpoint at 127.0.0.1" in log.read_text())
+        eventually(lambda: bool(re.search(r"quota.*127\.0\.0\.1", log.read_text())))
         assert KEY not in log.read_text() + hub.api.get("/readyz").text
         provider.quirks = replace(used_up, requests_per_second=10_000)
         hub.play_to_the_end()

@@ -1,5 +1,6 @@
 """Clock skew: nodes follow the chain's clock, the SuperLink tolerates minutes, and skew is reported."""
 
+import re
 import socket
 import time
 from collections.abc import Iterator
@@ -44,8 +45,9 @@ def test_node_with_clock_skew_follows_the_chains_deadlines(
         (clock,) = (each for each in check_provider(url, hub.deployment) if each.name == "clock")
     assert clock.status == ("failed" if abs(ahead_s) > 300 else "warning")
     for output in (clock.message, caplog.text):
-        assert f"the clock of {socket.gethostname()} is" in output
-        assert f"s {'ahead of' if ahead_s > 0 else 'behind'} that of the chain" in output
+        assert re.search(
+            rf"{re.escape(socket.gethostname())}.* s {'ahead' if ahead_s > 0 else 'behind'} .*chain", output
+        )
 
 
 @pytest.mark.parametrize("ahead_s", [-3_600, 3_600])
@@ -63,7 +65,7 @@ def test_hub_with_a_slow_clock_warns_and_finishes_the_round(initial: Snapshot) -
         initial.chain.rpc("evm_mine", int(time.time()) + 3_600)
         hub.start_worker()
         log = hub.folder / "worker.log"
-        eventually(lambda: log.exists() and "s behind that of the chain" in log.read_text())
+        eventually(lambda: log.exists() and bool(re.search("s behind .*chain", log.read_text())))
         hub.play_to_the_end()
         initial.assert_consistent(hub)
 
@@ -88,7 +90,7 @@ def test_superlink_tolerates_minutes_of_clock_skew_and_logs_it(
         set_clock(600)
         with pytest.raises(httpx.HTTPStatusError) as refusal:
             activate_node(client, key)
-        assert f"s {fragment} that of the hub" in refusal.value.response.text
+        assert re.search(f"s {fragment} .*hub", refusal.value.response.text)
         set_clock(240)
         node = activate_node(client, key)
-    assert f"the clock of node {node.node_id} is" in rig.read_log(SUPERLINK)
+    assert re.search(f"clock .*node {node.node_id}", rig.read_log(SUPERLINK))

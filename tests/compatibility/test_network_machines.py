@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import re
 import shlex
 import shutil
 import signal
@@ -269,12 +270,12 @@ def test_invite_to_round_works_after_moving_the_folders(
         *("--url", f"http://127.0.0.1:{consortium.rig.api_port}"),
     )
     approve = ("node", "approve", "--task", consortium.execute_action(action["action"]).task, "--yes")
-    assert "FAILED nord: training and voting: policy rule tasks" in at_node.collegium(*approve, exit_code=3)
+    assert re.search("FAILED nord:.*rule tasks", at_node.collegium(*approve, exit_code=3))
     at_site.collegium("hospital", "fetch-model", "--path", tmp_path / "random-llama", exit_code=3)
     (offered,) = at_site.data("hospital", "tasks")["tasks"]
     at_site.collegium("hospital", "approve", offered["digest"], "--yes")
     output = at_node.collegium(*approve, exit_code=3)
-    assert "FAILED nord: training and voting: the base model is missing" in output
+    assert re.search("FAILED nord:.*hospital fetch-model", output)
     assert "fetch-model --path FOLDER" in at_site.collegium("hospital", "doctor", exit_code=1)
     at_site.collegium("hospital", "fetch-model", "--path", tmp_path / "random-llama")
     assert "ok     trial round" in at_site.collegium("hospital", "doctor")
@@ -335,7 +336,7 @@ def machine(terminal: Terminal) -> Iterator[Terminal]:
 def test_init_as_root_gives_each_component_its_own_user(
     consortium: Consortium, machine: Terminal, tmp_path: Path
 ) -> None:
-    assert "run `collegium node init`" in machine.collegium("node", "doctor", exit_code=2)
+    assert "`collegium node init`" in machine.collegium("node", "doctor", exit_code=2)
     node = machine.data(
         *("node", "init", "--invite", consortium.invite("boreas", tmp_path / "invite"), "--site", "nord"),
         *("--rpc-url", consortium.hub.world.anvil.rpc_url, "--server-host", "localhost"),
@@ -362,7 +363,7 @@ def test_init_as_root_gives_each_component_its_own_user(
         machine.data(*certify, "--fingerprint", site_request["fingerprint"])["signed_file"],
         site_request["signed_file"],
     )
-    assert "the site's user cannot read it" in machine.collegium("hospital", "start", exit_code=2)
+    assert "--data-folder FOLDER" in machine.collegium("hospital", "start", exit_code=2)
     files = "umask 077; mkdir $0; cd $0; touch train.jsonl names.csv; ln -s /etc/shadow heldout.jsonl"
     machine.run("sh", "-c", files, records)
     assert "may now read" not in machine.collegium("hospital", "init")
@@ -383,7 +384,7 @@ def test_init_as_root_gives_each_component_its_own_user(
     until(lambda: find_children(running, "signer"), TIMEOUT_S, "the signer")
     output = machine.collegium("node", "doctor")
     assert "ok     node: running" in output
-    assert "ok     hospitals: all are connected: nord" in output
+    assert re.search("ok +hospitals: all .*nord", output)
     nvflare = "tier_local.nvflare_patches.filtered_process"
     parts = (
         *find_children(running, "signer"),

@@ -154,7 +154,7 @@ def test_an_upgrade_loses_nothing(deployed: Consortium) -> None:
         deployed.hub.run(command, online=command.startswith(("npm", "/opt/collegium/bin/pip")))
     deployed.wait_until_ready()
     assert len(list(deployed.hub.file("/var/lib/collegium/backups").iterdir())) == 1
-    assert "1 nodes are registered" in findings(deployed)["superlink"]
+    assert re.search(r"\b1 node\D*registered", findings(deployed)["superlink"])
 
 
 def test_foreground_supervisor_restarts_components_and_leaves_no_orphans(deployed: Consortium) -> None:

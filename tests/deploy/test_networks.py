@@ -152,7 +152,7 @@ def approve(deployed: Consortium, network: str) -> None:
     node = Operator(deployed.machines[network], network)
 
     def are_connected() -> bool:
-        return "hospitals: all are connected" in node.machine.attempt("collegium node doctor")[1]
+        return "hospitals: all " in node.machine.attempt("collegium node doctor")[1]
 
     until(are_connected, WAIT_S, f"the hospitals of {network}")
     code, output = node.machine.attempt(node.commands("node approves"), typed="yes\n")
@@ -163,7 +163,7 @@ def approve(deployed: Consortium, network: str) -> None:
     if network != NETWORKS[0]:
         code, output = node.machine.attempt(node.commands("node approves"), typed="yes\n")
         assert code == 3, output
-        assert "the base model is missing" in output
+        assert "hospital fetch-model" in output
         for number in (1, 2):
             hospital = site(deployed, network, number)
             hospital.machine.run(f"{hospital.commands('hospital fetches the model').strip()} --path {MODEL}")

@@ -119,7 +119,7 @@ def test_a_round_without_money_is_final_and_verified(
     assert {key.name for key in RunLayout(tmp_path / "run").keys.iterdir()} == {"relayer", "webhooks"}
     logs = [log.read_text() for log in (tmp_path / "run" / "logs").glob("council-*.log")]
     assert len(logs) == 3
-    assert sum("signed: Create a task" in log for log in logs) >= 2
+    assert sum("signed: Create" in log for log in logs) >= 2
 
     # The processes that hold the nodes' keys signed what the nodes sent.
     logs = [log.read_text() for log in (tmp_path / "run" / "logs").glob("node-*.log")]

@@ -1,6 +1,7 @@
 """Runs `examples/check-round-web3` against real contracts, honestly and through an endpoint that lies."""
 
 import ast
+import re
 import runpy
 import subprocess
 import sys
@@ -95,7 +96,7 @@ def test_rejects_a_forged_vote(history: ChainHistory, tmp_path: Path) -> None:
         result = run_example(history, tmp_path, history.final, rpc_url=url)
 
     assert result.returncode == 1
-    assert result.stderr.startswith("FAILED: the vote of")
+    assert re.match("FAILED: .*vote.*commitment", result.stderr)
 
 
 def test_rejects_a_forged_tally(history: ChainHistory, tmp_path: Path) -> None:
@@ -104,7 +105,7 @@ def test_rejects_a_forged_tally(history: ChainHistory, tmp_path: Path) -> None:
         result = run_example(history, tmp_path, history.faulty, rpc_url=url)
 
     assert result.returncode == 1
-    assert result.stderr.startswith("FAILED: the tally for")
+    assert re.match("FAILED: .*tally", result.stderr)
 
 
 @pytest.mark.parametrize("judges", [1, 2, 3, 4])

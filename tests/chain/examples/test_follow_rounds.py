@@ -1,5 +1,6 @@
 """Runs `examples/follow-rounds` against a served hub that indexes real contracts."""
 
+import re
 import subprocess
 import sys
 import threading
@@ -54,7 +55,7 @@ def test_prints_past_and_live_rounds_until_the_task_ends(hub: Hub, tmp_path: Pat
     with running_example(hub, task, tmp_path) as process:
         assert process.stdout is not None
         assert process.stdout.readline().startswith("round 1: rejected")
-        assert process.stdout.readline() == "waiting for round 2\n"
+        assert re.fullmatch("waiting .*round 2\n", process.stdout.readline())
         world.play_round(other_task)
         world.play_round(task)
         hub.worker.indexer.run_once()

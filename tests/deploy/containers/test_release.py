@@ -1,6 +1,7 @@
 """``make release``: the wheel, installed with each extra in an empty environment, and its SBOMs."""
 
 import json
+import re
 import tomllib
 from pathlib import Path
 from zipfile import ZipFile
@@ -74,7 +75,7 @@ def test_the_hubs_commands_work(dist: Path, tmp_path: Path) -> None:
     init = "collegium hub init --config hub.toml --public-url https://localhost:8443 --rpc-url http://127.0.0.1:1"
     shell = role_shell("hub", tmp_path)
     output = shell.attempt(f"{init} --member 0x{'12' * 20} --threshold 1")[1]
-    assert "created the admin's token" in output, output
+    assert re.search("created .*admin's token", output), output
     output = shell.attempt("collegium hub doctor --config hub.toml")[1]
     assert all(f"ok     {name}" in output for name in ("settings", "database", "artifacts")), output
     assert "dashboard" not in output

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import sys
 from collections.abc import Iterator
@@ -362,7 +363,7 @@ def test_supernode_is_restarted_when_it_exits(consortium: Consortium) -> None:
         REPLY_TIMEOUT_S,
         "another connection",
     )
-    assert "flower-supernode exited with code -9; restarting" in consortium.rig.read_log(node)
+    assert re.search(r"flower-supernode .*-9\b.*restarting", consortium.rig.read_log(node))
     assert not consortium.rig.has_ended(node)
 
 
@@ -409,8 +410,8 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
 
         rig.submit(task, 1)
 
-        claim = f"claims to be {node}, but its Flower key is registered for {other}"
-        until(lambda: claim in rig.read_log(SUPERLINK), REPLY_TIMEOUT_S, "the thief's claim")
+        claim = re.compile(f"claims .*{node}.*Flower key.*{other}")
+        until(lambda: bool(claim.search(rig.read_log(SUPERLINK))), REPLY_TIMEOUT_S, "the thief's claim")
         until(
             lambda: [seal.node for seal in consortium.hub.chain.round(task, 1).seals] == [node],
             ROUND_TIMEOUT_S,

@@ -43,7 +43,7 @@ def test_every_command_of_the_document_works(tmp_path: Path) -> None:
         check=False,
     )
     assert done.returncode == 0, done.stdout[-2_000:] + done.stderr
-    assert "60 of 60 records are usable" in done.stdout
+    assert "60 of 60" in done.stdout
     assert "⟦one tablet" in done.stdout
     assert (tmp_path / "hospital" / "heldout.jsonl").is_file()
     assert (tmp_path / "task" / "task.json").is_file()

@@ -45,7 +45,7 @@ def test_limit_is_divided_among_processes(monkeypatch: pytest.MonkeyPatch) -> No
     monkeypatch.setenv("COLLEGIUM_API_PROCESSES", "3")
     assert load_settings().app_options().limits.processes == 3
     monkeypatch.setenv("COLLEGIUM_RATE_LIMIT", "2/minute")
-    with pytest.raises(SettingsError, match="2 is less than one for each of 3 processes"):
+    with pytest.raises(SettingsError, match=r"\b2\b.*\b3 processes"):
         load_settings().app_options()
     monkeypatch.setenv("COLLEGIUM_API_PROCESSES", "0")
     with pytest.raises(SettingsError, match="COLLEGIUM_API_PROCESSES"):

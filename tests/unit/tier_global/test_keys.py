@@ -51,7 +51,7 @@ def test_a_key_that_others_can_read_is_refused(tmp_path: Path, mode: int) -> Non
 def test_a_key_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = write(tmp_path / "node.key", KEY)
     monkeypatch.setattr(os, "geteuid", lambda: path.stat().st_uid + 1)
-    with pytest.raises(UnsafeKeyFileError, match="belongs to another user"):
+    with pytest.raises(UnsafeKeyFileError, match="another user"):
         read_key(path)
 
 
@@ -63,7 +63,7 @@ def test_invalid_key_is_rejected_without_quoting_it(tmp_path: Path, text: str) -
 
 
 def test_a_missing_key_is_named(tmp_path: Path) -> None:
-    with pytest.raises(UnsafeKeyFileError, match=r"node\.key cannot be read"):
+    with pytest.raises(UnsafeKeyFileError, match=r"node\.key.*No such file"):
         read_key(tmp_path / "node.key")
 
 

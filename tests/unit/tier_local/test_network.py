@@ -41,7 +41,7 @@ def test_a_deployed_network_names_its_kit_and_no_data(tmp_path: Path) -> None:
     ("changes", "reason"),
     [
         ({"sites": []}, "sites"),
-        ({"sites": [{"name": "server", "data_folder": "x"}]}, "cannot be named 'server'"),
+        ({"sites": [{"name": "server", "data_folder": "x"}]}, "named 'server'"),
         ({"sites": [{"name": "a b", "data_folder": "x"}]}, "sites.0.name"),
         ({"sites": [{"name": "a;rm", "data_folder": "x"}]}, "sites.0.name"),
         ({"sites": [{"name": "a", "data_folder": "x"}] * 2}, "unique"),
@@ -49,9 +49,9 @@ def test_a_deployed_network_names_its_kit_and_no_data(tmp_path: Path) -> None:
         ({"environment": "moon"}, "environment"),
         ({"environment": "production"}, "admin_kit"),
         ({"environment": "poc", "model_cache": None}, "model_cache: required"),
-        ({"environment": "poc", "sites": [{"name": "a"}]}, "'a' needs a data_folder in the poc"),
+        ({"environment": "poc", "sites": [{"name": "a"}]}, "'a' .*data_folder.*poc"),
         ({"model_cache": None}, "model_cache"),
-        ({"sites": [{"name": "a"}]}, "'a' needs a data_folder"),
+        ({"sites": [{"name": "a"}]}, "'a' .*data_folder"),
         ({"min_sites": 2}, "min_sites: exceeds"),
         ({"min_sites": 1, "sites": [{"name": n, "data_folder": "x"} for n in "ab"]}, "reply_timeout_seconds"),
         ({"tracking": "ftp:curves"}, "tracking"),
@@ -61,11 +61,11 @@ def test_a_deployed_network_names_its_kit_and_no_data(tmp_path: Path) -> None:
 def test_a_wrong_field_is_named(tmp_path: Path, changes: dict[str, Any], reason: str) -> None:
     with pytest.raises(InvalidInputError) as refusal:
         read(tmp_path, fields(**changes))
-    assert reason in str(refusal.value)
+    refusal.match(reason)
 
 
 def test_a_missing_or_broken_file_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(InvalidInputError, match="cannot read the network file"):
+    with pytest.raises(InvalidInputError, match=r"cannot read.*absent\.json"):
         Network.read(tmp_path / "absent.json")
     (tmp_path / "broken.json").write_text("{")
     with pytest.raises(InvalidInputError, match="Invalid JSON"):

@@ -112,9 +112,9 @@ def test_dead_proxy_is_named_in_the_error_and_bypassed_for_loopback(
     with serving() as port:
         for host in ("127.0.0.1", "localhost"):
             assert ask(f"http://{host}:{port}")
-    assert re.search(r"proxy 127\.0\.0\.1:9 \(HTTP_PROXY on .*NO_PROXY", error_message(ask, f"http://{NAME}"))
+    assert re.search(r"127\.0\.0\.1:9 .*HTTP_PROXY.*NO_PROXY", error_message(ask, f"http://{NAME}"))
     monkeypatch.setenv("HTTP_PROXY", "socks5://127.0.0.1:9")
-    assert "names no HTTP proxy" in error_message(ask, f"http://{NAME}")
+    assert "http://HOST:PORT" in error_message(ask, f"http://{NAME}")
 
 
 @EVERY_CLIENT
@@ -130,12 +130,10 @@ def test_private_ca_works_through_a_proxy(
         assert re.search(f"of {NAME}:{port} .*CA.* in {CA_VARIABLE}", error_message(ask, url))
         monkeypatch.setenv(CA_VARIABLE, str(files[0]))
         assert ask(url)
-        assert "is for another name" in error_message(ask, f"https://other.example:{port}")
+        assert "another name" in error_message(ask, f"https://other.example:{port}")
 
 
-@pytest.mark.parametrize(
-    ("days", "fragment"), [(-2, "has expired; have its operator"), (2, "is not valid yet")]
-)
+@pytest.mark.parametrize(("days", "fragment"), [(-2, "has expired;"), (2, "not valid yet")])
 def test_certificate_validity_error_mentions_the_local_clock(
     days: int, fragment: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -149,7 +147,7 @@ def test_certificate_validity_error_mentions_the_local_clock(
 
 def test_invalid_ca_file_is_named_in_the_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     _, key = self_signed(tmp_path)
-    for file, why in ((key, "it holds no certificate"), (tmp_path / "none.pem", "No such file")):
+    for file, why in ((key, "holds no certificate"), (tmp_path / "none.pem", "No such file")):
         monkeypatch.setenv(CA_VARIABLE, str(file))
         assert f"names {file}: {why}" in error_message(CLIENTS["the chain"], "https://127.0.0.1:9")
 

@@ -1,5 +1,6 @@
 """What a sandboxed process can still do, probed by a real process."""
 
+import errno
 import json
 import os
 import shutil
@@ -153,10 +154,9 @@ def test_process_started_as_another_user_keeps_no_root_privileges(machine: Machi
 def test_missing_allowed_path_is_reported(machine: Machine) -> None:
     missing = machine.folder / "missing"
     ended = machine.run(Sandbox(read=(missing,)), "true")
-    assert (ended.returncode, ended.stderr) == (
-        1,
-        f"cannot enter the sandbox: {missing}: No such file or directory\n",
-    )
+    (line,) = ended.stderr.splitlines()
+    assert ended.returncode == 1
+    assert line.endswith(f"{missing}: {os.strerror(errno.ENOENT)}")
 
 
 WITHOUT_LANDLOCK = """
@@ -185,5 +185,5 @@ def test_without_landlock_nothing_runs_unless_the_operator_opts_out(allowed: str
         assert (ended.returncode, ended.stdout) == (0, "runs\n")
     else:
         assert (ended.returncode, ended.stdout) == (1, "")
-        assert "this kernel has no Landlock" in ended.stderr
+        assert "no Landlock" in ended.stderr
         assert f"{sandbox.NO_SANDBOX_VARIABLE}=1" in ended.stderr

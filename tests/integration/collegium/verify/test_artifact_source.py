@@ -85,7 +85,7 @@ def test_named_pipe_in_the_folder_is_reported_without_blocking(tmp_path: Path) -
     path = tmp_path / DIGEST[2:4] / DIGEST[2:]
     path.parent.mkdir()
     os.mkfifo(path)
-    with pytest.raises(ArtifactSourceError, match=f"{DIGEST} is not a file"):
+    with pytest.raises(ArtifactSourceError, match=f"{DIGEST}.*not a file"):
         open_source(str(tmp_path)).read(DIGEST, max_bytes=100)
 
 

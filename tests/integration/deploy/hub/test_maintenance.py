@@ -118,14 +118,14 @@ def test_round_waits_for_coordinator_gas_and_nodes_and_reports_which(
 
     waits_for("SuperLink")
     maintenance_rig.online = {NETWORKS[0].address, RELAYER}
-    waits_for("1 of these are connected")
+    waits_for(" 1 of these")
     maintenance_rig.online, maintenance_rig.rounds_of_gas = everybody, 0
     waits_for(f"pay {RELAYER}")
     maintenance_rig.rounds_of_gas = 1000
     maintenance_rig.settings = sound.model_copy(
         update={"coordinator_token_file": tmp_path / "gone" / "token"}
     )
-    waits_for("token cannot be renewed")
+    waits_for("coordinator's token")
     maintenance_rig.settings = sound
     assert maintenance_rig.run_due_checks() == []
     rig.worker.reconciler.run_once()
@@ -140,7 +140,7 @@ def test_missing_approvals_are_a_warning_and_not_a_hub_problem(
     rig.execute_create_task()
     rig.step_until(lambda: rig.get("/v1/tasks")["items"])
     (warning,) = maintenance_rig.run_due_checks()
-    assert "0 have approved it" in warning
+    assert " 0 have approved" in warning
     found = rig.get("/v1/overview")
     assert "approvals" in [each["kind"] for each in found["decisions"]]
     assert "maintenance" not in [each["kind"] for each in found["problems"]]
@@ -198,7 +198,7 @@ def test_a_flower_key_is_registered_once_when_the_council_has_admitted_its_node(
         patch.setitem(service._INTERVALS_S, "nodes", 0)
         assert maintenance_rig.run_due_checks() == []
         maintenance_rig.upkeep.run_due_checks()
-    assert sum("could not be registered" in line for line in caplog.messages) == 1, "not again at once"
+    assert sum("not be registered" in line for line in caplog.messages) == 1, "not again at once"
     for _ in range(2):
         maintenance_rig.run_due_checks()
     assert maintenance_rig.keys == [(ACCOUNT, FLOWER_KEY)]

@@ -211,9 +211,9 @@ def test_interrupted_chunk_is_kept_and_resumed(store: ArtifactStore) -> None:
     with pytest.raises(ConnectionError):
         store.append(sha256_digest(DATA), "a", UploadRange(0, len(DATA), len(DATA)), broken())
     assert get_progress(store) == UploadProgress(1_000, is_complete=False)
-    with pytest.raises(ConflictError, match="go on from there"):
+    with pytest.raises(ConflictError, match=r"\b1000 bytes"):
         send(store, 0, len(DATA))
-    with pytest.raises(ConflictError, match="go on from there"):
+    with pytest.raises(ConflictError, match=r"\b1000 bytes"):
         send(store, 1_001, len(DATA))
     assert send(store, 1_000, len(DATA)).is_complete
 
@@ -408,7 +408,7 @@ def test_artifact_set_aside_for_removal_is_restored(
 
 
 @pytest.mark.parametrize(
-    ("fault", "remedy"), [("bucket", "make the bucket"), ("key", "give the hub a key"), ("server", "look at")]
+    ("fault", "remedy"), [("bucket", "make the bucket"), ("key", "a key"), ("server", "look at")]
 )
 def test_bucket_failure_is_not_reported_as_a_missing_artifact(
     s3: S3Server, tmp_path: Path, fault: str, remedy: str
@@ -420,5 +420,5 @@ def test_bucket_failure_is_not_reported_as_a_missing_artifact(
     store = BucketArtifactStore(
         urls.get(fault) or s3.new_bucket(), Space(tmp_path, LIMIT_BYTES), credentials_file=key_file
     )
-    with pytest.raises(UnavailableError, match=f"at 127.0.0.1 does not work.*{remedy}"):
+    with pytest.raises(UnavailableError, match=rf"127\.0\.0\.1.*{remedy}"):
         store.size_bytes(sha256_digest(DATA))

@@ -1,6 +1,7 @@
 """Dashboard authentication: API tokens, sign-in links, session cookies and CSRF protection."""
 
 import json
+import re
 import time
 from dataclasses import replace
 from hashlib import sha256
@@ -73,7 +74,7 @@ def test_a_wrong_token_opens_nothing(browser: TestClient, token: str) -> None:
 def test_a_coordinator_may_not_look(scenario: Scenario, browser: TestClient) -> None:
     response = _sign_in(browser, _token(scenario, "coordinator"))
     assert response.status_code == 401
-    assert "admin or operator or auditor" in response.text
+    assert re.search(r"admin\b.{,6}operator\b.{,6}auditor", response.text)
 
 
 @pytest.mark.parametrize(
@@ -256,7 +257,7 @@ def test_without_single_sign_on_an_admin_gets_a_link_on_the_hubs_machine(
     assert "not_migrated" in CliRunner().invoke(collegium, [*arguments, "--user", "ada"]).stdout
     monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/hub.sqlite3")
     arguments += ["--user", "ada\n" + "x" * 200]
-    assert "--new-admin makes an admin" in CliRunner().invoke(collegium, arguments).stdout
+    assert "--new-admin" in CliRunner().invoke(collegium, arguments).stdout
     link = json.loads(CliRunner().invoke(collegium, [*arguments, "--new-admin"]).stdout)["data"]
     scenario.time_unix_s = int(time.time())
     assert confirm_link(browser, link["url"]).status_code == 303

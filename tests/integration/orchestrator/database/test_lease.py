@@ -1,5 +1,6 @@
 """The worker lease: only its holder acts, and a worker that lost it does nothing more."""
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -66,7 +67,7 @@ def test_dead_worker_with_a_fast_clock_is_logged_and_not_waited_for(
         assert not second.hold()
     rig.clock.unix_s += LEASE_S
     assert second.hold()
-    assert caplog.text.count("the clock of first is 3600 s ahead of that of second") == 1
+    assert len(re.findall(r"first .*\b3600 s ahead.* second", caplog.text)) == 1
 
 
 def test_worker_whose_lease_expired_writes_and_sends_nothing(

@@ -2,7 +2,6 @@
 
 import logging
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -12,7 +11,6 @@ from sqlalchemy.engine import make_url
 
 from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database import SqlDatabase, connect_database
-from orchestrator.database.engine import LOCK_TIMEOUT_S
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.migrations.migrate import migrate
@@ -115,9 +113,8 @@ def test_waiting_writers_do_not_take_connections_from_readers(
         assert held[StreamRepository].last_id() == 0
         for writer in writers:
             writer.start()
-        began_s = time.monotonic()
         assert count_rows(database) == 0
-        assert time.monotonic() - began_s < LOCK_TIMEOUT_S / 2, "it did not wait until the writers gave up"
+        assert all(writer.is_alive() for writer in writers), "it did not wait until the writers gave up"
     for writer in writers:
         writer.join()
     assert count_rows(database) == len(writers)

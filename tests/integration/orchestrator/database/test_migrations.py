@@ -36,7 +36,7 @@ def test_an_empty_database_gets_the_schema_of_the_models(tmp_path: Path, databas
 
 
 @pytest.mark.parametrize(
-    ("revision", "advice"), [("0001", "name an empty one"), ("9999", "install the version that migrated it")]
+    ("revision", "advice"), [("0001", "collegium hub init"), ("9999", "install the version")]
 )
 def test_a_database_of_an_unknown_revision_is_refused(
     tmp_path: Path, databases: Databases, revision: str, advice: str

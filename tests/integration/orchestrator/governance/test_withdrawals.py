@@ -166,4 +166,4 @@ def test_a_node_finds_the_round_that_a_hospital_names_by_digests(rig: Rig) -> No
         with pytest.raises(SetupError):
             resolve_round(hub, task, first_round)
     text = format_withdrawal(hub.report_withdrawal(NODE, task=1, first_round=3, records=2))
-    assert f"that of round 2: {model(1, 2)}" in text
+    assert f"round 2: {model(1, 2)}" in text

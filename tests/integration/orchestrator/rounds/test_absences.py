@@ -36,13 +36,13 @@ def test_absence_from_a_phase_is_reported_with_its_reason(rig: Rig) -> None:
     # The other node may still be working.
     (absence,) = rig.auditor.get(ABSENCES).json()["items"]
     assert absence == response.json()["items"][0]
+    assert "policy" in absence.pop("explanation")
+    assert "collegium node status" in absence.pop("advice")
     assert absence == {
         "node": first,
         "phase": "training",
         "reason": "policy_refused",
         "since_unix_s": SINCE_UNIX_S,
-        "explanation": "a hospital's own policy does not allow this work",
-        "advice": 'The network decides: its operator sees the rule with "collegium node status".',
     }
     assert rig.coordinator.put(f"{ABSENCES}/training", json={"items": []}).json() == {"items": []}
 

@@ -219,7 +219,7 @@ def test_signature_that_no_wallet_accepts_is_rejected(rig: Rig) -> None:
     for where, body in ((APPROVALS, approval(other)), (path("rotations"), signed(rotation(), other))):
         response = rig.admin.post(where, json=body)
         assert (response.status_code, response.json()["code"]) == (422, "bad_signature")
-        assert "no contract at that account accepts it" in response.json()["detail"]
+        assert "no contract" in response.json()["detail"]
 
 
 def test_chain_is_queried_only_after_all_other_checks(rig: Rig) -> None:

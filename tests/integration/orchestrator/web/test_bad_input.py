@@ -1,5 +1,6 @@
 """Bad proposals and messages, one test each: refused with a clear error, and nothing changes."""
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -307,7 +308,7 @@ def test_approval_of_other_terms_expired_or_by_another_key(training: PhaseRig) -
     expired = training.sender.approval(DEPLOYMENT, 1, terms_digest, now_unix_s - 1, nonce=1)
     training.refused(path, expired, 422, "expired")
     used = training.sender.approval(DEPLOYMENT, 1, terms_digest, now_unix_s + 99, nonce=0)
-    assert "next one is 1" in training.refused(path, used, 409, "wrong_nonce")
+    assert re.search(r"nonce 0\b.*next\D*1\b", training.refused(path, used, 409, "wrong_nonce"))
     forged = training.sender.approval(DEPLOYMENT, 1, terms_digest, now_unix_s + 99, nonce=1)
     forged["message"]["node"] = next(n.address for n in NETWORKS if n != training.sender)
     training.refused(path, forged, 422, "bad_signature")

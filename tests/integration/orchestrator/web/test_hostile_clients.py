@@ -30,8 +30,6 @@ JSON = {"Content-Type": "application/json"}
 LEVELS = 400_000
 SLOW_UPLOADS = 45
 """More than the API has threads."""
-QUICK_S = 10.0
-"""Much less than the slow uploads may take, also on a busy machine."""
 
 
 @dataclass
@@ -115,10 +113,10 @@ def test_slow_uploads_do_not_keep_others_waiting(server: Server) -> None:
             sum(response.startswith(b"HTTP/1.1 429") for response in responses)
             == SLOW_UPLOADS - MAX_PER_PRINCIPAL
         )
-        started_s = time.monotonic()
+        held = list(set(slow) - set(readable(slow)))
         assert is_responsive(server)
         assert server.coordinator.get("/v1/tasks").status_code == 200
-        assert time.monotonic() - started_s < QUICK_S
+        assert (len(held), readable(held)) == (MAX_PER_PRINCIPAL, []), "the uploads still hold their slots"
     eventually(
         lambda: server.coordinator.put(f"/v1/artifacts/{sha256_digest(b'x')}", content=b"x").is_success
     )

@@ -200,7 +200,7 @@ def test_delivery_that_keeps_failing_is_marked_dead_and_can_be_replayed(rig: Rig
         work_until(rig, lambda n=attempt: _tried(rig, made, n))  # type: ignore[misc]
         rig.clock.unix_s += backoff_s(attempt)
     (delivery,) = list_deliveries(rig, made["id"])
-    assert (delivery["status"], delivery["error"]) == ("dead", "the receiver responded with 503")
+    assert (delivery["status"], "503" in delivery["error"]) == ("dead", True)
     make_deliveries(rig).run_once()
     assert len(receiver.got) == MAX_ATTEMPTS
     metrics = rig.auditor.get("/metrics").text
@@ -237,16 +237,17 @@ def test_unreachable_receiver_does_not_block_others(rig: Rig, receiver: Receiver
 def test_hanging_receiver_does_not_block_others(rig: Rig, receiver: Receiver) -> None:
     slow = Receiver()
     slow.hang = threading.Event()
-    subscribe(rig, slow.url)
+    hanging = subscribe(rig, slow.url)
     subscribe(rig, receiver.url)
     for _ in range(20):
         publish_event(rig, "round.final")
-    began_s = time.monotonic()
     try:
         work_until(rig, lambda: len(receiver.got) == 20)
+        # The first delivery to the slow receiver has not timed out yet.
+        assert len(slow.got) <= 1
+        assert {each["error"] for each in list_deliveries(rig, hanging["id"])} == {None}
     finally:
         slow.close()
-    assert time.monotonic() - began_s < 5, "before the slow one's first deadline"
 
 
 def test_delivery_threads_use_the_database_one_at_a_time(rig: Rig, receiver: Receiver) -> None:

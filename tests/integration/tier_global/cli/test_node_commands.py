@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import socket
 import stat
@@ -193,7 +194,7 @@ def test_a_task_that_was_never_created_is_not_approved(
     world.admit(node, next(UNUSED_GROUPS))
     with HubDouble(world).serving() as url:
         code, output = approve(tmp_path / "node" / "node.toml", 99, url, token_file)
-    assert (code, "there is no task 99 on chain" in output) == (3, True), output
+    assert (code, "no task 99" in output) == (3, True), output
 
 
 # node approve (interactive), revoke, rotate
@@ -257,7 +258,7 @@ def test_node_leaves_all_tasks_but_not_during_a_round(operator: Operator) -> Non
     set_settings(operator.config, address=seated)
     write_private(operator.folder / "node.key", world.nodes[seated].key)
     code, output = operator.run("leave")
-    assert (code, "has a seat in the open round" in output) == (3, True), output
+    assert (code, "revoke --task" in output) == (3, True), output
     assert all(seated in chain.task(task).approved for task in tasks)
 
 
@@ -315,7 +316,7 @@ def test_a_node_approves_revokes_and_rotates_without_the_hub(
 
     assert "127.0.0.1:9" in say(1, "revoke", "--task", task)
     assert "--spec-file" in say(2, "approve", "--task", task, *paid)
-    assert "is not the spec" in say(3, "approve", "--task", task, *paid, "--spec-file", token_file)
+    assert "not the spec" in say(3, "approve", "--task", task, *paid, "--spec-file", token_file)
     say(0, "approve", "--no-doctor", "--task", task, *paid, "--spec-file", spec_file)
     assert operator.node in chain.task(task).approved
     say(0, "revoke", "--task", task, *paid)
@@ -394,7 +395,7 @@ def test_a_key_is_rotated_and_the_owner_keeps_its_own(operator: Operator) -> Non
     # The old key can no longer sign. The new one can, and the account's own key can still rotate.
     task = str(operator.world.create_task(gate=ZERO_ADDRESS))
     code, output = operator.run("approve", "--task", task)
-    assert (code, "as this node's signing key" in output) == (3, True), output
+    assert (code, "node's signing key" in output) == (3, True), output
     old_key_file = operator.folder / "node.key"
     set_settings(operator.config, key_file=str(new_key_file))
     assert operator.run("approve", "--task", task)[0] == 0
@@ -457,7 +458,7 @@ def test_node_submits_every_round_message_without_the_hub(
     def play(*steps: Any) -> None:
         for step in steps:
             assert "transaction 0x" in submit()
-            assert "is on chain already" in submit()
+            assert "on chain already" in submit()
             step(task, 1, others)
             assert world.reader.is_due(task), "every message has arrived"
             world.close_phase(task)
@@ -477,7 +478,7 @@ def test_node_submits_every_round_message_without_the_hub(
     play(world.attest_all)
 
     assert chain.round(task, 1).phase is Phase.FINAL
-    assert "no round of task" in submit()
+    assert "no round" in submit()
 
 
 # node status and start
@@ -495,16 +496,13 @@ def test_status_shows_the_on_chain_state(world: World, deployment_file: Path, tm
         )
     after = json.loads(run.invoke(app, ["status", "--json", "--config", config]).stdout)["data"]
 
-    assert before["on_chain"] == "not admitted, or dismissed"
-    assert after["on_chain"] == "admitted to group 9"
+    assert before["on_chain"].startswith("not admitted")
+    assert re.fullmatch(r"admitted\D*group 9", after["on_chain"])
     assert after["replies"] == []
     (failure,) = after["failures"]
     assert (failure["round"], failure["stage"], failure["code"]) == (2, "train", "policy_refused")
     output = run.invoke(app, ["status", "--config", config]).stdout
-    assert (
-        "task 1, round 2: train failed (policy_refused): hospital-1 does not allow more than 4 steps"
-        in output
-    )
+    assert re.search(r"task 1\b.*round 2\b.*train.*policy_refused.*hospital-1.*4 steps", output)
 
 
 def test_start_refuses_a_key_that_others_can_read(
@@ -566,7 +564,7 @@ def test_restarted_signer_repeats_signatures_but_signs_no_conflicting_message(
         assert client.sign(proposal) == signature
         with pytest.raises(NodeRefusalError, match="another proposal"):
             client.sign(another)
-        with pytest.raises(NodeRefusalError, match="round 7 of task"):
+        with pytest.raises(NodeRefusalError, match="round 7 .*not open"):
             client.identify(task, 7, "0x" + "42" * 32)
 
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -129,8 +130,8 @@ def test_a_file_without_a_usable_record_is_refused(
     assert added.returncode == 0, added.stderr
     refused = collegium(tmp_path, *check, *cache)
     assert refused.returncode == 2
-    assert "no record is usable" in refused.stderr
-    assert "1 rejected: label: not one of the task's labels (line 2)" in refused.stderr
+    assert "no record" in refused.stderr
+    assert re.search(r"1 rejected: label:.*labels.*line 2\b", refused.stderr)
     assert "Smith" not in refused.stderr + refused.stdout
 
     # The draft is rejected with the same message as when the initial adapter is created.
@@ -138,4 +139,4 @@ def test_a_file_without_a_usable_record_is_refused(
     for command in (check, ("task", "init-adapter", "--draft", "draft.json", "--out", "task")):
         refused = collegium(tmp_path, *command, *cache)
         assert refused.returncode == 2
-        assert "513 tokens, but the base model's context length is 512" in refused.stderr
+        assert re.search(r"max_tokens.*\b513\b.*\b512\b", refused.stderr)

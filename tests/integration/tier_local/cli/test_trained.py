@@ -138,7 +138,7 @@ def test_generated_completions_are_compared_with_the_references(
     table = ("--records", tmp_path / "test.csv", "--column", "prompt=Frage", "--column", "answer=Antwort")
     output = local("evaluate", *files, *table, "--adapter", f"taught={trained_task.adapter}")
     assert re.search(r"taught +1\.000 \[0\.676, 1\.000\]   vs\. base: \+1\.000", output)
-    assert "100.000 [too few distinct values]" in output
+    assert "100.000 [too few" in output
 
 
 def test_classification_is_compared_with_the_majority_baseline(

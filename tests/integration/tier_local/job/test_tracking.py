@@ -164,7 +164,9 @@ def test_tracker_outage_is_only_logged(caplog: pytest.LogCaptureFixture) -> None
     tracking.log_round_metrics(
         network(f"mlflow:http://user:secret@127.0.0.1:{free_port()}"), SPEC, 1, EVALUATED
     )
-    assert caplog.messages == ["the round's metrics did not reach mlflow: ConnectError"]
+    (message,) = caplog.messages
+    assert message.endswith("mlflow: ConnectError")
+    assert "secret" not in message
 
 
 def test_unresponsive_tracker_is_abandoned(
@@ -179,4 +181,4 @@ def test_unresponsive_tracker_is_abandoned(
             if thread.name == "tracking":
                 thread.join()
     assert caplog.messages
-    assert all("did not reach mlflow" in message for message in caplog.messages)
+    assert all("not reach mlflow" in message for message in caplog.messages)

@@ -1,6 +1,7 @@
 """Hospital policies in real inner rounds: refusal messages, and egress under a privacy floor."""
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -56,12 +57,11 @@ def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_p
     out = tmp_path / "out"
     done = run(*world.job("train", out, "--policy-digest", approved_digest(folders)))
     assert done.returncode == 3, done.stderr
-    expected = (
-        "site hospital-2: policy rule min_records: the hospital has fewer records than its policy requires"
-    )
-    assert done.stderr == f"error: {expected}\n"
     failure = json.loads((out / "failure.json").read_bytes())
-    assert failure == {"message": expected, "rule": "min_records", "site": "hospital-2"}
+    message = failure.pop("message")
+    assert failure == {"rule": "min_records", "site": "hospital-2"}
+    assert re.fullmatch(r"site hospital-2:\D*min_records\D*", message), "it reveals no record count"
+    assert done.stderr == f"error: {message}\n"
     assert not (out / "adapter.safetensors").exists()
     assert "24 usable" in (folders[1] / "state" / "site.log").read_text()
     entries = [row.entry for row in read_rows(folders[1] / "state")]

@@ -67,10 +67,10 @@ def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> No
     file = Path(request["config"])
     at_home = HospitalSettings.read(file).model_copy(update={"data_folder": Path("/home/ada/records")})
     assert "ProtectHome=read-only" in render_hospital_units(file, at_home)["collegium-hospital.service"]
-    with pytest.raises(InvalidInputError, match="has no certificate yet"):
+    with pytest.raises(InvalidInputError, match="no certificate yet"):
         prepare_kit(HospitalSettings.read(file), file)
 
-    assert "ask the requester again" in error_message(
+    assert f"not {UNKNOWN_FINGERPRINT}" in error_message(
         certify(node, "hospital-1", request["request"], UNKNOWN_FINGERPRINT)
     )
     result = parse_data(certify(node, "hospital-1", request["request"], request["fingerprint"]))[
@@ -109,12 +109,12 @@ def test_hospital_cannot_be_certified_under_another_identity(
     key = provision.read_request(request).public_key_sha256
     assert f"{role} {name}, not hospital-1" in error_message(certify(node, "hospital-1", request, key))
     if name != "hospital-2":
-        assert "is not among the sites" in error_message(certify(node, name, request, key))
+        assert "not among" in error_message(certify(node, name, request, key))
 
 
 def test_invalid_request_is_not_certified(node: Path, tmp_path: Path) -> None:
     (tmp_path / "none.zip").write_bytes(b"not a zip")
-    assert "not a signing request" in error_message(
+    assert "collegium hospital init" in error_message(
         certify(node, "hospital-1", tmp_path / "none.zip", UNKNOWN_FINGERPRINT)
     )
     with pytest.raises(InvalidInputError, match="already"):

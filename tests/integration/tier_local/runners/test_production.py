@@ -213,7 +213,7 @@ def test_a_job_that_brings_code_is_refused_by_the_sites(federation: Federation, 
     status, detail = _submit(federation, with_code(_job(federation, tmp_path), marker))
     assert status != "FINISHED:COMPLETED"
     for site in ("hospital-1", "hospital-2"):
-        assert f"{site}: the job contains something other" in detail
+        assert re.search(f"{site}: [^:]*site configuration", detail)
     assert not marker.exists()
 
 
@@ -277,12 +277,12 @@ def test_deployed_site_enforces_its_own_policy(federation: Federation, tmp_path:
     """Refused by a rule, refused without a policy, and permitted again under the approved policy."""
     federation.change_policy("hospital-2", min_records=25)
     refused = run(*arguments(federation, tmp_path / "refused", "round-4"))
-    expected = (
-        "site hospital-2: policy rule min_records: the hospital has fewer records than its policy requires"
-    )
-    assert (refused.returncode, refused.stderr) == (3, f"error: {expected}\n")
+    assert refused.returncode == 3, refused.stderr
     failure = json.loads((tmp_path / "refused" / "failure.json").read_bytes())
-    assert failure == {"message": expected, "rule": "min_records", "site": "hospital-2"}
+    message = failure.pop("message")
+    assert failure == {"rule": "min_records", "site": "hospital-2"}
+    assert re.fullmatch(r"site hospital-2:\D*min_records\D*", message), "it reveals no record count"
+    assert refused.stderr == f"error: {message}\n"
     assert _last_egress_event(federation, "hospital-2").payloads[0].kind == "refusal"
 
     site, folder = federation.site_file("hospital-2"), federation.kits["hospital-2"].site_files_folder
@@ -292,7 +292,7 @@ def test_deployed_site_enforces_its_own_policy(federation: Federation, tmp_path:
     finally:
         site.write(folder / "hospital-2.json")
     assert without.returncode == 3
-    assert without.stderr.startswith("error: site hospital-2: policy rule policy_file: ")
+    assert re.match("error: .*hospital-2.*rule policy_file:", without.stderr)
 
     federation.change_policy("hospital-2")
     digests = {name: read_policy(federation.policy_file(name)).digest for name in SITES}
@@ -313,7 +313,7 @@ def test_deployed_site_enforces_its_own_policy(federation: Federation, tmp_path:
     finally:
         federation.change_policy("hospital-2")
     assert changed.returncode == 3
-    assert changed.stderr.startswith("error: site hospital-2: policy rule policy_changed: ")
+    assert re.match("error: .*hospital-2.*rule policy_changed:", changed.stderr)
 
 
 def _last_egress_event(federation: Federation, site: str) -> EgressEvent:
@@ -391,7 +391,7 @@ def test_a_certificate_is_renewed_with_a_new_key(federation: Federation, world: 
     request = create_request(kit.folder / "request", "aurora", kit.name, kit.role)
     fingerprint = read_request(request).public_key_sha256
     result = folder / "renewed.signed.zip"
-    with pytest.raises(InvalidInputError, match="ask the requester again"):
+    with pytest.raises(InvalidInputError, match=f"fingerprint {fingerprint}"):
         sign_request(folder / "ca", request, kit.name, "00" * 32, result)
     for other in ("hospital-2", "localhost"):
         with pytest.raises(InvalidInputError, match=f"site hospital-1, not {other}"):

@@ -5,6 +5,7 @@ Each job starts a server and two sites as processes; their imports take most of 
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -153,7 +154,7 @@ def test_invalid_record_is_bad_input_and_is_not_quoted(tmp_path: Path) -> None:
     assert done.returncode == 2
     assert done.stderr.count("\n") == 1
     assert "site hospital-2" in done.stderr
-    assert "line 25: label: not one of the task's labels" in done.stderr
+    assert "line 25: label:" in done.stderr
     assert "Smith" not in done.stderr
     assert not (out / "report.json").exists()
     assert not (out / "adapter.safetensors").exists()
@@ -163,7 +164,7 @@ def test_a_deadline_ends_the_job(endless: LocalWorld, tmp_path: Path) -> None:
     job = RunningJob(endless, tmp_path, "--deadline-unix-s", str(time.time() + 12))
     assert job.process.wait(DEADLINE_SECONDS) == 4
     assert job.process.stderr is not None
-    assert job.process.stderr.read() == "error: the deadline passed before the job was done\n"
+    assert re.fullmatch("error: .*deadline.*\n", job.process.stderr.read())
     job.wait_until_gone()
 
 

@@ -193,7 +193,7 @@ def serialize(tensors: Tensors) -> bytes:
                 "adapter": {"method": "prefix_tuning", "num_virtual_tokens": 3},
                 "training": {"gradient_checkpointing": True},
             },
-            "do not go together",
+            "prefix tuning.*gradient_checkpointing",
         ),
     ],
 )
@@ -208,9 +208,7 @@ def test_spec_that_cannot_resume_exactly_is_rejected(parts: Mapping[str, Any], r
 def test_layers_that_peft_refuses_are_not_adapted() -> None:
     config = AutoConfig.for_model("mamba", vocab_size=64, hidden_size=16, num_hidden_layers=2, state_size=4)
     model = AutoModelForCausalLM.from_config(config).requires_grad_(False)
-    with pytest.raises(
-        InvalidInputError, match="no linear layer 'out_proj'; available: dt_proj, in_proj, x_proj"
-    ):
+    with pytest.raises(InvalidInputError, match="'out_proj'.*: dt_proj, in_proj, x_proj"):
         attach(model, Lora(method="lora", rank=2, alpha=4, target_modules=("out_proj",)))
     adapted = {
         name.split(".")[-3] for name in create_initial_adapter(Lora(method="lora", rank=2, alpha=4), model, 1)
@@ -251,7 +249,7 @@ def test_ia3_finds_its_layers_whatever_their_names(family: str, options: dict[st
 def test_method_unsupported_by_a_model_family_is_bad_input(family: str) -> None:
     """One family has no keys and values; the other has them only in some blocks."""
     model = AutoModelForCausalLM.from_config(AutoConfig.for_model(family, **TINY)).requires_grad_(False)
-    with pytest.raises(InvalidInputError, match=f"the method prefix_tuning does not support {family} "):
+    with pytest.raises(InvalidInputError, match=f"prefix_tuning .*support {family} "):
         create_initial_adapter(PrefixTuning(method="prefix_tuning", num_virtual_tokens=3), model, 1)
 
 

@@ -1,6 +1,7 @@
 """What a hospital reports and leaves behind when a task, a library or a trainer misbehaves."""
 
 import logging
+import re
 from pathlib import Path
 
 import numpy as np
@@ -34,7 +35,7 @@ def test_mismatched_manifest_is_reported(task: tuple[Path, TaskSpec], site: Site
     other = changed(spec, manifest=manifest.model_dump(mode="json"), aggregation={"rule": "mean"})
     failure = decode_failure(run_assignment(site, other, "evaluate", manifest.encode(tensors)))
     assert failure is not None
-    assert "manifest does not match" in failure[1]
+    assert re.search("manifest.*adapter configuration", failure[1])
 
 
 def test_hospital_uses_only_the_parent_named_in_its_log(task: tuple[Path, TaskSpec], site: SiteFile) -> None:
@@ -46,7 +47,7 @@ def test_hospital_uses_only_the_parent_named_in_its_log(task: tuple[Path, TaskSp
             run_assignment(site, spec, kind, spec.manifest.encode(other), spec.initial_adapter_digest)
         )
         assert failure is not None
-        assert "do not have the digest" in failure[1]
+        assert re.search("bytes.*digest", failure[1])
 
 
 def test_record_text_in_library_errors_stays_out_of_replies_and_logs(

@@ -78,12 +78,12 @@ def with_half_a_template(folder: Path) -> None:
 @pytest.mark.parametrize(
     ("spoil", "reason"),
     [
-        (truncate_weights, "transformers cannot use the model"),
+        (truncate_weights, "transformers cannot use"),
         (with_lfs_pointer, "git lfs pull"),
         (with_wrong_size, "the shape of"),
         (as_adapter, "merge_and_unload"),
         (quantised, "fp8.*bfloat16"),
-        (with_another_tokenizer, "tokenizer does not match"),
+        (with_another_tokenizer, r"token id \d+.*embeddings"),
         (with_nan_weights, "NaN"),
         (with_half_a_template, "template is invalid"),
     ],
@@ -98,7 +98,7 @@ def test_corrupt_model_is_rejected(tmp_path: Path, spoil: Callable[[Path], None]
 
 def test_non_causal_model_is_rejected(tmp_path: Path) -> None:
     write(tmp_path / "made", "bert")
-    with pytest.raises(InvalidInputError, match="bert model attends to later"):
+    with pytest.raises(InvalidInputError, match="bert .*later tokens"):
         model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
 
 
@@ -138,5 +138,5 @@ def test_model_with_dropout_trains_deterministically(tmp_path: Path) -> None:
     assert trained_files[0] == trained_files[1]
 
     (tmp_path / "draft.json").write_text(json.dumps(fields | {"data": chat | {"max_tokens": 65}}))
-    with pytest.raises(InvalidInputError, match="context length is 64"):
+    with pytest.raises(InvalidInputError, match=r"max_tokens.*\b65\b.*\b64\b"):
         commands.init_adapter(tmp_path / "draft.json", tmp_path / "cache", tmp_path / "task")

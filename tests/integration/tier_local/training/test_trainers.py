@@ -1,5 +1,6 @@
 """Validation of a trainer plugin's result, and redaction of its errors."""
 
+import re
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -54,5 +55,5 @@ def test_error_message_is_redacted() -> None:
         raise ValueError("Mrs Example, born 1950")
     except ValueError as error:
         message = str(redact_error("the trainer trl", error))
-    assert message.startswith("the trainer trl failed: ValueError in test_trainers.py line ")
+    assert re.match(r"the trainer trl.*ValueError.*test_trainers\.py\D+\d", message)
     assert "Mrs" not in message

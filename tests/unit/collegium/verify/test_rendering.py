@@ -12,6 +12,6 @@ def test_untrusted_text_cannot_move_the_cursor_or_add_lines(tmp_path: Path) -> N
     arguments = ["--task", "1", "--rpc-url", "http://127.0.0.1:1", "--deployment", "none"]
     result = CliRunner().invoke(app, [*arguments, "--artifacts", str(folder)])
     assert result.exit_code == 2
-    assert "is not a folder" in result.stderr
+    assert "not a folder" in result.stderr
     assert "\x1b" not in result.output
     assert not any(line.startswith("ok") for line in result.output.splitlines())

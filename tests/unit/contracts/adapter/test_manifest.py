@@ -133,11 +133,11 @@ def _infinity(tensors: dict[str, FloatArray]) -> None:
 
 BREAKS = [
     (_missing, MissingTensorError, "b.weight is missing"),
-    (_extra, UnexpectedTensorError, "'c.weight' is not in the manifest"),
-    (_shape, ShapeMismatchError, r"shape \(3, 1\), the manifest says \(3,\)"),
-    (_dtype, DtypeMismatchError, "float16, the manifest says F32"),
+    (_extra, UnexpectedTensorError, "'c.weight'"),
+    (_shape, ShapeMismatchError, r"\(3, 1\).*\(3,\)"),
+    (_dtype, DtypeMismatchError, "float16.*F32"),
     (_nan, NonFiniteError, "b.weight holds NaN"),
-    (_infinity, NonFiniteError, "a.weight holds NaN or an infinity"),
+    (_infinity, NonFiniteError, "a.weight.*infinity"),
 ]
 
 

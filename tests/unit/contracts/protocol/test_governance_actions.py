@@ -84,7 +84,7 @@ def test_identical_actions_get_distinct_digests() -> None:
 @pytest.mark.parametrize("change", [{"chain_id": 1}, {"council": address(9)}, {"target": DEPLOYMENT.tasks}])
 def test_action_for_another_deployment_is_rejected(change: dict[str, object]) -> None:
     draft_action().require_for(DEPLOYMENT)
-    with pytest.raises(InvalidGovernanceActionError, match="in this deployment it is"):
+    with pytest.raises(InvalidGovernanceActionError, match="this deployment"):
         draft_action().model_copy(update=change).require_for(DEPLOYMENT)
 
 
@@ -104,7 +104,7 @@ def test_action_is_valid_for_thirty_days_before_its_expiry() -> None:
     draft_action().require_current(earliest_unix_s)
     with pytest.raises(InvalidGovernanceActionError, match="expired at 2027-01-15"):
         draft_action().require_current(EXPIRY_UNIX_S + 1)
-    with pytest.raises(InvalidGovernanceActionError, match="more than 30 days"):
+    with pytest.raises(InvalidGovernanceActionError, match="30 days"):
         draft_action().require_current(earliest_unix_s - 1)
 
 
@@ -123,7 +123,5 @@ def test_a_member_counts_once_and_only_by_its_own_signature() -> None:
     "more", [{"words": "Harmless."}, {"action": {}}, {"signatures": {address(n): "0x" for n in range(17)}}]
 )
 def test_file_holds_the_action_and_signatures_but_no_description(more: dict[str, object]) -> None:
-    with pytest.raises(
-        InvalidGovernanceActionError, match=f"invalid governance action file: {next(iter(more))}"
-    ):
+    with pytest.raises(InvalidGovernanceActionError, match=f"file: {next(iter(more))}"):
         GovernanceActionFile.parse(json.dumps({"action": draft_action().model_dump()} | more))

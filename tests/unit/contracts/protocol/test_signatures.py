@@ -99,7 +99,7 @@ def test_malformed_signature_is_rejected(signature: str) -> None:
 
 @pytest.mark.parametrize("key", ["0x" + "00" * 32, f"0x{CURVE_ORDER:064x}", "0x11", b"\x11" * 31])
 def test_invalid_private_key_is_rejected_without_quoting_it(key: str | bytes) -> None:
-    with pytest.raises(ValueError, match=r"^not a private key$"):
+    with pytest.raises(ValueError, match=r"^[a-z ]*private key$"):
         derive_address(key)
 
 

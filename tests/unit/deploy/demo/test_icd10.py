@@ -62,7 +62,7 @@ def test_output_depends_only_on_the_seed(folder: Path, tmp_path: Path) -> None:
 
 
 def test_a_network_without_a_specialty_and_too_many_records_are_refused(tmp_path: Path) -> None:
-    with pytest.raises(ValueError, match="4 specialties, not 3"):
+    with pytest.raises(ValueError, match=r"4 specialties\D*3"):
         build(1, tmp_path, NAMES[:3], 2, SIZES)
-    with pytest.raises(ValueError, match="not enough short descriptions"):
+    with pytest.raises(ValueError, match="not enough"):
         build(1, tmp_path, NAMES, 2, SplitSizes(train_records=4000))

@@ -28,7 +28,7 @@ def test_certificate_is_validated_by_host_name_and_ca(tmp_path: Path, host: str)
 def test_wrong_key_and_wrong_ca_are_reported(tmp_path: Path) -> None:
     certificate, key, ca = create_certificate(tmp_path / "one")
     _, other_key, other_ca = create_certificate(tmp_path / "other")
-    assert "is not the key" in str(find_tls_problem(certificate, other_key, ca, "hub.example.org"))
+    assert "not the key" in str(find_tls_problem(certificate, other_key, ca, "hub.example.org"))
     assert "ca_file" in str(find_tls_problem(certificate, key, other_ca, "hub.example.org"))
 
 

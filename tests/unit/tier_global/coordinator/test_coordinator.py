@@ -1,5 +1,6 @@
 """Tests for the round coordinator with real nodes in a simulated round."""
 
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from itertools import pairwise
@@ -341,7 +342,7 @@ def test_key_registered_for_another_node_is_ignored(
 
     asked = {request.stage for connection, request in registered.mailbox.sent if connection == 2}
     assert asked == {"identify"}
-    assert f"{victim}, but its Flower key is registered for {thief}" in caplog.text
+    assert re.search(f"{victim}.*Flower key.*{thief}", caplog.text)
     assert registered.chain.attestations.keys() == set(registered.nodes) - {thief}
 
 

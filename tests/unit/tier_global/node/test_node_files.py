@@ -135,7 +135,7 @@ def test_a_wrong_field_is_named(tmp_path: Path, change: dict[str, object], named
 
 
 def test_a_missing_configuration_is_named(tmp_path: Path) -> None:
-    with pytest.raises(SetupError, match=r"node\.toml cannot be read"):
+    with pytest.raises(SetupError, match=r"node\.toml.*No such file"):
         NodeConfig.load(tmp_path / "node.toml")
 
 

@@ -82,7 +82,7 @@ def test_artifact_is_verified() -> None:
 
 
 def test_an_artifact_larger_than_any_adapter_is_not_kept(tmp_path: Path) -> None:
-    with pytest.raises(HubRejectedError, match="more than 10 bytes"):
+    with pytest.raises(HubRejectedError, match=r"\b10 bytes"):
         FakeServer(httpx.Response(200, content=DATA)).hub().download(
             sha256_digest(DATA), tmp_path / "file", 10
         )

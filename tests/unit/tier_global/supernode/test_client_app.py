@@ -9,7 +9,7 @@ from flwr.app import ConfigRecord, Context, Message, Metadata, RecordDict
 from collegium.system.settings_file import CONFIG_VARIABLE
 from tier_global.flower.wire import encode
 from tier_global.rounds.exchange import IdentifyRequest
-from tier_global.supernode.client_app import app
+from tier_global.supernode.client_app import NODE_FAILED, app
 
 CONTEXT = Context(run_id=1, node_id=2, node_config={}, state=RecordDict(), run_config={})
 
@@ -35,7 +35,8 @@ def test_node_failure_does_not_reveal_file_paths(tmp_path: Path, monkeypatch: py
     reply = call_app(encode(IdentifyRequest(task=1, round=1, challenge="0x" + "42" * 32)))
 
     assert reply.has_error()
-    assert reply.error.reason == "the node failed; see its log for details"
+    assert reply.error.code == NODE_FAILED
+    assert not any(part in str(reply.error.reason) for part in ("/", "secret-folder", "node.toml"))
 
 
 def test_invalid_request_is_reported() -> None:

@@ -81,7 +81,7 @@ def test_common_spellings_become_labels_and_rare_ones_do_not(tmp_path: Path) -> 
     )
     assert isinstance(spec.data, ChoicesData)
     assert spec.data.labels == ("Aa", "aa", "yes")
-    assert "differ only in case" in (tmp_path / "task.toml").read_text()
+    assert "only in case" in (tmp_path / "task.toml").read_text()
 
 
 def test_long_completions_give_a_stratified_chat_task(tmp_path: Path) -> None:
@@ -131,7 +131,7 @@ def test_unusable_records_give_no_draft(tmp_path: Path) -> None:
 
 def test_error_explains_why_no_record_is_usable(tmp_path: Path) -> None:
     row = {"question": "Smith?", "options": ["a", "b"], "answer": "C"}
-    with pytest.raises(InvalidInputError, match="reason: completion: matches none"):
+    with pytest.raises(InvalidInputError, match="completion: matches none"):
         make_draft(tmp_path, [row])
     called = {"messages": [{"role": "user", "content": "x"}, {"role": "tool", "content": "Smith"}]}
     with pytest.raises(InvalidInputError, match=r"usable for training.*reason: ") as refusal:

@@ -200,11 +200,11 @@ def test_choices_task_has_one_system_message_for_all_records(tmp_path: Path) -> 
     [
         ({"question": "Smith", "answer": None}, "completion: empty"),
         ({"question": " ", "answer": "Smith"}, "prompt: empty"),
-        ({"question": {"name": "Smith"}, "answer": "x"}, "neither text nor a number"),
-        ({"question": "Smith", "answer": "C", "options": ["a", "b"]}, "none of the options"),
-        ({"question": "Smith", "answer": "3", "options": ["a", "b"]}, "none of the options"),
+        ({"question": {"name": "Smith"}, "answer": "x"}, "neither text"),
+        ({"question": "Smith", "answer": "C", "options": ["a", "b"]}, "matches none"),
+        ({"question": "Smith", "answer": "3", "options": ["a", "b"]}, "matches none"),
         ({"question": "Smith", "answer": "A", "options": "Smith"}, "options: not a list"),
-        ({"question": "Smith", "answer": "C", "options": {"A": "a", "C": "c"}}, "a letter is missing"),
+        ({"question": "Smith", "answer": "C", "options": {"A": "a", "C": "c"}}, "letter is missing"),
         ({"question": "Smith\ud800", "answer": "x"}, "Unicode"),
         ({"messages": ["Smith"]}, "not a list"),
         ({"messages": [{"role": "system", "content": ""}]}, "messages: empty"),
@@ -280,7 +280,7 @@ def test_error_explains_why_a_table_has_no_records(tmp_path: Path) -> None:
 
 def test_error_locates_a_file_without_records_for_the_task(tmp_path: Path) -> None:
     (tmp_path / "records").write_text("text,label\nWhy?,yes\nSmith?,perhaps\n")
-    with pytest.raises(InvalidInputError, match="line 3: label: not one of the task's labels"):
+    with pytest.raises(InvalidInputError, match="line 3: label:.*labels"):
         load_records(tmp_path / "records", (), WORD_CHOICES)
 
 

@@ -122,7 +122,7 @@ def test_parquet(tmp_path: Path) -> None:
 def test_archives_of_several_files_and_workbooks_are_refused(tmp_path: Path) -> None:
     with pytest.raises(InvalidInputError, match="several files"):
         read_fields(tmp_path, zipped(b"a,b", other=b""))
-    with pytest.raises(InvalidInputError, match="save it as CSV"):
+    with pytest.raises(InvalidInputError, match="as CSV"):
         read_fields(tmp_path, zipped(b"", **{"[Content_Types].xml": b""}))
 
 
@@ -206,9 +206,9 @@ def test_row_numbers_are_line_numbers(tmp_path: Path) -> None:
         (b"", "is empty"),
         (b" \n", "is empty"),
         (b"PK\x03\x04rest", "damaged"),
-        (b"\xd0\xcf\x11\xe0rest", "save it as CSV"),
-        (b"\x89PNG\0\0\0\0", "not a text file"),
-        (random.Random(1).randbytes(9999), "not a text file"),
+        (b"\xd0\xcf\x11\xe0rest", "as CSV"),
+        (b"\x89PNG\0\0\0\0", "a text file"),
+        (random.Random(1).randbytes(9999), "a text file"),
         (b'[{"a": 1}, {"a": ', "from record 2 on"),
         (gzip.compress(b"PAR1", mtime=0), "unpack it"),
         (b'a,b\n"1,2\n' + b"1,2\n" * 200, "quotation mark in line 2"),

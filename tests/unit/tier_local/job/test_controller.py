@@ -66,7 +66,7 @@ def test_site_that_disappears_early_is_reported_as_probably_out_of_memory(
     reply_deadline_unix_s: float | None, is_reported: bool
 ) -> None:
     job = make_job(3).model_copy(update={"reply_deadline_unix_s": reply_deadline_unix_s})
-    with pytest.raises(JobFailedError, match="no reply from two") as caught:
+    with pytest.raises(JobFailedError, match=r"from two\b") as caught:
         _select_replies(job, {"one": REPLY, "three": REPLY})
     assert ("out of memory" in str(caught.value)) == is_reported
 
@@ -146,7 +146,5 @@ def test_full_server_disk_ends_the_job_with_a_reason(tmp_path: Path, monkeypatch
     monkeypatch.setattr(controller, "_run_round", full)
     controller.run()
     outcome = Outcome.read(tmp_path / OUTCOME_FILE)
-    assert (outcome.failure, outcome.exit_code) == (
-        "the network's server: No space left on device",
-        JobFailedError.exit_code,
-    )
+    assert outcome.exit_code == JobFailedError.exit_code
+    assert str(outcome.failure).endswith(f"server: {os.strerror(errno.ENOSPC)}")

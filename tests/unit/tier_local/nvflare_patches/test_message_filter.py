@@ -258,7 +258,9 @@ def test_admin_command_errors_stay_in_the_site_log(site: Any, caplog: pytest.Log
     request = message("server", SITE.own, "admin", "admin")
     request.payload = admin_defs.Message(topic="train.check_status", body="")
     bodies = [site.req_reg.find("admin", "admin").cb(request).payload.body for _ in range(3)]
-    why = "see the site's local log for the cause"
+    why = bodies[1]
+    assert "local log" in why
+    assert "oncology" not in why
     assert bodies == [f"NVFLARE_ERROR: {why}", why, "OK"]
     assert caplog.text.count("/srv/oncology") == 2
 

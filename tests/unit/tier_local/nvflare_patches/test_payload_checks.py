@@ -1,6 +1,6 @@
 """Tests for what a hostile payload can cause while it is decoded, before any filter sees it."""
 
-import time
+import cProfile
 from collections.abc import Iterator
 from contextlib import nullcontext
 from pathlib import Path
@@ -85,9 +85,10 @@ def test_nested_values_are_not_scanned_repeatedly() -> None:
     for _ in range(100):
         deep = Shareable({"in": deep})
     data = fobs.dumps(deep)
-    begun = time.process_time()
-    assert fobs.loads(data) == deep
-    assert time.process_time() - begun < 0.4
+    with cProfile.Profile() as profile:
+        assert fobs.loads(data) == deep
+    # A scan at each of the 100 levels would make millions of calls.
+    assert sum(entry.callcount for entry in profile.getstats()) < 500_000
 
 
 def test_message_cannot_register_a_serializer(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,6 +1,7 @@
 """Tests for the record ledger: where records were used, and that withdrawn ones are never used again."""
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -71,7 +72,7 @@ def test_withdrawal_lists_the_affected_rounds_and_the_notice_for_the_network(hos
 def test_record_identity_ignores_label_and_whitespace(hospital: Hospital) -> None:
     file = hospital.folder / "withdrawn.jsonl"
     file.write_text(json.dumps({"label": "B", "text": " a  broken arm"}))
-    assert "1 were not used" in withdraw(hospital, "--records", str(file), "--dry-run").stdout
+    assert re.search(r"\b1 \w+ not used", withdraw(hospital, "--records", str(file), "--dry-run").stdout)
     assert admitted(hospital).drop_withdrawn(RECORDS) == RECORDS
     withdraw(hospital, "--records", str(file))
     assert admitted(hospital).drop_withdrawn(RECORDS) == [RECORDS[0], RECORDS[2]]

@@ -200,7 +200,7 @@ def test_a_file_that_others_can_write_permits_nothing(file: Path, mode: int) -> 
 def test_a_folder_that_others_can_write_permits_nothing(tmp_path: Path, file: Path) -> None:
     tmp_path.chmod(0o777)
     try:
-        assert "others can write to the folder" in policy_error(file)
+        assert re.search("the folder.*chmod go-w", policy_error(file))
     finally:
         tmp_path.chmod(0o700)
 

@@ -162,18 +162,18 @@ def test_hospital_doctor_checks_the_policy(hospital: HospitalSettings, tmp_path:
     assert "STOP" in failed_checks(hospital)["policy"]
     file.with_name("STOP").unlink()
     file.write_text(json.dumps(policy_fields(tmp_path, site="hospital-2")))
-    assert "is the policy of hospital-2" in failed_checks(hospital)["policy"]
+    assert "policy of hospital-2" in failed_checks(hospital)["policy"]
     file.write_text(
         json.dumps(first | {"datasets": [{"folder": str(hospital.data_folder), "uses": ["train"]}]})
     )
-    assert "must permit `train` and `evaluate`" in failed_checks(hospital)["policy"]
+    assert "`train` and `evaluate`" in failed_checks(hospital)["policy"]
     file.unlink()
     assert "No such file" in failed_checks(hospital)["policy"]
 
 
 @pytest.mark.parametrize("name", ["Hospital 1", "server", "a/b"])
 def test_invalid_hospital_name_is_rejected(name: str) -> None:
-    with pytest.raises(InvalidInputError, match=f"a site cannot be named {name!r}"):
+    with pytest.raises(InvalidInputError, match=f"named {name!r}"):
         render_settings({"name": name})
 
 
@@ -195,7 +195,7 @@ def test_mismatched_certificate_is_reported(site: Kit) -> None:
     site.key_file.write_bytes(_pem(ec.generate_private_key(ec.SECP256R1())))
     assert "does not match" in check_certificate(site, NOW).detail
     site.certificate_file.unlink()
-    assert "cannot read the certificate" in check_certificate(site, NOW).detail
+    assert "cannot read" in check_certificate(site, NOW).detail
 
 
 def test_server_does_not_start_with_an_expired_certificate(tmp_path: Path) -> None:

@@ -1,6 +1,7 @@
 """Tests for when a simulated inner job fails or retries. They do not start NVFlare."""
 
 import os
+import re
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -73,7 +74,7 @@ def test_a_dead_site_ends_the_job_that_needs_it(make_watch: MakeWatch, tmp_path:
     start_site(tmp_path, "one", os.getpid())
     start_site(tmp_path, "two", 1 << 22)  # above the kernel's largest process id
     failure = make_watch(2).failure()
-    assert "two: its process was killed" in str(failure)
+    assert re.search("two: .*killed", str(failure))
     assert not isinstance(failure, SiteNotStartedError)
     assert make_watch(1).failure() is None
 

@@ -167,7 +167,7 @@ def test_overlong_record_is_skipped_or_truncated() -> None:
     cut = encoded(tokenizer, long, max_tokens=60, too_long="cut")
     assert len(cut.input_ids) == 60
     assert set(decode_example(tokenizer, cut)[1]) == {"b"}
-    with pytest.raises(InvalidInputError, match="every record is longer"):
+    with pytest.raises(InvalidInputError, match=r"every record.*max_tokens \(60\)"):
         encoded(tokenizer, long, max_tokens=60)
 
 

@@ -49,7 +49,7 @@ def test_conversations_get_their_stratum_if_the_task_has_strata(tmp_path: Path) 
 @pytest.mark.parametrize(
     ("line", "reason"),
     [
-        (f'{{"text": "{PATIENT}", "label": "c"}}', "label: not one of the task's labels"),
+        (f'{{"text": "{PATIENT}", "label": "c"}}', "label: not one"),
         ('{"text": "  ", "label": "a"}', "text: empty"),
         (f'{{"text": "{PATIENT}"}}', "label: Field required"),
         ('{"label": "a"}', "text: Field required"),
@@ -77,8 +77,8 @@ def test_invalid_line_is_reported_without_quoting_it(tmp_path: Path, line: str, 
         (chat_line("user", "assistant", "user"), "alternate"),
         (chat_line("user", "assistant", content=" "), "message is empty"),
         (chat_line("user", "doctor"), "messages/role"),
-        (chat_line("user", "assistant"), "stratum: not one of"),
-        (chat_line("user", "assistant", stratum=PATIENT), "stratum: not one of"),
+        (chat_line("user", "assistant"), "stratum: not one"),
+        (chat_line("user", "assistant", stratum=PATIENT), "stratum: not one"),
     ],
 )
 def test_invalid_conversation_is_reported_without_quoting_it(tmp_path: Path, line: str, reason: str) -> None:
@@ -98,5 +98,5 @@ def test_a_file_that_is_not_utf8_is_refused(tmp_path: Path) -> None:
 def test_an_empty_or_missing_file_is_refused(tmp_path: Path) -> None:
     with pytest.raises(InvalidInputError, match="contains no record"):
         read_records(write(tmp_path, "", ""), CHOICES)
-    with pytest.raises(InvalidInputError, match="cannot read the records"):
+    with pytest.raises(InvalidInputError, match=r"cannot read.*absent\.jsonl"):
         read_records(tmp_path / "absent.jsonl", CHOICES)

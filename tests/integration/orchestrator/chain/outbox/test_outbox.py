@@ -291,7 +291,7 @@ def test_a_call_that_reverts_in_its_block_is_refused_and_its_gas_counted(outbox_
     outbox_rig.chain.send(ANCHOR)
     outbox_rig.settle(processor)
     (intent,) = outbox_rig.intents()
-    assert (intent.status, intent.error) == (IntentStatus.REFUSED, "reverted in its block")
+    assert (intent.status, "reverted" in str(intent.error)) == (IntentStatus.REFUSED, True)
     assert intent.gas_used > 0
 
 
