@@ -306,7 +306,7 @@ def test_root_settings_cannot_name_a_user_controlled_path(root_folder: Path) -> 
         write(root_folder / "roots/hospital.toml", text),
         write(root_folder / "users/hospital.toml", text),
     ):
-        with pytest.raises(InvalidInputError, match="root .*chmod go-w"):
+        with pytest.raises(InvalidInputError, match=r"root .*chmod go-w"):
             HospitalSettings.read(settings)
     config = root_folder / "roots/hub.toml"
     with pytest.raises(SettingsError, match="artifact_folder"):

@@ -564,7 +564,7 @@ def test_restarted_signer_repeats_signatures_but_signs_no_conflicting_message(
         assert client.sign(proposal) == signature
         with pytest.raises(NodeRefusalError, match="another proposal"):
             client.sign(another)
-        with pytest.raises(NodeRefusalError, match="round 7 .*not open"):
+        with pytest.raises(NodeRefusalError, match=r"round 7 .*not open"):
             client.identify(task, 7, "0x" + "42" * 32)
 
 

@@ -98,7 +98,7 @@ def test_corrupt_model_is_rejected(tmp_path: Path, spoil: Callable[[Path], None]
 
 def test_non_causal_model_is_rejected(tmp_path: Path) -> None:
     write(tmp_path / "made", "bert")
-    with pytest.raises(InvalidInputError, match="bert .*later tokens"):
+    with pytest.raises(InvalidInputError, match=r"bert .*later tokens"):
         model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
 
 

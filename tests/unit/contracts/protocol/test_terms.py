@@ -65,7 +65,7 @@ def test_a_wrong_field_is_named(name: str, value: object) -> None:
 def test_notice_must_cover_the_appeal_period_only_with_a_treasury() -> None:
     terms_with(notice_s=0)
     terms_with(notice_s=DAY_S, gate=DEPLOYMENT.treasury)
-    with pytest.raises(InvalidTermsError, match="notice_s.*appeal_s"):
+    with pytest.raises(InvalidTermsError, match=r"notice_s.*appeal_s"):
         terms_with(notice_s=DAY_S - 1, gate=DEPLOYMENT.treasury)
 
 

@@ -157,9 +157,9 @@ def test_preview_marks_the_target_tokens(tmp_path: Path) -> None:
     checker = DataChecker(CHAT, make_tokenizer())
     shown = checker.preview_row(file, layout, 1)
     assert shown == "<|im_start|>user\nWhy?<|im_end|>\n<|im_start|>assistant\n⟦So.\n·[2J<|im_end|>⟧\n"
-    with pytest.raises(InvalidInputError, match="line 2 .*messages:.*empty"):
+    with pytest.raises(InvalidInputError, match=r"line 2 .*messages:.*empty"):
         checker.preview_row(file, layout, 2)
-    with pytest.raises(InvalidInputError, match="no record.*line 3"):
+    with pytest.raises(InvalidInputError, match=r"no record.*line 3"):
         checker.preview_row(file, layout, 3)
     synthetic = checker.preview_synthetic(qa_line("Smith").encode(), has_options=False)
     assert "⟦Two tablets" in synthetic

@@ -280,7 +280,7 @@ def test_error_explains_why_a_table_has_no_records(tmp_path: Path) -> None:
 
 def test_error_locates_a_file_without_records_for_the_task(tmp_path: Path) -> None:
     (tmp_path / "records").write_text("text,label\nWhy?,yes\nSmith?,perhaps\n")
-    with pytest.raises(InvalidInputError, match="line 3: label:.*labels"):
+    with pytest.raises(InvalidInputError, match=r"line 3: label:.*labels"):
         load_records(tmp_path / "records", (), WORD_CHOICES)
 
 
