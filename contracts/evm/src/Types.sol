@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 pragma solidity ^0.8.30;
 
-// A score: the voter holds bytes that match the digest, and they break the manifest or the bound on magnitudes.
+// A score: the voter holds bytes that match the digest, and they break the manifest or the magnitude limit.
 int32 constant BROKEN_SCORE = type(int32).min;
 // A score: the voter could not get bytes that match the digest.
 int32 constant UNAVAILABLE_SCORE = type(int32).min + 1;

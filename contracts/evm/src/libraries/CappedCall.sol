@@ -9,7 +9,7 @@ pragma solidity ^0.8.30;
 /// @return word The first 32 bytes returned, or 0 if the call fails or returns fewer.
 function cappedCall(address target, bytes memory query, uint256 gasCap) view returns (bytes32 word) {
     assembly ("memory-safe") {
-        let answered := staticcall(gasCap, target, add(query, 0x20), mload(query), 0, 0x20)
-        if and(answered, gt(returndatasize(), 0x1f)) { word := mload(0) }
+        let success := staticcall(gasCap, target, add(query, 0x20), mload(query), 0, 0x20)
+        if and(success, gt(returndatasize(), 0x1f)) { word := mload(0) }
     }
 }
