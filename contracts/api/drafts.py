@@ -127,7 +127,7 @@ class ExamplePart(ResponseModel):
 class DraftPreview(ResponseModel):
     """The spec and terms that could be built from a draft, and its first invalid field, if any."""
 
-    fault: DraftProblem | None = None
+    problem: DraftProblem | None = None
     spec: dict[str, Any] | None = None
     example: tuple[ExamplePart, ...] = ()
     terms: Terms | None = None

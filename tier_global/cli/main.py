@@ -17,7 +17,9 @@ app = typer.Typer(
     pretty_exceptions_show_locals=False,
 )
 
-ParentOption = Annotated[int | None, typer.Option(hidden=True, help="Exit when this parent process exits.")]
+ParentPidOption = Annotated[
+    int | None, typer.Option("--parent", hidden=True, help="Exit when this process exits.")
+]
 
 
 @app.command()
@@ -42,7 +44,7 @@ def doctor(
 def start(
     only: Annotated[list[NodePart] | None, typer.Option(help="Run only this part. Repeatable.")] = None,
     config: ConfigOption = None,
-    parent: ParentOption = None,
+    parent_pid: ParentPidOption = None,
 ) -> None:
     """Run the signer, the SuperNode and the network's server, and restart any that crashes."""
     with handle_errors(as_json=False):
@@ -50,12 +52,12 @@ def start(
         from tier_global.logs import configure_logging
 
         configure_logging()
-        exit_code = run_node(config, only or list(NodePart), parent)
+        exit_code = run_node(config, only or list(NodePart), parent_pid)
     raise typer.Exit(exit_code)
 
 
 @app.command(hidden=True)
-def signer(config: ConfigOption = None, parent: ParentOption = None) -> None:
+def signer(config: ConfigOption = None, parent_pid: ParentPidOption = None) -> None:
     """Run the signer, which holds the signing key and signs the node's round messages. Part of `start`."""
     import signal
     from contextlib import suppress
@@ -72,15 +74,15 @@ def signer(config: ConfigOption = None, parent: ParentOption = None) -> None:
             fail(ExitCode.BAD_INPUT, f"signer_socket is not set in {settings.file}", as_json=False)
         configure_logging()
         signal.signal(signal.SIGTERM, signal.default_int_handler)
-        if parent is not None:
-            die_with_parent(parent)
+        if parent_pid is not None:
+            die_with_parent(parent_pid)
         with open_signer(settings) as node_signer, listen(settings.signer_socket) as server:
             typer.echo(f"signing for {node_signer.node} with {node_signer.address()}", err=True)
             serve(server, node_signer)
 
 
 @app.command(hidden=True)
-def report_status(config: ConfigOption = None, parent: ParentOption = None) -> None:
+def report_status(config: ConfigOption = None, parent_pid: ParentPidOption = None) -> None:
     """Report the status of the network's sites to the hub periodically. Part of `start`."""
     import signal
     from contextlib import suppress
@@ -99,8 +101,8 @@ def report_status(config: ConfigOption = None, parent: ParentOption = None) -> N
     configure_logging()
     with suppress(KeyboardInterrupt):
         signal.signal(signal.SIGTERM, signal.default_int_handler)
-        if parent is not None:
-            die_with_parent(parent)
+        if parent_pid is not None:
+            die_with_parent(parent_pid)
         report_forever(settings)
 
 

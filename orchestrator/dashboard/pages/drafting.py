@@ -63,15 +63,15 @@ def draft_task(
     draft, preview = _preview(drafts, values)
     if step == "networks" and not values["requested_nodes"]:  # the API would read this as all networks
         preview = DraftPreview(
-            fault=DraftProblem(
+            problem=DraftProblem(
                 field="requested_nodes", code="too_few_groups", detail="select at least one network"
             )
         )
-    index, fault = _NAMES.index(step), preview.fault
+    index, problem = _NAMES.index(step), preview.problem
     invalid_index = next(
-        (n for n, own in enumerate(STEPS.values()) if fault and fault.field in own), len(STEPS) - 1
+        (n for n, own in enumerate(STEPS.values()) if problem and problem.field in own), len(STEPS) - 1
     )
-    is_blocked = fault is not None and invalid_index <= index and go in ("next", "stay", "create")
+    is_blocked = problem is not None and invalid_index <= index and go in ("next", "stay", "create")
     index = (
         invalid_index
         if is_blocked
@@ -83,12 +83,12 @@ def draft_task(
             "step": _NAMES[index],
             "values": values,
             "preview": preview,
-            "fault": fault if is_blocked or index == len(STEPS) - 1 else None,
+            "draft_problem": problem if is_blocked or index == len(STEPS) - 1 else None,
             "task_templates": consortium.unit[SpecRepository].task_templates(),
             "members": [each for each in consortium.nodes.values() if each.admitted],
             "has_treasury": ctx.services[Deployment].treasury is not None,
         }
-    if go == "create" and draft is not None and fault is None:
+    if go == "create" and draft is not None and problem is None:
         return ctx.handle_form("tasks/new", lambda: get_action_path(drafts.create(draft).action), **variables)
     return ctx.render("tasks/new", **variables)
 
@@ -124,5 +124,5 @@ def _preview(drafts: DraftService, values: dict[str, Any]) -> tuple[TaskDraft | 
     try:
         draft = parse_draft_form({name: value for name, value in values.items() if name not in unused})
     except InvalidDraftError as error:
-        return None, DraftPreview(fault=error.fault)
+        return None, DraftPreview(problem=error.problem)
     return draft, drafts.preview(draft)

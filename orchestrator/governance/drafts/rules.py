@@ -56,10 +56,10 @@ class InvalidDraftError(ProtocolError):
     code = "invalid_draft"
 
     def __init__(self, field: str, code: DraftProblemCode, detail: str, limit: float | None = None) -> None:
-        self.fault = DraftProblem(
+        self.problem = DraftProblem(
             field=sanitize_excerpt(field), code=code, limit=limit, detail=sanitize_excerpt(detail)
         )
-        super().__init__(f"{self.fault.field}: {self.fault.detail}")
+        super().__init__(f"{self.problem.field}: {self.problem.detail}")
 
 
 def parse_draft_form(fields: Mapping[str, object]) -> TaskDraft:
@@ -123,18 +123,18 @@ def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str
         document["example"] = {name.removeprefix("example_"): text for name, text in example.items()}
     if draft.rule not in (None, template.aggregation.rule):
         document["aggregation"] = _aggregation(draft.rule, template)
-    faults = list(_find_data_problems(draft, template))
+    errors = list(_find_data_problems(draft, template))
     try:
         spec = TaskSpec.model_validate_json(json.dumps(document))
     except ValidationError as error:
-        raise _first([*faults, *_translate_errors(error)]) from error
+        raise _first([*errors, *_translate_errors(error)]) from error
     if len(spec.canonical_bytes()) > MAX_SPEC_BYTES:
         field = "labels" if draft.kind == "choices" else "strata"
-        faults.append(
+        errors.append(
             InvalidDraftError(field, "too_large", f"a task spec has at most {MAX_SPEC_BYTES} bytes")
         )
-    if faults:
-        raise _first(faults)
+    if errors:
+        raise _first(errors)
     return spec
 
 
@@ -150,15 +150,15 @@ def build_terms(draft: TaskDraft, spec: TaskSpec, deployment: Deployment, now_un
     Raises:
         InvalidDraftError: The contracts would reject the terms, or the aggregation rule could not work.
     """
-    faults = list(_find_terms_problems(draft, spec, deployment, now_unix_s))
+    errors = list(_find_terms_problems(draft, spec, deployment, now_unix_s))
     gate = (deployment.treasury if draft.with_money else None) or ZERO_ADDRESS
     others = {"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest, "gate": gate}
     try:
         terms = Terms.model_validate(_given(draft, _TERMS_FIELDS) | others)
     except ValidationError as error:
-        raise _first([*_translate_errors(error), *faults]) from error
-    if faults:
-        raise _first(faults)
+        raise _first([*_translate_errors(error), *errors]) from error
+    if errors:
+        raise _first(errors)
     return terms
 
 
@@ -291,8 +291,8 @@ def _invalid(field: str, error: ErrorDetails) -> InvalidDraftError:
     return InvalidDraftError(field, _CODES.get(error["type"], "invalid"), detail)
 
 
-def _first(faults: Iterable[InvalidDraftError]) -> InvalidDraftError:
+def _first(errors: Iterable[InvalidDraftError]) -> InvalidDraftError:
     """Pick the error of the earliest form step, so that a later step's error does not hide it."""
     return min(
-        faults, key=lambda each: _FIELDS.index(each.fault.field) if each.fault.field in _FIELDS else -1
+        errors, key=lambda each: _FIELDS.index(each.problem.field) if each.problem.field in _FIELDS else -1
     )

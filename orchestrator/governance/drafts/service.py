@@ -96,13 +96,13 @@ class DraftService:
     def preview(self, draft: TaskDraft) -> DraftPreview:
         """Return the task spec, terms and rendered example that a draft would produce. Nothing is stored.
 
-        An invalid draft does not raise: its first error is returned in `fault`.
+        An invalid draft does not raise: its first error is returned in `problem`.
         """
         built = self._build(draft)
         spec = built.spec
         parts = example_parts(spec.data, spec.example) if spec and spec.example else []
         return DraftPreview(
-            fault=None if built.error is None else built.error.fault,
+            problem=None if built.error is None else built.error.problem,
             spec=None if spec is None else spec.model_dump(mode="json", by_alias=True, exclude_unset=True),
             example=tuple(ExamplePart(text=text, is_target=is_target) for text, is_target in parts),
             terms=built.terms,

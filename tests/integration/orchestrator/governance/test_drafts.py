@@ -44,10 +44,13 @@ def list_templates(rig: Rig) -> list[str]:
 
 
 def extract_error(rig: Rig, draft: dict[str, Any]) -> tuple[str, str]:
-    fault, refusal = rig.post("/v1/drafts/preview", draft)["fault"], rig.admin.post("/v1/drafts", json=draft)
+    problem, refusal = (
+        rig.post("/v1/drafts/preview", draft)["problem"],
+        rig.admin.post("/v1/drafts", json=draft),
+    )
     assert (refusal.status_code, refusal.json()["code"]) == (422, "invalid_draft")
-    assert refusal.json()["detail"].startswith(f"{fault['field']}: ")
-    return fault["field"], fault["code"]
+    assert refusal.json()["detail"].startswith(f"{problem['field']}: ")
+    return problem["field"], problem["code"]
 
 
 def test_preview_stores_nothing_and_shows_what_would_be_created(rig: Rig) -> None:
@@ -64,7 +67,7 @@ def test_preview_stores_nothing_and_shows_what_would_be_created(rig: Rig) -> Non
     before = rig.artifacts.usage(), rig.get("/v1/audit")
     preview = rig.post("/v1/drafts/preview", draft)
     assert (rig.artifacts.usage(), rig.get("/v1/audit")) == before
-    assert preview["fault"] is None
+    assert preview["problem"] is None
     assert preview["example"] == [
         {"text": "A rash.", "is_target": False},
         {"text": "Skin.", "is_target": True},
@@ -86,7 +89,7 @@ def test_preview_stores_nothing_and_shows_what_would_be_created(rig: Rig) -> Non
     assert list_templates(rig) == [TEMPLATE.digest]
     again = rig.get("/v1/tasks/1/draft")
     assert (again["name"], again["requested_nodes"]) == ("wards-2", requested_nodes)
-    assert rig.post("/v1/drafts/preview", again)["fault"] is None
+    assert rig.post("/v1/drafts/preview", again)["problem"] is None
 
 
 def test_name_of_a_discarded_action_can_be_reused(rig: Rig) -> None:

@@ -64,7 +64,7 @@ def test_form_strings_are_parsed() -> None:
 
 
 @pytest.mark.parametrize(
-    ("fields", "fault"),
+    ("fields", "problem"),
     [
         ({"name": "Wards"}, ("name", "invalid", None)),
         ({"name": "", "steps": "many"}, ("name", "missing", None)),
@@ -96,10 +96,10 @@ def test_form_strings_are_parsed() -> None:
         ({"min_seats": 4}, ("requested_nodes", "too_few_groups", 4)),
     ],
 )
-def test_first_error_names_its_field(fields: dict[str, Any], fault: tuple[str, str, int | None]) -> None:
-    with pytest.raises(InvalidDraftError, match=f"^{fault[0]}: ") as raised:
+def test_first_error_names_its_field(fields: dict[str, Any], problem: tuple[str, str, int | None]) -> None:
+    with pytest.raises(InvalidDraftError, match=f"^{problem[0]}: ") as raised:
         build_task(make_draft(**fields))
-    assert (raised.value.fault.field, raised.value.fault.code, raised.value.fault.limit) == fault
+    assert (raised.value.problem.field, raised.value.problem.code, raised.value.problem.limit) == problem
 
 
 def test_mean_uses_update_space_where_possible() -> None:
