@@ -35,8 +35,8 @@ from orchestrator.reports.compliance.evidence import EvidenceService
 from orchestrator.rounds.comments.service import CommentService
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.settings import Settings, SettingsError
+from orchestrator.web.access.api_limits import Throttle
 from orchestrator.web.access.concurrency_limiter import RequestSlots
-from orchestrator.web.access.throttle import Throttle
 from orchestrator.web.idempotency.service import IdempotencyService
 from orchestrator.web.services import Services
 from orchestrator.webhooks.deliveries import WebhookDeliveries

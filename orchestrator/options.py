@@ -4,7 +4,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from orchestrator.identity.single_sign_on import RoleMap
-from orchestrator.web.access.throttle import Limits
+from orchestrator.web.access.api_limits import Limits
 
 if TYPE_CHECKING:
     from orchestrator.identity.oidc import OidcProvider

@@ -20,7 +20,7 @@ from orchestrator.chain.ports import OutboxRules
 from orchestrator.common.settings_file import settings_file
 from orchestrator.identity.single_sign_on import RoleMap
 from orchestrator.options import ARTIFACT_DAILY_BYTES, ARTIFACT_RETENTION_DAYS, NODE_GAS_DAILY, AppOptions
-from orchestrator.web.access.throttle import Limits
+from orchestrator.web.access.api_limits import Limits
 
 if TYPE_CHECKING:
     from orchestrator.identity.oidc import OidcProvider

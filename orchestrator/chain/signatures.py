@@ -14,8 +14,8 @@ from typing import TypeVar
 from orchestrator.chain.ports import ChainError
 from orchestrator.chain.rules import ContractSigners, SignatureClaim, UnprovenSignatureError
 from orchestrator.common.errors import BadSignatureError, UnavailableError
+from orchestrator.web.access.api_limits import Throttle
 from orchestrator.web.access.audit_context import get_quota_account
-from orchestrator.web.access.throttle import Throttle
 
 MAX_CONCURRENT_CHECKS = 4
 """Per class of client, authenticated or not, so that a slow endpoint cannot block all threads."""

@@ -31,10 +31,10 @@ from orchestrator.common.errors import (
 )
 from orchestrator.dashboard.rendering import render
 from orchestrator.identity.sessions import SessionService
+from orchestrator.web.access.api_limits import Throttle
 from orchestrator.web.access.audit_context import set_refusal_reason
 from orchestrator.web.access.concurrency_limiter import AnonymousWork, RequestSlots
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.access.throttle import Throttle
 from orchestrator.web.authorization import get_client_address
 from orchestrator.web.body_limits import read_body
 from orchestrator.web.queueing import run_in_slot

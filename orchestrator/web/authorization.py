@@ -12,10 +12,10 @@ from starlette.types import Scope
 
 from orchestrator.common.errors import UnauthenticatedError
 from orchestrator.web.access import permissions
+from orchestrator.web.access.api_limits import Throttle
 from orchestrator.web.access.audit_context import set_audit_caller
 from orchestrator.web.access.concurrency_limiter import RequestSlots
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.access.throttle import Throttle
 from orchestrator.web.body_limits import ANONYMOUS_BODY_LIMIT_BYTES
 from orchestrator.web.connections import assign_to_account
 from orchestrator.web.idempotency.handler import handle_idempotently

@@ -16,7 +16,7 @@ from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import SystemClock
 from orchestrator.common.errors import TooManyRequestsError
 from orchestrator.rounds.messages.service import MessageService
-from orchestrator.web.access.throttle import Throttle
+from orchestrator.web.access.api_limits import Throttle
 from orchestrator.worker.indexer import Indexer
 from tests.chain.world import NO_EXPIRY_UNIX_S, ScriptedNode, World, wait_until
 from tests.support.databases import new_database, open_test_database

@@ -40,8 +40,8 @@ from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.tables import EvaluationRecord
 from orchestrator.options import AppOptions
 from orchestrator.tasks.queries import SpecRepository
+from orchestrator.web.access.api_limits import Limits
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.access.throttle import Limits
 from orchestrator.worker.indexer import Indexer
 from tests.support.databases import new_database, open_test_database
 from tests.support.task_specs import task_spec

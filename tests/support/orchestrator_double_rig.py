@@ -27,7 +27,7 @@ from orchestrator.identity.tokens import TokenService
 from orchestrator.options import AppOptions
 from orchestrator.rounds.flower.coordinators import CoordinatorRuns
 from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFoundError, FlowerRuns, RunStatus
-from orchestrator.web.access.throttle import Limits
+from orchestrator.web.access.api_limits import Limits
 from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.loop import Worker
 from orchestrator.worker.metrics import WorkerMetrics

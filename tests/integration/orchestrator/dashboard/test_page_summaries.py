@@ -33,8 +33,8 @@ from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import OidcIdentity, RoleGrant
 from orchestrator.identity.tables import PasskeyRecord
 from orchestrator.identity.users import UserService
+from orchestrator.web.access.api_limits import Limits
 from orchestrator.web.access.principal import FRESH_S
-from orchestrator.web.access.throttle import Limits
 from orchestrator.web.services import Services
 from orchestrator.webhooks.service import WebhookKey
 from orchestrator.webhooks.tables import Delivery

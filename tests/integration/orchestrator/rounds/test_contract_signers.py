@@ -23,7 +23,7 @@ from orchestrator.chain.signers import RpcContractSigners
 from orchestrator.common.errors import TooManyRequestsError, UnavailableError
 from orchestrator.governance.enrolment.service import invite_digest
 from orchestrator.options import AppOptions
-from orchestrator.web.access.throttle import ANONYMOUS_SHARES, Limits, Throttle
+from orchestrator.web.access.api_limits import ANONYMOUS_SHARES, Limits, Throttle
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
 from tests.chain.evm import YES_WALLET
 from tests.chain.wallets import HOSTILE, WalletBehaviour, deploy_wallet

@@ -13,8 +13,8 @@ import pytest
 
 from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.web import connections
+from orchestrator.web.access.api_limits import Throttle
 from orchestrator.web.access.concurrency_limiter import MAX_PER_ADDRESS
-from orchestrator.web.access.throttle import Throttle
 from orchestrator.web.connections import Connections
 from orchestrator.web.header_limits import HEADERS_LIMIT_BYTES, URL_LIMIT_BYTES
 from tests.chain.world import wait_until

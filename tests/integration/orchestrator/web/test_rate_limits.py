@@ -22,8 +22,9 @@ from orchestrator.identity.tokens import TokenService
 from orchestrator.options import AppOptions
 from orchestrator.settings import Settings, SettingsError
 from orchestrator.web import body_limits
-from orchestrator.web.access import throttle as throttles
+from orchestrator.web.access import api_limits as throttles
 from orchestrator.web.access.addresses import normalize_address
+from orchestrator.web.access.api_limits import Limits, Throttle
 from orchestrator.web.access.concurrency_limiter import (
     MAX_CREDENTIAL_LOOKUPS,
     MAX_PER_ADDRESS,
@@ -32,7 +33,6 @@ from orchestrator.web.access.concurrency_limiter import (
 )
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.access.rate_limiter import RateLimiter
-from orchestrator.web.access.throttle import Limits, Throttle
 from orchestrator.web.body_limits import ANONYMOUS_BODY_LIMIT_BYTES, BODY_LIMIT_BYTES
 from orchestrator.web.header_limits import HEADERS_LIMIT_BYTES, MAX_HEADERS, MAX_PARAMETERS, URL_LIMIT_BYTES
 from orchestrator.web.timeouts import CHUNK_BYTES, TimeoutMiddleware
