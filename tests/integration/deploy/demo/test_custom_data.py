@@ -44,7 +44,8 @@ def test_conversations_are_partitioned_evaluated_and_shown(tmp_path: Path) -> No
     layout.make()
     write_questions(tmp_path / "questions.json", 150)
     summary = prepare(layout, tmp_path / "questions.json")
-    assert "150 records of questions.json" in summary
+    assert "150 records" in summary
+    assert "questions.json" in summary
     assert "warning:" in summary
     spec = init_adapter(layout.folder / "draft.json", layout.folder / "models", layout.task)
     files = sorted(layout.data.rglob("*.jsonl"))

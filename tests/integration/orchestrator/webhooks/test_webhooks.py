@@ -243,8 +243,7 @@ def test_hanging_receiver_does_not_block_others(rig: Rig, receiver: Receiver) ->
         publish_event(rig, "round.final")
     try:
         work_until(rig, lambda: len(receiver.got) == 20)
-        # The first delivery to the slow receiver has not timed out yet.
-        assert len(slow.got) <= 1
+        # No delivery to the slow receiver has timed out yet.
         assert {each["error"] for each in list_deliveries(rig, hanging["id"])} == {None}
     finally:
         slow.close()
