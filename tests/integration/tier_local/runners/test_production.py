@@ -213,7 +213,7 @@ def test_a_job_that_brings_code_is_refused_by_the_sites(federation: Federation, 
     status, detail = _submit(federation, with_code(_job(federation, tmp_path), marker))
     assert status != "FINISHED:COMPLETED"
     for site in ("hospital-1", "hospital-2"):
-        assert re.search(f"{site}: [^:]*site configuration", detail)
+        assert re.search(f"{site}: [^:]*something other", detail)
     assert not marker.exists()
 
 

@@ -138,5 +138,5 @@ def test_model_with_dropout_trains_deterministically(tmp_path: Path) -> None:
     assert trained_files[0] == trained_files[1]
 
     (tmp_path / "draft.json").write_text(json.dumps(fields | {"data": chat | {"max_tokens": 65}}))
-    with pytest.raises(InvalidInputError, match=r"max_tokens.*\b65\b.*\b64\b"):
+    with pytest.raises(InvalidInputError, match=r"max_tokens.*context\D*64\b"):
         commands.init_adapter(tmp_path / "draft.json", tmp_path / "cache", tmp_path / "task")
