@@ -22,7 +22,8 @@ from tests.support.programs import require_program
 from tier_global.flower.bundle import APP_FOLDER
 
 BINARIES = Path(sys.executable).parent
-START_TIMEOUT_S = 60.0
+PLAIN_SUPERLINK = Path(__file__).with_name("plain_superlink.py")
+START_TIMEOUT_S = 120.0
 RUN_TIMEOUT_S = 240.0
 SUPERLINK = "superlink"
 PROXY = "proxy"
@@ -98,14 +99,11 @@ class FlowerRig:
 
     def start_superlink(self) -> None:
         """Start or restart the SuperLink, and wait until it responds."""
+        program = (PLAIN_SUPERLINK,) if self.plain_superlink else ("-m", "tier_global.superlink")
         self._start(
             SUPERLINK,
             [
-                *(
-                    ("flower-superlink",)
-                    if self.plain_superlink
-                    else (sys.executable, "-m", "tier_global.superlink")
-                ),
+                *(sys.executable, "-P", *program),
                 *("--disable-runtime-dependency-installation", *self._link_options()),
                 *("--host", "127.0.0.1", "--port", str(self.port), *self.superlink_options),
             ],
@@ -196,7 +194,7 @@ class FlowerRig:
             env=_environment(self.client_home),
             stdin=subprocess.DEVNULL,
             capture_output=True,
-            timeout=60,
+            timeout=START_TIMEOUT_S,
             check=True,
         )
         run_id: str = json.loads(done.stdout)["run-id"]

@@ -11,10 +11,8 @@ import pytest
 
 from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFoundError, FlowerRuns, RunStatus
 from orchestrator.rounds.flower.runs import FlowerCommandRuns
-from tests.support.flower_rig import FlowerRig
+from tests.support.flower_rig import RUN_TIMEOUT_S, FlowerRig
 from tests.support.orchestrator_double_rig import FlowerDouble
-
-DEADLINE_S = 90.0
 
 APP_TOML = """
 [project]
@@ -57,9 +55,10 @@ class RunsRig:
     end: Callable[[str, RunStatus], None]
 
     def status_at_the_end(self, run_id: str) -> RunStatus:
-        deadline_s = time.monotonic() + DEADLINE_S
+        deadline_s = time.monotonic() + RUN_TIMEOUT_S
         while (status := self.runs.status(run_id)) in ("pending", "running"):
             assert time.monotonic() < deadline_s, status
+            time.sleep(2)  # each poll starts an interpreter, which competes with the run for the CPU
         return status
 
 
