@@ -85,11 +85,17 @@ test: setup ## run all checks and the default test suites
 	$(MAKE) test-python
 
 # Slowest suites first. A file's tests run in one process, because they share expensive fixtures.
-TESTS := $(addprefix tests/,e2e integration faults chain browser/test_live.py property unit)
+BY_FILE := --dist loadfile --no-loadscope-reorder
+TESTS := $(addprefix tests/,integration faults chain browser/test_live.py property unit)
 
 .PHONY: test-python
-test-python: setup ## run the Python tests in four processes, except the long fault-injection tests
-	$(BIN)/pytest -m 'not fault' --numprocesses 4 --dist loadfile --no-loadscope-reorder $(TESTS) $(PYTEST_ARGS)
+test-python: setup ## run the Python tests in four processes, except those marked `slow` or `fault`
+	$(BIN)/pytest -m 'not slow and not fault' --numprocesses 4 $(BY_FILE) $(TESTS) $(PYTEST_ARGS)
+
+# Two processes only: most of these tests start many of their own.
+.PHONY: test-slow
+test-slow: setup ## run the tests marked `slow`: a whole consortium, deployed NVFlare federations, the tutorial, API fuzzing
+	$(BIN)/pytest -m 'slow and not fault' --numprocesses 2 $(BY_FILE) $(addprefix tests/,e2e integration chain) $(PYTEST_ARGS)
 
 .PHONY: test-dashboard
 test-dashboard: setup ## run user workflows in Chromium against real contracts; check every page with axe-core, by keyboard and at 390 px

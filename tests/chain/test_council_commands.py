@@ -114,7 +114,7 @@ def test_sign_needs_confirmation_and_rejects_foreign_or_long_lived_actions(world
         ({"target": NODE}, "target"),
         ({"call": other_gate.model_dump(), "target": world.deployment.tasks}, "gate"),
         ({"expiry_unix_s": file.action.expiry_unix_s + 365 * DAY_S}, "30 days"),
-        ({"words": "Pause task 1."}, "file: words"),
+        ({"words": "Pause task 1."}, "action.words"),
     ):
         Path("action").write_text(json.dumps({"action": file.action.model_dump() | change}))
         assert_fails("council sign action --key-file b --yes", 2, fragment)

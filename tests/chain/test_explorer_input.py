@@ -37,6 +37,7 @@ def written(history: ChainHistory, tmp_path_factory: pytest.TempPathFactory) -> 
         "Treasury",
     ],
 )
+@pytest.mark.slow
 def test_the_input_rebuilds_the_creation_transaction(history: ChainHistory, written: Path, name: str) -> None:
     entry = json.loads((written / "contracts.json").read_text())[name]
     compiled = subprocess.run(

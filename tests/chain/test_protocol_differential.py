@@ -10,6 +10,8 @@ from collections import Counter
 from random import Random
 from typing import Any, get_args
 
+import pytest
+
 from contracts.digests import ZERO_DIGEST, format_digest
 from contracts.protocol import governance_actions, messages, views
 from contracts.protocol.events import Event
@@ -406,6 +408,7 @@ def play(seed: int) -> Counter[str]:
     return fuzzer.harness.reached
 
 
+@pytest.mark.slow
 def test_contracts_and_reference_agree_on_any_sequence_of_calls() -> None:
     errors = re.findall(r"^error (\w+)", (REPOSITORY / "contracts/evm/src/Errors.sol").read_text(), re.M)
     # Only what a sequence reaches is compared, so require full coverage.

@@ -296,6 +296,7 @@ def test_an_accepted_adapter_that_breaks_the_manifest_is_reported(
 # False chain data. The contracts would reject it, so it is injected into the facts that were read.
 
 
+@pytest.mark.slow
 def test_every_mutation_is_detected_with_the_expected_finding(
     history: ChainHistory, honest: TaskFacts
 ) -> None:

@@ -23,6 +23,8 @@ from deploy.demo.layout import RunLayout
 from tests.hostile.attack import OVER_HTTP, attack
 from tests.hostile.target import read_until, running_demo, wait_for_hub
 
+pytestmark = pytest.mark.slow
+
 PROPOSERS = 2
 
 

@@ -6,10 +6,13 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from safetensors.numpy import load_file
 
 from deploy.demo import random_llama
 from tests.support.paths import REPOSITORY
+
+pytestmark = pytest.mark.slow
 
 SCRIPT = REPOSITORY / "examples" / "csv-to-adapter" / "run.sh"
 

@@ -44,6 +44,8 @@ from tests.support.api_description import DESCRIPTION
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import INITIAL_ADAPTER, NETWORKS
 
+pytestmark = pytest.mark.slow
+
 CHECKS = [
     not_a_server_error,
     status_code_conformance,

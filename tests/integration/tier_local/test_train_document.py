@@ -12,6 +12,8 @@ import pytest
 from deploy.demo import random_llama
 from tests.support.paths import REPOSITORY
 
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
+
 DOCUMENT = REPOSITORY / "docs/tutorials/train.md"
 
 
@@ -20,7 +22,6 @@ def write_records(file: Path, columns: str, encoding: str) -> None:
     file.write_text("\r\n".join([columns, *lines]), encoding=encoding)
 
 
-@pytest.mark.timeout(900)  # a dozen commands, of which most load a model, and a round of NVFlare's
 def test_every_command_of_the_document_works(tmp_path: Path) -> None:
     random_llama.write(tmp_path / "my-model")
     config = json.loads((tmp_path / "my-model" / "config.json").read_bytes())

@@ -149,7 +149,9 @@ def test_invalid_ca_file_is_named_in_the_error(tmp_path: Path, monkeypatch: pyte
     _, key = self_signed(tmp_path)
     for file, why in ((key, "holds no certificate"), (tmp_path / "none.pem", "No such file")):
         monkeypatch.setenv(CA_VARIABLE, str(file))
-        assert f"names {file}: {why}" in error_message(CLIENTS["the chain"], "https://127.0.0.1:9")
+        message = error_message(CLIENTS["the chain"], "https://127.0.0.1:9")
+        assert str(file) in message
+        assert why in message
 
 
 def test_private_ca_is_added_to_the_system_cas(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

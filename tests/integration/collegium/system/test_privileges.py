@@ -306,7 +306,7 @@ def test_root_settings_cannot_name_a_user_controlled_path(root_folder: Path) -> 
         write(root_folder / "roots/hospital.toml", text),
         write(root_folder / "users/hospital.toml", text),
     ):
-        with pytest.raises(InvalidInputError, match=r"root .*chmod go-w"):
+        with pytest.raises(InvalidInputError, match="runuser -u nobody"):
             HospitalSettings.read(settings)
     config = root_folder / "roots/hub.toml"
     with pytest.raises(SettingsError, match="artifact_folder"):
@@ -366,7 +366,7 @@ def test_root_refuses_a_users_path_on_the_command_line(root_folder: Path) -> Non
     job = ["local", "network", "policy", "--network", os.devnull, "--out", theirs]
     for command in (["hub", "restore", theirs], ["node", "login", "--out", theirs], job):
         result = CliRunner().invoke(app, command)
-        assert (result.exit_code, "chmod go-w" in result.stderr) == (2, True)
+        assert (result.exit_code, "runuser -u nobody" in result.stderr) == (2, True)
     assert run_job_command(["status", "--network", os.devnull, "--out", theirs]) == ExitCode.BAD_INPUT
 
 

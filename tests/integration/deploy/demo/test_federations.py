@@ -23,6 +23,8 @@ from tests.support.node_settings import set_settings
 from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_local.provisioning.provision import provision_locally
 
+pytestmark = pytest.mark.slow
+
 NETWORK = "east"
 
 

@@ -286,6 +286,7 @@ def run_hub_command(url: str, rig: Rig, folder: Path, *arguments: str) -> Result
     return run.invoke(hub_app, ["enrolment", *arguments, "--url", url, "--token-file", str(token), "--json"])
 
 
+@pytest.mark.slow
 def test_enrolment_through_the_hub_and_node_commands(
     rig: Rig, hub_url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

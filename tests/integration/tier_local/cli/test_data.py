@@ -14,6 +14,8 @@ from contracts.task import TaskSpec
 from contracts.task.data import ChatData, ChoicesData
 from deploy.demo import random_llama
 
+pytestmark = pytest.mark.slow
+
 COLLEGIUM = Path(sys.executable).parent / "collegium"
 WARDS = ("heart", "skin")
 

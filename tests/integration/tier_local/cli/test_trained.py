@@ -29,6 +29,8 @@ from tier_local.training.encoding import Encoder, load_tokenizer
 from tier_local.training.learner import Learner
 from tier_local.training.records import read_records
 
+pytestmark = pytest.mark.slow
+
 COMPLETION = "Rest."
 TEMPLATE = (
     "{% for message in messages %}{{ message.content }}"

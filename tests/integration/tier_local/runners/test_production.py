@@ -52,6 +52,8 @@ from tier_local.provisioning.provision import (
 from tier_local.runners.network_status import get_network_status
 from tier_local.runners.participant import LOG_FILE, AlreadyRunningError, get_running_pid, serve
 
+pytestmark = pytest.mark.slow
+
 DEADLINE_SECONDS = 300.0
 MAX_SERVER_BYTES = 256 << 20
 """Memory limit per server process; an honest round uses less than half of it."""

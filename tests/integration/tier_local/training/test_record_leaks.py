@@ -12,6 +12,8 @@ from tests.support.local_world import REPOSITORY
 from tests.support.one_hospital import RECORDS, WORD
 from tests.support.trainer_plugins import install_trl_example
 
+pytestmark = pytest.mark.slow
+
 CACHES = ("HOME", "TMPDIR", "XDG_CACHE_HOME", "HF_HOME", "HF_DATASETS_CACHE", "TORCH_HOME", "MPLCONFIGDIR")
 
 
