@@ -173,7 +173,7 @@ def _store_task(hub: Consortium, folder: Path) -> TaskSpec:
     manifest = Manifest(
         tensors=tuple(TensorSpec(name=name, dtype="F32", shape=shapes[name]) for name in sorted(shapes))
     )
-    random, initial_adapter = np.random.default_rng(1), folder / "genesis"
+    random, initial_adapter = np.random.default_rng(1), folder / "initial-adapter"
     tensors = ((name, random.random(shape, np.float32) / math.sqrt(4096)) for name, shape in shapes.items())
     write_tensors(manifest, tensors, initial_adapter)
     token = hub.session.headers["Authorization"].removeprefix("Bearer ")

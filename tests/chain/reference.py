@@ -540,7 +540,7 @@ class Reference:
     def propose(self, message: messages.Proposal, signature: str) -> None:
         state = self._round_in(Phase.TRAINING, message)
         require(message.seal != ZERO_DIGEST, "ZeroDigest")
-        self._require_turn(state, message, signature)
+        self._require_expected_sender(state, message, signature)
         state.seals[message.node] = message.seal
         self._announce(events.Proposed, message, message.seal, signature)
 
@@ -557,7 +557,7 @@ class Reference:
     def commit(self, message: messages.Commit, signature: str) -> None:
         state = self._round_in(Phase.COMMITTING, message)
         require(message.commitment != ZERO_DIGEST, "ZeroDigest")
-        self._require_turn(state, message, signature)
+        self._require_expected_sender(state, message, signature)
         state.commitments[message.node] = message.commitment
         self._announce(events.Committed, message, message.commitment, signature)
 
@@ -577,7 +577,7 @@ class Reference:
         state = self._round_in(Phase.ATTESTING, message)
         require(message.aggregate_digest != ZERO_DIGEST, "ZeroDigest")
         require(abs(message.score_micronats) <= SCORE_LIMIT_MICRONATS, "ScoreOutOfRange")
-        self._require_turn(state, message, signature)
+        self._require_expected_sender(state, message, signature)
         state.attestations[message.node] = (message.aggregate_digest, message.score_micronats)
         self._announce(events.Attested, message, message.aggregate_digest, message.score_micronats, signature)
 
@@ -588,7 +588,7 @@ class Reference:
         require(state.context == message.context, "WrongContext")
         return state
 
-    def _require_turn(self, state: Round, message: RoundMessage, signature: str) -> None:
+    def _require_expected_sender(self, state: Round, message: RoundMessage, signature: str) -> None:
         expected, received = state.expected_and_received()
         require(message.node in expected, "NotDrawn")
         require(message.node not in received, "AlreadySent")

@@ -371,14 +371,14 @@ def test_counts_claimed_by_the_endpoint_do_not_drive_requests(history: ChainHist
     with pytest.raises(ChainError, match="implausible"):
         verify_tampered(history, many_blocks)
 
-    task_of = "0x" + keccak(text="taskOf(uint64)")[:4].hex()
+    task_selector = "0x" + keccak(text="taskOf(uint64)")[:4].hex()
 
     def many(request: dict[str, Any], result: Any) -> Any:
         nonlocal requests
         requests += 1
         if request["method"] == "eth_call":
             data = request["params"][0]["data"]
-            if data.startswith(task_of):
+            if data.startswith(task_selector):
                 # roundsRequested follows the 15 words of the terms, two times and the head's offset.
                 return result[: 2 + 64 * 18] + "00" * 28 + "ffffffff" + result[2 + 64 * 19 :]
         return result

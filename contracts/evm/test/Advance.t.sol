@@ -75,7 +75,7 @@ contract AdvanceTest is Base {
         assertPhase(Phase.Final);
     }
 
-    function test_OpeningAndRevealingWaitOnlyForWhoIsBound() public {
+    function test_OpeningAndRevealingWaitOnlyForNodesThatSealedOrCommitted() public {
         c.playTo(Phase.Training);
         for (uint256 i; i < 2; ++i) {
             c.step(first(3));

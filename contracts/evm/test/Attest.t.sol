@@ -20,7 +20,7 @@ contract AttestTest is Base {
         c.attest(0, AGGREGATE, score);
     }
 
-    function test_NoSentinelNoZeroDigestNoStranger() public {
+    function test_RejectsSentinelScoreZeroDigestAndUndrawnNode() public {
         vm.expectRevert(abi.encodeWithSelector(Errors.ScoreOutOfRange.selector, UNAVAILABLE_SCORE));
         c.attest(0, AGGREGATE, UNAVAILABLE_SCORE);
         vm.expectRevert(Errors.ZeroDigest.selector);

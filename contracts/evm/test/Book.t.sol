@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract BookTest is Funded {
-    function test_EachFaultHasItsPriceAndRoundsAreBookedInTurn() public {
+    function test_EachFaultHasItsPriceAndRoundsAreBookedInOrder() public {
         c.playWith(Phase.Training, ~only(0));
         c.playWith(Phase.Revealing, ~only(1));
         c.score(ALL, 2, BROKEN_SCORE);

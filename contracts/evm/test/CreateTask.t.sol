@@ -25,7 +25,7 @@ contract CreateTaskTest is Base {
         tasks.termsOf(other);
     }
 
-    function test_EveryBoundHoldsAtBothEnds() public {
+    function test_EveryTermHasAMinimumAndAMaximum() public {
         _refused(0, 0, "specDigest");
         _refused(1, 0, "initialAdapterDigest");
         _checkLimits(2, 1, 1000, "rounds");

@@ -74,7 +74,7 @@ contract ExecuteTest is ActionSigning {
         execute(action);
     }
 
-    function testFuzz_AStrangersSignatureDoesNotCount(uint128 key) public {
+    function testFuzz_ANonMembersSignatureDoesNotCount(uint128 key) public {
         Action memory action = draftPause(2);
         uint256 other = uint256(key) + 104;
         (action.signers[0], action.signatures[0]) = (vm.addr(other), sign(other, action.digest));

@@ -23,7 +23,7 @@ contract FaultsTest is Base {
         }
     }
 
-    function test_OnlyThoseWhoWereBoundCountAsAsked() public {
+    function test_OnlyNodesThatSealedOrCommittedAreExpectedToReveal() public {
         c.playTo(Phase.Training);
         c.step(first(3));
         c.step(first(2));

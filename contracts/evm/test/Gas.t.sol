@@ -25,7 +25,7 @@ contract GasTest is Base {
         _request();
     }
 
-    function test_AllAnswer() public {
+    function test_AllNodesRespond() public {
         _draw();
         _scoreDescending();
         for (uint256 i; i < 4; ++i) {

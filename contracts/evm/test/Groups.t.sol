@@ -27,7 +27,7 @@ contract GroupsTest is Funded {
 
     // --------------------------------------------------------------------------------------------------------- joining
 
-    function test_TheCouncilCannotPutAStrangerIntoAGroupToBurnItsPoints() public {
+    function test_TheCouncilCannotAddANodeToAGroupWithoutConsent() public {
         c.revoke(3);
         _expectNoConsent(node(4), signer(4));
         _dismiss(node(3));

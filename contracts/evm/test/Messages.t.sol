@@ -11,7 +11,7 @@ contract MessagesTest is Base {
         }
     }
 
-    function test_EachIsTakenOnce() public inEveryPhase {
+    function test_EachMessageIsAcceptedOnce() public inEveryPhase {
         bytes memory call = c.callOf(0);
         c.sendAs(OUTSIDER, call);
         vm.expectRevert(abi.encodeWithSelector(Errors.AlreadySent.selector, node(0)));

@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract PointsTest is Base {
-    function test_AUsualRound() public {
+    function test_ATypicalRound() public {
         int32[] memory points = new int32[](4);
         (points[0], points[1], points[2], points[3]) = (160_000, 220_000, 280_000, 340_000);
         address[] memory nodes = tasks.approvedOf(task);

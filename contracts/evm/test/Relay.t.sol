@@ -21,7 +21,7 @@ contract RelayTest is Base {
         _skipsSecond(c.callOf(1), Errors.AlreadySent.selector);
     }
 
-    function test_TheSameTwiceIsTakenOnce() public {
+    function test_ADuplicateIsAcceptedOnce() public {
         _skipsSecond(c.callOf(0), Errors.AlreadySent.selector);
     }
 

@@ -55,7 +55,7 @@ contract RotateTest is Base {
         registry.rotate(message, signature);
     }
 
-    function test_NotToZeroAndNotOfAStranger() public {
+    function test_RejectsZeroKeyAndUnknownNode() public {
         vm.expectRevert(Errors.ZeroAddress.selector);
         c.rotate(0, address(0));
         vm.expectRevert(abi.encodeWithSelector(Errors.NodeUnknown.selector, node(7)));

@@ -53,7 +53,7 @@ contract SignersTest is Base {
         _check(new bytes(1024), true);
     }
 
-    function test_AnyOtherAnswerIsNone() public {
+    function test_AnyOtherWalletResponseIsAnInvalidSignature() public {
         Behaviour[4] memory behaviours = [Behaviour.Burn, Behaviour.Revert, Behaviour.Short, Behaviour.OtherWord];
         for (uint256 i; i < 4; ++i) {
             _useWallet(c.digestOf(0), behaviours[i]);
@@ -61,7 +61,7 @@ contract SignersTest is Base {
         }
     }
 
-    function test_AHugeAnswerCostsNoMoreThanTheCap() public {
+    function test_AHugeResponseCostsNoMoreThanTheCap() public {
         _useWallet(c.digestOf(0), Behaviour.Huge);
         _check("", true);
     }

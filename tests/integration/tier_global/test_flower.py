@@ -71,8 +71,8 @@ def main(grid, context):
     while len(nodes := list(grid.get_node_ids())) != context.run_config["nodes"]:
         assert time.monotonic() < give_up_s, nodes
         time.sleep(0.5)
-    orders = [Message(RecordDict(), dst_node_id=node, message_type="query") for node in nodes]
-    for reply in grid.send_and_receive(orders, timeout=100):
+    queries = [Message(RecordDict(), dst_node_id=node, message_type="query") for node in nodes]
+    for reply in grid.send_and_receive(queries, timeout=100):
         print("REPLY:", reply.error.reason if reply.has_error() else "obeyed", flush=True)
 """
 HOSTILE_CLIENT = """

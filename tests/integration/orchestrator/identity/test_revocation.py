@@ -248,7 +248,7 @@ def test_a_dismissed_network_loses_all_access_until_it_is_admitted_again(hub: Hu
     by_key = hub.authenticate(sign_in_by_key(rig))
     held = [by_key, hub.create_token(by_key, ttl_s=3000), hub.onboard(ADMIN, "Olga", NODE)]
     issued_challenge = challenge(rig)
-    assert early.get("/v1/nodes").status_code == 200  # Now in the response cache.
+    assert early.get("/v1/nodes").status_code == 200
 
     rig.execute_action(Dismiss(node=NODE))
     assert (early.get("/v1/nodes").status_code, hub.count_valid(*held), hub.count_rows()[0]) == (401, 0, 0)

@@ -233,17 +233,19 @@ def test_exported_adapter_finds_its_base_by_name_and_ends_its_completions(
         "--model-cache",
         trained_task.cache,
     )
-    local("export", *files, "--out", tmp_path / "home", "--rounds", 3)
+    local("export", *files, "--out", tmp_path / "export", "--rounds", 3)
     # Simulate another machine that has downloaded the model by that name.
     shutil.copytree(trained_task.model, tmp_path / "hub" / "models--clinic--tiny" / "snapshots" / REVISION)
-    assert run_model_card_example(tmp_path / "home", HF_HUB_CACHE=str(tmp_path / "hub")) == f"{COMPLETION}\n"
-    card = (tmp_path / "home" / "README.md").read_text()
+    assert (
+        run_model_card_example(tmp_path / "export", HF_HUB_CACHE=str(tmp_path / "hub")) == f"{COMPLETION}\n"
+    )
+    card = (tmp_path / "export" / "README.md").read_text()
     assert card.startswith(
         '---\nbase_model: "clinic/tiny"\nbase_model_relation: adapter\nlibrary_name: peft\n'
     )
     assert spec.base_model.digest in card
     assert "in 3 rounds" in card
-    assert str(trained_task.folder) not in (tmp_path / "home" / "adapter_config.json").read_text()
+    assert str(trained_task.folder) not in (tmp_path / "export" / "adapter_config.json").read_text()
 
 
 def test_a_merged_model_needs_no_base(trained_task: TrainedTask, tmp_path: Path) -> None:
@@ -255,8 +257,8 @@ def test_a_merged_model_needs_no_base(trained_task: TrainedTask, tmp_path: Path)
         "--model-cache",
         trained_task.cache,
     )
-    local("export", *files, "--out", tmp_path / "home", "--merged")
-    assert run_model_card_example(tmp_path / "home") == f"{COMPLETION}\n"
+    local("export", *files, "--out", tmp_path / "export", "--merged")
+    assert run_model_card_example(tmp_path / "export") == f"{COMPLETION}\n"
 
 
 def test_classification_model_needs_no_end_token(tmp_path: Path) -> None:
@@ -275,8 +277,8 @@ def test_classification_model_needs_no_end_token(tmp_path: Path) -> None:
         "--adapter",
         tmp_path / "task" / "adapter.safetensors",
     )
-    local("export", *files, "--model-cache", cache, "--out", tmp_path / "home", "--merged")
-    assert run_model_card_example(tmp_path / "home")
+    local("export", *files, "--model-cache", cache, "--out", tmp_path / "export", "--merged")
+    assert run_model_card_example(tmp_path / "export")
 
 
 def test_exporting_with_a_local_only_base_model_requires_a_name(
@@ -290,12 +292,12 @@ def test_exporting_with_a_local_only_base_model_requires_a_name(
         "--model-cache",
         trained_task.cache,
     )
-    arguments = ["export", *map(str, files), "--out", str(tmp_path / "home")]
+    arguments = ["export", *map(str, files), "--out", str(tmp_path / "export")]
     done = CliRunner().invoke(app, arguments)
     assert done.exit_code == 2
     assert "--merged" in done.stderr
     local(*arguments, "--base", trained_task.model)
-    assert run_model_card_example(tmp_path / "home") == f"{COMPLETION}\n"
+    assert run_model_card_example(tmp_path / "export") == f"{COMPLETION}\n"
 
 
 def test_prompt_from_stdin_is_completed(trained_task: TrainedTask) -> None:

@@ -151,7 +151,7 @@ def test_either_zero_from_minimum_gives_the_same_bytes(name: str, monkeypatch: p
     """np.minimum(−0, +0) may return either zero; forcing the other one must change nothing."""
     random = np.random.default_rng(3)
     values = list(random.choice([-1.0, -0.0, 0.0, 1.0], size=(6, 500)))
-    usual = run_rule(name, values).tobytes()
+    expected = run_rule(name, values).tobytes()
     minimum, maximum = np.minimum, np.maximum
 
     def other_minimum(a: FloatArray, b: FloatArray, out: FloatArray) -> None:
@@ -162,7 +162,7 @@ def test_either_zero_from_minimum_gives_the_same_bytes(name: str, monkeypatch: p
 
     monkeypatch.setattr(np, "minimum", other_minimum)
     monkeypatch.setattr(np, "maximum", other_maximum)
-    assert run_rule(name, values).tobytes() == usual
+    assert run_rule(name, values).tobytes() == expected
 
 
 @pytest.mark.parametrize("name", ALL_RULES)

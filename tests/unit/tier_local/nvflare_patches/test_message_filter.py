@@ -174,7 +174,7 @@ REFUSED = {
         message("server", "two", *ADMIN_COMMAND),
     ),
     "a client without a certificate": (SITE, "two", "two.J", None, message("two.J", "two", *ADMIN_COMMAND)),
-    "the server hands on another site's order": (*FROM_THE_SERVER, message("one", "two", *ADMIN_COMMAND)),
+    "the server relays another site's command": (*FROM_THE_SERVER, message("one", "two", *ADMIN_COMMAND)),
     "the server looks into connections": (
         *FROM_THE_SERVER,
         message("server", "two", "_net_manager", "stop_cell"),
