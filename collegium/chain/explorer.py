@@ -18,6 +18,7 @@ from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError
 from collegium.chain.safe_web3 import compute_contract_address
 from collegium.chain.values import parse_array, parse_bytes, parse_object, parse_quantity
+from collegium.cli.exit_codes import ExitCode
 from contracts.errors import ProtocolError
 from contracts.protocol import abi
 from contracts.protocol.deployment import Deployment
@@ -168,7 +169,7 @@ def main(
         write_explorer_input(Rpc(rpc_url, parsed.chain_id), parsed, out)
     except (ProtocolError, ChainError, OSError) as error:
         typer.echo(f"error: {error}", err=True)
-        raise typer.Exit(1) from error
+        raise typer.Exit(ExitCode.FAILED) from error
     typer.echo(f"wrote {out / 'contracts.json'} and one standard JSON input for each contract")
 
 

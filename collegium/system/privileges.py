@@ -1,8 +1,8 @@
 """Privilege separation for commands that root runs (``docs/explanation/sandboxing.md``, ADR 0037).
 
 A user *controls* a path if they own, or can write to, the file, a folder above it or a link on the way.
-Root never uses such a path with its own privileges. It either becomes that user (``become_owner_of``,
-``as_owner_of``) or refuses (``require_root_only``). For any other user these functions check nothing.
+Root never uses such a path with its own privileges. It either becomes that user (``become_owner``,
+``switch_to_owner``) or refuses (``require_root_only``). For any other user these functions check nothing.
 """
 
 import fcntl
@@ -196,7 +196,7 @@ def open_folder(folder: Path) -> Iterator[int]:
 
 
 @contextmanager
-def as_owner_of(path: Path) -> Iterator[Account | None]:
+def switch_to_owner(path: Path) -> Iterator[Account | None]:
     """Switch from root to the user who owns ``path``, or a folder above it, for the block; yield that user.
 
     The uid, gid and groups of the whole process change, and are restored afterwards. The process can regain
@@ -249,7 +249,7 @@ def drop_privileges(user: Account, home: Path) -> None:
     os.environ |= {"USER": user.name, "LOGNAME": user.name, "HOME": str(home)}
 
 
-def become_owner_of(path: Path) -> None:
+def become_owner(path: Path) -> None:
     """Switch from root to the user who owns ``path``, or a folder above it, irrevocably.
 
     The switch also hides other processes in /proc, gives up the controlling terminal, sets ``HOME`` to the

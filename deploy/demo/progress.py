@@ -98,15 +98,16 @@ class RoundWatcher:
                 f"Round {number}: [bold]{phase}[/bold]{f' ({details})' if details else ''}", soft_wrap=True
             )
         for job in read_inner_progress(self.layout, self._phase_start_unix_s):
-            status = f"{job.stage} {job.done}/{job.total} {job.unit}"
+            # The total is unknown until every site has loaded its records.
+            is_counting = job.stage not in (Stage.STARTING, Stage.LOADING)
+            status = f"{job.stage} {job.done}/{job.total} {job.unit}" if is_counting else job.stage
+            fraction = job.done / job.total if is_counting and job.total else 0
             if self.console.is_terminal:
                 if job.network not in self._bar_ids:
                     self._bar_ids[job.network] = bars.add_task(f"  {job.network}", status=status)
-                bars.update(
-                    self._bar_ids[job.network], completed=job.done, total=job.total or 1, status=status
-                )
+                bars.update(self._bar_ids[job.network], completed=fraction, total=1, status=status)
                 continue
-            milestone = job.done / job.total // _PLAIN_LINE_EVERY if job.total else 0
+            milestone = fraction // _PLAIN_LINE_EVERY
             if milestone and self._is_new((number, phase, job.network, job.stage, milestone)):
                 self.console.print(f"  {job.network}: {status}")
 

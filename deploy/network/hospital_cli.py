@@ -399,12 +399,12 @@ def _describe_rounds(found: "Sequence[RecordUse]", unused: int, commands: Sequen
 
 
 def _load_hospital(config: Path | None) -> "tuple[HospitalSettings, Path]":
-    from collegium.system.privileges import become_owner_of
+    from collegium.system.privileges import become_owner
     from collegium.system.settings_file import find_settings
     from tier_local.provisioning.hospital import HospitalSettings
 
     file = find_settings("hospital", config)
-    become_owner_of(file)
+    become_owner(file)
     return HospitalSettings.read(file), file
 
 

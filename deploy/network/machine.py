@@ -18,7 +18,7 @@ from pydantic import ConfigDict, TypeAdapter
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import fail
 from collegium.client.errors import HubRejectedError, HubUnavailableError
-from collegium.system.privileges import become_owner_of, create_folders, find_owner, open_folder
+from collegium.system.privileges import become_owner, create_folders, find_owner, open_folder
 from contracts.errors import ProtocolError
 from deploy.system import SYSTEM_PATH, ensure_system_user, lock_setup_folder, run_system_command
 from tier_local.errors import InnerRoundError
@@ -237,7 +237,7 @@ def run_as_owner(folder: Path, result_type: type[_T], work: Callable[[], _T]) ->
     def as_owner() -> None:
         try:
             with translate_errors():
-                become_owner_of(folder)
+                become_owner(folder)
                 with lock_setup_folder(folder):
                     writer.send_bytes(adapter.dump_json((work(),)))
         except MachineCommandError as failure:

@@ -255,11 +255,13 @@ def _revoke_credentials(unit: UnitOfWork, batch: _Batch) -> None:
 
 def _split_batch(batch: _Batch) -> Iterator[_Batch]:
     """Split a batch at block boundaries into parts of about ``_EVENTS_PER_TRANSACTION`` events."""
-    events_of = {number: [*found] for number, found in groupby(batch.events, lambda each: each.block_number)}
+    events_by_block = {
+        number: [*found] for number, found in groupby(batch.events, lambda each: each.block_number)
+    }
     blocks, together = list[Block](), list[IndexedEvent]()
     for block in batch.blocks:
         blocks.append(block)
-        together += events_of.get(block.number, ())
+        together += events_by_block.get(block.number, ())
         if len(together) >= _EVENTS_PER_TRANSACTION or block is batch.last:
             yield replace(batch, events=together, blocks=blocks)
             blocks, together = [], []

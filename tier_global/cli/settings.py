@@ -10,8 +10,8 @@ from collegium.system.privileges import (
     Account,
     InstallationUnreadableError,
     UnsafePathError,
-    as_owner_of,
-    become_owner_of,
+    become_owner,
+    switch_to_owner,
 )
 from collegium.system.settings_file import InvalidSettingsError, find_settings
 from tier_global.errors import SetupError
@@ -31,7 +31,7 @@ def open_settings(config_file: Path | None) -> NodeConfig:
     """
     with _as_setup_errors():
         file = find_settings("node", config_file)
-        become_owner_of(file)
+        become_owner(file)
     return _load(file)
 
 
@@ -50,7 +50,7 @@ def settings_as_owner(config_file: Path | None) -> Iterator[tuple[NodeConfig, Ac
     """
     with _as_setup_errors():
         file = find_settings("node", config_file)
-        with as_owner_of(file) as user:
+        with switch_to_owner(file) as user:
             yield _load(file), user
 
 

@@ -17,6 +17,7 @@ from typing import Annotated, Protocol
 
 from pydantic import BaseModel, ConfigDict, StringConstraints, TypeAdapter, ValidationError
 
+from collegium.cli.exit_codes import ExitCode
 from collegium.system.checks import Check, failed
 from collegium.system.clock import Clock
 from contracts.api.status import STATUS_FILE, NetworkStatus
@@ -32,8 +33,6 @@ _TERMINATE_TIMEOUT_S = 10.0
 _WAIT_STEP_S = 0.2
 _NICENESS_INCREMENT = 5
 """Inner jobs compute for minutes and must not starve Flower's heartbeats, which time out after 30 s."""
-_EXIT_REFUSED = 3
-_EXIT_DEADLINE_PASSED = 4
 _NETWORK_POLICY_TIMEOUT_S = 60.0
 _STATUS_TIMEOUT_S = 120.0
 _CHECK_TIMEOUT_S = 1_000.0
@@ -226,11 +225,11 @@ class InnerProcess:
         if exit_code == 0:
             return
         failure = _read_failure(out)
-        if exit_code is None or exit_code == _EXIT_DEADLINE_PASSED:
+        if exit_code is None or exit_code == ExitCode.TIMED_OUT:
             raise InnerJobTimeoutError(
                 f"the inner {job} job did not finish before its deadline", failure.message
             )
-        if exit_code == _EXIT_REFUSED:
+        if exit_code == ExitCode.REFUSED:
             raise InnerJobRefusedError(failure.rule, failure.message)
         raise InnerJobError(f"the inner {job} job failed with exit code {exit_code}", failure.message)
 

@@ -17,6 +17,7 @@ from contextlib import contextmanager
 
 import httpx
 
+from collegium.cli.exit_codes import ExitCode
 from collegium.http.proxies import PORTS
 from collegium.system.files import try_lock, write_private
 from collegium.system.supervisor import Program, RestartPolicy, supervise
@@ -24,9 +25,8 @@ from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
 
 _STOP_GRACE_S = 8.0
-_EXIT_USAGE = 2
 _RESTART_POLICY = RestartPolicy(
-    initial_delay_s=5.0, max_delay_s=60.0, reset_after_s=600.0, fatal_exit_codes=[_EXIT_USAGE]
+    initial_delay_s=5.0, max_delay_s=60.0, reset_after_s=600.0, fatal_exit_codes=[ExitCode.BAD_INPUT]
 )
 _HOST = "127.0.0.1"
 _LOCK_FILE = "running"

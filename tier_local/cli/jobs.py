@@ -29,7 +29,7 @@ from collegium.system.files import atomic_write
 from collegium.system.privileges import (
     InstallationUnreadableError,
     UnsafePathError,
-    become_owner_of,
+    become_owner,
     require_root_only,
 )
 from tier_local.errors import (
@@ -262,7 +262,7 @@ def serve(
     from tier_local.runners import participant
 
     try:
-        become_owner_of(kit)
+        become_owner(kit)
     except (InstallationUnreadableError, UnsafePathError) as error:
         raise InvalidInputError(str(error)) from error
     participant.serve(Kit.load(kit), exit_with_parent)
@@ -325,7 +325,7 @@ def _build_job_options(
         parent_file=parent,
         round_number=round_number,
         out_folder=out.resolve(),
-        asked_unix_s=now_unix_s,
+        requested_unix_s=now_unix_s,
         deadline_unix_s=now_unix_s + DEFAULT_JOB_SECONDS if deadline_unix_s is None else deadline_unix_s,
         exit_with_parent=exit_with_parent,
         policy_digest=policy_digest,

@@ -80,10 +80,10 @@ def verify(folder: StateArgument, as_json: JsonOption = False) -> None:
 
 
 def _become_owner(path: Path, as_json: bool) -> None:
-    from collegium.system.privileges import InstallationUnreadableError, UnsafePathError, become_owner_of
+    from collegium.system.privileges import InstallationUnreadableError, UnsafePathError, become_owner
 
     try:
-        become_owner_of(path)
+        become_owner(path)
     except (InstallationUnreadableError, UnsafePathError) as error:
         fail(ExitCode.BAD_INPUT, str(error), as_json)
 

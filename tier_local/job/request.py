@@ -33,7 +33,7 @@ class JobRequest:
     adapters: Mapping[str, Buffer]
     network: Network
     out_folder: Path
-    asked_unix_s: float
+    requested_unix_s: float
     """When the round was requested. The network's reply timeout counts from this time."""
     deadline_unix_s: float
     exit_with_parent: int | None
@@ -55,7 +55,7 @@ class JobRequest:
         """
         if self.network.reply_timeout_seconds is None:
             return None
-        return min(self.asked_unix_s + self.network.reply_timeout_seconds, self.deadline_unix_s)
+        return min(self.requested_unix_s + self.network.reply_timeout_seconds, self.deadline_unix_s)
 
     def write_folder(self, parent: Path) -> Path:
         """Write this request as an NVFlare job folder inside `parent`, and return its path.

@@ -49,7 +49,7 @@ class JobOptions:
         parent_file: The adapter from which the round starts.
         out_folder: Receives the adapter, report, progress file and log.
         round_number: The round, from 1.
-        asked_unix_s: When the job was requested; the reply timeout counts from here.
+        requested_unix_s: When the job was requested; the reply timeout counts from here.
         deadline_unix_s: When the job is aborted.
         exit_with_parent: Id of a process whose exit stops the job, or None.
         purpose: Idempotency key: in production, a repeated request resumes the same job.
@@ -61,7 +61,7 @@ class JobOptions:
     parent_file: Path
     out_folder: Path
     round_number: int
-    asked_unix_s: float
+    requested_unix_s: float
     deadline_unix_s: float
     exit_with_parent: int | None
     purpose: str
@@ -243,7 +243,7 @@ def _run(
             network=network,
             out_folder=options.out_folder,
             round_number=options.round_number,
-            asked_unix_s=options.asked_unix_s,
+            requested_unix_s=options.requested_unix_s,
             deadline_unix_s=options.deadline_unix_s,
             exit_with_parent=options.exit_with_parent,
             purpose=options.purpose,

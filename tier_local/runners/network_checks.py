@@ -84,7 +84,7 @@ def _check_dry_run(
                 update={"sites": sites, "min_sites": None, "reply_timeout_seconds": None}
             ),
             out_folder=out_folder,
-            asked_unix_s=now_unix_s,
+            requested_unix_s=now_unix_s,
             deadline_unix_s=now_unix_s + DRY_RUN_TIMEOUT_S,
             exit_with_parent=exit_with_parent,
             purpose=f"rehearsal-{secrets.token_hex(8)}",

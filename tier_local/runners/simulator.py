@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Literal
 
 from collegium.system.processes import ProcessTree, is_alive
+from collegium.system.retry import build_retrying
 from tier_local.errors import PROCESS_KILLED_MESSAGE, InvalidInputError, JobFailedError
 from tier_local.files import mmap_copy
 from tier_local.job.exchange import OUTCOME_FILE, RESULT_FILE, Outcome, SiteFile
@@ -46,14 +47,10 @@ def run_simulated(request: JobRequest) -> tuple[Outcome, memoryview | None]:
         DeadlineExceededError: The deadline passed.
         JobFailedError: The simulator ended without an outcome.
     """
-    attempts = 1
-    while True:
-        try:
-            return _attempt(request)
-        except SiteNotStartedError:
-            if attempts == _MAX_ATTEMPTS:
-                raise
-            attempts += 1
+    retrying = build_retrying(
+        lambda error: isinstance(error, SiteNotStartedError), max_attempts=_MAX_ATTEMPTS, initial_s=0
+    )
+    return retrying(_attempt, request)
 
 
 class SiteNotStartedError(JobFailedError):

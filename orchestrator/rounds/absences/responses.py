@@ -91,10 +91,10 @@ def build_absences(state: RoundState, notes: Sequence[AbsenceNote]) -> tuple[Abs
 
 
 def _of_phase(state: RoundState, phase: Phase, notes: Iterable[AbsenceNote]) -> Iterable[AbsenceResponse]:
-    note_of = {note.node: note for note in notes if (note.round, note.phase) == (state.round, phase)}
+    notes_by_node = {note.node: note for note in notes if (note.round, note.phase) == (state.round, phase)}
     is_over = _is_over(state, phase)
     for node in state.missing(phase):
-        note = note_of.get(node)
+        note = notes_by_node.get(node)
         if is_over or (note is not None and note.reason != AbsenceReason.NO_REPLY):
             explanation, advice = _UNKNOWN if note is None else _EXPLANATIONS[AbsenceReason(note.reason)]
             yield AbsenceResponse(

@@ -29,10 +29,10 @@ from collegium.http.ca_bundle import CA_VARIABLE, CaBundleError, load_ssl_contex
 from collegium.system import privileges
 from collegium.system.privileges import (
     UnsafePathError,
-    as_owner_of,
-    become_owner_of,
+    become_owner,
     find_owner,
     require_root_only,
+    switch_to_owner,
 )
 from collegium.verify.artifact_source import open_source
 from collegium.verify.errors import ArtifactSourceError
@@ -201,7 +201,7 @@ def test_roots_own_paths_are_accepted(root_folder: Path) -> None:
 
 def test_dropping_privileges_leaves_no_id_group_or_terminal_of_roots(root_folder: Path) -> None:
     def drop() -> object:
-        become_owner_of(root_folder / "users")
+        become_owner(root_folder / "users")
         try:
             fcntl.ioctl(terminal, termios.TIOCSTI, b"x")
         except OSError:
@@ -220,7 +220,7 @@ def test_dropping_privileges_leaves_no_id_group_or_terminal_of_roots(root_folder
 
 
 def test_program_started_while_acting_as_a_user_cannot_become_root(root_folder: Path) -> None:
-    with as_owner_of(root_folder / "users"):
+    with switch_to_owner(root_folder / "users"):
         status = subprocess.check_output(["/bin/cat", "/proc/self/status"], text=True)
     fields = {name: value.split() for name, _, value in (line.partition(":") for line in status.splitlines())}
     assert (fields["Uid"], fields["Gid"]) == ([str(USER.pw_uid)] * 4, [str(USER.pw_gid)] * 4)
@@ -258,7 +258,7 @@ def test_server_runs_as_the_owner_of_its_kit(root_folder: Path) -> None:
 def test_root_refuses_a_kit_containing_another_users_file(root_folder: Path) -> None:
     write(make(root_folder / "roots/local") / "resources.json", user=USER)
     with pytest.raises(UnsafePathError):
-        become_owner_of(root_folder / "roots")
+        become_owner(root_folder / "roots")
 
 
 @pytest.mark.parametrize("character", ["\0", "\t", "\x0b"])
@@ -334,7 +334,7 @@ def test_backup_contains_only_files_the_hub_user_can_read(root_folder: Path) -> 
         list(backup._read_as(find_service_user(settings), open_artifacts(settings), digest))
 
     with (
-        as_owner_of(root_folder / "users"),
+        switch_to_owner(root_folder / "users"),
         closing(sqlite3.connect(root_folder / "users/hub.sqlite3")) as database,
     ):
         database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE t (x); INSERT INTO t VALUES (7)")

@@ -57,7 +57,7 @@ def options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> commands.JobOpti
         parent_file=tmp_path / "parent",
         out_folder=tmp_path / "out",
         round_number=1,
-        asked_unix_s=time.time(),
+        requested_unix_s=time.time(),
         deadline_unix_s=time.time() + 60,
         exit_with_parent=None,
         purpose="test",

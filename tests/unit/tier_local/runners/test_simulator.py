@@ -44,7 +44,7 @@ def request_(tmp_path: Path) -> JobRequest:
         adapters={},
         network=Network(name="aurora", sites=sites, model_cache=tmp_path),
         out_folder=tmp_path,
-        asked_unix_s=time.time(),
+        requested_unix_s=time.time(),
         deadline_unix_s=time.time() + 60,
         exit_with_parent=None,
         purpose="test",
@@ -114,7 +114,7 @@ def test_a_site_that_did_not_start_is_tried_again(
 def test_reply_timeout_counts_from_the_request(request_: JobRequest) -> None:
     assert request_.reply_deadline_unix_s is None
     with_timeout = request_.network.model_copy(update={"min_sites": 1, "reply_timeout_seconds": 40.0})
-    timed_request = replace(request_, network=with_timeout, asked_unix_s=1000.0)
+    timed_request = replace(request_, network=with_timeout, requested_unix_s=1000.0)
     assert timed_request.reply_deadline_unix_s == 1040.0
     assert replace(timed_request, deadline_unix_s=1020.0).reply_deadline_unix_s == 1020.0
 
