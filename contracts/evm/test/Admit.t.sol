@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract AdmitTest is Base {
-    function testFuzz_ANewNodeIsStored(address key, uint64 group) public {
+    function testFuzz_AdmitStoresNodeAndMakesItGroupOwner(address key, uint64 group) public {
         vm.assume(key != address(0) && group > 4);
         vm.warp(block.timestamp + 7);
         vm.expectEmit();
@@ -16,14 +16,14 @@ contract AdmitTest is Base {
         vm.assertEq(registry.ownerOf(group), node(9));
     }
 
-    function testFuzz_OnlyTheCouncil(address sender) public {
+    function testFuzz_RevertWhen_CallerIsNotCouncil(address sender) public {
         vm.assume(sender != COUNCIL);
         vm.expectRevert(Errors.OnlyCouncil.selector);
         vm.prank(sender);
         registry.admit(node(9), OUTSIDER, 9);
     }
 
-    function test_NothingIsZero() public {
+    function test_RevertWhen_NodeSignerOrGroupIsZero() public {
         vm.startPrank(COUNCIL);
         vm.expectRevert(Errors.ZeroAddress.selector);
         registry.admit(address(0), OUTSIDER, 9);
@@ -33,19 +33,19 @@ contract AdmitTest is Base {
         registry.admit(node(9), OUTSIDER, 0);
     }
 
-    function test_NotTwice() public {
+    function test_RevertWhen_NodeIsAlreadyAdmitted() public {
         vm.expectRevert(abi.encodeWithSelector(Errors.NodeKnown.selector, node(0)));
         c.admit(0, 1);
     }
 
-    function test_AGroupKeepsItsOwner() public {
+    function test_GroupOwnerIsUnchangedByDismissalAndNewMember() public {
         vm.prank(COUNCIL);
         registry.dismiss(node(0));
         c.admit(4, 1);
         vm.assertEq(registry.ownerOf(1), node(0));
     }
 
-    function test_ADismissedNodeComesBackWithTheKeyThatItHasNow() public {
+    function test_ReadmissionRequiresCurrentSigningKey() public {
         vm.prank(COUNCIL);
         registry.dismiss(node(0));
         c.rotate(0, OUTSIDER);

@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract AdvanceTest is Base {
-    function test_NotWithoutAnOpenRound() public {
+    function test_RevertWhen_NoRoundIsOpen() public {
         vm.assertFalse(rounds.isDue(task));
         vm.expectRevert(Errors.NoOpenRound.selector);
         rounds.advance(task);
@@ -14,14 +14,14 @@ contract AdvanceTest is Base {
         rounds.advance(task);
     }
 
-    function test_ARequestWaitsForItsSeed() public {
+    function test_RevertWhen_SeedIsNotYetAvailable() public {
         c.request();
         vm.roll(block.number + 1);
         vm.expectRevert(Errors.NotDue.selector);
         rounds.advance(task);
     }
 
-    function testFuzz_ALostSeedAbortsAndPauses(uint16 blocks) public {
+    function testFuzz_LostSeedAbortsRoundAndPausesTask(uint16 blocks) public {
         c.request();
         vm.roll(block.number + 258 + blocks);
         vm.expectEmit();
@@ -32,7 +32,7 @@ contract AdvanceTest is Base {
         assertFaults(0, 0, 0);
     }
 
-    function test_ASeedThatIsStillPendingAfterTheDeadlineAbortsAndPauses() public {
+    function test_SeedPendingAfterDeadlineAbortsRoundAndPausesTask() public {
         c.request();
         vm.warp(c.deadline());
         vm.assertFalse(rounds.isDue(task));
@@ -41,7 +41,7 @@ contract AdvanceTest is Base {
         vm.assertTrue(tasks.statusOf(task).isPaused);
     }
 
-    function test_ALostSeedEndsACancelledTaskWithoutPausingIt() public {
+    function test_LostSeedEndsCancelledTaskWithoutPausingIt() public {
         c.request();
         vm.prank(COUNCIL);
         tasks.cancel(task);
@@ -51,14 +51,14 @@ contract AdvanceTest is Base {
         vm.assertTrue(status.endedAt != 0 && !status.isPaused);
     }
 
-    function test_AReadySeedIsDrawnEvenAfterTheDeadline() public {
+    function test_AvailableSeedIsUsedForDrawAfterDeadline() public {
         c.request();
         vm.warp(c.deadline() + 1);
         vm.assertTrue(c.step(0) == Phase.Training);
         vm.assertEq(c.deadline(), block.timestamp + 400);
     }
 
-    function test_EachPhaseWaitsForItsLastMessageUntilItsDeadline() public {
+    function test_PhaseIsNotDueBeforeDeadlineUntilAllMessagesArrive() public {
         uint16[5] memory lengths = [400, 100, 300, 100, 200];
         c.playTo(Phase.Training);
         for (uint256 i; i < 5; ++i) {
@@ -85,7 +85,7 @@ contract AdvanceTest is Base {
         }
     }
 
-    function test_MostProposersAreEnoughAndHalfAreNot() public {
+    function test_TrainingAndOpeningRequireMajorityOfProposers() public {
         for (uint256 i; i < 2; ++i) {
             c.playTo(Phase(2 + i));
             vm.assertTrue(c.step(first(2)) == Phase.Aborted);
@@ -94,13 +94,13 @@ contract AdvanceTest is Base {
         }
     }
 
-    function test_OpeningsAreCountedAgainstTheDrawnAndNotTheSeals() public {
+    function test_OpeningQuorumIsBasedOnDrawnProposersNotSeals() public {
         c.playTo(Phase.Training);
         c.step(first(3));
         vm.assertTrue(c.step(first(2)) == Phase.Aborted);
     }
 
-    function test_MostVotersAreEnoughAndHalfAreNot() public {
+    function test_VotingPhasesRequireMajorityOfVoters() public {
         for (uint256 i; i < 3; ++i) {
             c.playTo(Phase(4 + i));
             vm.assertTrue(c.step(first(2)) == Phase.Aborted);
@@ -109,7 +109,7 @@ contract AdvanceTest is Base {
         }
     }
 
-    function test_OpeningAndRevealingKeepTheContext() public {
+    function test_ContextIsUnchangedOnEnteringOpeningAndRevealing() public {
         for (uint256 i; i < 2; ++i) {
             c.playTo(Phase(2 + 2 * i));
             bytes16 context = c.context();
@@ -119,7 +119,7 @@ contract AdvanceTest is Base {
         }
     }
 
-    function test_ACloseSaysAllInOrder() public {
+    function test_ClosingRoundEmitsEventsInOrderAndClearsDeadline() public {
         c.playTo(Phase.Training);
         c.makePhaseDue();
         bytes16 context = c.context();
@@ -133,7 +133,7 @@ contract AdvanceTest is Base {
         vm.assertEq(c.deadline(), uint256(0));
     }
 
-    function test_FinalAndRejectedRoundsUseTheTaskUpAndOnlyFinalOnesMoveTheParent() public {
+    function test_FinalAndRejectedRoundsCountAsPlayedAndOnlyFinalUpdatesParent() public {
         c.play();
         c.playWith(Phase.Attesting, 0);
         for (uint256 i; i < 4; ++i) {
@@ -147,7 +147,7 @@ contract AdvanceTest is Base {
         c.request();
     }
 
-    function test_TwoTasksRunSideBySide() public {
+    function test_ConcurrentTasksAdvanceIndependently() public {
         c.playTo(Phase.Revealing);
         uint64 other = c.start(4, 4, 4);
         c.play();

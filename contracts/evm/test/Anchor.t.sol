@@ -15,7 +15,7 @@ contract AnchorTest {
         anchors = IAnchors(vm.deployCode("Anchors.sol:Anchors"));
     }
 
-    function testFuzz_EpochsFollowOneAnother(bytes32 root, uint64 first, uint64 last, uint64 next) public {
+    function testFuzz_AnchorsConsecutiveEpochs(bytes32 root, uint64 first, uint64 last, uint64 next) public {
         first = uint64(bound(first, 1, type(uint64).max - 2));
         last = uint64(bound(last, first, type(uint64).max - 2));
         next = uint64(bound(next, last + 1, type(uint64).max - 1));
@@ -28,7 +28,7 @@ contract AnchorTest {
         _assertHead(address(this), 2, next);
     }
 
-    function testFuzz_AnEpochIsNeverReplacedNorSkipped(uint64 last, uint64 first, uint64 until) public {
+    function testFuzz_RevertWhen_RowRangeOverlapsOrLeavesGap(uint64 last, uint64 first, uint64 until) public {
         last = uint64(bound(last, 1, type(uint64).max - 1));
         anchors.anchor("root", 1, last);
         vm.assume(first != last + 1);
@@ -39,7 +39,7 @@ contract AnchorTest {
         _assertHead(address(this), 1, last);
     }
 
-    function testFuzz_AnEpochHasRows(uint64 first, uint64 last) public {
+    function testFuzz_RevertWhen_RowRangeIsEmptyOrStartsAtZero(uint64 first, uint64 last) public {
         vm.expectRevert(abi.encodeWithSelector(RowsOutOfOrder.selector, 1));
         anchors.anchor("root", 0, last);
         first = uint64(bound(first, 1, type(uint64).max));
@@ -49,7 +49,7 @@ contract AnchorTest {
         _assertHead(address(this), 0, 0);
     }
 
-    function testFuzz_EverybodyHasALogOfTheirOwn(address other, uint64 first, uint64 last) public {
+    function testFuzz_EachSenderHasIndependentLog(address other, uint64 first, uint64 last) public {
         vm.assume(other != address(this));
         first = uint64(bound(first, 1, type(uint64).max));
         last = uint64(bound(last, first, type(uint64).max));
@@ -60,7 +60,7 @@ contract AnchorTest {
         _assertHead(other, 1, last);
     }
 
-    function test_BehindTheLastNumberThereIsNothing() public {
+    function test_RevertWhen_LogHasReachedMaxRowNumber() public {
         anchors.anchor("root", 1, type(uint64).max);
         vm.expectRevert();
         anchors.anchor("root", 1, 1);
@@ -69,7 +69,7 @@ contract AnchorTest {
     }
 
     /// The same rows as in `tests/unit/contracts/audit/test_log.py`: both must compute this root.
-    function test_OpenZeppelinTakesTheProofsOfARow() public pure {
+    function test_RowProofVerifiesWithOpenZeppelinMerkleProof() public pure {
         bytes32 root = 0x9544b10ea0a481893975a1ebea3bc89ba48dfed4cd8dd5bd11bb4602f5aeda2f;
         bytes32[] memory leaves = new bytes32[](3);
         for (uint64 number = 1; number <= 3; ++number) {

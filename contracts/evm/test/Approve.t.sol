@@ -14,7 +14,7 @@ contract ApproveTest is Base {
         signature = sign(5, c.digest(message));
     }
 
-    function testFuzz_AnyoneRelaysItOnce(address sender) public {
+    function testFuzz_AnyoneCanRelayApprovalOnlyOnce(address sender) public {
         vm.assertFalse(tasks.isApproved(task, node(4)));
         vm.expectEmit();
         emit ITasks.Approved(task, node(4), "policy", 0, message.expiry, signature);
@@ -25,44 +25,44 @@ contract ApproveTest is Base {
         tasks.approve(message, signature);
     }
 
-    function test_AgainChangesNothing() public {
+    function test_RepeatedApprovalDoesNotDuplicateNode() public {
         c.join(0);
         vm.assertEq(tasks.approvedOf(task).length, 4);
     }
 
-    function testFuzz_OtherTermsAreRefused(bytes32 other) public {
+    function testFuzz_RevertWhen_TermsDigestDoesNotMatch(bytes32 other) public {
         vm.assume(other != message.termsDigest);
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongTermsDigest.selector, message.termsDigest));
         message.termsDigest = other;
         c.sendApproval(message);
     }
 
-    function testFuzz_AnAlteredPolicyIsRefused(bytes32 other) public {
+    function testFuzz_RevertWhen_PolicyDigestIsAlteredAfterSigning(bytes32 other) public {
         vm.assume(other != message.policyDigest);
         message.policyDigest = other;
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, signer(4)));
         tasks.approve(message, signature);
     }
 
-    function test_NotForAnotherTaskWithTheSameTerms() public {
+    function test_RevertWhen_ApprovalIsReplayedForAnotherTaskWithSameTerms() public {
         message.task = c.start(4, 4, 4);
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, signer(4)));
         tasks.approve(message, signature);
     }
 
-    function test_NotOnAnotherChain() public {
+    function test_RevertWhen_ApprovalIsReplayedOnAnotherChain() public {
         vm.chainId(5);
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, signer(4)));
         tasks.approve(message, signature);
     }
 
-    function test_NotAfterItsExpiry() public {
+    function test_RevertWhen_ApprovalHasExpired() public {
         vm.warp(block.timestamp + 1);
         vm.expectRevert(abi.encodeWithSelector(Errors.Expired.selector, message.expiry));
         tasks.approve(message, signature);
     }
 
-    function test_OnlyAdmittedNodesAndKnownTasks() public {
+    function test_RevertWhen_NodeIsNotAdmittedOrTaskIsUnknown() public {
         vm.expectRevert(abi.encodeWithSelector(Errors.NodeUnknown.selector, node(5)));
         c.join(5);
         vm.prank(COUNCIL);
@@ -74,7 +74,7 @@ contract ApproveTest is Base {
         c.sendApproval(message);
     }
 
-    function test_AtMost256NodesApprove() public {
+    function test_ApprovalsAreLimitedTo256Nodes() public {
         c.grow(257);
         c.create(c.terms(), ALL);
         vm.expectRevert(Errors.TooManyApproved.selector);

@@ -6,7 +6,7 @@ import {MisbehavingToken} from "./helpers/MisbehavingToken.sol";
 
 /// Regression tests for the audit's attacks, numbered as in README.md, and the attacks that remain possible.
 contract AttacksTest is Funded {
-    function test_01_TheCouncilCannotSignForANodeNorSetATrap() public {
+    function test_01_CouncilCannotSignForNodeReplaceItsKeyOrSetTooShortPhase() public {
         Terms memory terms = c.terms();
         task = c.create(terms, 0);
         Approval memory approval = c.approval(0);
@@ -23,7 +23,7 @@ contract AttacksTest is Funded {
         registry.admit(node(0), COUNCIL, 1);
     }
 
-    function test_01b_AnotherTaskDoesNotReachWhatIsLeaving() public {
+    function test_01b_FineInAnotherTaskCannotTakeCollateralAwaitingWithdrawal() public {
         c.revoke(3);
         vm.expectRevert(abi.encodeWithSelector(Errors.NotApproved.selector, node(3)));
         c.deposit(3);
@@ -34,7 +34,7 @@ contract AttacksTest is Funded {
         vm.assertEq(treasury.withdraw(task, node(3)), COLLATERAL);
     }
 
-    function test_02_AnApprovalBindsTheTermsThroughAReorganisation() public {
+    function test_02_ApprovalCannotBeReusedForOtherTermsAfterReorg() public {
         Terms memory terms = c.terms();
         uint256 fork = vm.snapshotState();
         c.create(terms, 0);
@@ -50,7 +50,7 @@ contract AttacksTest is Funded {
         tasks.approve(approval, signature);
     }
 
-    function test_03_ARivalsSealOrDigestCannotBeCopied() public {
+    function test_03_RivalSealOrDigestCannotBeCopied() public {
         task = c.start(5, 5, 5);
         c.playTo(Phase.Training);
         Opening memory stolen = c.opening(3);
@@ -68,7 +68,7 @@ contract AttacksTest is Funded {
         assertFaults(first(2), 0, 0);
     }
 
-    function test_04_TheFirstFourCannotBegin() public {
+    function test_04_EarlyApproversCannotStartBeforeNotBeforeOrBelowMinSeats() public {
         c.grow(8);
         Terms memory terms = c.terms();
         (terms.minSeats, terms.notBefore) = (6, uint64(block.timestamp) + 1 days);
@@ -82,7 +82,7 @@ contract AttacksTest is Funded {
         rounds.requestRound(task);
     }
 
-    function test_04b_OneGroupAloneHasOneSeat() public {
+    function test_04b_SingleGroupHasOneSeatAndCannotStartRound() public {
         for (uint256 i; i < 4; ++i) {
             c.admit(4 + i, 9);
         }
@@ -91,7 +91,7 @@ contract AttacksTest is Funded {
         c.request();
     }
 
-    function test_05_OneVotersWordProvesNothing() public {
+    function test_05_SingleVoterCannotGetRivalsFined() public {
         for (uint256 i; i < 3; ++i) {
             c.score(only(3), i, BROKEN_SCORE);
         }
@@ -101,7 +101,7 @@ contract AttacksTest is Funded {
         vm.assertEq(c.points(3), 240_000);
     }
 
-    function test_06_NoSeatWithoutCollateral() public {
+    function test_06_NodeWithoutCollateralGetsNoSeat() public {
         c.revoke(0);
         treasury.withdraw(task, node(0));
         c.sendApproval(c.approval(0));
@@ -109,7 +109,7 @@ contract AttacksTest is Funded {
         vm.assertEq(c.deposit(0), COLLATERAL);
     }
 
-    function test_07_OneUnitBuysNoFines() public {
+    function test_07_MinimalFunderReceivesNoShareOfFines() public {
         task = c.start(4, 4, 4);
         c.fund(OUTSIDER, 1);
         c.score(ALL, 0, BROKEN_SCORE);
@@ -119,7 +119,7 @@ contract AttacksTest is Funded {
         vm.assertEq(treasury.refund(task, OUTSIDER), 1);
     }
 
-    function test_08_ThereAreNoLateFunders() public {
+    function test_08_LateFundingIsRejected() public {
         c.play();
         c.play();
         vm.expectRevert(abi.encodeWithSelector(ITreasury.FundingClosed.selector, task));
@@ -128,7 +128,7 @@ contract AttacksTest is Funded {
         vm.assertEq(treasury.refund(task, FUNDER), 1000 * TOKEN);
     }
 
-    function test_09_APauseDoesNotLockThePool() public {
+    function test_09_PausedTaskCanExpireAndRefundPool() public {
         vm.prank(COUNCIL);
         tasks.pause(task);
         vm.warp(block.timestamp + 31 days);
@@ -137,7 +137,7 @@ contract AttacksTest is Funded {
         vm.assertEq(treasury.refund(task, FUNDER), 3000 * TOKEN);
     }
 
-    function test_10_HalfSayingWorseIsNoVetoAndARejectionPaysNobody() public {
+    function test_10_HalfOfVotersCannotRejectAndRejectedRoundPaysNothing() public {
         for (uint256 liars; liars < 2; ++liars) {
             c.playTo(Phase.Attesting);
             for (uint256 i; i < 2 + liars; ++i) {
@@ -152,14 +152,14 @@ contract AttacksTest is Funded {
         vm.assertEq(treasury.refund(task, FUNDER), 1000 * TOKEN);
     }
 
-    function test_11_TheOnlyOneWhoRevealsGetsNothing() public {
+    function test_11_SoleRevealerEarnsNoPoints() public {
         c.playWith(Phase.Revealing, only(0));
         assertPhase(Phase.Aborted);
         assertFaults(0, 0, 0);
         vm.assertEq(c.points(0), 0);
     }
 
-    function test_12_NobodyUsesUpTheRoundsWhileTheHubIsDown() public {
+    function test_12_RoundsCannotBeExhaustedWhileHubIsDown() public {
         vm.expectRevert(abi.encodeWithSelector(Errors.MayNotRequest.selector, OUTSIDER));
         vm.prank(OUTSIDER);
         rounds.requestRound(task);
@@ -173,7 +173,7 @@ contract AttacksTest is Funded {
         vm.assertTrue(status.roundsPlayed == 0 && status.endedAt == 0 && status.isPaused);
     }
 
-    function test_13_AFeeThatIsSwitchedOnLocksNobodyIn() public {
+    function test_13_TransferFeeEnabledLaterDoesNotLockFunds() public {
         useTreasury("MisbehavingToken.sol:MisbehavingToken", COLLATERAL);
         c.playWith(Phase.Training, first(3));
         MisbehavingToken(address(token)).charge();
@@ -186,7 +186,7 @@ contract AttacksTest is Funded {
         vm.assertEq(treasury.totalOwed(), 0);
     }
 
-    function test_14_WithoutAnyTokenThereArePointsAndFaults() public {
+    function test_14_PointsAndFaultsAreRecordedWithoutTreasury() public {
         deploy(COUNCIL);
         c.start(4, 4, 4);
         c.playWith(Phase.Training, first(3));
@@ -194,7 +194,7 @@ contract AttacksTest is Funded {
         vm.assertEq(c.points(0), 200_000);
     }
 
-    function test_15_NobodyIsRegroupedAndAllCanLeaveBeforeANewJudgeSits() public {
+    function test_15_GroupCannotChangeAndNodesCanExitBeforeNewcomerIsSeated() public {
         vm.warp(block.timestamp + 1);
         vm.prank(COUNCIL);
         registry.dismiss(node(3));
@@ -207,14 +207,14 @@ contract AttacksTest is Funded {
         vm.assertEq(treasury.withdraw(task, node(0)), COLLATERAL);
     }
 
-    function test_Remains_TwoOfFourTakeTheOthersPoints() public {
+    function test_Remains_TwoOfFourVotersCanTakeRivalsPoints() public {
         c.score(first(2), 2, -8e6);
         c.score(first(2), 3, -8e6);
         c.play();
         vm.assertTrue(c.points(2) < c.points(0) && c.points(3) < c.points(0));
     }
 
-    function test_Remains_TwoOfThreeHaveTheThirdFined() public {
+    function test_Remains_TwoOfThreeVotersCanGetThirdFined() public {
         task = c.start(3, 4, 4);
         c.score(first(2), 2, BROKEN_SCORE);
         c.play();
@@ -222,7 +222,7 @@ contract AttacksTest is Funded {
         vm.assertEq(held(2), 80 * TOKEN);
     }
 
-    function test_Remains_NodesAdmittedBeforeTheTaskSitWithoutNotice() public {
+    function test_Remains_NodesAdmittedBeforeTaskAreSeatedWithoutNoticePeriod() public {
         c.grow(6);
         vm.warp(block.timestamp + 1);
         task = c.start(4, 4, 4);
@@ -238,7 +238,7 @@ contract AttacksTest is Funded {
         vm.assertEq(held(3), 80 * TOKEN);
     }
 
-    function test_Remains_OneOfThreeBringsItsRivalsEffectsToZeroThoughItsPayStays() public {
+    function test_Remains_OneOfThreeVotersCanZeroRivalsEffectsWithoutEarningMore() public {
         c.start(3, 4, 4);
         c.play();
         vm.assertEq(c.points(0), 100_000 + 133_333);

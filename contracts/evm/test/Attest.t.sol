@@ -9,7 +9,7 @@ contract AttestTest is Base {
         c.playTo(Phase.Attesting);
     }
 
-    function testFuzz_AScoreIsWithinEightNats(int32 score) public {
+    function testFuzz_ScoreIsAcceptedOnlyWithinEightNats(int32 score) public {
         if (score < -8e6 || score > 8e6) {
             vm.expectRevert(abi.encodeWithSelector(Errors.ScoreOutOfRange.selector, score));
         } else {
@@ -20,7 +20,7 @@ contract AttestTest is Base {
         c.attest(0, AGGREGATE, score);
     }
 
-    function test_RejectsSentinelScoreZeroDigestAndUndrawnNode() public {
+    function test_RevertWhen_ScoreIsSentinelOrDigestIsZeroOrNodeIsNotDrawn() public {
         vm.expectRevert(abi.encodeWithSelector(Errors.ScoreOutOfRange.selector, UNAVAILABLE_SCORE));
         c.attest(0, AGGREGATE, UNAVAILABLE_SCORE);
         vm.expectRevert(Errors.ZeroDigest.selector);
@@ -29,7 +29,7 @@ contract AttestTest is Base {
         c.attest(4, AGGREGATE, 1);
     }
 
-    function testFuzz_OneDigestNeedsMostOfTheDrawn(uint8[4] memory choices, uint8 firstToSend) public {
+    function testFuzz_FinalRequiresMajorityOfVotersOnOneDigest(uint8[4] memory choices, uint8 firstToSend) public {
         uint256[4] memory counts;
         for (uint256 n; n < 4; ++n) {
             uint256 i = (n + firstToSend) % 4;
@@ -47,7 +47,7 @@ contract AttestTest is Base {
         assertFaults(0, 0, 0);
     }
 
-    function test_ADissenterChangesNothingWhereverItSitsAndWheneverItSends() public {
+    function test_SingleDissenterCannotChangeAggregateInAnyRankOrOrder() public {
         for (uint256 i; i < 8; ++i) {
             uint256 before = vm.snapshotState();
             if (i >= 4) c.sendMessages(~only(i % 4));
@@ -58,7 +58,7 @@ contract AttestTest is Base {
         }
     }
 
-    function test_OnlyTheScoresOfTheWinningDigestCount() public {
+    function test_OnlyScoresForMajorityDigestCount() public {
         c.attest(0, AGGREGATE, -1);
         c.attest(1, AGGREGATE, -1);
         c.attest(2, "another", 8e6);
@@ -66,7 +66,7 @@ contract AttestTest is Base {
         vm.assertEq(rounds.parentOf(task), INITIAL_ADAPTER);
     }
 
-    function test_HalfOfTheDrawnMakeItFinalAndMoreThanHalfRejectIt() public {
+    function test_FinalNeedsHalfOfVotersAndRejectionNeedsMajority() public {
         for (uint256 good; good <= 4; ++good) {
             for (uint256 bad; good + bad <= 4; ++bad) {
                 uint256 before = vm.snapshotState();
@@ -81,13 +81,13 @@ contract AttestTest is Base {
         }
     }
 
-    function test_TwoAgainstTwoIsAborted() public {
+    function test_TieBetweenDigestsAbortsRound() public {
         c.attest(0, "another", 1);
         c.attest(1, "another", 1);
         vm.assertTrue(c.step(ALL) == Phase.Aborted);
     }
 
-    function test_ManyWhoOnlyProposeDoNotOutvoteTheVoters() public {
+    function test_NonVotingProposersDoNotCountTowardsAttestationQuorum() public {
         task = c.start(10, 7, 3);
         c.play();
         vm.assertEq(rounds.parentOf(task), AGGREGATE);

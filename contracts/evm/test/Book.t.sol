@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract BookTest is Funded {
-    function test_EachFaultHasItsPriceAndRoundsAreBookedInOrder() public {
+    function test_RoundsAreBookedInOrderWithFinePerFaultType() public {
         c.playWith(Phase.Training, ~only(0));
         c.playWith(Phase.Revealing, ~only(1));
         c.score(ALL, 2, BROKEN_SCORE);
@@ -25,7 +25,7 @@ contract BookTest is Funded {
         vm.assertEq(treasury.totalOwed(), 3374 * TOKEN);
     }
 
-    function test_OnlyClosedRoundsAndEachOnce() public {
+    function test_RevertWhen_NoClosedRoundIsLeftToBook() public {
         c.play();
         treasury.book(task);
         c.request();
@@ -33,7 +33,7 @@ contract BookTest is Funded {
         treasury.book(task);
     }
 
-    function test_AFineTakesNoMoreThanIsLeft() public {
+    function test_FineIsCappedAtRemainingCollateral() public {
         Terms memory terms = c.terms();
         terms.rounds = 6;
         task = c.create(terms, ALL);

@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract CancelTest is Base {
-    function test_WithoutAnOpenRoundItEndsAtOnce() public {
+    function test_CancelEndsTaskImmediatelyWithoutOpenRound() public {
         vm.expectEmit();
         emit ITasks.TaskCancelled(task);
         vm.expectEmit();
@@ -18,7 +18,7 @@ contract CancelTest is Base {
         tasks.pause(task);
     }
 
-    function test_AnOpenRoundIsPlayedToItsEnd() public {
+    function test_CancelledTaskEndsAfterOpenRoundCompletes() public {
         c.request();
         vm.prank(COUNCIL);
         tasks.cancel(task);
@@ -31,7 +31,7 @@ contract CancelTest is Base {
         vm.assertEq(tasks.statusOf(task).endedAt, block.timestamp);
     }
 
-    function test_AnAbortEndsItToo() public {
+    function test_CancelledTaskEndsWhenOpenRoundAborts() public {
         c.request();
         vm.prank(COUNCIL);
         tasks.cancel(task);
@@ -39,7 +39,7 @@ contract CancelTest is Base {
         vm.assertEq(tasks.statusOf(task).endedAt, block.timestamp);
     }
 
-    function test_APauseEndsItToo() public {
+    function test_CancelledTaskEndsWhenPaused() public {
         c.request();
         vm.prank(COUNCIL);
         tasks.cancel(task);
@@ -48,7 +48,7 @@ contract CancelTest is Base {
         vm.assertEq(tasks.statusOf(task).endedAt, block.timestamp);
     }
 
-    function test_OnlyTheCouncil() public {
+    function test_RevertWhen_CallerIsNotCouncil() public {
         vm.expectRevert(Errors.OnlyCouncil.selector);
         tasks.cancel(task);
     }

@@ -9,7 +9,7 @@ contract ClaimTest is Funded {
         c.playTo(Phase.Final);
     }
 
-    function testFuzz_AnyonePaysItToTheOwnerOnce(address sender) public {
+    function testFuzz_AnyoneCanTriggerClaimToGroupOwnerOnlyOnce(address sender) public {
         c.finishTask();
         vm.expectEmit();
         emit ITreasury.Claimed(task, 1, node(0), 160 * TOKEN);
@@ -20,7 +20,7 @@ contract ClaimTest is Funded {
         treasury.claim(task, 1);
     }
 
-    function test_NotWhileARoundCanBeVoided() public {
+    function test_NothingIsClaimableDuringAppealWindowOrAfterVoiding() public {
         vm.assertEq(treasury.claimableOf(task, 1), 0);
         vm.prank(COUNCIL);
         tasks.cancel(task);
@@ -34,7 +34,7 @@ contract ClaimTest is Funded {
         vm.assertEq(treasury.refund(task, FUNDER), 3000 * TOKEN);
     }
 
-    function test_ADebtPaysNothing() public {
+    function test_GroupWithNegativePointsHasNothingToClaim() public {
         c.score(ALL, 0, -8e6);
         c.play();
         c.finishTask();

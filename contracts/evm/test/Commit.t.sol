@@ -9,7 +9,7 @@ contract CommitTest is Base {
         c.playTo(Phase.Committing);
     }
 
-    function testFuzz_TheCommitmentIsKeptOnce(bytes32 commitment) public {
+    function testFuzz_CommitmentIsStoredAndCannotBeReplaced(bytes32 commitment) public {
         vm.assume(commitment != 0);
         Commit memory message = Commit(node(0), task, 1, c.context(), commitment);
         bytes memory signature = sign(1, c.commitDigest(message));
@@ -22,13 +22,13 @@ contract CommitTest is Base {
         c.sendCommit(message);
     }
 
-    function test_NotZero() public {
+    function test_RevertWhen_CommitmentIsZero() public {
         Commit memory message = Commit(node(0), task, 1, c.context(), 0);
         vm.expectRevert(Errors.ZeroDigest.selector);
         c.sendCommit(message);
     }
 
-    function test_NotByAProposer() public {
+    function test_RevertWhen_NodeIsNotDrawnAsVoter() public {
         task = c.start(5, 2, 3);
         c.playTo(Phase.Committing);
         Commit memory message = Commit(node(c.idle()), task, 1, c.context(), "scores");

@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract CreateTaskTest is Base {
-    function test_TheTermsAreKept() public {
+    function test_CreateTaskStoresTermsAndEmitsEvent() public {
         Terms memory terms = c.terms();
         vm.expectEmit();
         emit ITasks.TaskCreated(2, terms.specDigest, terms, uint64(block.timestamp));
@@ -13,19 +13,19 @@ contract CreateTaskTest is Base {
         vm.assertEq(tasks.taskCount(), uint256(2));
     }
 
-    function test_OnlyTheCouncil() public {
+    function test_RevertWhen_CallerIsNotCouncil() public {
         Terms memory terms = c.terms();
         vm.expectRevert(Errors.OnlyCouncil.selector);
         tasks.createTask(terms);
     }
 
-    function testFuzz_OtherNumbersAreUnknown(uint64 other) public {
+    function testFuzz_RevertWhen_TaskIdIsUnknown(uint64 other) public {
         vm.assume(other != task);
         vm.expectRevert(abi.encodeWithSelector(Errors.TaskUnknown.selector, other));
         tasks.termsOf(other);
     }
 
-    function test_EveryTermHasAMinimumAndAMaximum() public {
+    function test_EachTermIsValidatedAgainstItsLimits() public {
         _refused(0, 0, "specDigest");
         _refused(1, 0, "initialAdapterDigest");
         _checkLimits(2, 1, 1000, "rounds");
@@ -43,12 +43,12 @@ contract CreateTaskTest is Base {
         _refused(14, uint160(OUTSIDER), "gate");
     }
 
-    function test_WithMoneyTheNoticeCoversAnAppeal() public {
+    function test_NoticePeriodMustCoverAppealWindowWithTreasury() public {
         c.useTreasury("TestToken.sol:TestToken", 0);
         _checkLimits(12, APPEAL_SECONDS, 30 days, "noticeSeconds");
     }
 
-    function test_TheLongestPhasesAreNotCutShort() public {
+    function test_MaxPhaseDurationsAreNotTruncated() public {
         Terms memory terms = c.terms();
         (terms.trainingSeconds, terms.committingSeconds) = (7 days, 7 days);
         (terms.revealingSeconds, terms.attestingSeconds) = (7 days, 7 days);

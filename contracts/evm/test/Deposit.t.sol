@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract DepositTest is Funded {
-    function test_ItFillsUpAndNoMore() public {
+    function test_DepositTopsUpExactlyToRequiredCollateral() public {
         c.playWith(Phase.Training, first(3));
         treasury.book(task);
         vm.expectEmit();
@@ -16,7 +16,7 @@ contract DepositTest is Funded {
         c.deposit(3);
     }
 
-    function test_OnlyForANodeThatApprovesARunningTask() public {
+    function test_RevertWhen_NodeHasNotApprovedOrTaskIsOver() public {
         vm.expectRevert(abi.encodeWithSelector(Errors.NotApproved.selector, node(4)));
         c.deposit(4);
         c.finishTask();
@@ -24,7 +24,7 @@ contract DepositTest is Funded {
         c.deposit(0);
     }
 
-    function test_ASeatNeedsHalfOfIt() public {
+    function test_SeatRequiresHalfOfCollateral() public {
         Terms memory terms = c.terms();
         terms.rounds = 9;
         task = c.create(terms, ALL);

@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract DismissTest is Base {
-    function test_ItTakesTheNextSeatAndLeavesTheOpenOne() public {
+    function test_DismissedNodeKeepsSeatInOpenRoundButNotInNext() public {
         c.request();
         vm.expectEmit();
         emit IRegistry.NodeDismissed(node(3));
@@ -15,13 +15,13 @@ contract DismissTest is Base {
         vm.assertEq(c.nextSeats(), first(3));
     }
 
-    function test_OnlyTheCouncil() public {
+    function test_RevertWhen_CallerIsNotCouncil() public {
         vm.expectRevert(Errors.OnlyCouncil.selector);
         vm.prank(HELPER);
         registry.dismiss(node(0));
     }
 
-    function test_OnlyAdmittedNodes() public {
+    function test_RevertWhen_NodeIsUnknownOrAlreadyDismissed() public {
         vm.startPrank(COUNCIL);
         vm.expectRevert(abi.encodeWithSelector(Errors.NodeUnknown.selector, OUTSIDER));
         registry.dismiss(OUTSIDER);

@@ -144,16 +144,16 @@ contract DroppedMessagesTest is DroppedMessages {
         _draw(20, 7, 17);
     }
 
-    function testFuzz_DroppingVotesAbortsOrChangesNothing(uint256 seed) public {
+    function testFuzz_DroppingVotesAbortsRoundOrKeepsOutcome(uint256 seed) public {
         _checkDroppedVotes(seed);
     }
 
-    function testFuzz_DroppingProposalsAbortsOrKeepsTheOutcomeAndMostOfTheAccepted(uint256 seed) public {
+    function testFuzz_DroppingProposalsAbortsRoundOrKeepsOutcomeAndMostAcceptedProposals(uint256 seed) public {
         _checkDroppedProposals(seed);
     }
 
     /// Guards the tests above against passing because every round is aborted.
-    function test_TheRandomRoundsReachEveryOutcome() public {
+    function test_RandomRoundsCoverFinalRejectedAndAborted() public {
         bool keptFinal;
         bool keptRejected;
         bool abortedByDropping;
@@ -175,11 +175,11 @@ contract DroppedMessagesInTheLargestRoundTest is DroppedMessages {
         _draw(72, 16, 64);
     }
 
-    function testFuzz_DroppingVotesAbortsOrChangesNothing(uint256 seed) public {
+    function testFuzz_DroppingVotesAbortsRoundOrKeepsOutcome(uint256 seed) public {
         _checkDroppedVotes(seed);
     }
 
-    function testFuzz_DroppingProposalsAbortsOrKeepsTheOutcomeAndMostOfTheAccepted(uint256 seed) public {
+    function testFuzz_DroppingProposalsAbortsRoundOrKeepsOutcomeAndMostAcceptedProposals(uint256 seed) public {
         _checkDroppedProposals(seed);
     }
 }

@@ -5,7 +5,7 @@ import "./helpers/ActionSigning.sol";
 import "./helpers/OwnedWallet.sol";
 
 contract ExecuteTest is ActionSigning {
-    function testFuzz_AnyoneRelaysAnActionOnce(address sender, bool byAll) public {
+    function testFuzz_AnyoneCanRelayActionOnlyOnce(address sender, bool byAll) public {
         Action memory o = draftPause(byAll ? 3 : 2);
         vm.expectEmit();
         emit ICouncil.ActionExecuted(o.digest, o.target, o.call, o.salt, o.expiry, o.signers, o.signatures);
@@ -18,7 +18,7 @@ contract ExecuteTest is ActionSigning {
         execute(o);
     }
 
-    function test_EveryKindHasItsOwnType() public {
+    function test_EachActionKindExecutesWithItsOwnEip712Type() public {
         c.useTreasury("TestToken.sol:TestToken", COLLATERAL);
         task = c.start(4, 4, 4);
         c.playWith(Phase.Training, first(3));
@@ -43,7 +43,7 @@ contract ExecuteTest is ActionSigning {
         vm.assertEq(tasks.taskCount(), uint256(3));
     }
 
-    function test_NoOtherCallAndNoOtherLength() public {
+    function test_RevertWhen_CallHasUnknownSelectorOrWrongLength() public {
         Action memory action = draftPause(2);
         action.call = bytes.concat(action.call, hex"00");
         vm.expectRevert(abi.encodeWithSelector(Errors.UnknownAction.selector, ITasks.pause.selector));
@@ -53,7 +53,7 @@ contract ExecuteTest is ActionSigning {
         execute(action);
     }
 
-    function test_OneMemberIsTooFewAndDoesNotCountTwice() public {
+    function test_RevertWhen_SignaturesAreTooFewOrDuplicated() public {
         Action memory action = draftPause(1);
         vm.expectRevert(abi.encodeWithSelector(Errors.NotEnoughSignatures.selector, 2));
         execute(action);
@@ -66,7 +66,7 @@ contract ExecuteTest is ActionSigning {
         execute(action);
     }
 
-    function test_SendingIsNotSigning() public {
+    function test_RevertWhen_SenderIsMemberButOmitsItsSignature() public {
         Action memory action = draftPause(2);
         action.signatures[1] = "";
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, action.signers[1]));
@@ -74,7 +74,7 @@ contract ExecuteTest is ActionSigning {
         execute(action);
     }
 
-    function testFuzz_ANonMembersSignatureDoesNotCount(uint128 key) public {
+    function testFuzz_RevertWhen_SignerIsNotMember(uint128 key) public {
         Action memory action = draftPause(2);
         uint256 other = uint256(key) + 104;
         (action.signers[0], action.signatures[0]) = (vm.addr(other), sign(other, action.digest));
@@ -82,7 +82,7 @@ contract ExecuteTest is ActionSigning {
         execute(action);
     }
 
-    function test_NothingOfItCanBeAltered() public {
+    function test_RevertWhen_ActionFieldOrChainIdIsAltered() public {
         for (uint256 i; i < 6; ++i) {
             Action memory action = draftPause(2);
             if (i == 0) action.target = address(rounds);
@@ -96,7 +96,7 @@ contract ExecuteTest is ActionSigning {
         }
     }
 
-    function test_ItLivesThirtyDaysAtMost() public {
+    function test_ActionExecutesOnlyWithinThirtyDaysBeforeExpiry() public {
         Action memory action = draftPause(2);
         vm.warp(block.timestamp - 1);
         vm.expectRevert(abi.encodeWithSelector(Errors.ExpiryTooFar.selector, action.expiry));
@@ -108,7 +108,7 @@ contract ExecuteTest is ActionSigning {
         execute(action);
     }
 
-    function test_ARefusalIsPassedOn() public {
+    function test_RevertWhen_TargetRevertsOrHasNoCode() public {
         execute(draftPause(2));
         Action memory action = draftPause(2);
         vm.expectRevert(abi.encodeWithSelector(Errors.TaskPaused.selector, task));
@@ -118,7 +118,7 @@ contract ExecuteTest is ActionSigning {
         execute(action);
     }
 
-    function test_AWalletSignsAndCannotBurnTheRelayersGas() public {
+    function test_ContractMemberCanSignButCannotExhaustRelayerGas() public {
         address wallet = vm.deployCode("OwnedWallet.sol:OwnedWallet", abi.encode(vm.addr(104), 0));
         keyOf[wallet] = 104;
         execute(draftMember(wallet, true, 4, 2));

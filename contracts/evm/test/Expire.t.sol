@@ -4,18 +4,18 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract ExpireTest is Base {
-    function test_ItCountsFromTheCreation() public {
+    function test_IdleTimeoutCountsFromTaskCreation() public {
         _expiresAfter(block.timestamp);
     }
 
-    function testFuzz_ItCountsFromTheStart(uint256 leadSeconds) public {
+    function testFuzz_IdleTimeoutCountsFromNotBefore(uint256 leadSeconds) public {
         Terms memory terms = c.terms();
         terms.notBefore = uint64(block.timestamp + bound(leadSeconds, 0, 90 days));
         task = c.create(terms, 0);
         _expiresAfter(terms.notBefore);
     }
 
-    function test_ItCountsFromTheLastPlayedRoundAndNotFromAnAbortedOne() public {
+    function test_IdleTimeoutCountsFromLastPlayedRoundIgnoringAborts() public {
         vm.warp(block.timestamp + 9 days);
         c.play();
         uint256 playedAt = block.timestamp;
@@ -23,7 +23,7 @@ contract ExpireTest is Base {
         _expiresAfter(playedAt);
     }
 
-    function test_AnOpenRoundIsAbortedWithoutFaults() public {
+    function test_ExpireAbortsOpenRoundWithoutFaults() public {
         c.playTo(Phase.Training);
         c.sendMessages(first(3));
         _expiresAfter(block.timestamp);

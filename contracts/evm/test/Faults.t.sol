@@ -4,19 +4,19 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract FaultsTest is Base {
-    function test_OneWhoIsSilentOwes() public {
+    function test_MissingSealOpeningOrCommitmentIsSilentFault() public {
         for (uint256 i; i < 3; ++i) {
             c.playWith(Phase(2 + i), ~only(i));
             assertFaults(only(i), 0, 0);
         }
     }
 
-    function test_WhoCommitsAndDoesNotRevealOwesMore() public {
+    function test_CommitmentWithoutRevealIsUnrevealedFault() public {
         c.playWith(Phase.Revealing, first(3));
         assertFaults(0, only(3), 0);
     }
 
-    function test_WhereHalfAreSilentNobodyOwes() public {
+    function test_NoFaultsWhenHalfOfNodesAreSilent() public {
         for (uint256 i; i < 4; ++i) {
             c.playWith(Phase(2 + i), first(2));
             assertFaults(0, 0, 0);
@@ -36,7 +36,7 @@ contract FaultsTest is Base {
         assertFaults(only(3), only(0), 0);
     }
 
-    function test_EachPhaseIsJudgedByItself() public {
+    function test_FaultsAreAssessedPerPhase() public {
         c.playTo(Phase.Training);
         c.step(first(3));
         c.playWith(Phase.Opening, only(0));
@@ -47,20 +47,20 @@ contract FaultsTest is Base {
         assertFaults(only(3), 0, 0);
     }
 
-    function test_OnlyTheGravestCounts() public {
+    function test_OnlyMostSevereFaultIsRecorded() public {
         c.playTo(Phase.Training);
         c.step(first(3));
         c.playWith(Phase.Revealing, first(3));
         assertFaults(0, only(3), 0);
     }
 
-    function test_NobodyOwesForARoleThatItHasNot() public {
+    function test_NoFaultForRoleNodeWasNotDrawnFor() public {
         c.start(7, 2, 3);
         c.play();
         assertFaults(0, 0, 0);
     }
 
-    function test_NoneWhileTheRoundIsOpen() public {
+    function test_NoFaultsAreReportedWhileRoundIsOpen() public {
         c.playTo(Phase.Training);
         c.step(first(3));
         assertFaults(0, 0, 0);

@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract FundTest is Funded {
-    function testFuzz_AnyoneAddsToThePool(uint80 amount) public {
+    function testFuzz_AnyoneCanFundPool(uint80 amount) public {
         vm.assume(amount != 0);
         vm.expectEmit();
         emit ITreasury.Funded(task, OUTSIDER, amount);
@@ -14,18 +14,18 @@ contract FundTest is Funded {
         vm.assertEq(token.balanceOf(address(treasury)), treasury.totalOwed());
     }
 
-    function test_NotNothing() public {
+    function test_RevertWhen_AmountIsZero() public {
         vm.expectRevert(ITreasury.ZeroAmount.selector);
         treasury.fund(task, 0);
     }
 
-    function test_NotAfterTheFirstRequest() public {
+    function test_RevertWhen_FirstRoundWasAlreadyRequested() public {
         c.request();
         vm.expectRevert(abi.encodeWithSelector(ITreasury.FundingClosed.selector, task));
         c.fund(FUNDER, 1);
     }
 
-    function test_NotAfterTheEnd() public {
+    function test_RevertWhen_TaskIsOver() public {
         c.finishTask();
         vm.expectRevert(abi.encodeWithSelector(Errors.TaskOver.selector, task));
         c.fund(FUNDER, 1);

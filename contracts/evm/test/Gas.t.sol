@@ -10,7 +10,7 @@ import "./helpers/MisbehavingGate.sol";
 contract GasTest is Base {
     event log_named_uint(string key, uint256 value);
 
-    /// The groups are in the reverse order of their nodes.
+    /// Group IDs descend as node addresses ascend.
     function setUp() public override {
         deploy(COUNCIL);
         for (uint256 i; i < 256; ++i) {
@@ -18,14 +18,14 @@ contract GasTest is Base {
         }
     }
 
-    function test_ARequestByTheLastKeyBehindAGateThatUsesAllItsGas() public {
+    function test_RequestByLastSignerWithGasBurningGateFitsGasLimit() public {
         Terms memory terms = c.terms();
         terms.gate = vm.deployCode("MisbehavingGate.sol:MisbehavingGate", abi.encode(1, 32, 200, false));
         task = c.create(terms, ALL);
         _request();
     }
 
-    function test_AllNodesRespond() public {
+    function test_RoundWithAllNodesRespondingFitsGasLimit() public {
         _draw();
         _scoreDescending();
         for (uint256 i; i < 4; ++i) {
@@ -45,7 +45,7 @@ contract GasTest is Base {
         _check("lens");
     }
 
-    function test_AllAdaptersAreBroken() public {
+    function test_RoundWithAllAdaptersBrokenFitsGasLimit() public {
         _draw();
         for (uint256 i; i < 256; ++i) {
             if (c.isAwaited(i)) c.score(ALL, i, BROKEN_SCORE);
@@ -57,7 +57,7 @@ contract GasTest is Base {
         _book();
     }
 
-    function test_AsManyAsCanBeAreFined() public {
+    function test_RoundWithMaxFinesFitsGasLimit() public {
         _draw();
         _step(_owing(12));
         _step(_owing(9));

@@ -10,7 +10,7 @@ contract GasSnapshotTest is Base {
     mapping(Phase => uint256) private maxGas;
     uint256 private total;
 
-    function test_WithoutMoney() public {
+    function test_GasMatchesSnapshotWithoutTreasury() public {
         task = c.start(8, 4, 8);
         _play();
         _check(".proposal", maxGas[Phase.Training], 130_000);
@@ -20,7 +20,7 @@ contract GasSnapshotTest is Base {
         _check(".round8", total, 4_000_000);
     }
 
-    function test_WithMoney() public {
+    function test_GasMatchesSnapshotWithTreasury() public {
         c.useTreasury("TestToken.sol:TestToken", COLLATERAL);
         task = c.start(8, 4, 8);
         c.fund(FUNDER, 3000 * TOKEN);

@@ -27,7 +27,7 @@ contract GroupsTest is Funded {
 
     // --------------------------------------------------------------------------------------------------------- joining
 
-    function test_TheCouncilCannotAddANodeToAGroupWithoutConsent() public {
+    function test_CouncilCannotAddNodeToGroupWithoutOwnerConsent() public {
         c.revoke(3);
         _expectNoConsent(node(4), signer(4));
         _dismiss(node(3));
@@ -39,7 +39,7 @@ contract GroupsTest is Funded {
         vm.assertEq(treasury.claim(task, GROUP), earned);
     }
 
-    function test_AConsentIsForOneNodeWithOneKey() public {
+    function test_ConsentIsBoundToOneNodeAndSigningKey() public {
         _consent(node(4), signer(4));
         _expectNoConsent(node(5), signer(4));
         _expectNoConsent(node(4), COUNCIL);
@@ -48,21 +48,21 @@ contract GroupsTest is Funded {
         vm.assertEq(registry.payeeOf(GROUP), owner);
     }
 
-    function test_AConsentIsForOneGroup() public {
+    function test_RevertWhen_ConsentIsForAnotherGroup() public {
         _consent(node(4), signer(4));
         vm.expectRevert(abi.encodeWithSelector(Errors.NoConsent.selector, node(0)));
         vm.prank(COUNCIL);
         registry.admit(node(4), signer(4), 1);
     }
 
-    function test_AReadmissionNeedsANewConsent() public {
+    function test_ReadmissionRequiresNewConsent() public {
         _dismiss(node(3));
         _expectNoConsent(node(3), signer(3));
         _consent(node(3), signer(3));
         _admit(node(3), signer(3));
     }
 
-    function test_AConsentExpires() public {
+    function test_ConsentIsValidOnlyUntilExpiry() public {
         _consent(node(4), signer(4));
         _consent(node(5), signer(5));
         (, uint64 expiry) = registry.consentOf(GROUP, node(4));
@@ -72,7 +72,7 @@ contract GroupsTest is Funded {
         _expectNoConsent(node(5), signer(5));
     }
 
-    function test_AFormerOwnersConsentDoesNotBindItsSuccessor() public {
+    function test_RevertWhen_ConsentIsFromFormerOwner() public {
         _consent(node(4), signer(4));
         _changeOwner(node(3));
         _expectNoConsent(node(4), signer(4));
@@ -80,7 +80,7 @@ contract GroupsTest is Funded {
 
     // ------------------------------------------------------------------------------------------------------ signatures
 
-    function test_EachMessageNeedsTheOwnersAccountAndWorksOnce() public {
+    function test_GroupMessagesRequireOwnerAccountSignatureAndCannotBeReplayed() public {
         Rotation memory rotation = Rotation(owner, vm.addr(0xB0B), _nonce(), _expiry());
         registry.rotate(rotation, sign(OWNER_KEY, c.digest(rotation)));
         for (uint256 kind; kind < 3; ++kind) {
@@ -101,7 +101,7 @@ contract GroupsTest is Funded {
 
     // ------------------------------------------------------------------------------------------------------------- pay
 
-    function test_TheOwnerNamesThePayee() public {
+    function test_ClaimPaysPayeeNamedByOwner() public {
         _changePayee(PAYEE);
         c.finishTask();
         vm.expectEmit();
@@ -110,7 +110,7 @@ contract GroupsTest is Funded {
         vm.assertEq(token.balanceOf(PAYEE), earned);
     }
 
-    function test_ADismissedOwnerIsNotPaidButItsSuccessorIs() public {
+    function test_PayIsHeldAfterOwnerDismissalUntilOwnerChanges() public {
         _dismiss(owner);
         c.finishTask();
         _expectHeld();
@@ -124,7 +124,7 @@ contract GroupsTest is Funded {
         vm.assertEq(token.balanceOf(owner), 0);
     }
 
-    function test_AThiefOfTheOwnersKeyGetsNothingOnceTheOwnerIsDismissed() public {
+    function test_StolenOwnerKeyCannotRedirectPayAfterOwnerDismissal() public {
         _changePayee(THIEF);
         _dismiss(owner);
         c.finishTask();
@@ -145,7 +145,7 @@ contract GroupsTest is Funded {
         vm.assertEq(token.balanceOf(node(3)), earned);
     }
 
-    function test_ADismissedPayeeIsNotPaid() public {
+    function test_PayIsHeldAfterPayeeDismissalUntilPayeeChanges() public {
         _changePayee(node(3));
         _dismiss(node(3));
         c.finishTask();
@@ -165,7 +165,7 @@ contract GroupsTest is Funded {
 
     /// Funders trust the council: nodes of its own can earn what is left of the pool (see SECURITY.md). They cannot
     /// start before the notice has passed, and cannot reach earlier earnings or collateral.
-    function test_ACouncilThatReplacesEveryNodeGetsOnlyTheUnplayedRounds() public {
+    function test_CouncilReplacingAllNodesCanTakeOnlyPayOfUnplayedRounds() public {
         vm.warp(block.timestamp + 1);
         _dismiss(owner);
         for (uint256 i; i < 4; ++i) {

@@ -13,7 +13,7 @@ contract HubAttacksTest is Base {
         c.useTolerance(50_000);
     }
 
-    function test_AskingOnlyAlliesAndAFewOthersDoesNotGetAPoisonAccepted() public {
+    function test_SelectiveVoteRelayCannotGetPoisonedAdapterAccepted() public {
         task = c.start(8, 4, 8);
         c.playTo(Phase.Committing);
         uint256 poisoner = nth(c.proposers(), 0);
@@ -27,7 +27,7 @@ contract HubAttacksTest is Base {
         vm.assertEq(rounds.parentOf(task), INITIAL_ADAPTER);
     }
 
-    function test_OneAdapterCannotBeTheWholeAggregate() public {
+    function test_HubCannotMakeOneAdapterTheWholeAggregate() public {
         task = c.start(20, 4, 8);
         c.playTo(Phase.Training);
         uint256 ally = nth(c.proposers(), 0);
@@ -64,7 +64,7 @@ contract HubAttacksTest is Base {
         }
     }
 
-    function test_OneOfFourCannotKeepItsRivalsOutWhileAnotherIsAway() public {
+    function test_OneOfFourVotersCannotExcludeRivalsWhileAnotherIsOffline() public {
         task = c.start(4, 4, 8);
         _scoreRivalsOfNodeZero(UNAVAILABLE_SCORE, UNAVAILABLE_SCORE);
         c.request();
@@ -73,7 +73,7 @@ contract HubAttacksTest is Base {
         assertStanding(1, Standing.Undecided, 0);
     }
 
-    function test_OneOfThreeCannotKeepItsRivalsOut() public {
+    function test_OneOfThreeVotersCannotExcludeRivals() public {
         task = c.start(3, 4, 8);
         _scoreRivalsOfNodeZero(UNAVAILABLE_SCORE, UNAVAILABLE_SCORE);
         c.play();
@@ -81,7 +81,7 @@ contract HubAttacksTest is Base {
         vm.assertEq(c.accepted(), first(3));
     }
 
-    function test_LettingASeedExpireGivesNoSecondDrawWithoutTheCouncil() public {
+    function test_ExpiredSeedAllowsNoRedrawUntilCouncilUnpauses() public {
         task = c.start(20, 4, 8);
         c.request();
         vm.roll(block.number + 258);
@@ -95,7 +95,7 @@ contract HubAttacksTest is Base {
         assertPhase(Phase.Final);
     }
 
-    function test_WaitingOutTheDeadlineGivesTheSameDraw() public {
+    function test_DelayingDrawPastDeadlineGivesSameDraw() public {
         task = c.start(20, 4, 8);
         c.request();
         uint256 before = vm.snapshotState();
@@ -108,7 +108,7 @@ contract HubAttacksTest is Base {
         vm.assertEq(c.context(), context);
     }
 
-    function test_AnAcceptedAdapterJustBelowZeroEarnsPointsAndProposesAgain() public {
+    function test_AcceptedProposalWithSlightlyNegativeEffectEarnsPointsAndProposesAgain() public {
         task = c.start(8, 4, 8);
         c.playTo(Phase.Committing);
         uint256 proposers = c.proposers();
@@ -139,7 +139,7 @@ contract HubAttacksTest is Base {
         assertFaults(0, 0, only(3));
     }
 
-    function test_OneOfThreeThatCallsItsRivalsPoisonEarnsLeastAndPutsNobodyInDebt() public {
+    function test_OneOfThreeVotersScoringRivalsAsHarmfulEarnsLeastAndCausesNoDebt() public {
         task = c.start(3, 4, 8);
         uint256 before = vm.snapshotState();
         c.play();

@@ -118,7 +118,7 @@ contract InvariantsTest is Funded {
         targets[0] = address(handler);
     }
 
-    function invariant_TheBooksAreTrueAndNobodysKeyOrGroupChanges() public view {
+    function invariant_AccountingIsConsistentAndSignersAndGroupsAreUnchanged() public view {
         uint256 owed;
         for (uint64 each = 1; each <= c.task(); ++each) {
             uint256 due = treasury.refundableOf(each, FUNDER) + treasury.refundableOf(each, OUTSIDER);
@@ -157,18 +157,18 @@ contract InvariantsTest is Funded {
         vm.assertLe(treasury.totalOwed() - heldPay, (GROUPS + 2) * c.task());
     }
 
-    function test_TheHandlerReachesWhatMatters() public {
+    function test_HandlerReachesMultipleTasksFinesAndEarnings() public {
         for (uint256 i; i < 24; ++i) {
             handler.play(i);
             handler.govern(i);
         }
         afterInvariant();
-        invariant_TheBooksAreTrueAndNobodysKeyOrGroupChanges();
+        invariant_AccountingIsConsistentAndSignersAndGroupsAreUnchanged();
         vm.assertTrue(c.task() > 1 && handler.burnt() != 0);
         vm.assertTrue(rounds.earnedOf(1) + rounds.earnedOf(2) != 0);
     }
 
-    /// Balances are the sums of the rounds that count, no round gives more than it has, and parents form a chain.
+    /// Checks that balances sum the unvoided rounds, no round exceeds `ROUND_POINTS`, and parents form a chain.
     function _checkRounds(uint64 each) private view {
         (uint32 requested, uint32 closed) = rounds.progressOf(each);
         vm.assertLe(requested - closed, tasks.statusOf(each).endedAt == 0 ? 1 : 0);

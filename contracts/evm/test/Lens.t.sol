@@ -5,13 +5,13 @@ import {Rules} from "../src/libraries/Rules.sol";
 import "./helpers/Base.sol";
 
 contract LensTest is Base {
-    function test_ARoundThatWasNeverRequestedIsEmpty() public view {
+    function test_RoundOfIsEmptyForUnrequestedRound() public view {
         RoundView memory round = _round();
         vm.assertTrue(round.phase == Phase.None);
         vm.assertEq(round.seats.length + round.votes.length + round.results.length, 0);
     }
 
-    function test_ATask() public {
+    function test_TaskOfReturnsTermsProgressAndStatus() public {
         vm.assertEq(c.lens().taskOf(task).parentDigest, INITIAL_ADAPTER);
         c.play();
         c.playWith(Phase.Training, 0);
@@ -30,7 +30,7 @@ contract LensTest is Base {
         vm.assertTrue(shown.isPaused && shown.isCancelled && shown.endedAt == block.timestamp);
     }
 
-    function test_TheDrawIsShownAndFixedInTheContext() public {
+    function test_RoundOfReturnsDrawAndContextCommitsToIt() public {
         task = c.start(9, 3, 4);
         c.request();
         uint256 before = vm.snapshotState();
@@ -53,7 +53,7 @@ contract LensTest is Base {
         vm.assertEq(round.seats, tasks.approvedOf(task));
     }
 
-    function test_ProposalsAndTallyAreFixedInTheContexts() public {
+    function test_RoundOfReturnsProposalsAndTallyAndContextsCommitToThem() public {
         (address[] memory nodes, bytes32[] memory adapters) = (new address[](3), new bytes32[](3));
         (Standing[] memory standings, int32[] memory effects) = (new Standing[](3), new int32[](3));
         c.playTo(Phase.Opening);
@@ -76,7 +76,7 @@ contract LensTest is Base {
         }
     }
 
-    function test_VotesAttestationsAndResults() public {
+    function test_RoundOfReturnsVotesAttestationsAndResults() public {
         task = c.start(16, 16, 16);
         c.score(ALL, 7, -1);
         c.score(ALL, 15, BROKEN_SCORE);

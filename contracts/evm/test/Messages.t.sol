@@ -18,7 +18,7 @@ contract MessagesTest is Base {
         c.sendAs(OUTSIDER, call);
     }
 
-    function test_NoneInAnotherPhase() public inEveryPhase {
+    function test_RevertWhen_MessageIsSentInWrongPhase() public inEveryPhase {
         Phase phase = c.phase();
         for (uint256 kind = 2; kind < 7; ++kind) {
             if (Phase(kind) == phase) continue;
@@ -28,7 +28,7 @@ contract MessagesTest is Base {
         }
     }
 
-    function test_NoneAfterTheDeadline() public inEveryPhase {
+    function test_RevertWhen_MessageIsSentAfterDeadline() public inEveryPhase {
         uint64 deadline = c.deadline();
         vm.warp(deadline + 1);
         vm.expectRevert(abi.encodeWithSelector(Errors.DeadlinePassed.selector, deadline));
@@ -36,8 +36,8 @@ contract MessagesTest is Base {
         vm.warp(deadline);
     }
 
-    /// Node, task, round, context and content: a byte at each end of every field.
-    function test_NoneWithAnAlteredField() public inEveryPhase {
+    /// Alters the first and the last byte of each field: node, task, round, context and content.
+    function test_RevertWhen_MessageFieldIsAltered() public inEveryPhase {
         bytes memory call = c.callOf(0);
         uint256 words = c.phase() == Phase.Revealing ? call.length / 32 : 6;
         for (uint256 i; i < 2 * words; ++i) {
@@ -49,33 +49,33 @@ contract MessagesTest is Base {
         }
     }
 
-    function test_AReorganisationOfTheSeedVoidsTheProposals() public {
+    function test_RevertWhen_ProposalPredatesReorgThatChangedSeed() public {
         bytes memory call = _fromAnotherFork(Phase.Training);
         c.useSeed("another");
         _refusedIn(Phase.Training, call);
     }
 
-    function test_AReorganisationOfOneOpeningVoidsTheVotes() public {
+    function test_RevertWhen_CommitPredatesReorgThatChangedOpenings() public {
         bytes memory call = _fromAnotherFork(Phase.Committing);
         c.playTo(Phase.Opening);
         c.step(first(3));
         _refusedIn(Phase.Committing, call);
     }
 
-    function test_AReorganisationOfOneEffectVoidsTheAttestations() public {
+    function test_RevertWhen_AttestationPredatesReorgThatChangedEffect() public {
         bytes memory call = _fromAnotherFork(Phase.Attesting);
         c.score(ALL, 0, 100_001);
         _refusedIn(Phase.Attesting, call);
     }
 
-    function test_NoneAtAnotherDeployment() public {
+    function test_RevertWhen_MessageIsReplayedOnAnotherDeployment() public {
         c.playTo(Phase.Training);
         bytes memory call = c.callOf(0);
         setUp();
         _refusedIn(Phase.Training, call);
     }
 
-    function test_NoneOnAnotherChain() public {
+    function test_RevertWhen_MessageIsReplayedOnAnotherChain() public {
         c.playTo(Phase.Training);
         bytes memory call = c.callOf(0);
         vm.chainId(5);

@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract NameHelperTest is Base {
-    function test_TheNewOneRequestsAndTheOldOneDoesNot() public {
+    function test_NewHelperCanRequestRoundsAndOldHelperCannot() public {
         vm.expectEmit();
         emit IRegistry.HelperNamed(OUTSIDER);
         vm.prank(COUNCIL);
@@ -15,7 +15,7 @@ contract NameHelperTest is Base {
         rounds.requestRound(task);
     }
 
-    function test_OnlyTheCouncil() public {
+    function test_RevertWhen_CallerIsNotCouncil() public {
         vm.expectRevert(Errors.OnlyCouncil.selector);
         vm.prank(HELPER);
         registry.nameHelper(OUTSIDER);

@@ -9,7 +9,7 @@ contract OpenTest is Base {
         c.playTo(Phase.Training);
     }
 
-    function testFuzz_AnyoneOpensWhatWasSealed(bytes32 adapter, bytes32 report) public {
+    function testFuzz_AnyoneCanOpenSealedProposal(bytes32 adapter, bytes32 report) public {
         vm.assume(adapter != 0 && adapter != INITIAL_ADAPTER);
         Opening memory message = _sealed(adapter, report);
         vm.expectEmit();
@@ -18,7 +18,7 @@ contract OpenTest is Base {
         vm.assertEq(c.seat(0).adapterDigest, adapter);
     }
 
-    function test_NothingElse() public {
+    function test_RevertWhen_OpeningDoesNotMatchSealOrNodeHasNoSeal() public {
         Opening memory message = _sealed("adapter", "report");
         message.reportDigest = "another";
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongSeal.selector, c.seat(0).seal));
@@ -28,26 +28,26 @@ contract OpenTest is Base {
         rounds.open(message);
     }
 
-    function test_NotZero() public {
+    function test_RevertWhen_AdapterDigestIsZero() public {
         Opening memory message = _sealed(0, "report");
         vm.expectRevert(Errors.ZeroDigest.selector);
         rounds.open(message);
     }
 
-    function test_NotTheParent() public {
+    function test_RevertWhen_AdapterEqualsParent() public {
         Opening memory message = _sealed(INITIAL_ADAPTER, "report");
         vm.expectRevert(Errors.RepeatsParent.selector);
         rounds.open(message);
     }
 
-    function test_ASealInsideASealIsNotOpened() public {
+    function test_RevertWhen_NestedSealIsOpenedAfterOuterSeal() public {
         Opening memory inner = c.opening(0);
         rounds.open(_sealed(c.proposal(inner).seal, 0));
         vm.expectRevert(abi.encodeWithSelector(Errors.AlreadySent.selector, node(0)));
         rounds.open(inner);
     }
 
-    function test_ASealOverAnOlderParentIsNotOpened() public {
+    function test_RevertWhen_SealWasMadeForEarlierParent() public {
         Opening memory message = c.opening(0);
         bytes32 seal = c.proposal(message).seal;
         c.play();

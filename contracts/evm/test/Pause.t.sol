@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract PauseTest is Base {
-    function test_ItAbortsAnyPhaseWithoutFaults() public {
+    function test_PauseAbortsRoundInAnyPhaseWithoutFaults() public {
         c.score(ALL, 0, BROKEN_SCORE);
         for (uint256 phase = 1; phase < uint256(Phase.Final); ++phase) {
             c.playTo(Phase(phase));
@@ -24,7 +24,7 @@ contract PauseTest is Base {
         vm.assertEq(rounds.parentOf(task), INITIAL_ADAPTER);
     }
 
-    function test_AClosedRoundStaysAndNoOtherOpens() public {
+    function test_PauseKeepsClosedRoundAndBlocksRequestsUntilUnpaused() public {
         c.play();
         vm.prank(COUNCIL);
         tasks.pause(task);
@@ -36,7 +36,7 @@ contract PauseTest is Base {
         c.request();
     }
 
-    function test_NeitherTwice() public {
+    function test_RevertWhen_PausingPausedTaskOrUnpausingRunningTask() public {
         vm.startPrank(COUNCIL);
         vm.expectRevert(abi.encodeWithSelector(Errors.TaskNotPaused.selector, task));
         tasks.unpause(task);
@@ -45,14 +45,14 @@ contract PauseTest is Base {
         tasks.pause(task);
     }
 
-    function test_OnlyTheCouncil() public {
+    function test_RevertWhen_CallerIsNotCouncil() public {
         vm.expectRevert(Errors.OnlyCouncil.selector);
         tasks.pause(task);
         vm.expectRevert(Errors.OnlyCouncil.selector);
         tasks.unpause(task);
     }
 
-    function test_TheFourthAbortInARowPausesEachTime() public {
+    function test_EveryFourthConsecutiveAbortPausesTask() public {
         for (uint256 i; i < 2; ++i) {
             _abort(3);
             vm.assertFalse(tasks.statusOf(task).isPaused);
@@ -62,7 +62,7 @@ contract PauseTest is Base {
         }
     }
 
-    function test_APlayedRoundResetsTheCount() public {
+    function test_PlayedRoundResetsConsecutiveAbortCount() public {
         _abort(3);
         c.play();
         _abort(3);

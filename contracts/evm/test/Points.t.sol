@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract PointsTest is Base {
-    function test_ATypicalRound() public {
+    function test_FinalRoundCreditsPointsThatAccumulateAcrossRounds() public {
         int32[] memory points = new int32[](4);
         (points[0], points[1], points[2], points[3]) = (160_000, 220_000, 280_000, 340_000);
         address[] memory nodes = tasks.approvedOf(task);
@@ -19,7 +19,7 @@ contract PointsTest is Base {
         vm.assertEq(rounds.earnedOf(task), 2 * ROUND_POINTS);
     }
 
-    function test_AVoterEarnsTheShareOfTheGapsThatItRanksCorrectly() public {
+    function test_VoterPointsScaleWithCorrectlyRankedEffectGaps() public {
         for (uint256 i; i < 4; ++i) {
             c.score(only(0), i, 8e6);
         }
@@ -31,19 +31,19 @@ contract PointsTest is Base {
         vm.assertEq(c.points(0), 60_000 + 60_000 + 75_000);
     }
 
-    function test_AVoterEarnsTheShareOfTheStandingsThatItAgreesWith() public {
+    function test_VoterPointsScaleWithAgreementWithStandings() public {
         c.score(only(0), 1, -1);
         c.play();
         vm.assertEq(c.points(0), 60_000 + 66_666);
     }
 
-    function test_UnavailableNeitherAgreesNorRanks() public {
+    function test_UnavailableScoreEarnsNoAgreementOrRankingCredit() public {
         c.score(only(0), 1, UNAVAILABLE_SCORE);
         c.play();
         vm.assertEq(c.points(0), 60_000 + 16_666);
     }
 
-    function test_AQuarterOfTheToleranceCountsAsRankedCorrectly() public {
+    function test_QuarterOfToleranceCountsAsCorrectlyRanked() public {
         c.useTolerance(400_000);
         c.start(4, 4, 4);
         for (uint256 i; i < 4; ++i) {
@@ -53,14 +53,14 @@ contract PointsTest is Base {
         vm.assertEq(c.points(0), 115_384 + 20_000);
     }
 
-    function test_WithThreeVotersTheRankingDoesNotCount() public {
+    function test_RankingIsIgnoredWithThreeVoters() public {
         c.start(3, 4, 4);
         c.score(only(0), 1, 400_000);
         c.play();
         vm.assertEq(c.points(0), 100_000 + 133_333);
     }
 
-    function test_TheToleranceIsAddedToEveryEffect() public {
+    function test_ProposerWeightIsEffectPlusTolerance() public {
         c.useTolerance(250_000);
         c.start(4, 4, 4);
         c.play();
@@ -69,7 +69,7 @@ contract PointsTest is Base {
         }
     }
 
-    function test_AMissingProposalKeepsTheWeightOfTheTolerance() public {
+    function test_MissingProposalStillCountsToleranceInTotalWeight() public {
         c.useTolerance(200_000);
         c.start(4, 4, 4);
         c.playWith(Phase.Opening, first(3));
@@ -86,7 +86,7 @@ contract PointsTest is Base {
         vm.assertEq(c.points(3), 100_000);
     }
 
-    function test_HarmCostsAndADebtIsNotEarned() public {
+    function test_HarmfulProposalLosesPointsAndDebtIsExcludedFromEarnedTotal() public {
         c.score(ALL, 0, -900_000);
         c.play();
         vm.assertEq(c.points(0), -300_000 + 100_000);
@@ -97,7 +97,7 @@ contract PointsTest is Base {
         vm.assertEq(rounds.earnedOf(task), uint256(200_000 + c.points(1) + c.points(2) + c.points(3)));
     }
 
-    function test_WhoIsInDebtOnlyVotesAndANewcomerIsNotInDebt() public {
+    function test_NodeInDebtIsDrawnOnlyAsVoterAndNewcomerCanPropose() public {
         for (uint256 debtor; debtor < 4; ++debtor) {
             uint256 before = vm.snapshotState();
             c.score(ALL, debtor, -8e6);
@@ -112,7 +112,7 @@ contract PointsTest is Base {
         }
     }
 
-    function test_AllWhoAreDrawnEarnAndNobodyElse() public {
+    function test_OnlyDrawnNodesEarnPoints() public {
         c.start(12, 2, 3);
         c.play();
         for (uint256 i; i < 12; ++i) {
@@ -120,7 +120,7 @@ contract PointsTest is Base {
         }
     }
 
-    function test_AProposerThatIsNoVoterIsWeighedAgainstThePlainEffects() public {
+    function test_NonVotingProposerIsWeightedByUnadjustedEffects() public {
         c.start(5, 2, 3);
         c.playTo(Phase.Committing);
         uint256 voters = first(5) & ~c.proposers();
@@ -133,7 +133,7 @@ contract PointsTest is Base {
         vm.assertEq(c.points(nth(c.proposers(), 0)), 300_000);
     }
 
-    function test_GroupsKeepTheirOwnBalances() public {
+    function test_PointsAreTrackedPerGroup() public {
         uint64[4] memory groups = [8, 9, 16, type(uint64).max];
         for (uint256 i; i < 4; ++i) {
             c.admit(4 + i, groups[i]);

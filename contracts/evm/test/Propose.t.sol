@@ -9,7 +9,7 @@ contract ProposeTest is Base {
         c.playTo(Phase.Training);
     }
 
-    function testFuzz_TheSealIsKeptOnce(bytes32 seal) public {
+    function testFuzz_SealIsStoredAndCannotBeReplaced(bytes32 seal) public {
         vm.assume(seal != 0);
         Proposal memory message = Proposal(node(0), task, 1, c.context(), seal);
         bytes memory signature = sign(1, c.digest(message));
@@ -22,13 +22,13 @@ contract ProposeTest is Base {
         c.sendProposal(message);
     }
 
-    function test_NotZero() public {
+    function test_RevertWhen_SealIsZero() public {
         Proposal memory message = Proposal(node(0), task, 1, c.context(), 0);
         vm.expectRevert(Errors.ZeroDigest.selector);
         c.sendProposal(message);
     }
 
-    function test_NotByAVoter() public {
+    function test_RevertWhen_NodeIsNotDrawnAsProposer() public {
         c.start(4, 2, 4);
         c.playTo(Phase.Training);
         Proposal memory message = c.proposal(c.opening(c.idle()));

@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract RefundTest is Funded {
-    function test_WhatNobodyEarnedGoesBackByParts() public {
+    function test_UnearnedPoolIsRefundedProRataOnlyOnce() public {
         c.fund(OUTSIDER, 1000 * TOKEN);
         c.fund(OUTSIDER, 500 * TOKEN);
         c.play();
@@ -19,7 +19,7 @@ contract RefundTest is Funded {
         treasury.refund(task, FUNDER);
     }
 
-    function testFuzz_AllIsPaidButDust(uint80 amount, int24 score) public {
+    function testFuzz_ClaimsAndRefundsAddUpToPoolExceptRoundingDust(uint80 amount, int24 score) public {
         c.fund(OUTSIDER, uint256(amount) + 1);
         c.score(ALL, 0, score / 2);
         c.play();
@@ -32,7 +32,7 @@ contract RefundTest is Funded {
         vm.assertLe(treasury.refundableOf(task, OUTSIDER), uint256(amount) + 1);
     }
 
-    function test_AnUnfundedTaskRefundsNothing() public {
+    function test_RevertWhen_TaskWasNeverFunded() public {
         task = c.start(4, 4, 4);
         c.finishTask();
         vm.expectRevert(abi.encodeWithSelector(ITreasury.NothingToRefund.selector, FUNDER));

@@ -9,37 +9,37 @@ contract RelayTest is Base {
         c.playTo(Phase.Training);
     }
 
-    function test_AWholeRoundInFiveBatches() public {
+    function test_FullRoundCanBeRelayedInFiveBatches() public {
         for (; c.isOpen(); c.step(0)) {
             rounds.relay(_batch());
         }
         vm.assertEq(rounds.earnedOf(task), ROUND_POINTS);
     }
 
-    function test_WhatWasSentBeforeIsSkipped() public {
+    function test_AlreadySentMessageIsSkipped() public {
         c.sendMessages(only(1));
         _skipsSecond(c.callOf(1), Errors.AlreadySent.selector);
     }
 
-    function test_ADuplicateIsAcceptedOnce() public {
+    function test_DuplicateMessageInBatchIsSkipped() public {
         _skipsSecond(c.callOf(0), Errors.AlreadySent.selector);
     }
 
-    function testFuzz_WhatIsMalformedIsSkipped(bytes32 rest) public {
+    function testFuzz_MalformedMessageIsSkipped(bytes32 rest) public {
         _skipsSecond(abi.encodePacked(IRounds.propose.selector, rest), 0);
     }
 
-    function test_AnUnsignedItemIsSkippedThoughItsKeyRelays() public {
+    function test_UnsignedMessageIsSkippedEvenIfRelayedByItsSigner() public {
         _skipsSecond(c.callOf(1, Phase.Training, ""), Errors.WrongSignature.selector);
     }
 
-    function test_AContractSignerCannotBurnTheBatchsGas() public {
+    function test_ContractSignerCannotExhaustBatchGas() public {
         vm.etch(OUTSIDER, hex"fe");
         c.rotate(1, OUTSIDER);
         _skipsSecond(c.callOf(1), Errors.WrongSignature.selector);
     }
 
-    function test_OtherCallsAreRefused() public {
+    function test_RevertWhen_BatchContainsNonRelayableCall() public {
         bytes4[4] memory others = [IRounds.advance.selector, IRounds.requestRound.selector, IRounds.relay.selector, 0];
         bytes[] memory calls = _batch();
         for (uint256 i; i < 4; ++i) {

@@ -5,7 +5,7 @@ import "./helpers/Base.sol";
 import "./helpers/MisbehavingGate.sol";
 
 contract RequestRoundTest is Base {
-    function test_ItFreezesTheSeats() public {
+    function test_RequestFreezesSeatsAndBlocksSecondRequest() public {
         address[] memory seats = tasks.approvedOf(task);
         vm.expectEmit();
         emit IRounds.RoundRequested(task, 1, INITIAL_ADAPTER, 1001, uint64(block.timestamp) + 400, seats);
@@ -16,12 +16,12 @@ contract RequestRoundTest is Base {
         c.request();
     }
 
-    function testFuzz_AnEligibleNodeOrItsKeyMay(uint8 i, bool byKey) public {
+    function testFuzz_EligibleNodeOrItsSignerCanRequest(uint8 i, bool byKey) public {
         vm.prank(byKey ? signer(i % 4) : node(i % 4));
         vm.assertEq(rounds.requestRound(task), uint256(1));
     }
 
-    function test_ASisterWithoutTheSeatMay() public {
+    function test_EligibleNodeCanRequestWhileAnotherGroupMemberHoldsSeat() public {
         c.admit(4, 1);
         c.join(4);
         vm.assertFalse(c.nextSeats() & only(0) != 0);
@@ -29,7 +29,7 @@ contract RequestRoundTest is Base {
         rounds.requestRound(task);
     }
 
-    function test_ANodeThatIsNotEligibleMayNot() public {
+    function test_RevertWhen_RequesterIsDismissedNode() public {
         vm.prank(COUNCIL);
         registry.dismiss(node(0));
         vm.expectRevert(abi.encodeWithSelector(Errors.MayNotRequest.selector, node(0)));
@@ -37,7 +37,7 @@ contract RequestRoundTest is Base {
         rounds.requestRound(task);
     }
 
-    function test_ItNeedsEnoughSeats() public {
+    function test_RequestRequiresMinSeats() public {
         c.revoke(0);
         c.revoke(1);
         c.revoke(2);
@@ -47,7 +47,7 @@ contract RequestRoundTest is Base {
         c.request();
     }
 
-    function test_SistersTakeTheSeatInTurn() public {
+    function test_SeatRotatesAmongGroupMembers() public {
         c.admit(4, 1);
         c.admit(5, 1);
         c.join(4);
@@ -79,7 +79,7 @@ contract RequestRoundTest is Base {
         vm.assertEq(rounds.nextSeatsOf(task).length, 4 + distinct);
     }
 
-    function test_ANewcomerWaitsOutTheNotice() public {
+    function test_NewlyAdmittedNodeIsSeatedOnlyAfterNoticePeriod() public {
         vm.warp(block.timestamp + 1);
         c.grow(5);
         c.join(4);
@@ -89,7 +89,7 @@ contract RequestRoundTest is Base {
         vm.assertEq(c.nextSeats(), first(5));
     }
 
-    function test_OnlyAGatesPlainYesCounts() public {
+    function test_GateGrantsSeatOnlyByReturningWellFormedTrue() public {
         vm.assertEq(_behindGate(1, 32, ALL, false), first(4));
         vm.assertEq(_behindGate(1, 10_000, ALL, false), first(4));
         vm.assertEq(_behindGate(0, 32, ALL, false), 0);
@@ -99,7 +99,7 @@ contract RequestRoundTest is Base {
         vm.assertEq(_behindGate(1, 32, 0, false), 0);
     }
 
-    function test_NoGasLimitChoosesTheSeats() public {
+    function test_CallerCannotExcludeSeatsByLimitingGas() public {
         _behindGate(1, 32, 200, false);
         uint256 starved;
         for (uint256 gas = 30_000; !c.isOpen(); gas += 1000) {
@@ -107,7 +107,7 @@ contract RequestRoundTest is Base {
             (, bytes memory reason) = address(rounds).call{gas: gas}(abi.encodeCall(IRounds.requestRound, (task)));
             if (bytes4(reason) == Errors.InsufficientGateGas.selector) ++starved;
         }
-        // At least every limit that would have cut one of the four gates short.
+        // Every gas limit too low for one of the four gate calls must have reverted.
         vm.assertLe(4 * 10, starved);
         vm.assertEq(rounds.seatsOf(task, 1).length, 4);
     }

@@ -9,11 +9,11 @@ contract RevealTest is Base {
         c.playTo(Phase.Committing);
     }
 
-    function testFuzz_AScoreIsWithinEightNatsOrASentinel(int32 score, uint8 place) public {
+    function testFuzz_ScoreIsAcceptedOnlyWithinEightNatsOrAsSentinel(int32 score, uint8 place) public {
         _check(place % 4, score, score <= UNAVAILABLE_SCORE || (score >= -8e6 && score <= 8e6));
     }
 
-    function test_AtTheEdges() public {
+    function test_ScoreRangeBoundariesAreEnforced() public {
         _check(0, 8e6, true);
         _check(0, -8e6, true);
         _check(0, 8e6 + 1, false);
@@ -21,15 +21,15 @@ contract RevealTest is Base {
         _check(0, UNAVAILABLE_SCORE + 1, false);
     }
 
-    function testFuzz_OneScoreForEachProposal(uint8 count) public {
+    function testFuzz_RevertWhen_ScoreCountDiffersFromProposalCount(uint8 count) public {
         vm.assume(count % 20 != 4);
         Reveal memory message = _committed(new int32[](count % 20));
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongScoreCount.selector, 4));
         rounds.reveal(message);
     }
 
-    /// The scores take the commitment's slot, which is then empty.
-    function test_AllZerosAreAVote() public {
+    /// The scores overwrite the commitment's storage slot, so all-zero scores leave that slot zero.
+    function test_AllZeroScoresCountAsRevealedVote() public {
         Reveal memory message = _committed(new int32[](4));
         rounds.reveal(message);
         vm.expectRevert(abi.encodeWithSelector(Errors.AlreadySent.selector, node(0)));
@@ -38,7 +38,7 @@ contract RevealTest is Base {
         assertFaults(0, 0, 0);
     }
 
-    function test_NotWithoutACommitment() public {
+    function test_RevertWhen_NodeHasNotCommittedOrIsNotDrawn() public {
         c.step(first(3));
         Reveal memory message = c.reveal(3);
         vm.expectRevert(abi.encodeWithSelector(Errors.NotCommitted.selector, node(3)));
@@ -48,7 +48,7 @@ contract RevealTest is Base {
         rounds.reveal(message);
     }
 
-    function test_ACopiedCommitmentCannotBeOpened() public {
+    function test_RevertWhen_CommitmentWasCopiedFromAnotherVoter() public {
         Reveal memory message = c.reveal(0);
         Commit memory copy = c.commit(message);
         (copy.node, message.node) = (node(1), node(1));

@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract RevokeTest is Base {
-    function test_ItTakesTheNextSeatAndLeavesTheOpenOne() public {
+    function test_RevokingNodeKeepsSeatInOpenRoundButNotInNext() public {
         c.request();
         bytes memory signature = sign(4, c.digest(Revocation(node(3), task, 1, uint64(block.timestamp))));
         vm.expectEmit();
@@ -15,7 +15,7 @@ contract RevokeTest is Base {
         vm.assertEq(c.nextSeats(), first(3));
     }
 
-    function test_ADismissedNodeRevokesInAPausedTask() public {
+    function test_DismissedNodeCanRevokeWhileTaskIsPaused() public {
         vm.prank(COUNCIL);
         registry.dismiss(node(0));
         vm.prank(COUNCIL);
@@ -24,7 +24,7 @@ contract RevokeTest is Base {
         vm.assertFalse(tasks.isApproved(task, node(0)));
     }
 
-    function test_OnlyWhatIsApproved() public {
+    function test_RevertWhen_NodeHasNotApprovedOrIsUnknown() public {
         c.revoke(0);
         vm.expectRevert(abi.encodeWithSelector(Errors.NotApproved.selector, node(0)));
         c.revoke(0);
@@ -32,13 +32,13 @@ contract RevokeTest is Base {
         c.revoke(4);
     }
 
-    function testFuzz_NobodyElseRevokes(address sender, bytes calldata signature) public {
+    function testFuzz_RevertWhen_SignatureIsInvalid(address sender, bytes calldata signature) public {
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, signer(0)));
         vm.prank(sender);
         tasks.revoke(Revocation(node(0), task, 1, uint64(block.timestamp)), signature);
     }
 
-    function test_ItIsNotReplayedAfterANewApproval() public {
+    function test_RevertWhen_RevocationIsReplayedAfterNewApproval() public {
         Revocation memory message = Revocation(node(0), task, 1, uint64(block.timestamp));
         bytes memory signature = sign(1, c.digest(message));
         tasks.revoke(message, signature);

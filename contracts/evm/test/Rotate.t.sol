@@ -16,7 +16,7 @@ contract RotateTest is Base {
         registry.admit(message.node, signer(9), 9);
     }
 
-    function testFuzz_AnyoneRelaysItOnce(address sender) public {
+    function testFuzz_AnyoneCanRelayRotationOnlyOnce(address sender) public {
         vm.expectEmit();
         emit IRegistry.SignerRotated(message.node, OUTSIDER, 0, message.expiry, signature);
         vm.prank(sender);
@@ -26,7 +26,7 @@ contract RotateTest is Base {
         registry.rotate(message, signature);
     }
 
-    function test_TheAccountItselfNeedsSignatureAndNonce() public {
+    function test_RotationSentByNodeAccountStillRequiresSignatureAndNonce() public {
         vm.startPrank(message.node);
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, message.node));
         registry.rotate(message, "");
@@ -35,34 +35,34 @@ contract RotateTest is Base {
         registry.rotate(message, signature);
     }
 
-    function test_TheSigningKeyCannotReplaceItself() public {
+    function test_RevertWhen_RotationIsSignedBySigningKeyInsteadOfAccount() public {
         signature = sign(10, c.digest(message));
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, message.node));
         vm.prank(signer(9));
         registry.rotate(message, signature);
     }
 
-    function testFuzz_AnAlteredKeyIsRefused(address key) public {
+    function testFuzz_RevertWhen_NewKeyIsAlteredAfterSigning(address key) public {
         vm.assume(key != OUTSIDER && key != address(0));
         message.signer = key;
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, message.node));
         registry.rotate(message, signature);
     }
 
-    function test_NotAfterItsExpiry() public {
+    function test_RevertWhen_RotationHasExpired() public {
         vm.warp(block.timestamp + 1);
         vm.expectRevert(abi.encodeWithSelector(Errors.Expired.selector, message.expiry));
         registry.rotate(message, signature);
     }
 
-    function test_RejectsZeroKeyAndUnknownNode() public {
+    function test_RevertWhen_NewKeyIsZeroOrNodeIsUnknown() public {
         vm.expectRevert(Errors.ZeroAddress.selector);
         c.rotate(0, address(0));
         vm.expectRevert(abi.encodeWithSelector(Errors.NodeUnknown.selector, node(7)));
         c.rotate(7, OUTSIDER);
     }
 
-    function test_FromThenOnOnlyTheNewKeySpeaks() public {
+    function test_OnlyNewKeyIsAcceptedAfterRotation() public {
         c.playTo(Phase.Training);
         c.rotate(0, vm.addr(77));
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongSignature.selector, vm.addr(77)));

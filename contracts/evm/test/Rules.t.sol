@@ -12,7 +12,7 @@ contract RulesTest {
     uint256[] private list;
     address[] private expected;
 
-    function testFuzz_TheShuffleTakesEachSeatOutOfThoseLeft(bytes32 seed, uint8 size) public {
+    function testFuzz_ShuffleMatchesFisherYates(bytes32 seed, uint8 size) public {
         size %= 24;
         uint256[] memory shuffled = Rules.shuffle(seed, size);
         for (uint256 i; i < size; ++i) {
@@ -25,7 +25,7 @@ contract RulesTest {
         }
     }
 
-    function testFuzz_RolesFollowTheShuffle(bytes32 seed, uint256 size, uint256 proposerCount, uint256 voterCount)
+    function testFuzz_DrawFollowsShuffleOrder(bytes32 seed, uint256 size, uint256 proposerCount, uint256 voterCount)
         public
     {
         size = bound(size, 2, 12);
@@ -54,7 +54,7 @@ contract RulesTest {
         _assertFirstExpected(voters, voterCount);
     }
 
-    function testFuzz_ReplacingAValueEqualsSortingAgain(uint256 seed, uint8 count, uint8 judge) public pure {
+    function testFuzz_EffectWithReplacedValueMatchesResorting(uint256 seed, uint8 count, uint8 judge) public pure {
         int256[] memory values = new int256[](bound(count, 1, 9));
         for (uint256 i; i < values.length; ++i) {
             values[i] = int256(_random(seed, i) % 9) - 4;
@@ -83,7 +83,7 @@ contract RulesTest {
         }
     }
 
-    function testFuzz_NoVoteChangesItsVotersPointsAsAProposer(uint256 seed, uint256 otherSeed) public pure {
+    function testFuzz_OwnBallotDoesNotChangeProposerPoints(uint256 seed, uint256 otherSeed) public pure {
         Tally memory result = _randomTally(seed);
         int256 before = Rules.proposerPoints(result, 0);
         result.ballots[0] = _randomBallot(otherSeed, 0, result.verdicts.length);
@@ -130,7 +130,7 @@ contract RulesTest {
         return Rules.tally(proposers, result.ballots, result.drawnProposers, uint32(uint256(result.tolerance)));
     }
 
-    /// Ties, limits and the two special values are frequent.
+    /// Returns a random ballot, biased towards ties, boundary scores and the two sentinels.
     function _randomBallot(uint256 seed, uint256 voter, uint256 proposals) private pure returns (Ballot memory ballot) {
         ballot.voter = _node(voter);
         ballot.hasRevealed = _random(seed, proposals) % 8 != 0;

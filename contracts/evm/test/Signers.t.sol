@@ -11,7 +11,7 @@ contract SignersTest is Base {
         c.playTo(Phase.Training);
     }
 
-    function test_NotEvenTheSigningKeySendsAMessageUnsigned() public {
+    function test_RevertWhen_SignerSendsUnsignedMessage() public {
         for (uint256 i; i < 3; ++i) {
             c.playTo(Phase(2 + 2 * i));
             bytes memory call = c.callOf(0, c.phase(), "");
@@ -20,40 +20,40 @@ contract SignersTest is Base {
         }
     }
 
-    function testFuzz_NoOtherKeySpeaks(uint128 key) public {
+    function testFuzz_RevertWhen_MessageIsSignedByAnotherKey(uint128 key) public {
         _check(sign(uint256(key) + 2, c.digestOf(0)), false);
     }
 
-    function testFuzz_GarbageIsRefused(bytes memory signature) public {
+    function testFuzz_ArbitraryBytesAreRejectedAsSignature(bytes memory signature) public {
         _check(signature, false);
         vm.assertFalse(c.lens().isSignedBy(address(0), 0, signature));
     }
 
-    function test_AMalleatedSignatureIsRefused() public {
+    function test_RevertWhen_SignatureIsMalleated() public {
         uint256 curveOrder = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141;
         (uint8 v, bytes32 r, bytes32 s) = vm.sign(1, c.digestOf(0));
         _check(abi.encodePacked(r, curveOrder - uint256(s), 55 - v), false);
     }
 
-    function test_AnAccountWithDelegatedCodeKeepsItsKey() public {
+    function test_EcdsaSignatureIsAcceptedForAccountWithDelegatedCode() public {
         vm.etch(signer(0), hex"fe");
         _check(sign(1, c.digestOf(0)), true);
     }
 
-    function testFuzz_AContractSpeaksForWhatItAccepts(bytes memory signature) public {
+    function testFuzz_ContractSignerIsValidOnlyForDigestItAccepts(bytes memory signature) public {
         _useWallet("another", Behaviour.Honest);
         _check(signature, false);
         _useWallet(c.digestOf(0), Behaviour.Honest);
         _check(signature, true);
     }
 
-    function test_ASignatureHasAtMost1024Bytes() public {
+    function test_SignatureIsLimitedTo1024Bytes() public {
         _useWallet(c.digestOf(0), Behaviour.Honest);
         _check(new bytes(1025), false);
         _check(new bytes(1024), true);
     }
 
-    function test_AnyOtherWalletResponseIsAnInvalidSignature() public {
+    function test_RevertWhen_ContractSignerFailsOrReturnsNoMagicValue() public {
         Behaviour[4] memory behaviours = [Behaviour.Burn, Behaviour.Revert, Behaviour.Short, Behaviour.OtherWord];
         for (uint256 i; i < 4; ++i) {
             _useWallet(c.digestOf(0), behaviours[i]);
@@ -61,13 +61,13 @@ contract SignersTest is Base {
         }
     }
 
-    function test_AHugeResponseCostsNoMoreThanTheCap() public {
+    function test_HugeContractSignerResponseStaysWithinGasCap() public {
         _useWallet(c.digestOf(0), Behaviour.Huge);
         _check("", true);
     }
 
-    /// It echoes the calldata, which begins with the ERC-1271 magic value if the digest begins with zeros.
-    function test_TheIdentityPrecompileSignsNothing() public view {
+    /// The precompile echoes its calldata, which begins with the ERC-1271 magic value if the digest begins with zeros.
+    function test_IdentityPrecompileIsNotValidSigner() public view {
         vm.assertFalse(c.lens().isSignedBy(address(4), 0, ""));
     }
 

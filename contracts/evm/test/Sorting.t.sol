@@ -8,12 +8,12 @@ import {vm} from "./helpers/Vm.sol";
 
 /// forge-config: default.fuzz.runs = 64
 contract SortingTest {
-    function testFuzz_AddressesAreSortedAsByOpenZeppelin(address[] memory items) public pure {
+    function testFuzz_AddressSortMatchesOpenZeppelin(address[] memory items) public pure {
         address[] memory sorted = Sorting.ascending(items);
         vm.assertEq(sorted, Arrays.sort(items));
     }
 
-    function testFuzz_RepeatedAndNegativeNumbersAreSortedAndFound(int8[] memory small) public pure {
+    function testFuzz_SignedSortAndLowerBoundMatchOpenZeppelin(int8[] memory small) public pure {
         int256[] memory values = new int256[](small.length);
         uint256[] memory raised = new uint256[](small.length);
         for (uint256 i; i < small.length; ++i) {

@@ -10,7 +10,7 @@ contract TallyTest is Base {
         task = c.start(4, 4, 4);
     }
 
-    function test_TheToleranceIsTheLastThatIsAccepted() public {
+    function test_ProposalIsAcceptedDownToExactlyNegativeTolerance() public {
         c.score(ALL, 0, -250_000);
         c.score(ALL, 3, -250_001);
         c.play();
@@ -20,7 +20,7 @@ contract TallyTest is Base {
         assertFaults(0, 0, 0);
     }
 
-    function test_TheOwnScoreIsLeftOutAndUnavailableCountsAsZero() public {
+    function test_EffectExcludesOwnScoreAndCountsUnavailableAsZero() public {
         c.score(only(0), 0, 8e6);
         c.score(only(1), 0, UNAVAILABLE_SCORE);
         c.score(only(2), 0, 5);
@@ -28,7 +28,7 @@ contract TallyTest is Base {
         assertStanding(0, Standing.Accepted, 5);
     }
 
-    function test_AWithheldFileIsUnscoredAndNoFault() public {
+    function test_UnavailableAdapterIsUnscoredWithoutFault() public {
         c.score(first(3), 0, UNAVAILABLE_SCORE);
         c.play();
         assertStanding(0, Standing.Unscored, 0);
@@ -36,7 +36,7 @@ contract TallyTest is Base {
         assertFaults(0, 0, 0);
     }
 
-    function test_HalfOfTheJudgesAcceptAndItTakesMoreToRefuse() public {
+    function test_AcceptanceNeedsHalfOfJudgesAndRefusalNeedsMajority() public {
         c.start(5, 5, 5);
         c.score(first(2), 3, -300_000);
         c.score(first(3), 4, -300_000);
@@ -45,7 +45,7 @@ contract TallyTest is Base {
         assertStanding(4, Standing.Refused, -300_000);
     }
 
-    function test_BrokenNeedsMostOfTheJudges() public {
+    function test_BrokenStandingRequiresMajorityOfJudges() public {
         c.start(5, 5, 5);
         c.score(first(3), 3, BROKEN_SCORE);
         c.score(first(2), 4, BROKEN_SCORE);
@@ -56,13 +56,13 @@ contract TallyTest is Base {
         assertFaults(0, 0, only(3));
     }
 
-    function test_AProposersOwnVoteDoesNotChangeItsStanding() public {
+    function test_ProposerWithholdingOwnVoteKeepsItsStanding() public {
         c.playWith(Phase.Revealing, first(3));
         assertStanding(3, Standing.Accepted, 400_000);
         vm.assertEq(c.points(3), 195_000);
     }
 
-    function test_AProposalThatAMissingVoteWouldDecideAbortsTheRound() public {
+    function test_RoundAbortsIfMissingVoteCouldDecideProposal() public {
         c.score(only(1), 0, -300_000);
         c.playTo(Phase.Revealing);
         vm.assertTrue(c.step(first(3)) == Phase.Aborted);
@@ -102,7 +102,7 @@ contract TallyTest is Base {
         }
     }
 
-    function test_TwoPartnersJudgeEachOtherWithoutEffectsOrFines() public {
+    function test_TwoNodeRoundAssignsStandingsWithoutEffectsOrFaults() public {
         task = c.start(2, 4, 4);
         c.score(ALL, 0, -250_000);
         c.score(ALL, 1, BROKEN_SCORE);
@@ -115,7 +115,7 @@ contract TallyTest is Base {
         vm.assertEq(c.points(1), 200_000);
     }
 
-    function test_OnePoisonerDoesNotSinkTheHonest() public {
+    function test_SinglePoisonerCannotGetHonestProposalsRefused() public {
         c.score(ALL, 2, -3e6);
         c.score(only(2), 0, -8e6);
         c.score(only(2), 1, -8e6);

@@ -14,7 +14,7 @@ contract TokensTest is Funded {
         odd = MisbehavingToken(address(token));
     }
 
-    function test_WhatArrivesShortIsRefused() public {
+    function test_RevertWhen_IncomingTransferIsReducedByFee() public {
         odd.charge();
         vm.expectRevert(abi.encodeWithSelector(ITreasury.InexactTransfer.selector, 100, 99));
         vm.prank(address(c));
@@ -24,7 +24,7 @@ contract TokensTest is Funded {
         c.join(4);
     }
 
-    function test_ABlockedAccountHoldsUpNobodyElseAndLosesNothing() public {
+    function test_BlockedAccountDoesNotBlockOthersAndCanClaimLater() public {
         c.play();
         c.finishTask();
         odd.blockAccount(node(0));
@@ -37,7 +37,7 @@ contract TokensTest is Funded {
         vm.assertEq(treasury.claim(task, 1), 160 * TOKEN);
     }
 
-    function test_NoReturnValueIsFine() public {
+    function test_TokenWithoutReturnValueIsSupported() public {
         odd.omitReturnValue();
         c.grow(5);
         c.join(4);
@@ -46,7 +46,7 @@ contract TokensTest is Funded {
         vm.assertEq(token.balanceOf(node(4)), COLLATERAL);
     }
 
-    function test_ATokenThatRefusesAllStopsNoRoundAndErasesNoDebt() public {
+    function test_TokenReturningFalseRevertsWithdrawalButDoesNotBlockRounds() public {
         odd.refuse();
         c.playWith(Phase.Training, first(3));
         assertPhase(Phase.Final);
@@ -55,7 +55,7 @@ contract TokensTest is Funded {
         treasury.withdraw(task, node(0));
     }
 
-    function test_WithoutCollateralNothingIsMoved() public {
+    function test_ZeroCollateralNeedsNoTransfersAndYieldsZeroFines() public {
         useTreasury("MisbehavingToken.sol:MisbehavingToken", 0);
         c.playWith(Phase.Training, first(3));
         vm.expectEmit();
@@ -73,14 +73,14 @@ contract TokensTest is Funded {
         vm.assertEq(treasury.refund(task, FUNDER), 2e76 + 2000 * TOKEN);
     }
 
-    function test_AGiftChangesNothing() public {
+    function test_DirectTransferToTreasuryDoesNotChangeRefund() public {
         vm.prank(address(c));
         token.transfer(address(treasury), TOKEN);
         c.finishTask();
         vm.assertEq(treasury.refund(task, FUNDER), 3000 * TOKEN);
     }
 
-    function test_NothingIsEnteredDuringATransfer() public {
+    function test_ReentrancyDuringTokenTransferIsBlocked() public {
         bytes4[6] memory calls = [
             ITreasury.fund.selector,
             ITreasury.deposit.selector,

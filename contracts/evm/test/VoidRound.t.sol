@@ -9,7 +9,7 @@ contract VoidRoundTest is Base {
         c.playTo(Phase.Final);
     }
 
-    function test_ItTakesBackThatRoundsPointsAndNothingElse() public {
+    function test_VoidingReversesOnlyThatRoundsPointsAndOnlyOnce() public {
         c.score(ALL, 0, BROKEN_SCORE);
         c.play();
         vm.expectEmit();
@@ -25,7 +25,7 @@ contract VoidRoundTest is Base {
         rounds.voidRound(task, 2);
     }
 
-    function test_OnlyWithinTheAppealWindow() public {
+    function test_VoidingIsAllowedOnlyWithinAppealWindow() public {
         vm.warp(block.timestamp + APPEAL_SECONDS);
         vm.expectRevert(abi.encodeWithSelector(Errors.AppealOver.selector, block.timestamp));
         vm.prank(COUNCIL);
@@ -36,19 +36,19 @@ contract VoidRoundTest is Base {
         vm.assertEq(c.points(0), 0);
     }
 
-    function test_OnlyAFinalRound() public {
+    function test_RevertWhen_RoundIsNotFinal() public {
         c.request();
         vm.expectRevert(abi.encodeWithSelector(Errors.WrongPhase.selector, Phase.Requested));
         vm.prank(COUNCIL);
         rounds.voidRound(task, 2);
     }
 
-    function test_OnlyTheCouncil() public {
+    function test_RevertWhen_CallerIsNotCouncil() public {
         vm.expectRevert(Errors.OnlyCouncil.selector);
         rounds.voidRound(task, 1);
     }
 
-    function test_ItDoesNotChangeADrawThatIsRequested() public {
+    function test_VoidingDoesNotChangeDrawOfRequestedRound() public {
         task = c.start(4, 3, 4);
         c.playTo(Phase.Training);
         uint256 debtor = (c.idle() + 1) % 4;

@@ -10,7 +10,7 @@ contract WaiveTest is Funded {
         treasury.book(task);
     }
 
-    function testFuzz_WithinTheWindowItIsCollateralAgainOnce(uint256 laterSeconds) public {
+    function testFuzz_WaiveWithinAppealWindowRestoresCollateralOnlyOnce(uint256 laterSeconds) public {
         vm.warp(block.timestamp + bound(laterSeconds, 0, APPEAL_SECONDS - 1));
         vm.expectEmit();
         emit ITreasury.Waived(task, 1, node(3), TOKEN);
@@ -23,19 +23,19 @@ contract WaiveTest is Funded {
         treasury.waive(task, 1, node(3));
     }
 
-    function test_NotAfterTheWindow() public {
+    function test_RevertWhen_AppealWindowIsOver() public {
         vm.warp(block.timestamp + APPEAL_SECONDS);
         vm.expectRevert(abi.encodeWithSelector(Errors.AppealOver.selector, block.timestamp));
         vm.prank(COUNCIL);
         treasury.waive(task, 1, node(3));
     }
 
-    function test_OnlyTheCouncil() public {
+    function test_RevertWhen_CallerIsNotCouncil() public {
         vm.expectRevert(Errors.OnlyCouncil.selector);
         treasury.waive(task, 1, node(3));
     }
 
-    function test_ANodeThatHasLeftGetsItToo() public {
+    function test_WaivedFineIsWithdrawableAfterNodeHasLeft() public {
         c.revoke(3);
         treasury.withdraw(task, node(3));
         vm.prank(COUNCIL);
@@ -43,7 +43,7 @@ contract WaiveTest is Funded {
         vm.assertEq(treasury.withdraw(task, node(3)), TOKEN);
     }
 
-    function test_ANodeThatHasFilledUpLosesNothing() public {
+    function test_WaivedFineIsCreditedOnTopOfReplenishedCollateral() public {
         c.deposit(3);
         vm.prank(COUNCIL);
         treasury.waive(task, 1, node(3));

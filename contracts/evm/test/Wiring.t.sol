@@ -5,7 +5,7 @@ import {ICouncil} from "../src/interfaces/ICouncil.sol";
 import "./helpers/Base.sol";
 
 contract WiringTest is Base {
-    function testFuzz_OnlyTasksAbortAndOnlyRoundsCount(address sender) public {
+    function testFuzz_RevertWhen_OutsiderCallsAbortOrCountRound(address sender) public {
         vm.assume(sender != address(tasks) && sender != address(rounds));
         vm.startPrank(sender);
         vm.expectRevert(Errors.OnlyTasks.selector);
@@ -14,18 +14,18 @@ contract WiringTest is Base {
         tasks.countRound(task, true, false);
     }
 
-    function test_RoundsNeedTasksThatExpectThem() public {
+    function test_RevertWhen_TasksPointsToAnotherRoundsContract() public {
         _refused("Rounds.sol:Rounds", abi.encode(registry, tasks, OUTSIDER), Errors.ContractMismatch.selector);
     }
 
-    function test_RoundsAndTasksHaveOneRegistry() public {
+    function test_RevertWhen_RoundsAndTasksUseDifferentRegistries() public {
         address other = vm.deployCode("Registry.sol:Registry", abi.encode(COUNCIL, HELPER));
         address future = vm.computeCreateAddress(address(this), vm.getNonce(address(this)) + 1);
         address itsTasks = vm.deployCode("Tasks.sol:Tasks", abi.encode(other, future, 1));
         _refused("Rounds.sol:Rounds", abi.encode(registry, itsTasks, OUTSIDER), Errors.ContractMismatch.selector);
     }
 
-    function test_ConstructorsRefuseWhatCannotWork() public {
+    function test_RevertWhen_ConstructorArgumentsAreInvalid() public {
         _refused("Registry.sol:Registry", abi.encode(0, HELPER), Errors.ZeroAddress.selector);
         _refused("Tasks.sol:Tasks", abi.encode(registry, 0, 1), Errors.ZeroAddress.selector);
         _refused("Tasks.sol:Tasks", abi.encode(registry, rounds, 0), Errors.InvalidTerms.selector);
@@ -34,7 +34,7 @@ contract WiringTest is Base {
         _refused("Council.sol:Council", abi.encode(new address[](1), 1), Errors.ZeroAddress.selector);
     }
 
-    function test_TheFoundersAreAnnounced() public {
+    function test_ConstructorsEmitInitialHelperAndCouncilMembers() public {
         address[] memory members = tasks.approvedOf(task);
         vm.expectEmit();
         emit IRegistry.HelperNamed(HELPER);
@@ -44,7 +44,7 @@ contract WiringTest is Base {
         this.construct("Council.sol:Council", abi.encode(members, 3));
     }
 
-    function test_ATreasuryKeepsOutOfOtherTasks() public {
+    function test_RevertWhen_TaskDoesNotUseThisTreasury() public {
         c.useTreasury("TestToken.sol:TestToken", COLLATERAL);
         ITreasury treasury = c.treasury();
         vm.startPrank(COUNCIL);
@@ -64,7 +64,7 @@ contract WiringTest is Base {
         treasury.refund(task, FUNDER);
     }
 
-    /// The selector of the constructor's error, or 0.
+    /// Deploys `artifact` and returns the selector of the constructor's error, or 0 on success.
     function construct(string memory artifact, bytes memory arguments) public returns (bytes4 refusal) {
         bytes memory code = bytes.concat(vm.getCode(artifact), arguments);
         assembly {

@@ -4,7 +4,7 @@ pragma solidity ^0.8.30;
 import "./helpers/Base.sol";
 
 contract WithdrawTest is Funded {
-    function testFuzz_AnyonePaysItToTheNodeOnce(address sender) public {
+    function testFuzz_AnyoneCanTriggerWithdrawalToNodeOnlyOnce(address sender) public {
         c.revoke(0);
         vm.expectEmit();
         emit ITreasury.Withdrawn(task, node(0), COLLATERAL);
@@ -16,7 +16,7 @@ contract WithdrawTest is Funded {
         treasury.withdraw(task, node(0));
     }
 
-    function test_AFineCannotBeOutrun() public {
+    function test_CollateralCannotBeWithdrawnBeforePendingFineIsBooked() public {
         c.request();
         vm.expectRevert(abi.encodeWithSelector(ITreasury.StillApproved.selector, node(3)));
         treasury.withdraw(task, node(3));
@@ -30,13 +30,13 @@ contract WithdrawTest is Funded {
         vm.assertEq(treasury.withdraw(task, node(3)), 99 * TOKEN);
     }
 
-    function test_ARoundOfOthersHoldsNobody() public {
+    function test_UnseatedNodeCanWithdrawDuringOpenRound() public {
         c.revoke(0);
         c.request();
         vm.assertEq(treasury.withdraw(task, node(0)), COLLATERAL);
     }
 
-    function test_AfterTheEndNoRevocationIsNeeded() public {
+    function test_WithdrawalNeedsNoRevocationAfterTaskEnds() public {
         vm.prank(COUNCIL);
         tasks.cancel(task);
         vm.assertEq(treasury.withdraw(task, node(0)), COLLATERAL);

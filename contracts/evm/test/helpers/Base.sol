@@ -39,7 +39,7 @@ abstract contract Base {
     }
 }
 
-/// The same with a treasury: 100 tokens of collateral each, and a pool of 3,000, so that a thousand points are one token.
+/// `Base` with a treasury: 100 tokens of collateral each, and a pool of 3,000, so that a thousand points are one token.
 abstract contract Funded is Base {
     ITreasury internal treasury;
     IERC20 internal token;

@@ -46,7 +46,7 @@ function nth(uint256 nodes, uint256 n) pure returns (uint256 i) {
     }
 }
 
-/// Nodes ascend with their numbers. Node i has the signing key i + 1 and, as a rule, the group i + 1.
+/// Node addresses ascend with i. Node i has the signing key i + 1 and, by default, the group i + 1.
 function node(uint256 i) pure returns (address) {
     return address(uint160(type(uint160).max / 15 + i));
 }
@@ -107,7 +107,7 @@ contract Consortium {
         address owner = registry.ownerOf(group);
         if (owner != address(0) && owner != node(i)) {
             bytes memory code = owner.code;
-            vm.etch(owner, hex"631626ba7e60e01b5f5260205ff3"); // for a moment, a wallet that accepts anything
+            vm.etch(owner, hex"631626ba7e60e01b5f5260205ff3"); // temporary accept-all ERC-1271 wallet
             uint256 nonce = Nonces(address(registry)).nonces(owner);
             registry.consent(GroupConsent(owner, group, node(i), signer(i), nonce, uint64(block.timestamp)), "");
             vm.etch(owner, code);
@@ -117,14 +117,14 @@ contract Consortium {
         if (i >= size) size = i + 1;
     }
 
-    /// The accounts have no keys, so this one becomes a wallet that accepts anything.
+    /// Rotates node i's signing key. Its account has no private key, so it gets ERC-1271 code that accepts anything.
     function rotate(uint256 i, address to) external {
         vm.etch(node(i), hex"631626ba7e60e01b5f5260205ff3");
         uint256 nonce = Nonces(address(registry)).nonces(node(i));
         registry.rotate(Rotation(node(i), to, nonce, uint64(block.timestamp)), "");
     }
 
-    /// Three rounds in which four nodes all propose and all vote.
+    /// Returns the default terms: three rounds, four proposers and four voters.
     function terms() public view returns (Terms memory result) {
         (result.specDigest, result.initialAdapterDigest) = (keccak256("spec"), INITIAL_ADAPTER);
         (result.rounds, result.proposers, result.voters, result.minSeats) = (3, 4, 4, 2);
@@ -228,7 +228,7 @@ contract Consortium {
         }
     }
 
-    /// Makes the phase due: by the seed, or by its deadline if messages are missing.
+    /// Makes the phase due: supplies the seed, or warps past the deadline if messages are missing.
     function makePhaseDue() public {
         Header memory now_ = header();
         if (now_.phase == Phase.Requested) {
