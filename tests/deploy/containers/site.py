@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import ssl
 import sys
 import time
@@ -89,13 +90,18 @@ class Hub:
 
     def cli_json(self, command: str, typed: str = "") -> Any:
         """Run a remote command with the admin's token and return the ``data`` of its JSON output."""
+        # Root refuses to read files in a folder of the containers' user, so the admin has copies.
+        token, deployment, ca = (
+            shutil.copy(self.folder / name, self.site.home)
+            for name in ("tokens/admin", "deployment.json", "tls/ca.pem")
+        )
         output = self.site.shell.at(self.site.home).run(
             f"{COLLEGIUM} {command} --json",
             typed=typed,
             COLLEGIUM_URL=self.site.shell.variables["HUB_URL"],
-            COLLEGIUM_TOKEN_FILE=str(self.folder / "tokens" / "admin"),
-            COLLEGIUM_DEPLOYMENT_FILE=str(self.folder / "deployment.json"),
-            COLLEGIUM_CA_FILE=str(self.folder / "tls" / "ca.pem"),
+            COLLEGIUM_TOKEN_FILE=str(token),
+            COLLEGIUM_DEPLOYMENT_FILE=str(deployment),
+            COLLEGIUM_CA_FILE=str(ca),
         )
         return json.loads(output[output.rindex('{"ok"') :])["data"]
 
