@@ -84,8 +84,9 @@ test: setup ## run all checks and the default test suites
 	$(MAKE) --jobs=2 --output-sync=target check test-contracts
 	$(MAKE) test-python
 
-# Slowest suites first. A file's tests run in one process, because they share expensive fixtures.
+# A file's tests run in one process, because they share expensive fixtures.
 BY_FILE := --dist loadfile --no-loadscope-reorder
+# Slowest suites first.
 TESTS := $(addprefix tests/,integration faults chain browser/test_live.py property unit)
 
 .PHONY: test-python

@@ -99,9 +99,9 @@ class RoundWatcher:
             )
         for job in read_inner_progress(self.layout, self._phase_start_unix_s):
             # The total is unknown until every site has loaded its records.
-            is_counting = job.stage not in (Stage.STARTING, Stage.LOADING)
-            status = f"{job.stage} {job.done}/{job.total} {job.unit}" if is_counting else job.stage
-            fraction = job.done / job.total if is_counting and job.total else 0
+            has_total = job.stage not in (Stage.STARTING, Stage.LOADING)
+            status = f"{job.stage} {job.done}/{job.total} {job.unit}" if has_total else job.stage
+            fraction = job.done / job.total if has_total and job.total else 0
             if self.console.is_terminal:
                 if job.network not in self._bar_ids:
                     self._bar_ids[job.network] = bars.add_task(f"  {job.network}", status=status)

@@ -255,16 +255,15 @@ def _revoke_credentials(unit: UnitOfWork, batch: _Batch) -> None:
 
 def _split_batch(batch: _Batch) -> Iterator[_Batch]:
     """Split a batch at block boundaries into parts of about ``_EVENTS_PER_TRANSACTION`` events."""
-    events_by_block = {
-        number: [*found] for number, found in groupby(batch.events, lambda each: each.block_number)
-    }
-    blocks, together = list[Block](), list[IndexedEvent]()
+    grouped = groupby(batch.events, lambda event: event.block_number)
+    events_by_block = {number: list(group) for number, group in grouped}
+    blocks, events = list[Block](), list[IndexedEvent]()
     for block in batch.blocks:
         blocks.append(block)
-        together += events_by_block.get(block.number, ())
-        if len(together) >= _EVENTS_PER_TRANSACTION or block is batch.last:
-            yield replace(batch, events=together, blocks=blocks)
-            blocks, together = [], []
+        events += events_by_block.get(block.number, ())
+        if len(events) >= _EVENTS_PER_TRANSACTION or block is batch.last:
+            yield replace(batch, events=events, blocks=blocks)
+            blocks, events = [], []
 
 
 def _deduplicate(found: Sequence[IndexedEvent]) -> list[IndexedEvent]:

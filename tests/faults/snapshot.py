@@ -216,8 +216,7 @@ class Snapshot:
         for group in range(1, len(self.networks) + 1):
             on_chain = hub.views.read(int, "Rounds", "pointsOf", TASK, group)
             assert task["points"].get(str(group), 0) == earned.get(group, 0) == on_chain
-        # With two seats each proposal has a single score, which earns no points.
-        assert (sum(earned.values()) > 0) == (len(self.networks) > 2)
+        assert sum(earned.values()) > 0
         assert task["rounds_requested"] == task["rounds_played"] == 1
 
     def assert_projection_rebuilds(self, hub: Hub) -> None:

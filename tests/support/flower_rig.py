@@ -55,7 +55,7 @@ class FlowerRig:
     tls: tuple[Path, Path] | None = None
     """The hub's certificate and key. If set, nodes must be registered and connect through the proxy."""
     plain_superlink: bool = False
-    """Whether to start Flower's unpatched SuperLink, which runs any app."""
+    """Whether to start Flower's own SuperLink, which runs any app."""
     port: int = field(default_factory=free_port)
     proxy_port: int = field(default_factory=free_port)
     api_port: int = field(default_factory=free_port)

@@ -86,11 +86,13 @@ def build_absences(state: RoundState, notes: Sequence[AbsenceNote]) -> tuple[Abs
         absence
         for phase in WORKING_PHASES
         if phase <= state.last_open_phase
-        for absence in _of_phase(state, phase, notes)
+        for absence in _build_phase_absences(state, phase, notes)
     )
 
 
-def _of_phase(state: RoundState, phase: Phase, notes: Iterable[AbsenceNote]) -> Iterable[AbsenceResponse]:
+def _build_phase_absences(
+    state: RoundState, phase: Phase, notes: Iterable[AbsenceNote]
+) -> Iterable[AbsenceResponse]:
     notes_by_node = {note.node: note for note in notes if (note.round, note.phase) == (state.round, phase)}
     is_over = _is_over(state, phase)
     for node in state.missing(phase):

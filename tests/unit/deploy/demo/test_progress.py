@@ -44,17 +44,21 @@ def test_round_without_a_new_parent_shows_its_message_counts(phase: str, output:
     assert output in describe_phase(round_with(**ROUND, phase=phase))
 
 
+@pytest.mark.parametrize("stage", [Stage.LOADING, Stage.TRAINING])
 @pytest.mark.parametrize("is_terminal", [True, False])
-def test_progress_is_bars_on_a_terminal_and_plain_lines_elsewhere(tmp_path: Path, is_terminal: bool) -> None:
+def test_progress_is_bars_on_a_terminal_and_plain_lines_elsewhere(
+    tmp_path: Path, is_terminal: bool, stage: Stage
+) -> None:
     layout, output = RunLayout(tmp_path), StringIO()
     file = layout.network("east") / "state" / "progress.json"
-    write_progress(file, Stage.TRAINING, 7)
+    write_progress(file, stage, 7)
     os.utime(file, (time.time() + 600,) * 2)
     hub = Mock(**{"round.side_effect": [round_with(**ROUND, phase=each) for each in ("training", "final")]})
     console = Console(file=output, force_terminal=is_terminal, _environ={"TERM": "xterm"})
     closed = RoundWatcher(hub, layout, Supervisor(tmp_path, {}), console).follow(1, 1, timeout_s=60)
     assert closed.phase.closed
-    assert "7/14" in output.getvalue()
+    # While a site is loading, the total is a placeholder.
+    assert ("7/14" in output.getvalue()) == (stage is Stage.TRAINING)
     assert ("━" in output.getvalue()) == ("\x1b" in output.getvalue()) == is_terminal
 
 
