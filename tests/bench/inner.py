@@ -39,7 +39,8 @@ MAX_OVER_DEADLINE_S = 5.0
 ROUNDS = 3
 MEMORY_SITES = 16
 FAILURE_SITES = 4
-REPLY_TIMEOUT_S = 30.0
+REPLY_TIMEOUT_S = 60.0
+"""Long enough for the healthy sites, which share two cores, to start, train and reply."""
 MODEL_CACHE = Path("var/models")
 _NETWORKS = ("aurora", "boreas", "cygnus", "draco")
 _READY_S = 180.0
