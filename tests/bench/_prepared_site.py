@@ -34,6 +34,8 @@ class Launcher(SiteJobLauncher):
 def _handle_assignment(site: SiteFile, task: Mapping[str, Any], transport: FileTransport) -> Meta:
     """Reply with random tensors of the parent's shapes, seeded by the site's name."""
     assignment = decode_assignment(task)
+    if assignment.is_precheck:
+        return encode_reply(Reply())
     manifest = TaskSpec.parse(assignment.spec.encode()).manifest
     random = np.random.default_rng(sum(site.site.encode()))
     adapter = {
