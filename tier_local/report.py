@@ -63,6 +63,9 @@ class TrainReport(_Report):
     precision: Precision
     sites_on_gpu: int
     steps_per_site: int
+    """With `epochs`, the upper limit: a site's own count would reveal its number of records."""
+    epochs: float | None = None
+    inner_rounds: int = 1
     batch_size: int
     micro_batch_size: int
     """Examples per forward pass. Gradients are accumulated if this is less than `batch_size`."""
@@ -72,9 +75,9 @@ class TrainReport(_Report):
     trained_tokens: int
     """Completion tokens trained on at all sites; 0 with a trainer plugin, which does not report them."""
     first_loss_nats: Loss
-    """Mean training loss over the first quarter of the steps, equal weight per hospital."""
+    """Mean training loss over the first quarter of the first inner round, equal weight per hospital."""
     last_loss_nats: Loss
-    """The same over the last quarter."""
+    """The same over the last quarter of the last inner round."""
     seconds: float
 
 

@@ -122,7 +122,7 @@ def iter_aggregate(
     points, coefficients = zip(*(share for share in shares if share[1]), strict=True)
     if rule.space == "factors":
         return _aggregate_in_groups(lambda some_N: weighted_mean(some_N, coefficients, total), points)
-    return refit(points, [coefficient / total for coefficient in coefficients], parent)
+    return refit(points, [coefficient / total for coefficient in coefficients], parent, rule.ridge_millionths)
 
 
 def _aggregate_in_groups(

@@ -26,7 +26,9 @@ def match_parent_rank(parent: Tensors, tensors: Tensors) -> Tensors:
     rank = max(parent[a].shape[0] for a, _ in names)
     starts = range(0, max(tensors[a].shape[0] for a, _ in names), rank)
     slices = [_rank_slice(parent, tensors, names, start) for start in starts]
-    return slices[0] if len(slices) == 1 else dict(refit(slices, [1.0] * len(slices), parent))
+    if len(slices) == 1:
+        return slices[0]
+    return dict(refit(slices, [1.0] * len(slices), parent, ridge_millionths=0))
 
 
 def _shapes_match(parent: Tensors, tensors: Tensors, a: str, b: str) -> bool:

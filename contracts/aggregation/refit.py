@@ -8,6 +8,7 @@ regardless of how its factors are scaled or whether it has unused rows.
 Shape suffixes: N contributions, R rank, I inputs and O outputs of a module, S any other length.
 """
 
+import math
 from collections import deque
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -20,9 +21,10 @@ from contracts.adapter.manifest import FloatArray, NamedTensor, Tensors
 from contracts.aggregation.blocks import Float64Array
 from contracts.aggregation.exact_products import product, round_to, rounding_unit, single_threaded_blas
 from contracts.aggregation.factors import Stack, allocate_stack_buffers, factor_names
+from contracts.aggregation.spec import MILLION
 
 DAMPING = 2.0**-24
-"""Ridge term, relative to a row's squared norm.
+"""Keeps the linear systems solvable; relative to a row's squared norm.
 
 A row's component outside the span of the other rows has an effect once it exceeds 2^-12 of its length.
 """
@@ -33,24 +35,27 @@ FloatDtype = np.dtype[np.float32] | np.dtype[np.float16]
 
 
 def refit(
-    adapters_N: Sequence[Tensors], coefficients_N: Sequence[float], parent: Tensors
+    adapters_N: Sequence[Tensors], coefficients_N: Sequence[float], parent: Tensors, ridge_millionths: int
 ) -> Iterator[NamedTensor]:
     """Yield rank-R LoRA factors that approximate Σ coefficient · B · A, sorted by tensor name.
 
-    A sum of rank at most R, such as a single contribution, is reproduced to 1e-5 of its norm. Each input
-    tensor is read once. Values that overflow the dtype are clipped, so that one huge proposal cannot keep a
-    round from finishing.
+    Each input tensor is read once. Values that overflow the dtype are clipped, so that one huge proposal
+    cannot keep a round from finishing.
 
     Args:
         adapters_N: LoRA adapters with the parent's names and shapes.
         coefficients_N: Coefficient of each adapter's update.
         parent: The starting point. Rows that the updates do not determine keep its values.
+        ridge_millionths: Penalty on A's distance from the parent's A, relative to the mean of diag(BᵀB).
+            Without it, A moves far in directions where B is almost zero. That barely changes the model, but
+            wastes the bits of a compressed proposal. With 0, a sum of rank at most R is reproduced to 1e-5.
 
     Raises:
         NonFiniteError: A contribution contains NaN or infinity.
         ValueError: The tensors are not LoRA factors.
     """
     coefficients_N1 = np.array(coefficients_N)[:, None]
+    ridge = ridge_millionths / MILLION
     buffers: SimpleQueue[tuple[Float64Array, Float64Array]] = SimpleQueue()
     for _ in range(MAX_PARALLEL_MODULES):
         buffers.put(allocate_stack_buffers(parent, len(adapters_N) + 1))
@@ -61,7 +66,7 @@ def refit(
         try:
             inputs = Stack([_initial_a(parent[a]), *(adapter[a] for adapter in adapters_N)], buffer_a)
             outputs = Stack([adapter[b].T for adapter in adapters_N], buffer_b)
-            a_RI, b_RO = _best_factors(inputs, outputs, coefficients_N1, parent[b].dtype)
+            a_RI, b_RO = _best_factors(inputs, outputs, coefficients_N1, parent[b].dtype, ridge)
             return [(a, _cast(a_RI, parent[a].dtype)), (b, _cast(b_RO.T, parent[b].dtype))]
         finally:
             buffers.put((buffer_a, buffer_b))
@@ -77,7 +82,7 @@ def refit(
 
 
 def _best_factors(
-    inputs: Stack, outputs: Stack, coefficients_N1: Float64Array, dtype_b: FloatDtype
+    inputs: Stack, outputs: Stack, coefficients_N1: Float64Array, dtype_b: FloatDtype, ridge: float
 ) -> tuple[Float64Array, Float64Array]:
     """Return a module's fitted A and Bᵀ. The first matrix of ``inputs`` is the starting A."""
     a_RI = inputs.values_SD[inputs.rows(0)]
@@ -88,7 +93,9 @@ def _best_factors(
     b_RO = _cast(b_RO, dtype_b).astype(np.float64)
     round_to(rounding_unit(b_RO, axis=1), b_RO)
     gram_RR = product(b_RO, b_RO.T)
-    damping_RR = _damping(gram_RR)
+    # fsum rounds once, so it is the same on every machine.
+    mean_square = math.fsum(np.diag(gram_RR)) / len(gram_RR)
+    damping_RR = _damping(gram_RR) + ridge * mean_square * np.eye(len(gram_RR))
     # Damp towards the current A rather than 0, so that unused rows keep their values and stay trainable.
     right_RNR = np.concatenate([damping_RR[:, None], coefficients_N1 * outputs.times(b_RO)], axis=1)
     return inputs.combined(_solve(gram_RR + damping_RR, right_RNR)), b_RO

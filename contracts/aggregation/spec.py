@@ -15,6 +15,7 @@ from contracts.spec_model import SpecModel
 MAX_CONTRIBUTIONS = 16
 """Maximum number of proposers in a round; equals ``contracts.protocol.messages.MAX_PROPOSERS``."""
 MILLION = 1_000_000
+_DEFAULT_RIDGE_MILLIONTHS = 50_000
 
 Weights = Literal["equal", "improvement"]
 """How contributions are weighted: equally, or in proportion to their positive effect."""
@@ -34,6 +35,14 @@ class _Rule(SpecModel):
 
 class _AnySpaceRule(_Rule):
     space: Space = "factors"
+    ridge_millionths: Annotated[int, Field(ge=0, le=MILLION)] = _DEFAULT_RIDGE_MILLIONTHS
+    """In the ``updates`` space, how strongly the refitted A is pulled towards the parent's; see ``refit``."""
+
+    @model_validator(mode="after")
+    def _check_ridge(self) -> Self:
+        if self.space == "factors" and self.ridge_millionths != _DEFAULT_RIDGE_MILLIONTHS:
+            raise ValueError('ridge_millionths applies only to the space "updates"')
+        return self
 
 
 class _CoordinateWiseRule(_Rule):

@@ -20,6 +20,7 @@ class _Data(SpecModel):
         too_long: ``skip`` drops longer records. ``cut`` truncates the end of the prompt text (``choices``) or
             of the completion (``chat``).
         min_stratum_records: A stratum with fewer records in the whole network is ignored.
+        max_vote_examples: Held-out examples that a site evaluates in a vote; None means all of them.
     """
 
     template: Literal["model", "plain"] = "model"
@@ -27,6 +28,7 @@ class _Data(SpecModel):
     max_tokens: Annotated[int, Field(ge=2, le=1 << 20)]
     too_long: Literal["skip", "cut"] = "skip"
     min_stratum_records: Annotated[int, Field(ge=1, le=10_000)] = 1
+    max_vote_examples: Annotated[int, Field(ge=1, le=10_000_000)] | None = None
 
 
 class ChatData(_Data):

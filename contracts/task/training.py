@@ -1,5 +1,7 @@
-"""The training section of a task spec: local optimiser settings and the learning rate schedule."""
+"""The training section of a task spec: the amount of work, the optimiser and its schedule."""
 
+import math
+from dataclasses import dataclass
 from typing import Annotated, Literal, Self
 
 from pydantic import Field, StringConstraints, model_validator
@@ -28,16 +30,43 @@ class Schedule(SpecModel):
         return self
 
 
+@dataclass(frozen=True)
+class StepRange:
+    """The optimiser steps of one inner round: from ``start`` to ``stop``, of the round's ``total``."""
+
+    start: int
+    stop: int
+    total: int
+
+    def __len__(self) -> int:
+        return self.stop - self.start
+
+
 class Training(SpecModel):
-    """Local training with AdamW (arXiv:1711.05101). Each round starts with fresh optimiser state.
+    """Local training with AdamW (arXiv:1711.05101). Each inner round starts with fresh optimiser state.
 
     ``trainer`` is ``builtin`` or the name of a trainer that the hospitals have installed (see
     ``tier_local.training.trainers``). ``micro_batch_size`` (gradient accumulation) and
     ``gradient_checkpointing`` save memory and affect the result only through rounding.
+
+    Attributes:
+        steps: Optimiser steps per site and round. With ``epochs``, this is the upper limit.
+        epochs: Passes over a site's examples per round, so that small sites take fewer steps.
+        inner_rounds: How often a network averages its sites' adapters per round. The steps are divided
+            evenly among the inner rounds.
+        min_inner_steps: ``epochs`` never shortens an inner round below this, because an update made of very
+            few gradients reveals their examples to the network's server.
+        site_weights: Whether that average weights the sites by their number of examples, or equally.
+        max_site_weight: A site with more examples is weighted as if it had this many.
     """
 
     trainer: TrainerName = BUILTIN_TRAINER
     steps: Steps
+    epochs: Annotated[float, Field(gt=0, le=1000)] | None = None
+    inner_rounds: Annotated[int, Field(ge=1, le=100)] = 1
+    min_inner_steps: Steps = 10
+    site_weights: Literal["examples", "equal"] = "examples"
+    max_site_weight: Annotated[int, Field(ge=1, le=100_000_000)] = 10_000
     batch_size: Annotated[int, Field(ge=1, le=4096)]
     micro_batch_size: Annotated[int, Field(ge=1, le=4096)] | None = None
     learning_rate: Annotated[float, Field(gt=0, le=1)]
@@ -46,3 +75,22 @@ class Training(SpecModel):
     max_grad_norm: Annotated[float, Field(gt=0, le=1000)] = 1.0
     gradient_checkpointing: bool = False
     seed: Annotated[int, Field(ge=0, lt=1 << 32)]
+
+    @model_validator(mode="after")
+    def _check_inner_rounds(self) -> Self:
+        if self.inner_rounds > self.steps:
+            raise ValueError("inner_rounds must not exceed steps, which are divided among the inner rounds")
+        return self
+
+    def count_steps(self, examples: int) -> int:
+        """Return the optimiser steps that a site with this many examples takes in a whole round."""
+        if self.epochs is None:
+            return self.steps
+        wanted = math.ceil(self.epochs * max(1.0, examples / self.batch_size))
+        return min(self.steps, max(wanted, self.inner_rounds * self.min_inner_steps))
+
+    def select_steps(self, examples: int, inner_round: int) -> StepRange:
+        """Return the steps that a site with this many examples takes in an inner round, counted from 1."""
+        total = self.count_steps(examples)
+        start, stop = (total * number // self.inner_rounds for number in (inner_round - 1, inner_round))
+        return StepRange(start, stop, total)

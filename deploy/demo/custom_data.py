@@ -36,7 +36,6 @@ from tier_local.errors import InnerRoundError, InvalidInputError
 from tier_local.files import make_output_folder
 from tier_local.training import model_cache as models
 from tier_local.training.encoding import Encoder, load_tokenizer
-from tier_local.training.records import TRAINING_FILE
 
 if TYPE_CHECKING:
     from transformers import PreTrainedTokenizerFast
@@ -47,7 +46,7 @@ _DATA: TypeAdapter[ChatData | ChoicesData] = TypeAdapter(Data)
 _MAX_ROWS = 4000
 """More rows than eight hospitals can train on in three rounds."""
 _MAX_EPOCHS = 2
-"""More epochs than this in one round trigger a warning about overfitting."""
+"""Per round. More make a small data set overfit."""
 _CHAT_TOKENS = 256
 _MIN_BLOCKS = 8
 
@@ -133,16 +132,9 @@ def prepare(
         make_output_folder((data / name).parent)
         lines = b"".join(checked.lines[unique[position]] + b"\n" for position in indices_R)
         atomic_write(data / name, lines, is_private=True)
-    fewest = min(len(indices_R) for name, indices_R in files.items() if name.endswith(TRAINING_FILE))
-    epochs = workload.steps * workload.batch_size // fewest
-    warning = (
-        f"\nwarning: a hospital with {fewest} training records runs about {epochs} epochs per round. "
-        "The model may overfit, and the voters will then reject it."
-    )
     return (
         f"{len(unique)} records of {path.name} were split among eight hospitals and a test set. "
-        f"Each hospital trains {workload.steps} steps with batch size {workload.batch_size} per round."
-        f"{warning if epochs > _MAX_EPOCHS else ''}"
+        f"Each hospital trains up to {workload.steps} steps with batch size {workload.batch_size} per round."
     )
 
 
@@ -174,7 +166,9 @@ def _apply_workload(document: dict[str, Any], workload: Workload, model: Path) -
         "name": "trial",
         "adapter": document["adapter"] | {"layers_to_transform": list(range(blocks - adapted, blocks))},
         "training": training
-        | {"steps": workload.steps, "batch_size": workload.batch_size, "learning_rate": rate},
+        | {"steps": workload.steps, "batch_size": workload.batch_size, "learning_rate": rate}
+        # All hospitals are on this machine, so short updates expose nothing. Long ones would overfit.
+        | {"epochs": _MAX_EPOCHS, "inner_rounds": 1, "min_inner_steps": 1},
     }
 
 

@@ -1,6 +1,6 @@
 """A Collegium trainer plugin that fine-tunes `chat` tasks with TRL's `SFTTrainer`.
 
-Collegium calls `train` once per round at each hospital. `pyproject.toml` registers this module as `trl`.
+Collegium calls `train` at each hospital in every inner round. `pyproject.toml` registers it as `trl`.
 """
 
 import os
@@ -18,7 +18,6 @@ from contracts.adapter.manifest import Tensors
 from tier_local.training.adapters import attach
 from tier_local.training.encoding import Example, load_tokenizer
 from tier_local.training.language_model import load_model
-from tier_local.training.learner import learning_rate
 from tier_local.training.trainers import TrainingContext
 
 IGNORE_INDEX = -100
@@ -26,7 +25,7 @@ IGNORE_INDEX = -100
 
 
 def train(context: TrainingContext) -> Tensors:
-    """Train the round's parent adapter for the task's number of steps.
+    """Train the parent adapter for one inner round.
 
     Returns:
         The trained adapter: float32 arrays with the same names and shapes as `context.parent`.
@@ -65,7 +64,7 @@ def build_config(context: TrainingContext) -> SFTConfig:
     training = context.spec.training
     micro_batch_size = min(training.micro_batch_size or training.batch_size, training.batch_size)
     return SFTConfig(
-        max_steps=training.steps,
+        max_steps=len(context.learning_rates),
         per_device_train_batch_size=micro_batch_size,
         gradient_accumulation_steps=training.batch_size // micro_batch_size,
         activation_checkpointing=training.gradient_checkpointing,
@@ -98,13 +97,12 @@ def build_dataset(examples: Sequence[Example]) -> Dataset:
 def build_optimizer(
     context: TrainingContext, parameters: Iterable[torch.nn.Parameter]
 ) -> tuple[AdamW, LambdaLR]:
-    """Create AdamW, and a scheduler that resumes the task's learning rate schedule at this round."""
+    """Create AdamW, and a scheduler that follows the inner round's learning rates."""
     training = context.spec.training
     optimizer = AdamW(parameters, lr=training.learning_rate, weight_decay=training.weight_decay)
-    first_step = (context.round_number - 1) * training.steps
-    scheduler = LambdaLR(
-        optimizer, lambda step: learning_rate(training, first_step + step) / training.learning_rate
-    )
+    # The scheduler also advances after the last step.
+    rates = [*context.learning_rates, 0.0]
+    scheduler = LambdaLR(optimizer, lambda step: rates[step] / training.learning_rate)
     return optimizer, scheduler
 
 

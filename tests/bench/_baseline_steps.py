@@ -35,7 +35,7 @@ def main(spec_file: str, parent_file: str, model_cache: str, threads: str, *data
     steps_s = []
     for number, folder in enumerate(data_folders, start=1):
         examples = encoder.encode(read_records(Path(folder) / TRAINING_FILE, spec.data)).examples
-        seed = batch_seed(spec.training.seed, f"hospital-{number}", spec.initial_adapter_digest)
+        seed = batch_seed(spec.training.seed, f"hospital-{number}", spec.initial_adapter_digest, 1)
         start_s = time.perf_counter()
         learner.train(parent, examples, seed, 1, lambda _done, _total: None)
         steps_s.append(time.perf_counter() - start_s)

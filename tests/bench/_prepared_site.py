@@ -31,7 +31,9 @@ class Launcher(SiteJobLauncher):
         )
 
 
-def _handle_assignment(site: SiteFile, task: Mapping[str, Any], transport: FileTransport) -> Meta:
+def _handle_assignment(
+    site: SiteFile, task: Mapping[str, Any], transport: FileTransport, cache: trainer.SiteCache | None = None
+) -> Meta:
     """Reply with random tensors of the parent's shapes, seeded by the site's name."""
     assignment = decode_assignment(task)
     if assignment.is_precheck:

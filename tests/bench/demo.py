@@ -56,7 +56,7 @@ def _accuracy(consortium: Consortium, parent: Tensors, folder: Path, seed: int) 
     draw = random.Random(seed)
     for number in range(1, DEMO.terms["rounds"] + 1):
         digest = adapter_digest(spec.manifest.encode(parent))
-        seeds = {site: batch_seed(spec.training.seed, site, digest) for site in HOSPITALS}
+        seeds = {site: batch_seed(spec.training.seed, site, digest, number) for site in HOSPITALS}
         trained = [
             [
                 consortium.train(parent, examples(name, site, TRAINING_FILE), seeds[site], number)

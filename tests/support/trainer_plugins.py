@@ -49,7 +49,7 @@ def build_training_context(root: Path) -> TrainingContext:
         examples=encoded.examples,
         records=encoded.records,
         seed="12345678",
-        round_number=1,
+        learning_rates=[spec.training.learning_rate] * spec.training.steps,
         threads=1,
         folder=root / "work",
         progress=lambda *_: None,

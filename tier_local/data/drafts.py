@@ -49,6 +49,11 @@ _TOKENS_STEP = 64
 _MAX_COMPLETION_TOKENS = 1024
 """Completion tokens that a draft leaves room for. Memory grows with length; the rest is truncated."""
 _MIN_COVERAGE = 0.9
+_BATCH_SIZE = 16
+_MIN_INNER_STEPS = 10
+_MAX_INNER_ROUNDS = 10
+_MAX_STEPS = 1000
+_MIN_VOTE_EXAMPLES, _MAX_VOTE_EXAMPLES = 64, 1024
 
 _ANY_CHAT = ChatData(kind="chat", max_tokens=UNLIMITED_TOKENS)
 
@@ -122,7 +127,12 @@ def build_draft(
         _round_up_tokens(np.percentile(needed, 99)), get_context_length(model) or UNLIMITED_TOKENS
     )
     return render_draft(
-        source, data, count_parameters(model), max_tokens, fitting=float(np.mean(tokens <= max_tokens))
+        source,
+        data,
+        count_parameters(model),
+        max_tokens,
+        fitting=float(np.mean(tokens <= max_tokens)),
+        records=stats.records,
     )
 
 
@@ -222,7 +232,12 @@ def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) 
 
 
 def render_draft(
-    source: Source, data: ChatData | ChoicesData, parameters: int, max_tokens: int, fitting: float
+    source: Source,
+    data: ChatData | ChoicesData,
+    parameters: int,
+    max_tokens: int,
+    fitting: float,
+    records: int,
 ) -> str:
     """Render a draft task spec as commented TOML.
 
@@ -232,8 +247,15 @@ def render_draft(
         parameters: The base model's parameter count, which selects the defaults.
         max_tokens: The maximum sequence length.
         fitting: Fraction of the records that fit into `max_tokens`.
+        records: Records at a typical hospital, which set the amount of training and voting.
     """
     preset = select_preset(parameters)
+    epoch_steps = math.ceil(records / _BATCH_SIZE)
+    # Leave room for hospitals that are larger than the sample.
+    max_steps = int(np.clip(2 * epoch_steps, _MIN_INNER_STEPS, _MAX_STEPS))
+    inner_rounds = int(np.clip(epoch_steps // _MIN_INNER_STEPS, 1, _MAX_INNER_ROUNDS))
+    # Training on an example costs three forward passes, and a vote about a dozen per proposer.
+    vote_examples = int(np.clip(records // 5, _MIN_VOTE_EXAMPLES, _MAX_VOTE_EXAMPLES))
     completion = data.labels[0] if isinstance(data, ChoicesData) else "Its completion."
     fields = ", ".join(f"{name} = {_toml(value)}" for name, value in source.model_dump().items())
     return f"""\
@@ -268,13 +290,20 @@ max_tokens = {max_tokens}
 too_long = {_toml("cut" if isinstance(data, ChatData) or fitting < _MIN_COVERAGE else "skip")}
 # A stratum is ignored if the whole network has fewer records in it.
 min_stratum_records = 2
+# Held-out examples that each hospital evaluates in a vote.
+max_vote_examples = {vote_examples}
 
 [training]
 # A typical value for {parameters / 1e9:.2g}B parameters; larger models need lower rates.
 learning_rate = {preset.learning_rate}
-# Optimizer steps per hospital and round.
-steps = 10
-batch_size = 16
+# Each round, a hospital makes `epochs` passes over its examples, in at most `steps` optimizer steps.
+# Delete `epochs` to make every hospital take exactly `steps`.
+epochs = 1.0
+steps = {max_steps}
+# How often per round a network averages its hospitals' adapters, and the fewest steps in between.
+inner_rounds = {inner_rounds}
+min_inner_steps = {_MIN_INNER_STEPS}
+batch_size = {_BATCH_SIZE}
 # Examples per forward pass. To save memory, lower it or enable gradient_checkpointing.
 # `collegium task init-adapter` estimates the memory and time of a step.
 micro_batch_size = {suggest_micro_batch_size(max_tokens)}
@@ -285,7 +314,7 @@ seed = 1
 # Linear warmup, then decay to 10% of the peak over this many rounds.
 warmup_steps = 10
 shape = "cosine"
-rounds = 20
+rounds = 5
 
 [aggregation]
 # Average the LoRA weight updates (B @ A) rather than the factors A and B separately.

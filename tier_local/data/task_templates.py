@@ -14,6 +14,8 @@ from tier_local.training.encoding import Encoder, load_tokenizer
 from tier_local.training.records import Message, Record
 
 _DEFAULT_TOKENS = 1024
+_DEFAULT_RECORDS = 400
+"""Assumed per hospital. An admin who knows better changes the steps when drafting a task."""
 _PROBE = Record((Message(role="user", content="Why?"), Message(role="assistant", content="So.")), 0)
 
 
@@ -42,7 +44,9 @@ def build_template_draft(model: str, model_cache: Path, rank: int, max_tokens: i
     if max_tokens is None:
         max_tokens = min(_DEFAULT_TOKENS, get_context_length(folder) or _DEFAULT_TOKENS)
     draft = tomllib.loads(
-        render_draft(source, data, count_parameters(folder), max(max_tokens, 1), fitting=1.0)
+        render_draft(
+            source, data, count_parameters(folder), max(max_tokens, 1), fitting=1.0, records=_DEFAULT_RECORDS
+        )
     )
     draft["name"] = "template"
     draft["adapter"] |= {"rank": rank, "alpha": 2 * rank}

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 
 import numpy as np
-from pydantic import BaseModel, ConfigDict, Field, ValidationError
+from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
 from collegium.cli.exit_codes import ExitCode
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
@@ -21,6 +21,7 @@ from contracts.api.status import SiteHeartbeat, SiteProblem
 from contracts.digests import Digest
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.sanitize import describe_validation_error
+from contracts.task import TaskSpec
 from tier_local.errors import (
     InnerRoundError,
     InvalidInputError,
@@ -98,6 +99,9 @@ class Assignment(_StrictModel):
     parent_digest: Digest
     round_number: Annotated[int, Field(ge=1, le=MAX_ROUNDS)]
     """The task's round, which determines the learning rate."""
+    inner_round: Annotated[int, Field(ge=1)] = 1
+    average_digest: Digest | None = None
+    """Digest of the previous inner round's average, which is sent in place of the parent."""
     adapters: Annotated[dict[str, FileReference], Field(max_length=MAX_CONTRIBUTIONS + 1)]
     """The adapters' canonical files, under the same names as in the `JobFile`."""
     approved_policy_digests: dict[SiteName, Digest] = {}
@@ -106,6 +110,25 @@ class Assignment(_StrictModel):
     """Whether the site only says if it would accept the work. No adapters are included then."""
     is_dry_run: bool = False
     """Like `is_precheck`, but the site also checks its base model and tokenizer."""
+
+    @model_validator(mode="after")
+    def _check_average(self) -> Self:
+        if (self.average_digest is None) != (self.inner_round == 1):
+            raise ValueError("every inner round but the first starts from an average")
+        return self
+
+    @classmethod
+    def from_job(cls, job: JobFile, spec: TaskSpec) -> Self:
+        """Build the assignment for a job's first inner round, without adapters."""
+        return cls(
+            kind=job.kind,
+            spec=spec.canonical_bytes().decode(),
+            parent_digest=job.parent_digest,
+            round_number=job.round_number,
+            adapters={},
+            approved_policy_digests=job.approved_policy_digests,
+            is_dry_run=job.is_dry_run,
+        )
 
 
 class LossSums(_StrictModel):

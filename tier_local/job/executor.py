@@ -26,7 +26,8 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
 
     def __init__(self) -> None:
         super().__init__()
-        self._transports: list[CellTransport] = []
+        self._transport: CellTransport | None = None
+        self._cache = trainer.SiteCache()
 
     def handle_event(self, event_type: str, fl_ctx: Any) -> None:
         """Handle NVFlare's start and end of a job.
@@ -38,8 +39,7 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
             site = load_site_file(fl_ctx.get_identity_name())
             site.process_file.write_text(str(os.getpid()))
         elif event_type == EventType.END_RUN:
-            for transport in self._transports:
-                transport.close()
+            self._close_transport()
 
     def execute(self, task_name: str, shareable: Any, fl_ctx: Any, abort_signal: Any) -> Any:
         """Train or evaluate under the hospital's policy, as the server's message requests.
@@ -59,10 +59,15 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
             self.log_error(fl_ctx, str(error))
             return _to_shareable(encode_failure(strip_error_details(error)))
         transport = CellTransport(fl_ctx.get_engine().get_cell(), abort_signal, _CHUNK_TIMEOUT_SECONDS)
-        self._transports.append(transport)
-        return _to_shareable(
-            trainer.handle_assignment(site, FLModelUtils.from_shareable(shareable).meta, transport)
-        )
+        # The server sends a new task only after it has fetched the previous inner round's adapter.
+        self._close_transport()
+        self._transport = transport
+        task = FLModelUtils.from_shareable(shareable).meta
+        return _to_shareable(trainer.handle_assignment(site, task, transport, self._cache))
+
+    def _close_transport(self) -> None:
+        if self._transport is not None:
+            self._transport.close()
 
 
 def _to_shareable(meta: Meta) -> Any:

@@ -1,35 +1,55 @@
-"""FedAvg (arXiv:1602.05629) on the network's server: the mean of the sites' adapters.
-
-Adapters are read one tensor at a time, which keeps the server's memory small.
-"""
+"""FedAvg (arXiv:1602.05629) on the network's server: the weighted mean of the sites' adapters."""
 
 from collections.abc import Iterator, Sequence
-from typing import BinaryIO
+from statistics import median_low
 
-from contracts.adapter.manifest import FloatArray, Tensors
-from contracts.aggregation.mean import mean
+from contracts.adapter.manifest import NamedTensor, Tensors
 from contracts.aggregation.refit import refit
+from contracts.aggregation.weighted_mean import weighted_mean
 from contracts.task import TaskSpec
+from contracts.task.training import Training
 
 
-def write_mean(adapters: Sequence[Tensors], spec: TaskSpec, parent: Tensors, into: BinaryIO) -> None:
-    """Average the sites' adapters (FedAvg with equal weights), and write the result as safetensors.
+def compute_site_weights(training: Training, examples: Sequence[int]) -> list[int]:
+    """Return each site's weight in the average: its number of examples up to the task's cap, or 1.
 
-    Works on one module at a time, to limit memory.
+    Args:
+        training: The task's training settings.
+        examples: The count that each site reported; 0 if its policy withholds it. Such a site gets the
+            median weight of the others.
+    """
+    capped = [min(count, training.max_site_weight) for count in examples]
+    if training.site_weights == "equal" or not any(capped):
+        return [1] * len(examples)
+    median = median_low(count for count in capped if count)
+    return [count or median for count in capped]
+
+
+def federated_average(
+    adapters: Sequence[Tensors], weights: Sequence[int], spec: TaskSpec, parent: Tensors
+) -> Iterator[bytes | memoryview]:
+    """Yield the weighted mean of the sites' adapters as the chunks of a safetensors file.
+
+    Works on one module at a time, which keeps the server's memory small.
 
     Args:
         adapters: One adapter per site, in a fixed order.
+        weights: A positive weight for each adapter.
         spec: The task. Its `aggregation.space` selects between averaging the tensors directly and refitting
             LoRA factors to the mean of their products.
-        parent: The adapter that the round started from.
-        into: The output file.
+        parent: The adapter that the sites started from.
 
     Raises:
         NonFiniteError: The mean contains NaN or infinity.
     """
-    tensors: Iterator[tuple[str, FloatArray]]
-    if spec.aggregation.space == "factors":
-        tensors = (mean([{name: adapter[name]} for adapter in adapters]).popitem() for name in sorted(parent))
+    rule, total = spec.aggregation, sum(weights)
+    tensors: Iterator[NamedTensor]
+    # A single adapter is its own mean, which a refit would only approximate.
+    if rule.space == "factors" or len(adapters) == 1:
+        tensors = (
+            weighted_mean([{name: adapter[name]} for adapter in adapters], weights, total).popitem()
+            for name in sorted(parent)
+        )
     else:
-        tensors = refit(adapters, [1 / len(adapters)] * len(adapters), parent)
-    into.writelines(spec.manifest.iter_chunks_lazily(lambda _: next(tensors)[1]))
+        tensors = refit(adapters, [weight / total for weight in weights], parent, rule.ridge_millionths)
+    return spec.manifest.iter_chunks_lazily(lambda _: next(tensors)[1])

@@ -8,12 +8,14 @@ can fail without records runs before they are read, and records that do not fit 
 logged locally.
 """
 
+import hashlib
 import logging
 import shutil
 import time
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -22,7 +24,7 @@ from contracts.api.status import SiteHeartbeat
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
-from contracts.task.training import BUILTIN_TRAINER
+from contracts.task.training import BUILTIN_TRAINER, StepRange
 from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
 from tier_local.job.exchange import (
     PARENT,
@@ -39,7 +41,7 @@ from tier_local.job.exchange import (
 )
 from tier_local.job.transfers import FileTransport, fetch_adapter, publish_adapter
 from tier_local.policy.approval import store_offered_task
-from tier_local.policy.enforcer import Enforcer, JobContext, SiteResult, create_enforcer
+from tier_local.policy.enforcer import Enforcer, JobContext, SiteResult, create_enforcer, round_down_count
 from tier_local.policy.resources import limit_to_free_memory, to_memory_refusal, uses_gpu
 from tier_local.report import Progress, Stage
 from tier_local.rules import Rule
@@ -75,11 +77,32 @@ class _ProgressFile:
         Progress(stage=self._stage, done=done, total=total, unit=self._unit).write(self._path)
 
 
+@dataclass
+class SiteCache:
+    """The model and tokenized records of the latest task, kept in memory between assignments."""
+
+    task_digest: str | None = None
+    encoder: "Encoder | None" = None
+    learner: "Learner | None" = None
+    datasets: "dict[Path, tuple[Sequence[Record], EncodedDataset]]" = field(default_factory=dict)
+    """For each file, the records that were last tokenized and the result."""
+
+    def select_task(self, digest: str) -> None:
+        """Drop everything unless it belongs to the task with this spec digest."""
+        if digest != self.task_digest:
+            self.task_digest, self.encoder, self.learner, self.datasets = digest, None, None, {}
+
+
 class _SiteJob:
     """One assignment at one site. The constructor admits the task and loads adapters and model."""
 
     def __init__(
-        self, site: SiteFile, assignment: Assignment, enforcer: Enforcer, transport: FileTransport
+        self,
+        site: SiteFile,
+        assignment: Assignment,
+        enforcer: Enforcer,
+        transport: FileTransport,
+        cache: SiteCache,
     ) -> None:
         self._site, self._assignment, self._enforcer, self._transport = site, assignment, enforcer, transport
         self._spec = _admit_task(assignment, enforcer)
@@ -95,11 +118,13 @@ class _SiteJob:
             for name, reference in assignment.adapters.items()
         }
         self._model_folder = model_cache.find(self._spec.base_model, site.model_cache)
-        self._encoder = _load_encoder(self._spec, self._model_folder)
+        self._cache = cache
+        cache.select_task(self._spec.digest)
+        self._encoder = cache.encoder = cache.encoder or _load_encoder(self._spec, self._model_folder)
         enforcer.limit_gpu()
         limit_to_free_memory()
         is_builtin = assignment.kind == "evaluate" or self._spec.training.trainer == BUILTIN_TRAINER
-        self._learner = self._load_learner(self._encoder) if is_builtin else None
+        self._learner = cache.learner = (cache.learner or self._load_learner()) if is_builtin else None
 
     def run(self) -> Reply:
         """Train or evaluate, and return the reply that the policy permits."""
@@ -111,9 +136,9 @@ class _SiteJob:
             records = encoded.records
             self._enforcer.begin_work(len(records))
             if self._assignment.kind == "train":
-                result = self._train(parent, encoded)
+                result = self._train(parent, encoded, len(records))
             else:
-                selected = self._enforcer.select_for_vote(records)
+                selected = self._enforcer.select_for_vote(records, self._spec.data)
                 result, records = self._evaluate(encoded, selected), [records[index] for index in selected]
         self._enforcer.log_record_use(records, self._assignment.round_number)
         return self._build_reply(self._enforcer.release_result(parent, result))
@@ -121,7 +146,15 @@ class _SiteJob:
     def _encode_records(self) -> "EncodedDataset":
         # Without a policy the whole network is one machine, and an error is more useful than a skipped line.
         strict = self._site.policy_file is None
-        return _encode(self._site, self._assignment, self._spec, self._encoder, self._enforcer, strict=strict)
+        return _encode(
+            self._site,
+            self._assignment,
+            self._spec,
+            self._encoder,
+            self._enforcer,
+            self._cache,
+            strict=strict,
+        )
 
     def _train_or_keep_parent(self, parent: Tensors) -> tuple[SiteResult, list[Record]]:
         """Train, turning any failure that a record could cause into a zero update.
@@ -130,11 +163,12 @@ class _SiteJob:
         result and the records used.
         """
         # Count lines, so that the steps are charged regardless of the records' content.
-        self._enforcer.begin_work(count_lines(_records_file(self._site, self._assignment)))
+        lines = count_lines(_records_file(self._site, self._assignment))
+        self._enforcer.begin_work(lines)
         try:
             encoded = self._encode_records()
             self._enforcer.check_record_count(len(encoded.records))
-            result = self._train(parent, encoded)
+            result = self._train(parent, encoded, lines)
             assert result.adapter is not None
             self._spec.manifest.check(result.adapter)
         except PolicyRefusalError as error:
@@ -150,24 +184,26 @@ class _SiteJob:
         self._enforcer.log_locally(f"training failed, so the update is noise alone: {cause}")
         return SiteResult(adapter=parent), []
 
-    def _train(self, parent: Mapping[str, FloatArray], encoded: "EncodedDataset") -> SiteResult:
+    def _train(self, parent: Mapping[str, FloatArray], encoded: "EncodedDataset", records: int) -> SiteResult:
+        """Train for the inner round's steps, which follow from the count given to `begin_work`."""
         from tier_local.training.learner import batch_seed
 
-        trainer = self._spec.training.trainer
-        seed = batch_seed(self._spec.training.seed, self._site.site, self._assignment.parent_digest)
+        assignment, training = self._assignment, self._spec.training
+        trainer, min_records = training.trainer, self._enforcer.min_group_records()
+        seed = batch_seed(training.seed, self._site.site, assignment.parent_digest, assignment.round_number)
+        steps = training.select_steps(round_down_count(records, min_records), assignment.inner_round)
         progress = _ProgressFile(self._site.progress_file, Stage.TRAINING, "steps", self._enforcer)
         examples, trained = encoded.examples, None
         if self._learner is None:
-            adapter = self._train_with_plugin(trainer, parent, encoded, seed, progress)
+            adapter = self._train_with_plugin(trainer, parent, encoded, seed, steps, progress)
         else:
-            trained = self._learner.train(parent, examples, seed, self._assignment.round_number, progress)
+            trained = self._learner.train(parent, examples, seed, assignment.round_number, progress, steps)
             adapter = trained.tensors
             if trained.dropped_examples:
                 self._enforcer.log_locally(
                     f"{trained.dropped_examples} examples diverged and were left out of steps"
                 )
-        batch_size = self._spec.training.batch_size
-        metrics = _training_metrics(encoded, trained, batch_size, self._enforcer.min_group_records())
+        metrics = _training_metrics(encoded, trained, training.batch_size, min_records)
         metrics["on_gpu"] = int(uses_gpu())
         description = ", ".join(f"{name} {value:g}" for name, value in metrics.items())
         self._enforcer.log_locally(
@@ -181,19 +217,23 @@ class _SiteJob:
         parent: Tensors,
         encoded: "EncodedDataset",
         seed: str,
+        steps: StepRange,
         progress: Callable[[int, int], None],
     ) -> Tensors:
+        from tier_local.training.learner import compute_learning_rates
+
         context = TrainingContext(
             spec=self._spec,
             model_folder=self._model_folder,
             parent=parent,
             examples=encoded.examples,
             records=encoded.records,
-            seed=seed,
-            round_number=self._assignment.round_number,
+            # A plugin shuffles anew in every call, so the same seed would repeat the same batches.
+            seed=hashlib.sha256(f"{seed}\n{steps.start}".encode()).hexdigest(),
+            learning_rates=compute_learning_rates(self._spec.training, self._assignment.round_number, steps),
             threads=self._site.threads,
             folder=self._trainers_folder,
-            progress=progress,
+            progress=lambda done, _total: progress(steps.start + done, steps.total),
         )
         self._trainers_folder.mkdir(mode=0o700)
         try:
@@ -205,10 +245,10 @@ class _SiteJob:
         finally:
             shutil.rmtree(self._trainers_folder, ignore_errors=True)
 
-    def _load_learner(self, encoder: "Encoder") -> "Learner":
+    def _load_learner(self) -> "Learner":
         from tier_local.training.learner import Learner
 
-        learner = Learner(self._model_folder, self._spec, encoder, self._site.threads)
+        learner = Learner(self._model_folder, self._spec, self._encoder, self._site.threads)
         # Raises if the manifest does not fit the model. No record is open yet, so the cause can still be
         # reported.
         learner.with_adapter(self._adapters[PARENT])
@@ -245,6 +285,8 @@ class _SiteJob:
 def _admit_task(assignment: Assignment, enforcer: Enforcer) -> TaskSpec:
     """Parse the task spec, and check that the policy permits it and its trainer is installed."""
     spec = TaskSpec.parse(assignment.spec.encode())
+    if assignment.inner_round > (spec.training.inner_rounds if assignment.kind == "train" else 1):
+        raise InvalidInputError(f"the task has no inner round {assignment.inner_round}")
     enforcer.admit(spec)
     if assignment.kind == "train":
         require_installed(spec.training.trainer)
@@ -256,6 +298,8 @@ def _expected_parent_digest(assignment: Assignment, spec: TaskSpec) -> str | Non
 
     Returns None if the digest also covers outer optimizer state, which sites do not receive.
     """
+    if assignment.average_digest is not None:
+        return assignment.average_digest
     has_no_optimizer_state = (
         assignment.parent_digest == spec.initial_adapter_digest or spec.parent_manifest == spec.manifest
     )
@@ -267,7 +311,7 @@ def _training_metrics(
 ) -> dict[str, float]:
     """Build the metrics of a training run, none of which describes fewer than ``min_records`` records."""
     counts = {"records": len(encoded.examples), "records_too_long": encoded.too_long}
-    metrics: dict[str, float] = {name: count - count % min_records for name, count in counts.items()}
+    metrics: dict[str, float] = {name: round_down_count(count, min_records) for name, count in counts.items()}
     if trained is not None and trained.records_per_loss >= min_records:
         # Scale the token count to the rounded record count: if one batch holds all records, it would
         # otherwise reveal their exact number.
@@ -302,6 +346,7 @@ def _encode(
     spec: TaskSpec,
     encoder: "Encoder",
     enforcer: Enforcer,
+    cache: SiteCache,
     *,
     strict: bool,
 ) -> "EncodedDataset":
@@ -311,11 +356,15 @@ def _encode(
     """
     reasons: list[str] = []
     on_unusable = None if strict else reasons.append
-    records = enforcer.drop_withdrawn(read_records(_records_file(site, assignment), spec.data, on_unusable))
+    file = _records_file(site, assignment)
+    # Read even if cached, so that an edit or a withdrawal takes effect in the next inner round.
+    records = enforcer.drop_withdrawn(read_records(file, spec.data, on_unusable))
     if strict and not records:
         # The encoder would misreport an empty list as records that are too long.
         raise PolicyRefusalError(Rule.MIN_RECORDS, "there are 0 usable records: all were withdrawn")
-    encoded = encoder.encode(records, enforcer.check_still_permitted, on_unusable)
+    if file not in cache.datasets or cache.datasets[file][0] != records:
+        cache.datasets[file] = records, encoder.encode(records, enforcer.check_still_permitted, on_unusable)
+    _, encoded = cache.datasets[file]
     if reasons:
         first = "; ".join(reasons[:_MAX_LOGGED_REASONS])
         enforcer.log_locally(f"skipped {len(reasons)} records that do not fit the task, first: {first}")
@@ -341,7 +390,7 @@ def check_records(site: SiteFile, assignment: Assignment, enforcer: Enforcer) ->
     """
     spec = _admit_task(assignment, enforcer)
     encoder = _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
-    encoded = _encode(site, assignment, spec, encoder, enforcer, strict=True)
+    encoded = _encode(site, assignment, spec, encoder, enforcer, SiteCache(), strict=True)
     enforcer.check_record_count(len(encoded.examples))
     return encoded
 
@@ -355,7 +404,9 @@ def _dry_run(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> None
     enforcer.log_dry_run()
 
 
-def handle_assignment(site: SiteFile, task: Mapping[str, Any], transport: FileTransport) -> Meta:
+def handle_assignment(
+    site: SiteFile, task: Mapping[str, Any], transport: FileTransport, cache: SiteCache | None = None
+) -> Meta:
     """Train, evaluate or do a dry run at a site, as the server requests, and return the reply.
 
     Failures are returned, not raised. The hospital's policy is enforced throughout: it may refuse the work,
@@ -366,6 +417,7 @@ def handle_assignment(site: SiteFile, task: Mapping[str, Any], transport: FileTr
         site: The site's local settings.
         task: Message metadata that holds the `Assignment`.
         transport: Fetches the input adapters and publishes the trained one.
+        cache: Keeps the model loaded for the next assignment. Default: keep nothing.
 
     Returns:
         Message metadata with a `Reply` or a failure, and the site's status (`SiteHeartbeat`).
@@ -381,7 +433,7 @@ def handle_assignment(site: SiteFile, task: Mapping[str, Any], transport: FileTr
         site.state_folder,
         is_simulated=site.is_simulated,
     )
-    meta = _run_assignment(site, assignment, enforcer, transport)
+    meta = _run_assignment(site, assignment, enforcer, transport, cache or SiteCache())
     heartbeat = SiteHeartbeat(name=site.site, certificate_expires_unix_s=site.certificate_expires_unix_s)
     # Dry runs are not counted in the summary, so a successful one needs no new summary.
     if is_failure(meta) or not (assignment.is_precheck or assignment.is_dry_run):
@@ -395,7 +447,7 @@ def handle_assignment(site: SiteFile, task: Mapping[str, Any], transport: FileTr
 
 
 def _run_assignment(
-    site: SiteFile, assignment: Assignment, enforcer: Enforcer, transport: FileTransport
+    site: SiteFile, assignment: Assignment, enforcer: Enforcer, transport: FileTransport, cache: SiteCache
 ) -> Meta:
     try:
         if site.state_folder is not None:
@@ -404,8 +456,9 @@ def _run_assignment(
             _dry_run(site, assignment, enforcer)
             return encode_reply(Reply())
         unit: Literal["steps", "records"] = "steps" if assignment.kind == "train" else "records"
-        Progress(stage=Stage.LOADING, done=0, total=1, unit=unit).write(site.progress_file)
-        return encode_reply(_SiteJob(site, assignment, enforcer, transport).run())
+        if assignment.inner_round == 1:
+            Progress(stage=Stage.LOADING, done=0, total=1, unit=unit).write(site.progress_file)
+        return encode_reply(_SiteJob(site, assignment, enforcer, transport, cache).run())
     except ProtocolError as error:
         return encode_failure(enforcer.redact_error(InvalidInputError(str(error))))
     except InnerRoundError as error:
@@ -440,4 +493,6 @@ def build_job_context(site: SiteFile, assignment: Assignment) -> JobContext:
         recipient=site.recipient,
         approved_policy_digest=assignment.approved_policy_digests.get(site.site),
         round_number=assignment.round_number,
+        inner_round=assignment.inner_round,
+        average_digest=assignment.average_digest,
     )

@@ -21,6 +21,8 @@ from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.api.status import EgressSummary
 from contracts.digests import ZERO_DIGEST, format_digest, sha256_digest
 from contracts.task import TaskSpec
+from contracts.task.data import Data
+from contracts.task.training import StepRange
 from tier_local.errors import (
     InnerRoundError,
     InvalidInputError,
@@ -72,6 +74,14 @@ class JobContext:
     approved_policy_digest: str | None
     """Digest of the policy with which the network approved the task, if it names one."""
     round_number: int = 1
+    inner_round: int = 1
+    average_digest: str | None = None
+    """Digest of the previous inner round's average, if there is one."""
+
+    @property
+    def start_digest(self) -> str:
+        """Digest of the adapter that the work starts from, as written to the egress log."""
+        return self.average_digest or self.parent_digest
 
 
 @dataclass(frozen=True)
@@ -108,7 +118,7 @@ class Enforcer(Protocol):
     def log_dry_run(self) -> None:
         """Write to the egress log that the site is telling the server that it would accept the job."""
 
-    def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
+    def select_for_vote(self, records: Sequence[Record], data: Data) -> Mapping[int, bool]:
         """Return the indices of the records to evaluate, each mapped to whether its loss is pooled.
 
         A pooled loss is reported in one sum across strata, because its own stratum has too few records.
@@ -185,9 +195,9 @@ class AllowAllEnforcer:
     def log_dry_run(self) -> None:
         """Do nothing; a site without a policy has no egress log in which to record a dry run."""
 
-    def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
-        """Select all held-out records for evaluation: map each index to False (not pooled across strata)."""
-        return dict.fromkeys(range(len(records)), False)
+    def select_for_vote(self, records: Sequence[Record], data: Data) -> Mapping[int, bool]:
+        """Select held-out records up to the task's limit; map each index to False (not pooled)."""
+        return vote_groups.select_ungrouped(records, data)
 
     def min_group_records(self) -> int:
         """Return 1: without a policy, a reported count or loss sum may cover a single record."""
@@ -284,16 +294,18 @@ class PolicyEnforcer:
                 used up, or the policy or egress log is unusable.
         """
         self._spec = spec
-        policy = self._permitting_policy(spec)
+        policy, context = self._permitting_policy(spec), self._job_context
         with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._checked_time(log)
-            _require_reply_quota(policy, log, now_unix_s)
-            if self._job_context.use == "train":
-                _require_steps(policy, spec, log, now_unix_s)
+            # Refuse now what could not be finished, or the earlier inner rounds would be spent in vain.
+            replies = spec.training.inner_rounds - context.inner_round + 1 if context.use == "train" else 1
+            _require_reply_quota(policy, log, now_unix_s, replies)
+            if context.use == "train":
+                self._require_steps(policy, log, now_unix_s)
                 # A retry may resend an update that was already charged. That is known only once the parent
                 # has arrived.
-                if not budgets.has_charged_update(log.rows, spec.digest, self._job_context.parent_digest):
-                    self._privacy_cost(policy.privacy, log, now_unix_s, is_paid=False)
+                if not budgets.has_charged_update(log.rows, spec.digest, context.start_digest):
+                    self._privacy_cost(policy.privacy, log, now_unix_s, updates=replies)
         resources.limit_memory(policy.resources)
 
     def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
@@ -311,6 +323,7 @@ class PolicyEnforcer:
         self._has_read_records = True
         spec = self._admitted()
         _require_records(self._permitting_policy(spec), spec, self._job_context.use == "train", records)
+        self._records = records
 
     def log_dry_run(self) -> None:
         """Write to the egress log that the site is telling the server that it would accept the work.
@@ -323,9 +336,11 @@ class PolicyEnforcer:
         with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._checked_time(log)
             _require_reply_quota(policy, log, now_unix_s)
+            if self._job_context.use == "train":
+                self._require_steps(policy, log, now_unix_s)
             log.append(self._build_event(policy.digest, now_unix_s, (_json_payload("dry_run", {}),), None))
 
-    def select_for_vote(self, records: Sequence[Record]) -> Mapping[int, bool]:
+    def select_for_vote(self, records: Sequence[Record], data: Data) -> Mapping[int, bool]:
         """Choose the held-out records to evaluate, so that no reported loss can single out a patient.
 
         Records are assigned to permanent, secret groups of at least `min_group_records`, and only groups
@@ -340,9 +355,10 @@ class PolicyEnforcer:
         """
         min_records = self.min_group_records()
         with consent.open_ledger(self._state_folder) as ledger:
-            selected = vote_groups.select_records(ledger, records, self._admitted().data, min_records)
+            selected = vote_groups.select_records(ledger, records, data, min_records)
         self.log_locally(
-            f"voting on {len(selected)} of {len(records)} records; the rest are in no complete group"
+            f"voting on {len(selected)} of {len(records)} records; "
+            "the rest are in no complete group, or beyond the task's max_vote_examples"
         )
         return selected
 
@@ -365,7 +381,7 @@ class PolicyEnforcer:
     def begin_work(self, records: int) -> None:
         """Re-check the policy for this number of records and, for training, spend the step budgets.
 
-        The task's steps are written to the egress log before they run, so they count even if training fails.
+        The inner round's steps are written to the egress log first, so they count even if training fails.
 
         Raises:
             PolicyRefusalError: The policy now forbids the job, there are too few records, or an epoch or step
@@ -379,14 +395,14 @@ class PolicyEnforcer:
             return
         with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._checked_time(log)
-            _require_steps(policy, spec, log, now_unix_s)
+            steps = self._require_steps(policy, log, now_unix_s)
             log.append(
                 TrainingEvent(
                     time_unix_s=now_unix_s,
                     task_digest=spec.digest,
-                    parent_digest=self._job_context.parent_digest,
+                    parent_digest=self._job_context.start_digest,
                     policy_digest=policy.digest,
-                    steps=spec.training.steps,
+                    steps=len(steps),
                 )
             )
 
@@ -558,6 +574,14 @@ class PolicyEnforcer:
                 Rule.SITE, f"the policy is for {policy.site}, but this site is {self._job_context.site}"
             )
 
+    def _require_steps(self, policy: Policy, log: EgressLog, now_unix_s: int) -> StepRange:
+        """Return the inner round's steps, raising if the rest of the round would exceed a step budget."""
+        spec = self._admitted()
+        records = round_down_count(self._records, policy.min_group_records)
+        steps = spec.training.select_steps(records, self._job_context.inner_round)
+        _require_step_budget(policy, spec, steps.total - steps.start, log, now_unix_s)
+        return steps
+
     def _checked_time(self, log: EgressLog) -> int:
         now_unix_s = int(self._now_unix_s())
         if now_unix_s < log.newest_unix_s - CLOCK_TOLERANCE_S:
@@ -578,28 +602,29 @@ class PolicyEnforcer:
             parent=parent,
             parent_digest=self._job_context.parent_digest,
             round_number=self._job_context.round_number,
+            inner_round=self._job_context.inner_round,
             settings=settings,
             withdrawn=self._withdrawn,
         )
         if (stored := stored_updates.load_update(path, spec.manifest)) is not None:
             # If the process was killed between storing and logging, the update is not charged yet.
             is_paid = budgets.was_charged(log.rows, _build_payloads(spec, SiteResult(adapter=stored))[0])
-            return stored, self._privacy_cost(settings, log, now_unix_s, is_paid=is_paid)
-        privacy_cost = self._privacy_cost(settings, log, now_unix_s, is_paid=False)
+            return stored, self._privacy_cost(settings, log, now_unix_s, updates=0 if is_paid else 1)
+        privacy_cost = self._privacy_cost(settings, log, now_unix_s, updates=1)
         noised = privacy.clip_and_add_noise(parent, trained, settings)
-        stored_updates.store_update(path, spec.manifest, noised)
+        stored_updates.store_update(path, spec, noised)
         return noised, privacy_cost
 
     def _privacy_cost(
-        self, settings: PrivacySettings | None, log: EgressLog, now_unix_s: int, *, is_paid: bool
+        self, settings: PrivacySettings | None, log: EgressLog, now_unix_s: int, *, updates: int
     ) -> PrivacyCost | None:
-        """Return the cost of sending an update (zero if `is_paid`), raising if it exceeds the budget."""
+        """Return the cost of sending this many new updates, raising if it exceeds the budget."""
         if settings is None:
             return None
-        cost = 0.0 if is_paid else privacy.mu_squared_per_update(settings)
+        cost = updates * privacy.mu_squared_per_update(settings)
         total = budgets.sum_mu_squared_in_year(log.rows, now_unix_s) + cost
         epsilon = privacy.compute_epsilon(total, settings.delta)
-        if epsilon > settings.max_epsilon_per_year and not is_paid:
+        if epsilon > settings.max_epsilon_per_year and updates:
             raise PolicyRefusalError(
                 Rule.PRIVACY_BUDGET,
                 f"annual ε would be {epsilon:.3f}, but the policy permits {settings.max_epsilon_per_year}",
@@ -622,7 +647,7 @@ class PolicyEnforcer:
         return EgressEvent(
             time_unix_s=time_unix_s,
             task_digest=ZERO_DIGEST if self._spec is None else self._spec.digest,
-            parent_digest=self._job_context.parent_digest,
+            parent_digest=self._job_context.start_digest,
             policy_digest=policy_digest,
             recipient=self._job_context.recipient,
             payloads=payloads,
@@ -650,6 +675,11 @@ def create_enforcer(
     return AllowAllEnforcer() if is_simulated else DenyAllEnforcer()
 
 
+def round_down_count(records: int, min_group_records: int) -> int:
+    """Round a number of records down to whole groups. Whatever the server can observe must use this count."""
+    return records - records % min_group_records
+
+
 def _require_records(policy: Policy, spec: TaskSpec, training: bool, records: int) -> None:
     if not training and policy.min_records < policy.min_group_records:
         # Without a complete group a vote reports no records. A refusal would stop the whole network's vote.
@@ -662,30 +692,31 @@ def _require_records(policy: Policy, spec: TaskSpec, training: bool, records: in
             Rule.MIN_RECORDS, f"there are {records} usable records, but the policy requires {min_records}"
         )
     # Round down like the reported count, so that probing the epoch limit does not reveal the exact number.
-    records -= records % policy.min_group_records
+    records = round_down_count(records, policy.min_group_records)
     max_epochs = policy.work.max_epochs_per_round
-    epochs = spec.training.steps * min(spec.training.batch_size, records) / records
+    epochs = spec.training.count_steps(records) * min(spec.training.batch_size, records) / records
     if training and max_epochs is not None and epochs > max_epochs:
         raise PolicyRefusalError(
             Rule.EPOCHS_PER_ROUND, f"the task needs {epochs:.2f} epochs, but the policy permits {max_epochs}"
         )
 
 
-def _is_over_quota(policy: Policy, log: EgressLog, now_unix_s: int) -> bool:
+def _is_over_quota(policy: Policy, log: EgressLog, now_unix_s: int, replies: int = 1) -> bool:
     limit = policy.max_replies_per_day
-    return limit is not None and budgets.count_replies_in_day(log.rows, now_unix_s) >= limit
+    return limit is not None and budgets.count_replies_in_day(log.rows, now_unix_s) + replies > limit
 
 
-def _require_reply_quota(policy: Policy, log: EgressLog, now_unix_s: int) -> None:
-    if _is_over_quota(policy, log, now_unix_s):
+def _require_reply_quota(policy: Policy, log: EgressLog, now_unix_s: int, replies: int = 1) -> None:
+    if _is_over_quota(policy, log, now_unix_s, replies):
         raise PolicyRefusalError(
             Rule.REPLIES_PER_DAY,
-            f"{policy.max_replies_per_day} replies were sent in 24 hours; wait, or raise max_replies_per_day",
+            f"the job would exceed {policy.max_replies_per_day} replies in 24 hours; "
+            "wait, or raise max_replies_per_day",
         )
 
 
-def _require_steps(policy: Policy, spec: TaskSpec, log: EgressLog, now_unix_s: int) -> None:
-    steps, work = spec.training.steps, policy.work
+def _require_step_budget(policy: Policy, spec: TaskSpec, steps: int, log: EgressLog, now_unix_s: int) -> None:
+    work = policy.work
     day_steps = budgets.count_steps_in_day(log.rows, now_unix_s) + steps
     if work.max_steps_per_day is not None and day_steps > work.max_steps_per_day:
         raise PolicyRefusalError(

@@ -30,6 +30,7 @@ def build_update_path(
     parent: Tensors,
     parent_digest: str,
     round_number: int,
+    inner_round: int,
     settings: PrivacySettings,
     withdrawn: Collection[bytes],
 ) -> Path:
@@ -43,11 +44,13 @@ def build_update_path(
         parent: The parent's values. With an outer optimizer, `parent_digest` is not their digest.
         parent_digest: The digest that the server named, which seeds the batches.
         round_number: The round, which sets the learning rate.
+        inner_round: The inner round, which selects the batches.
         settings: The clipping and noise in force.
         withdrawn: Hashes of all withdrawn records. An update from before a withdrawal is never sent again.
     """
     hashes = sorted(each.hex() for each in withdrawn)
-    fields = [spec.digest, parent_digest, round_number, settings.clip_norm, settings.noise_multiplier, hashes]
+    request = [spec.digest, parent_digest, round_number, inner_round]
+    fields = [*request, settings.clip_norm, settings.noise_multiplier, hashes]
     key = hashlib.sha256(json.dumps(fields).encode())
     for chunk in spec.manifest.iter_chunks(parent):
         key.update(chunk)
@@ -69,18 +72,24 @@ def load_update(path: Path, manifest: Manifest) -> dict[str, FloatArray] | None:
         raise JobFailedError(f"the stored update {path} is damaged ({error}); delete that file") from error
 
 
-def store_update(path: Path, manifest: Manifest, update: Tensors) -> None:
+def store_update(path: Path, spec: TaskSpec, update: Tensors) -> None:
     """Cache a differentially private adapter durably at `path`, so that a retry can resend it.
 
-    Deletes older files in that folder, leaving `MAX_STORED_UPDATES`. Hold the egress log's lock.
+    Deletes older files in that folder, leaving `MAX_STORED_UPDATES`, or one round's if that is more. Hold
+    the egress log's lock.
+
+    Args:
+        path: The result of `build_update_path`.
+        spec: The task.
+        update: The noised adapter.
 
     Raises:
         OSError: There is no room for it.
     """
     path.parent.mkdir(mode=0o700, exist_ok=True)
     # Prune before writing, so that the limit holds even if this process is killed.
-    prune_old_files(path, MAX_STORED_UPDATES)
+    prune_old_files(path, max(MAX_STORED_UPDATES, spec.training.inner_rounds))
     with atomic_writer(path, is_private=True) as file:
-        file.writelines(manifest.iter_chunks(update))
+        file.writelines(spec.manifest.iter_chunks(update))
     sync_folder(path.parent)
     sync_folder(path.parent.parent)

@@ -58,9 +58,12 @@ def describe_task(spec: TaskSpec) -> list[str]:
         rows.append(("System text", _quote(data.system)))
     too_long = "left out" if data.too_long == "skip" else "truncated"
     schedule = training.schedule
+    work = f"{training.steps} steps"
+    if training.epochs is not None:
+        work = f"{training.epochs:g} epoch(s), in {training.count_steps(0)} to {work}"
     rows += [
         ("Records", f"up to {data.max_tokens} tokens each; longer ones are {too_long}"),
-        ("Each round", f"{training.steps} steps of {training.batch_size} records, by {training.trainer}"),
+        ("Each round", f"{work} of {training.batch_size} records, by {training.trainer}"),
         (
             "Optimizer",
             f"learning rate {training.learning_rate:g} ({schedule.shape}, {schedule.warmup_steps} warm-up "
@@ -69,8 +72,9 @@ def describe_task(spec: TaskSpec) -> list[str]:
         ),
         (
             "Sends",
-            f"to your network's server: an update of {values:,} numbers after training, and for each vote "
-            f"your held-out losses, summed in up to {len(get_strata(data))} strata and a pool",
+            f"to your network's server: {training.inner_rounds} update(s) of {values:,} numbers per round, "
+            f"and for each vote your held-out losses, summed in up to {len(get_strata(data))} strata "
+            "and a pool",
         ),
     ]
     return [sanitize_line(f"{label + ':':<13}{text}") for label, text in rows]
@@ -83,11 +87,13 @@ def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:
 
 def _training_risks(spec: TaskSpec) -> Iterator[Risk]:
     training = spec.training
-    steps, batch_size, rate = training.steps, training.batch_size, training.learning_rate
+    batch_size, rate = training.batch_size, training.learning_rate
+    # The server sees every inner round's update. A task chooses which records are usable, so assume few.
+    steps = len(training.select_steps(examples=0, inner_round=1))
     if steps < MIN_STEPS:
         yield Risk(
             "few_steps",
-            f"An update has only {steps} step(s). Records can be read word for word from so few gradients.",
+            f"An update can have only {steps} step(s). So few gradients reveal records word for word.",
         )
     if batch_size < MIN_BATCH_SIZE or steps * batch_size < MIN_EXAMPLES_PER_UPDATE:
         yield Risk(
@@ -109,7 +115,7 @@ def _training_risks(spec: TaskSpec) -> Iterator[Risk]:
             f"The learning rate is {rate:g}, and reaches {first_round_rate:g} in the first round. A tiny "
             "rate makes an update a sum of gradients at one point, and a huge one lets one step dominate.",
         )
-    if rate * training.weight_decay * steps >= 1:
+    if rate * training.weight_decay * training.steps >= training.inner_rounds:
         yield Risk(
             "extreme_weight_decay",
             "Weight decay erases the earlier steps of a round, so an update shows mostly its last records.",

@@ -12,7 +12,8 @@ The groups are stored in the hospital's consent ledger (`consent`), as keyed has
 """
 
 import json
-from collections import defaultdict
+import random
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 
 from contracts.task.data import ChatData, ChoicesData
@@ -32,15 +33,15 @@ def select_records(
     Args:
         ledger: The hospital's consent database, within a transaction.
         records: The held-out records that fit the task and were not withdrawn.
-        data: The `data` section of the task spec.
-        min_records: Minimum group size. With 1 there is nothing to hide, and all records are used.
+        data: The `data` section of the task spec, which may limit the number of records.
+        min_records: Minimum group size. With 1 there is nothing to hide, and no groups are stored.
 
     Returns:
         For each chosen index in `records`, whether its group mixes strata. Such losses are reported in one
             pooled sum instead of under their stratum. Of identical records only the first is used.
     """
     if min_records == 1:
-        return dict.fromkeys(range(len(records)), False)
+        return select_ungrouped(records, data)
     indices: dict[bytes, int] = {}
     for index, record in enumerate(records):
         indices.setdefault(ledger.keyed_hash(_content(record, data)), index)
@@ -49,11 +50,34 @@ def select_records(
     grouped = {member for group in groups for member in group}
     new_groups = _form_groups({each: strata[each] for each in strata.keys() - grouped}, min_records)
     ledger.add_vote_groups(min_records, new_groups)
+    complete = [group for group in (*groups, *new_groups) if all(member in indices for member in group)]
+    return _select_groups([[indices[member] for member in group] for group in complete], records, data)
+
+
+def select_ungrouped(records: Sequence[Record], data: ChatData | ChoicesData) -> dict[int, bool]:
+    """Like `select_records`, for a site that may report the loss of a single record."""
+    # Shuffled, because files are often sorted. The seed is fixed so that all votes use the same records.
+    order = random.Random(0).sample(range(len(records)), len(records))
+    return _select_groups([[index] for index in order], records, data)
+
+
+def _select_groups(
+    groups: Sequence[Sequence[int]], records: Sequence[Record], data: ChatData | ChoicesData
+) -> dict[int, bool]:
+    """Take whole groups until `max_vote_examples` is reached, evenly from all strata."""
+    taken = Counter[frozenset[int]]()
+    ranked = []
+    for group in groups:
+        strata = frozenset(records[index].stratum for index in group)
+        # Strata take turns. A turn gives a stratum enough records to count in the loss.
+        turn = taken[strata] // data.min_stratum_records
+        taken[strata] += len(group)
+        ranked.append((turn, sorted(strata), group))
     selected: dict[int, bool] = {}
-    for group in (*groups, *new_groups):
-        if all(member in indices for member in group):
-            is_mixed = len({strata[member] for member in group}) > 1
-            selected |= {indices[member]: is_mixed for member in group}
+    for _, group_strata, group in sorted(ranked, key=lambda each: each[:2]):
+        if data.max_vote_examples is not None and len(selected) >= data.max_vote_examples:
+            break
+        selected |= dict.fromkeys(group, len(group_strata) > 1)
     return dict(sorted(selected.items()))
 
 

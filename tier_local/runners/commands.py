@@ -159,6 +159,8 @@ def train(options: JobOptions) -> TrainReport:
         precision=spec.base_model.precision,
         sites_on_gpu=result.outcome.sites_on_gpu,
         steps_per_site=training.steps,
+        epochs=training.epochs,
+        inner_rounds=training.inner_rounds,
         batch_size=training.batch_size,
         micro_batch_size=min(training.micro_batch_size or training.batch_size, training.batch_size),
         gradient_checkpointing=training.gradient_checkpointing,

@@ -11,7 +11,7 @@ import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import product
+from itertools import islice, product
 from pathlib import Path
 
 import numpy as np
@@ -25,7 +25,7 @@ from torch import Tensor
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
-from contracts.task.training import Training
+from contracts.task.training import StepRange, Training
 from tier_local.training.adapters import attach
 from tier_local.training.adapters.blocks import get_blocks
 from tier_local.training.encoding import Batch, Encoder, Example, batches_by_length
@@ -116,8 +116,9 @@ class Learner:
         seed: str,
         round_number: int,
         progress: ProgressCallback,
+        steps: StepRange | None = None,
     ) -> TrainedAdapter:
-        """Train an adapter with AdamW for one round's steps. Equal arguments give identical weights.
+        """Train an adapter with AdamW, from fresh optimizer state. Equal arguments give identical weights.
 
         An example whose gradient diverges is dropped and training continues, because a failure would reveal
         that such a record exists.
@@ -127,29 +128,34 @@ class Learner:
             examples: The training examples.
             seed: Seed for the batch order, the only source of randomness.
             round_number: The round, from 1. Sets the position in the learning rate schedule.
-            progress: Called with `(steps done, total steps)`.
+            progress: Called with `(steps done, total steps)`, counted over the whole round.
+            steps: The part of the round to train. Default: all of it.
         """
         training = self._spec.training
+        if steps is None:
+            total = training.count_steps(len(examples))
+            steps = StepRange(0, total, total)
         self._adapter.load(parent)
         parameters = list(self._adapter.parameters.values())
         optimizer = torch.optim.AdamW(
             parameters, lr=training.learning_rate, weight_decay=training.weight_decay
         )
         rows = [self._objective.training_row(example) for example in examples]
-        batches = infinite_batches(rows, training.batch_size, seed)
+        # An inner round continues the batch order of the one before, so an epoch uses each example once.
+        batches = islice(infinite_batches(rows, training.batch_size, seed), steps.start, None)
         losses: list[float] = []
-        quarter = max(1, training.steps // 4)
+        quarter = max(1, len(steps) // 4)
         first_rows: set[Example] = set()
         last_rows: set[Example] = set()
         trained_tokens = dropped = 0
         # Gradient checkpointing is active only in training mode. Dropout is off, so the mode changes nothing
         # else.
         self._adapter.module.train(training.gradient_checkpointing)
-        for step in range(training.steps):
+        for step, rate in enumerate(compute_learning_rates(training, round_number, steps), steps.start):
             for group in optimizer.param_groups:
-                group["lr"] = learning_rate(training, (round_number - 1) * training.steps + step)
+                group["lr"] = rate
             optimizer.zero_grad(set_to_none=True)
-            batch, check_cancelled = next(batches), partial(progress, step, training.steps)
+            batch, check_cancelled = next(batches), partial(progress, step, steps.total)
             tokens = len(self._objective.target_positions(Batch.collate(batch)).targets)
             losses_B = self._add_gradients(batch, tokens, check_cancelled)
             if _has_diverged(parameters):
@@ -159,11 +165,11 @@ class Learner:
             optimizer.step()
             losses.append(float(clip_losses(losses_B).mean()))
             trained_tokens += tokens
-            if step < quarter:
+            if step < steps.start + quarter:
                 first_rows.update(batch)
-            if step >= training.steps - quarter:
+            if step >= steps.stop - quarter:
                 last_rows.update(batch)
-            progress(step + 1, training.steps)
+            progress(step + 1, steps.total)
         self._adapter.module.eval()
         # Free the gradients and Adam moments, which are three times the adapter's size.
         optimizer.zero_grad(set_to_none=True)
@@ -383,34 +389,43 @@ class _MetricAccumulator:
         return PerExampleMetrics(losses, correct)
 
 
-def learning_rate(training: Training, step: int) -> float:
-    """Return the learning rate at `step`: linear warmup, then constant, linear or cosine decay.
+def compute_learning_rates(training: Training, round_number: int, steps: StepRange) -> list[float]:
+    """Return the learning rate of each step: linear warmup, then constant, linear or cosine decay.
 
-    `step` counts from 0 across all rounds of the task.
+    Args:
+        training: The task's training settings. Their schedule spans all rounds.
+        round_number: The round, from 1.
+        steps: The site's steps within that round.
     """
+    earlier = (round_number - 1) * steps.total
+    return [_learning_rate(training, earlier + step, steps.total) for step in range(steps.start, steps.stop)]
+
+
+def _learning_rate(training: Training, step: int, steps_per_round: int) -> float:
     schedule = training.schedule
     if step < schedule.warmup_steps:
         return training.learning_rate * (step + 1) / schedule.warmup_steps
     if schedule.rounds is None:
         return training.learning_rate
-    last = schedule.rounds * training.steps
+    last = schedule.rounds * steps_per_round
     fraction = min(1.0, (step - schedule.warmup_steps) / max(1, last - schedule.warmup_steps))
     decay = (1 + np.cos(np.pi * fraction)) / 2 if schedule.shape == "cosine" else 1 - fraction
     return float(training.learning_rate * (_MIN_LR_RATIO + (1 - _MIN_LR_RATIO) * decay))
 
 
-def batch_seed(task_seed: int, site: str, parent_digest: str) -> str:
+def batch_seed(task_seed: int, site: str, parent_digest: str, round_number: int) -> str:
     """Derive the seed for a site's batch order, which differs between sites and rounds.
 
     Args:
         task_seed: The task's `training.seed`.
         site: The site's name.
         parent_digest: Digest of the adapter from which the round starts.
+        round_number: The round. After a rejected round the parent is the same, but the batches must differ.
 
     Returns:
         A hexadecimal SHA-256 digest.
     """
-    return hashlib.sha256(f"{task_seed}\n{site}\n{parent_digest}".encode()).hexdigest()
+    return hashlib.sha256(f"{task_seed}\n{site}\n{parent_digest}\n{round_number}".encode()).hexdigest()
 
 
 def infinite_batches(examples: Sequence[Example], batch_size: int, seed: str) -> Iterator[Sequence[Example]]:

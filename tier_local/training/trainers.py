@@ -26,7 +26,7 @@ GROUP = "collegium.trainers"
 
 @dataclass(frozen=True)
 class TrainingContext:
-    """The input of a trainer plugin for one round."""
+    """The input of a trainer plugin for one inner round."""
 
     spec: TaskSpec
     model_folder: Path
@@ -39,7 +39,8 @@ class TrainingContext:
     """The same records before tokenization, in the same order."""
     seed: str
     """A hexadecimal seed. Derive all randomness from it, so that training is reproducible."""
-    round_number: int
+    learning_rates: Sequence[float]
+    """Take one optimizer step for each entry, at that learning rate."""
     threads: int
     folder: Path
     """Scratch folder, deleted afterwards. The trainer must not write anywhere else."""

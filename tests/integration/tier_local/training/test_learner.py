@@ -23,7 +23,7 @@ from tier_local.training import adapters, model_cache
 from tier_local.training.adapters import attach
 from tier_local.training.encoding import Encoder, Example, load_tokenizer
 from tier_local.training.language_model import load_model
-from tier_local.training.learner import Learner, batch_seed, infinite_batches, learning_rate
+from tier_local.training.learner import Learner, batch_seed, compute_learning_rates, infinite_batches
 from tier_local.training.records import Message, Record
 
 TOKENS_BT = torch.tensor([[5, 6, 7, 8], [9, 10, 0, 0]])
@@ -288,8 +288,8 @@ def test_hospital_can_cancel_within_a_batch(folder: Path, spec: TaskSpec) -> Non
 
 
 def test_hospitals_and_rounds_have_seeds_of_their_own() -> None:
-    seeds = {batch_seed(1, site, parent) for site in ("a", "b") for parent in ("0x1", "0x2")}
-    assert len(seeds) == 4
+    seeds = {batch_seed(1, site, parent, n) for site in "ab" for parent in ("0x1", "0x2") for n in (1, 2)}
+    assert len(seeds) == 8
 
 
 def example(stratum: int, length: int = 1) -> Example:
@@ -311,7 +311,9 @@ def test_fewer_examples_than_a_batch_make_a_smaller_batch() -> None:
 def test_learning_rate_schedule_spans_the_whole_task() -> None:
     def rates(schedule: Schedule) -> list[float]:
         training = Training(steps=5, batch_size=1, learning_rate=0.1, schedule=schedule, seed=1)
-        return [learning_rate(training, step) for step in (0, 1, 2, 6, 10, 50)]
+        steps = training.select_steps(examples=100, inner_round=1)
+        every = [rate for n in range(1, 12) for rate in compute_learning_rates(training, n, steps)]
+        return [every[step] for step in (0, 1, 2, 6, 10, 50)]
 
     constant = rates(Schedule(warmup_steps=2))
     assert constant == [0.05, 0.1, 0.1, 0.1, 0.1, 0.1]

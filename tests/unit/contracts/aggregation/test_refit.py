@@ -30,7 +30,7 @@ READER = TypeAdapter[AggregationRule](AggregationRule)
 def run_rule(
     adapters: list[dict[str, FloatArray]], parent: Tensors = PARENT, rule: str = "mean", **parameters: Any
 ) -> dict[str, FloatArray]:
-    parsed = READER.validate_python({"rule": rule, "space": "updates"} | parameters)
+    parsed = READER.validate_python({"rule": rule, "space": "updates", "ridge_millionths": 0} | parameters)
     contributions = [Contribution(f"0x{n + 1:x}", f"digest {n}", each) for n, each in enumerate(adapters)]
     return aggregate(parsed, contributions, parent=parent)
 
@@ -75,6 +75,23 @@ def test_updates_that_jointly_fit_the_rank_are_aggregated_losslessly(ranks: tupl
     adapters = [lora_adapter(seed, rank=rank) for seed, rank in enumerate(ranks, start=1)]
     expected = mean_update(adapters)
     assert np.linalg.norm(flatten_updates(run_rule(adapters)) - expected) <= 1e-5 * np.linalg.norm(expected)
+
+
+def test_ridge_keeps_a_near_the_parent_where_b_is_weak() -> None:
+    """Trained updates have a few strong directions. Fitting the others moves A far for almost no gain."""
+    strength_R = np.float32(0.05) ** np.arange(RANK, dtype=np.float32)
+    adapters = [
+        {name: each * strength_R if ".lora_B." in name else each for name, each in adapter.items()}
+        for adapter in (lora_adapter(seed, PARENT, 0.3) for seed in range(1, 4))
+    ]
+    plain, ridged = run_rule(adapters), run_rule(adapters, ridge_millionths=50_000)
+
+    def distance_moved(result: Tensors) -> float:
+        return sum(float(np.linalg.norm(result[n] - PARENT[n])) for n in PARENT if ".lora_A." in n)
+
+    assert distance_moved(ridged) < distance_moved(plain) / 2
+    difference = flatten_updates(ridged) - flatten_updates(plain)
+    assert np.linalg.norm(difference) < 0.1 * np.linalg.norm(flatten_updates(plain))
 
 
 def test_refit_is_lossless_for_an_all_zero_parent() -> None:
@@ -246,6 +263,7 @@ MOMENTUM = {"name": "momentum", "momentum_millionths": 1, "learning_rate_million
     [
         ({"adapter": {"method": "dora", "rank": 4, "alpha": 8}}, "not dora"),
         ({"adapter": {"method": "ia3"}}, "not ia3"),
+        ({"aggregation": {"rule": "mean", "ridge_millionths": 1}}, "ridge_millionths"),
         ({"outer_optimiser": MOMENTUM}, "no outer optimiser"),
         ({"aggregation": {"rule": "coordinate_median", "space": "updates"}}, "factors"),
         ({"aggregation": {"rule": "trimmed_mean", "trim": 1, "space": "updates"}}, "factors"),

@@ -1,30 +1,37 @@
-"""Tests for which replies the network's server aggregates, and how a job fails with too few."""
+"""Tests for which sites the NVFlare controller asks, and how long it waits for them."""
 
 import errno
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Callable
+from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from nvflare.apis.signal import Signal
 from nvflare.app_common.abstract.fl_model import FLModel
 
 from contracts.digests import ZERO_DIGEST
-from tests.support.global_sim import SPEC
+from tests.support.local_policies import make_spec
 from tier_local.errors import (
-    InnerRoundError,
-    InvalidInputError,
     JobFailedError,
     PolicyRefusalError,
-    SiteRefusalError,
 )
-from tier_local.job.controller import InnerRoundController, _select_replies
-from tier_local.job.exchange import OUTCOME_FILE, JobFile, Meta, Outcome, Reply, encode_failure, encode_reply
+from tier_local.job.controller import InnerRoundController
+from tier_local.job.exchange import (
+    OUTCOME_FILE,
+    Assignment,
+    JobFile,
+    Meta,
+    Outcome,
+    Reply,
+    encode_failure,
+    encode_reply,
+    is_failure,
+)
 from tier_local.job.site_replies import FetchedReply
+from tier_local.job.workflow import SiteRequest
 from tier_local.rules import Rule
-
-REPLY = FetchedReply(meta={})
-REFUSAL = FetchedReply(encode_failure(PolicyRefusalError(Rule.HOURS, "it is 17:03")))
 
 
 def make_job(min_sites: int) -> JobFile:
@@ -40,38 +47,42 @@ def make_job(min_sites: int) -> JobFile:
     )
 
 
-def test_refusing_site_is_excluded_if_enough_others_reply() -> None:
-    usable = _select_replies(make_job(1), {"one": REPLY, "two": REFUSAL})
-    assert usable.replies == {"one": REPLY}
-    assert usable.left_out == {"two": "failed", "three": "no reply"}
+REFUSES = encode_failure(PolicyRefusalError(Rule.HOURS, "it is 17:03"))
+AGREES, FAILS = encode_reply(Reply()), encode_failure(JobFailedError("no memory"))
+SPEC = make_spec(inner_rounds=4)
 
 
-def test_refusal_is_the_failure_reason_if_too_few_reply() -> None:
-    with pytest.raises(SiteRefusalError) as caught:
-        _select_replies(make_job(2), {"one": REPLY, "two": REFUSAL})
-    assert (caught.value.site, caught.value.rule) == ("two", Rule.HOURS)
-    assert "17:03" not in str(caught.value)
+class ScriptedController(InnerRoundController):
+    """Replaces NVFlare's messaging with one list of replies for each task that is sent."""
 
+    def __init__(self, script: list[list[tuple[str, Meta]]], *, keeps_waiting: bool = False) -> None:
+        super().__init__()
+        self._script, self._keeps_waiting, self._has_task = script, keeps_waiting, False
+        self.asked: list[list[str]] = []
+        self.prechecks: list[bool] = []
+        self.abort_signal = Signal()
+        clients = [SimpleNamespace(name=site) for site in make_job(1).sites]
+        self.engine = SimpleNamespace(get_cell=lambda: None, get_clients=lambda: clients)
 
-@pytest.mark.parametrize("error", [InvalidInputError("line 3"), JobFailedError("no memory")])
-def test_first_site_by_name_gives_the_failure_reason(error: InnerRoundError) -> None:
-    with pytest.raises(type(error), match=f"site one: {error}"):
-        _select_replies(
-            make_job(3), {"one": FetchedReply(encode_failure(error)), "two": REFUSAL, "three": REPLY}
-        )
+    def collect(self, job: JobFile, folder: Path, inner_round: int = 1) -> dict[str, FetchedReply]:
+        assignment = Assignment.from_job(job, SPEC).model_copy(update={"inner_round": inner_round})
+        return self._collect_replies(job, SPEC, folder, SiteRequest(assignment, job.sites, ()))
 
+    def send_model(
+        self, _name: str, task: FLModel, targets: list[str], callback: Callable[[FLModel], None]
+    ) -> None:
+        assert not self._has_task, "with two tasks at a time, a site can end NVFlare's task monitor"
+        self._has_task = True
+        self.asked.append(targets)
+        self.prechecks.append(task.meta["assignment"]["is_precheck"])
+        for site, meta in self._script.pop(0):
+            callback(FLModel(metrics={}, meta=meta | {"client_name": site}))
 
-@pytest.mark.parametrize(("reply_deadline_unix_s", "is_reported"), [(None, True), (1e11, True), (1.0, False)])
-def test_site_that_disappears_early_is_reported_as_probably_out_of_memory(
-    reply_deadline_unix_s: float | None, is_reported: bool
-) -> None:
-    job = make_job(3).model_copy(update={"reply_deadline_unix_s": reply_deadline_unix_s})
-    with pytest.raises(JobFailedError, match=r"from two\b") as caught:
-        _select_replies(job, {"one": REPLY, "three": REPLY})
-    assert ("out of memory" in str(caught.value)) == is_reported
+    def cancel_all_tasks(self, **_: object) -> None:
+        self._has_task = False
 
-
-REFUSES, AGREES, FAILS = REFUSAL.meta, encode_reply(Reply()), encode_failure(JobFailedError("no memory"))
+    def get_num_standing_tasks(self) -> int:
+        return int(self._keeps_waiting)
 
 
 @pytest.mark.parametrize(
@@ -89,46 +100,30 @@ def test_no_site_starts_before_enough_have_accepted(
     site_replies: list[list[tuple[str, Meta]]],
     worked: list[str],
     tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    asked: list[list[str]] = []
-    standing: list[object] = []
-
-    def announced(_job: object, task: object, sites: Collection[str], _stop: object) -> Iterator[FLModel]:
-        assert not standing, "with two tasks at a time, a site can end NVFlare's task monitor"
-        standing.append(task)
-        asked.append([site for site in ("one", "two", "three") if site in sites])
-        for site, meta in site_replies.pop(0):
-            yield FLModel(metrics={}, meta=meta | {"client_name": site})
-
-    controller = InnerRoundController()
-    controller.abort_signal = None
-    controller.engine = SimpleNamespace(get_cell=lambda: None)
-    monkeypatch.setattr(controller, "_broadcast", announced)
-    monkeypatch.setattr(controller, "cancel_all_tasks", lambda **_: standing.clear())
-    monkeypatch.setattr("tier_local.job.controller._publish_adapters", lambda *_: {})
-    monkeypatch.setattr(
-        "tier_local.job.controller.CellTransport", lambda *_: SimpleNamespace(close=lambda: None)
-    )
-    replies = controller._collect_replies(make_job(2), SPEC, tmp_path, tmp_path)
-    assert asked == [["one", "two", "three"], *([worked] if worked else [])]
-    with pytest.raises(InnerRoundError):
-        _select_replies(make_job(2), replies)
+    controller = ScriptedController(site_replies)
+    replies = controller.collect(make_job(2), tmp_path)
+    assert controller.asked == [["one", "three", "two"], *([sorted(worked)] if worked else [])]
+    assert all(is_failure(each.meta) for each in replies.values())
 
 
-def test_metrics_of_a_single_site_are_not_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Other sites dropping out must not expose one hospital's metrics."""
-    (tmp_path / "spec.json").write_bytes(SPEC.canonical_bytes())
-    (tmp_path / "parent").touch()
-    job = make_job(1).model_copy(update={"adapters": {"parent": ("parent",)}})
-    metrics = Outcome(records=7, trained_tokens=9, losses_nats={"first": 3.0, "last": 2.0})
-    controller = InnerRoundController()
-    monkeypatch.setattr(controller, "_collect_replies", lambda *_: {"one": REPLY, "two": REFUSAL})
-    monkeypatch.setattr("tier_local.job.controller._load_adapter", lambda *_: {})
-    monkeypatch.setattr("tier_local.job.controller._aggregate_training", lambda *_: metrics)
-    outcome = controller._run_round(job, tmp_path, tmp_path)
-    assert (outcome.sites, outcome.records, outcome.trained_tokens) == (("one",), 0, 0)
-    assert outcome.losses_nats == {"first": None, "last": None}
+def test_only_the_first_inner_round_has_a_precheck(tmp_path: Path) -> None:
+    controller = ScriptedController([[("one", FAILS)]])
+    assert controller.collect(make_job(1), tmp_path, inner_round=2).keys() == {"one"}
+    assert controller.prechecks == [False]
+
+
+def test_frozen_site_leaves_time_for_the_later_inner_rounds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = count(step=10)
+    monkeypatch.setattr("tier_local.job.controller.time", SimpleNamespace(time=lambda: next(clock)))
+    monkeypatch.setattr("tier_local.job.controller.fetch_reply", lambda meta, *_: FetchedReply(meta))
+    controller = ScriptedController([[("one", AGREES), ("two", AGREES)]], keeps_waiting=True)
+    job = make_job(2).model_copy(update={"reply_deadline_unix_s": 900})
+    assert controller.collect(job, tmp_path, inner_round=2).keys() == {"one", "two"}
+    # Three inner rounds were left.
+    assert 300 <= next(clock) < 600
 
 
 def test_full_server_disk_ends_the_job_with_a_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,7 +29,7 @@ from tier_local.job.exchange import (
     encode_failure,
     encode_reply,
 )
-from tier_local.job.fedavg import write_mean
+from tier_local.job.fedavg import federated_average
 from tier_local.job.site_replies import FetchedReply, StoredAdapter, fetch_reply
 from tier_local.training.scoring import StratumSums
 
@@ -88,7 +88,8 @@ def test_a_fetched_adapter_has_the_bytes_that_the_site_sent(tmp_path: Path) -> N
 def test_the_mean_of_stored_adapters_is_that_of_those_in_memory(tmp_path: Path) -> None:
     adapters = [make_tensors(seed) for seed in range(3)]
     into = io.BytesIO()
-    write_mean([stored(tensors, tmp_path) for tensors in adapters], SPEC, make_tensors(4), into)
+    files = [stored(tensors, tmp_path) for tensors in adapters]
+    into.writelines(federated_average(files, [1, 1, 1], SPEC, make_tensors(4)))
     assert into.getvalue() == MANIFEST.encode(mean(adapters))
 
 
@@ -97,7 +98,8 @@ def test_sites_are_aggregated_in_the_space_set_by_the_task(tmp_path: Path) -> No
     manifest = Manifest.from_tensors(initial_adapter)
     spec = task_spec(manifest, aggregation={"rule": "krum", "byzantine": 1, "space": "updates"})
     into = io.BytesIO()
-    write_mean([stored(tensors, tmp_path, manifest) for tensors in adapters], spec, initial_adapter, into)
+    files = [stored(tensors, tmp_path, manifest) for tensors in adapters]
+    into.writelines(federated_average(files, [1, 1, 1], spec, initial_adapter))
     contributions = [Contribution(f"0x{n}", f"digest {n}", each) for n, each in enumerate(adapters)]
     expected = aggregate(Mean(rule="mean", space="updates"), contributions, parent=initial_adapter)
     assert into.getvalue() == manifest.encode(expected)

@@ -1,6 +1,7 @@
 """Votes cover secret groups of records; no change of records exposes less than a whole group."""
 
 import random
+from collections import Counter
 from itertools import combinations
 from pathlib import Path
 
@@ -81,3 +82,23 @@ def test_no_two_votes_differ_by_fewer_records_than_a_group(tmp_path: Path, seed:
     for one, other in combinations([set(), *sums], 2):
         assert not 0 < len(one - other) < MIN_RECORDS
         assert not 0 < len(other - one) < MIN_RECORDS
+
+
+@pytest.mark.parametrize("min_records", [1, MIN_RECORDS])
+def test_limited_vote_takes_the_same_whole_groups_evenly_from_the_strata(
+    tmp_path: Path, min_records: int
+) -> None:
+    records, data = make_records(200, 50, 5), DATA.model_copy(update={"max_vote_examples": 25})
+    with consent.open_ledger(tmp_path) as ledger:
+        first, second = (select_records(ledger, records, data, min_records) for _ in range(2))
+    assert first == second
+    assert Counter(records[index].stratum for index in first) == {0: 10, 1: 10, 2: 5}
+
+
+@pytest.mark.parametrize("limit", range(1, 12))
+def test_limit_never_splits_a_group(tmp_path: Path, limit: int) -> None:
+    data = DATA.model_copy(update={"max_vote_examples": limit})
+    with consent.open_ledger(tmp_path) as ledger:
+        selected = select_records(ledger, make_records(20, 20), data, MIN_RECORDS)
+    assert len(selected) % MIN_RECORDS == 0
+    assert limit <= len(selected) < limit + MIN_RECORDS

@@ -1,0 +1,182 @@
+"""Server side of a job, independent of NVFlare: the inner rounds of training, or one evaluation.
+
+Replies are aggregated in order of site name, so the result does not depend on arrival order.
+"""
+
+import time
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import numpy as np
+
+from collegium.cli.exit_codes import ExitCode
+from contracts.adapter.manifest import Manifest, Tensors
+from contracts.digests import sha256_digest
+from contracts.task import TaskSpec
+from tier_local.errors import PROCESS_KILLED_MESSAGE, InvalidInputError, JobFailedError, SiteRefusalError
+from tier_local.files import mmap_chunks
+from tier_local.job.exchange import (
+    PARENT,
+    Assignment,
+    JobFile,
+    Outcome,
+    Reply,
+    decode_failure,
+    decode_refusal_rule,
+)
+from tier_local.job.fedavg import compute_site_weights, federated_average
+from tier_local.job.site_replies import FetchedReply
+from tier_local.job.transfers import FileTransport, publish_adapter
+from tier_local.report import ExclusionReason, finite_or_none
+from tier_local.training.scoring import StratumSums
+
+
+@dataclass(frozen=True)
+class SiteRequest:
+    """An assignment to deliver, with its recipients and its named adapters, which may be loaded lazily."""
+
+    assignment: Assignment
+    sites: Collection[str]
+    adapters: Iterable[tuple[str, Tensors]]
+
+    def publish(self, transport: FileTransport, manifest: Manifest, folder: Path) -> Assignment:
+        """Offer the adapters for download, and return the assignment with their addresses.
+
+        Args:
+            transport: Serves the files.
+            manifest: The adapters' tensor names, shapes and dtypes.
+            folder: Where to create the temporary files.
+        """
+        files = {name: publish_adapter(transport, manifest, each, folder) for name, each in self.adapters}
+        return self.assignment.model_copy(update={"adapters": files})
+
+
+Send = Callable[[SiteRequest], Mapping[str, FetchedReply]]
+"""Delivers a request, and returns the replies and failures that arrived in time, by site."""
+
+
+def run_workflow(
+    job: JobFile, spec: TaskSpec, load_adapter: Callable[[str], Tensors], send: Send, result_file: Path
+) -> Outcome:
+    """Have the sites train or evaluate, and aggregate their replies.
+
+    A site that fails or misses an inner round gets no further work in this job.
+
+    Args:
+        job: The kind of work, the sites and how many of them are required.
+        spec: The task.
+        load_adapter: Returns one of `job.adapters` by name.
+        send: Reaches the sites.
+        result_file: Receives the adapter of a training job.
+
+    Raises:
+        InnerRoundError: Too few sites succeeded. Carries the first failed site's error, and is a
+            `SiteRefusalError` if that site's policy refused.
+    """
+    sites = _Participants(job, send)
+    assignment = Assignment.from_job(job, spec)
+    if job.kind == "train":
+        outcome = _train(sites, assignment, spec, load_adapter(PARENT), result_file)
+    else:
+        replies = sites.request(assignment, ((name, load_adapter(name)) for name in sorted(job.adapters)))
+        outcome = _aggregate_losses(spec, list(replies.values()))
+    return outcome.model_copy(update={"sites": tuple(sites.active), "sites_left_out": sites.left_out})
+
+
+class _Participants:
+    """The sites that still take part in a job, and the reason why each other one is left out."""
+
+    def __init__(self, job: JobFile, send: Send) -> None:
+        self._job, self._send = job, send
+        self.active = sorted(job.sites)
+        self.left_out: dict[str, ExclusionReason] = {}
+
+    def request(
+        self, assignment: Assignment, adapters: Iterable[tuple[str, Tensors]]
+    ) -> dict[str, FetchedReply]:
+        """Return the successful replies in order of site name, or raise if there are too few."""
+        replies = self._send(SiteRequest(assignment, self.active, adapters))
+        for site in self.active:
+            if site not in replies:
+                self.left_out[site] = "no reply"
+            elif decode_failure(replies[site].meta) is not None:
+                self.left_out[site] = "failed"
+        self.active = [site for site in self.active if site not in self.left_out]
+        if len(self.active) < self._job.min_sites:
+            raise self._explain_shortfall(replies)
+        return {site: replies[site] for site in self.active}
+
+    def _explain_shortfall(self, replies: Mapping[str, FetchedReply]) -> Exception:
+        for site in sorted(replies):
+            if (failure := decode_failure(replies[site].meta)) is not None:
+                if (rule := decode_refusal_rule(replies[site].meta)) is not None:
+                    return SiteRefusalError(site, rule)
+                exit_code, message = failure
+                error = InvalidInputError if exit_code is ExitCode.BAD_INPUT else JobFailedError
+                return error(f"site {site}: {message}")
+        deadline_unix_s, required = self._job.reply_deadline_unix_s, self._job.min_sites
+        is_time_up = deadline_unix_s is not None and time.time() >= deadline_unix_s
+        why = "" if is_time_up else f": {PROCESS_KILLED_MESSAGE}"
+        silent = ", ".join(site for site, reason in self.left_out.items() if reason == "no reply")
+        return JobFailedError(
+            f"{len(self.active)} sites replied, {required} are required; no reply from {silent}{why}"
+        )
+
+
+def _train(
+    sites: _Participants, assignment: Assignment, spec: TaskSpec, adapter: Tensors, result_file: Path
+) -> Outcome:
+    history: list[dict[str, Reply]] = []
+
+    def run_inner_round(assignment: Assignment, start: Tensors) -> Iterable[bytes | memoryview]:
+        replies = sites.request(assignment, [(PARENT, start)])
+        history.append({site: each.reply for site, each in replies.items()})
+        weights = compute_site_weights(spec.training, [each.reply.records for each in replies.values()])
+        adapters = [each.adapter for each in replies.values() if each.adapter is not None]
+        return federated_average(adapters, weights, spec, start)
+
+    for next_round in range(2, spec.training.inner_rounds + 1):
+        average = mmap_chunks(run_inner_round(assignment, adapter), result_file.parent)
+        adapter = spec.manifest.decode(average)
+        assignment = assignment.model_copy(
+            update={"inner_round": next_round, "average_digest": sha256_digest(average)}
+        )
+    result = run_inner_round(assignment, adapter)
+    with result_file.open("wb") as file:
+        file.writelines(result)
+    if len(sites.active) == 1 and sites.left_out:
+        # The metrics would describe a single hospital, so omit them.
+        return Outcome(losses_nats={"first": None, "last": None})
+    return _aggregate_metrics([[replies[site] for site in sites.active] for replies in history])
+
+
+def _aggregate_metrics(inner_rounds: Sequence[Sequence[Reply]]) -> Outcome:
+    first, last = inner_rounds[0], inner_rounds[-1]
+    return Outcome(
+        records=sum(reply.records for reply in last),
+        records_too_long=sum(reply.records_too_long for reply in last),
+        trained_tokens=sum(reply.trained_tokens for replies in inner_rounds for reply in replies),
+        sites_on_gpu=sum(reply.on_gpu for reply in last),
+        losses_nats={
+            "first": _mean_loss_nats([reply.first_loss_nats for reply in first]),
+            "last": _mean_loss_nats([reply.last_loss_nats for reply in last]),
+        },
+    )
+
+
+def _mean_loss_nats(site_losses: Sequence[float | None]) -> float | None:
+    """Return the mean loss, or None if any site's loss is withheld or not finite."""
+    losses = [loss for loss in site_losses if loss is not None]
+    return finite_or_none(float(np.mean(losses))) if len(losses) == len(site_losses) else None
+
+
+def _aggregate_losses(spec: TaskSpec, replies: Sequence[FetchedReply]) -> Outcome:
+    names = sorted(replies[0].sums)
+    totals = {name: StratumSums.total([response.sums[name] for response in replies]) for name in names}
+    min_records = spec.data.min_stratum_records
+    return Outcome(
+        records=totals[PARENT].records,
+        strata=totals[PARENT].count_strata(min_records),
+        losses_nats={name: finite_or_none(total.loss_nats(min_records)) for name, total in totals.items()},
+    )
