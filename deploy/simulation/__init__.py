@@ -1,0 +1,1 @@
+"""`collegium simulate`: both tiers in one process, without a chain or daemons."""

@@ -1,0 +1,69 @@
+"""The simulated hospitals' data: a tree of `NETWORK/HOSPITAL` folders, given or partitioned here."""
+
+import random
+import re
+from pathlib import Path
+
+from contracts.task.data import Data
+from tier_local.errors import InvalidInputError
+from tier_local.files import read_input
+from tier_local.network import SITE_NAME_PATTERN
+from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, read_records
+
+
+def find_hospitals(folder: Path) -> dict[str, dict[str, Path]]:
+    """Return each hospital's data folder in a tree, by network name and hospital name.
+
+    Raises:
+        InvalidInputError: There are fewer than two networks, a file is missing, or a name is invalid.
+    """
+    networks: dict[str, dict[str, Path]] = {}
+    for hospital in sorted(folder.glob("[!.]*/[!.]*/")):
+        if not re.fullmatch(SITE_NAME_PATTERN, hospital.name):
+            raise InvalidInputError(f"{hospital}: a hospital's name must match {SITE_NAME_PATTERN}")
+        for file in (hospital / TRAINING_FILE, hospital / HELDOUT_FILE):
+            if not file.is_file():
+                raise InvalidInputError(f"{file} is missing; `collegium local data check --out` writes it")
+        networks.setdefault(hospital.parent.name, {})[hospital.name] = hospital
+    if len(networks) < 2:
+        raise InvalidInputError(
+            f"{folder} must contain {TRAINING_FILE} and {HELDOUT_FILE}, either directly or in "
+            "NETWORK/HOSPITAL folders of at least two networks"
+        )
+    return networks
+
+
+def partition_records(
+    source: Path, target: Path, data: Data, *, networks: int, hospitals: int, skew: float, seed: int
+) -> None:
+    """Divide one pair of training and held-out files evenly among simulated hospitals.
+
+    Args:
+        source: The folder with the two files.
+        target: Receives the tree for `find_hospitals`.
+        data: The `data` section of the task spec, which defines the strata.
+        networks: The number of networks.
+        hospitals: The number of hospitals in each.
+        skew: The fraction of records that is assigned to networks by stratum instead of at random.
+        seed: Seeds the shuffle.
+
+    Raises:
+        InvalidInputError: A record is invalid, or there are fewer records than hospitals.
+    """
+    for name in (TRAINING_FILE, HELDOUT_FILE):
+        records = read_records(source / name, data)
+        lines = [line for line in read_input(source / name, "the records").split(b"\n") if line.strip()]
+        if len(records) < networks * hospitals:
+            raise InvalidInputError(
+                f"{source / name} has {len(records)} records, too few for {networks * hospitals} hospitals"
+            )
+        order = random.Random(seed).sample(range(len(records)), len(records))
+        share = int(skew * len(order)) // networks
+        by_stratum = sorted(order[: share * networks], key=lambda index: records[index].stratum)
+        at_random = order[share * networks :]
+        for network in range(networks):
+            own = by_stratum[network * share : (network + 1) * share] + at_random[network::networks]
+            for hospital in range(hospitals):
+                folder = target / f"network-{network + 1}" / f"hospital-{hospital + 1}"
+                folder.mkdir(parents=True, exist_ok=True)
+                (folder / name).write_bytes(b"".join(lines[index] + b"\n" for index in own[hospital::hospitals]))
