@@ -70,6 +70,12 @@ class NonFiniteError(InvalidAdapterError):
     code = "not_finite"
 
 
+class InvalidScaleError(InvalidAdapterError):
+    """A scale in a compressed proposal is out of range."""
+
+    code = "invalid_scale"
+
+
 class AdapterDigestMismatchError(InvalidAdapterError):
     """An adapter's SHA-256 differs from the expected digest."""
 

@@ -1,1 +1,1 @@
-"""The adapter file format: tensor manifests and canonical safetensors files."""
+"""Adapter file formats: tensor manifests, canonical safetensors files and compressed delta files."""

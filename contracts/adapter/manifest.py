@@ -233,7 +233,7 @@ class Manifest(SpecModel):
             InvalidAdapterError: A check failed; the subclass tells which. A larger file with the wrong header
                 or size always raises ``NonCanonicalFileError``.
         """
-        file, head = _ChunkReader(chunks), self.file_header()
+        file, head = ChunkReader(chunks), self.file_header()
         prefix = file.read(len(head))
         if size_bytes != self.file_bytes or prefix != head:
             if size_bytes <= _MAX_DIAGNOSED_BYTES:
@@ -244,15 +244,11 @@ class Manifest(SpecModel):
             )
         not_finite = None
         for spec in self.tensors:
-            for start in range(0, spec.size_bytes, _CHUNK_BYTES):
-                values = np.frombuffer(
-                    file.read(min(_CHUNK_BYTES, spec.size_bytes - start)), spec.numpy_dtype
-                )
-                if not np.isfinite(values).all():
+            for values in file.iter_read(spec.size_bytes):
+                if not np.isfinite(np.frombuffer(values, spec.numpy_dtype)).all():
                     not_finite = not_finite or spec.name
         # Check the digest first: bytes corrupted in storage must not be blamed on the proposer.
-        if digest is not None and format_digest(file.sha256.digest()) != digest:
-            raise _digest_mismatch(digest)
+        file.check_digest(digest)
         if not_finite is not None:
             raise NonFiniteError(f"tensor {not_finite} holds NaN or an infinity")
 
@@ -265,12 +261,11 @@ class Manifest(SpecModel):
             source: The manifest of the input file; a superset of this one.
             chunks: The input file's contents.
         """
-        file, wanted = _ChunkReader(chunks), set(self.tensors)
+        file, wanted = ChunkReader(chunks), set(self.tensors)
         file.read(len(source.file_header()))
         yield self.file_header()
         for spec in source.tensors:
-            for start in range(0, spec.size_bytes, _CHUNK_BYTES):
-                values = file.read(min(_CHUNK_BYTES, spec.size_bytes - start))
+            for values in file.iter_read(spec.size_bytes):
                 if spec in wanted:
                     yield values
 
@@ -305,22 +300,32 @@ class Manifest(SpecModel):
         return header + b" " * (-len(header) % _HEADER_ALIGNMENT_BYTES)
 
 
-class _ChunkReader:
-    """File-like reader over chunks. ``sha256`` covers every chunk fetched so far."""
+class ChunkReader:
+    """File-like reader that hashes the chunks as it fetches them."""
 
-    def __init__(self, chunks: Iterable[bytes]) -> None:
+    def __init__(self, chunks: Iterable[Buffer]) -> None:
         self._chunks = iter(chunks)
         self._rest = bytearray()
-        self.sha256 = hashlib.sha256()
+        self._sha256 = hashlib.sha256()
 
     def read(self, size_bytes: int) -> bytes:
         """Read ``size_bytes`` bytes, or fewer at the end of the stream."""
         while len(self._rest) < size_bytes and (chunk := next(self._chunks, None)) is not None:
-            self.sha256.update(chunk)
+            self._sha256.update(chunk)
             self._rest += chunk
         data = bytes(memoryview(self._rest)[:size_bytes])
         del self._rest[:size_bytes]
         return data
+
+    def iter_read(self, size_bytes: int) -> Iterator[bytes]:
+        """Yield the next ``size_bytes`` bytes, 1 MiB at a time."""
+        for start in range(0, size_bytes, _CHUNK_BYTES):
+            yield self.read(min(_CHUNK_BYTES, size_bytes - start))
+
+    def check_digest(self, digest: str | None) -> None:
+        """Raise AdapterDigestMismatchError if ``digest`` is given and the fetched chunks have another."""
+        if digest is not None and format_digest(self._sha256.digest()) != digest:
+            raise _digest_mismatch(digest)
 
 
 def _digest_mismatch(digest: str) -> AdapterDigestMismatchError:

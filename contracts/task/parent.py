@@ -117,10 +117,10 @@ def next_tensors(
 
 
 def extract_adapter(spec: TaskSpec, data: Buffer) -> Tensors:
-    """Return the adapter tensors of a proposal or parent file, without any momentum.
+    """Return the adapter tensors of an adapter or parent file, without any momentum.
 
     Raises:
-        InvalidAdapterError: ``data`` is neither a proposal nor a parent of this task.
+        InvalidAdapterError: ``data`` is neither an adapter nor a parent of this task.
     """
     has_momentum = len(data) == spec.parent_manifest.file_bytes
     manifest = spec.parent_manifest if has_momentum else spec.manifest

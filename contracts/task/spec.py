@@ -20,6 +20,7 @@ from contracts.sanitize import sanitize_excerpt
 from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter, FullFineTuning, PrefixTuning
 from contracts.task.base_model import BaseModelSpec
+from contracts.task.compression import Compression, NoCompression
 from contracts.task.data import ChoicesData, Data
 from contracts.task.example import ExampleRecord
 from contracts.task.training import Training
@@ -50,6 +51,7 @@ class TaskSpec(SpecModel):
     training: Training
     aggregation: AggregationRule
     outer_optimiser: OuterOptimiser = NoOuterOptimiser()
+    compression: Compression = NoCompression()
 
     @field_validator("example")
     @classmethod

@@ -1,0 +1,133 @@
+"""The delta file: an adapter stored as its quantized difference to a parent.
+
+The file is ``MAGIC`` followed by one code per tensor, in the manifest's order. The manifest fixes every offset,
+so nothing is parsed. ``docs/reference/protocol.md`` specifies the format. This module does no file I/O.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import NamedTuple, cast
+
+import numpy as np
+
+from contracts.adapter.manifest import Buffer, ChunkReader, FloatArray, Manifest, Tensors, TensorSpec
+from contracts.adapter.quantization import MAX_SCALE, MIN_SCALE, SCALE_DTYPE, TensorCode, select_code
+from contracts.errors import InvalidScaleError, NonCanonicalFileError
+
+MAGIC = b"CLGDLT01"
+
+ReadRange = Callable[[int, int], Buffer]
+"""Returns a file's bytes, given their offset and their number."""
+
+
+class _Section(NamedTuple):
+    tensor: TensorSpec
+    code: TensorCode
+    start: int
+
+
+class DeltaFormat:
+    """The layout of one task's delta files.
+
+    Args:
+        manifest: The adapter's tensors.
+        bits: Bits per value for tensors that are not LoRA factors.
+
+    Attributes:
+        file_bytes: Exact size of every file.
+    """
+
+    def __init__(self, manifest: Manifest, bits: int) -> None:
+        self._sections: dict[str, _Section] = {}
+        self.file_bytes = len(MAGIC)
+        for tensor in manifest.tensors:
+            code = select_code(tensor, bits)
+            self._sections[tensor.name] = _Section(tensor, code, self.file_bytes)
+            self.file_bytes += code.size_bytes
+
+    def iter_chunks(self, parent: Tensors, adapter: Tensors) -> Iterator[bytes]:
+        """Yield the file of ``adapter - parent``, one tensor at a time. Both must match the manifest.
+
+        Raises:
+            InvalidScaleError: A difference is too large to encode.
+        """
+        yield MAGIC
+        for name, (_, code, _) in self._sections.items():
+            data = code.encode(parent[name], adapter[name])
+            if not _are_valid_scales(data[: code.num_scales * SCALE_DTYPE.itemsize]):
+                raise InvalidScaleError(f"tensor {name} differs too much from the parent to be compressed")
+            yield data
+
+    def check_file(self, size_bytes: int, chunks: Iterable[Buffer], *, digest: str | None = None) -> None:
+        """Validate a streamed file without decoding it. A valid file decodes with any parent.
+
+        Args:
+            size_bytes: The file's total size.
+            chunks: The file's contents, in chunks of any size.
+            digest: The expected SHA-256, or None to skip that check.
+
+        Raises:
+            AdapterDigestMismatchError: The SHA-256 differs from ``digest``.
+            NonCanonicalFileError: The size or the first bytes are wrong.
+            InvalidScaleError: A scale is out of range.
+        """
+        if size_bytes != self.file_bytes:
+            raise NonCanonicalFileError(
+                f"the proposal has {size_bytes} bytes, but this task's compressed proposals have "
+                f"{self.file_bytes}"
+            )
+        file, invalid = ChunkReader(chunks), None
+        magic = file.read(len(MAGIC))
+        for name, (_, code, _) in self._sections.items():
+            scales_bytes = code.num_scales * SCALE_DTYPE.itemsize
+            for scales in file.iter_read(scales_bytes):
+                if not _are_valid_scales(scales):
+                    invalid = invalid or name
+            for _ in file.iter_read(code.size_bytes - scales_bytes):
+                pass
+        # Check the digest first: bytes corrupted in storage must not be blamed on the proposer.
+        file.check_digest(digest)
+        if magic != MAGIC:
+            raise NonCanonicalFileError(f"a compressed proposal must start with {MAGIC.decode()}")
+        if invalid is not None:
+            raise InvalidScaleError(f"a scale of tensor {invalid} is neither 0 nor between 2^-100 and 2^100")
+
+    def decode_lazily(self, parent: Tensors, read: ReadRange) -> Tensors:
+        """Return the adapter in a file that passed ``check_file``. Each lookup decodes one tensor anew."""
+        return _DecodedTensors(self._sections, parent, read)
+
+
+class _DecodedTensors(Mapping[str, FloatArray]):
+    """Holds no decoded values and no mutable state, so threads can share it."""
+
+    def __init__(self, sections: Mapping[str, _Section], parent: Tensors, read: ReadRange) -> None:
+        self._sections = sections
+        self._parent = parent
+        self._read = read
+
+    def __getitem__(self, name: str) -> FloatArray:
+        tensor, code, start = self._sections[name]
+        values = code.decode(np.frombuffer(self._read(start, code.size_bytes), np.uint8))
+        limit = float(np.finfo(tensor.numpy_dtype).max)
+        with np.errstate(over="ignore", under="ignore"):
+            values += self._parent[name]
+            np.clip(values, -limit, limit, out=values)
+            result = cast(FloatArray, values.astype(tensor.numpy_dtype, copy=False))
+        # Turn −0 into +0: the sign of a zero in a matrix product depends on the BLAS.
+        result += 0.0
+        return result
+
+    def __contains__(self, name: object) -> bool:
+        # The inherited method would decode the tensor.
+        return name in self._sections
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._sections)
+
+    def __len__(self) -> int:
+        return len(self._sections)
+
+
+def _are_valid_scales(data: bytes) -> bool:
+    scales = np.frombuffer(data, SCALE_DTYPE)
+    is_positive_zero = scales.view(np.uint32) == 0
+    return bool((is_positive_zero | ((scales >= MIN_SCALE) & (scales <= MAX_SCALE))).all())

@@ -1,0 +1,204 @@
+"""Fixed-length lossy codes for one tensor's difference to its parent.
+
+A code consists of float32 scales, followed by integers for which every bit pattern is valid. A *level* of b
+bits is an odd integer of magnitude below 2**b, stored as b bit planes. Decoding is bit-identical on every
+machine. Encoding need not be, because only the proposer does it.
+
+Scales preserve the length of the step, ⟨decoded, true⟩ = ‖true‖². Least-squares scales would shorten every
+step and slow training down.
+
+Shape suffixes: R rank, D a LoRA factor's other dimension, K principal axes, G blocks, V values of a block,
+P bit planes, Y bytes of a plane.
+"""
+
+import math
+from collections.abc import Iterator
+from functools import lru_cache
+from itertools import pairwise
+
+import numpy as np
+from numpy.typing import NDArray
+
+from contracts.adapter.manifest import FloatArray, TensorSpec
+
+ByteArray = NDArray[np.uint8]
+
+SCALE_DTYPE = np.dtype("<f4")
+MIN_SCALE, MAX_SCALE = 2.0**-100, 2.0**100
+"""Limits of a nonzero scale. Within them, a decoded difference is neither subnormal nor infinite."""
+
+_BLOCK_VALUES = 256
+_CHUNK_BLOCKS = 1024
+"""Blocks that are processed at a time, which limits the size of temporary arrays."""
+_MAX_RANK = 512
+_MAX_AXES = 255
+"""The first of this many axes has 8 bits."""
+_MIN_RATIO = 30
+_MIN_BUDGET_COLUMNS = 512
+"""Narrower factors get as many axes as one of this width: they are cheap, and fewer axes would lose much."""
+_STEP_BY_BITS = {1: 1.596, 2: 0.996, 3: 0.586, 4: 0.335, 5: 0.188, 6: 0.104, 7: 0.057, 8: 0.031}
+"""Step of the optimal uniform quantizer for a standard normal distribution (Max 1960)."""
+_RIDGE = 1e-3
+"""Keeps the mixing matrix small when the levels of two axes are nearly parallel."""
+
+
+class AxesCode:
+    """Transform code for a LoRA factor: difference = scale · (int8 mixing matrix @ levels).
+
+    Most of a factor's change lies along a few directions among its R rows. The levels are the coordinates
+    along the K principal axes, with more bits for the stronger ones.
+
+    Args:
+        shape: The factor's shape.
+        rank_axis: The dimension that is the rank: 0 for A, 1 for B.
+    """
+
+    num_scales = 1
+
+    def __init__(self, shape: tuple[int, ...], rank_axis: int) -> None:
+        self._rank_axis = rank_axis
+        self._rank, self._columns = shape[rank_axis], shape[1 - rank_axis]
+        self._bits_K = allocate_bits(self._rank, self._columns)
+        self.size_bytes = _count_axes_bytes(self._rank, self._columns, self._bits_K)
+
+    def encode(self, parent: FloatArray, tensor: FloatArray) -> bytes:
+        """Return the code of ``tensor - parent``. Its scale may exceed ``MAX_SCALE``."""
+        delta_RD = np.subtract(tensor, parent, dtype=np.float64).swapaxes(0, self._rank_axis)
+        gram_RR = delta_RD @ delta_RD.T
+        axes_KR = np.linalg.eigh(gram_RR).eigenvectors.T[::-1][: len(self._bits_K)].copy()
+        levels_KD = np.stack(list(map(_quantize, axes_KR @ delta_RD, self._bits_K)))
+        gram_KK, products_KR = levels_KD @ levels_KD.T, levels_KD @ delta_RD.T
+        mixing_KR = np.linalg.solve(gram_KK + _RIDGE * np.diag(np.diag(gram_KK)), products_KR)
+        mixing_KR = np.rint(127 * mixing_KR / (np.abs(mixing_KR).max() or 1.0))
+        scale = _fit_scales(np.array([np.trace(gram_RR)]), np.array([np.vdot(mixing_KR, products_KR)]))
+        planes_PY = np.concatenate(list(map(_pack, levels_KD, self._bits_K)))
+        return scale.tobytes() + mixing_KR.T.astype(np.int8).tobytes() + planes_PY.tobytes()
+
+    def decode(self, code: ByteArray) -> NDArray[np.float32]:
+        """Return the difference that a code with a valid scale stands for, in the factor's shape."""
+        scale, mixing, planes = np.split(
+            code, [SCALE_DTYPE.itemsize, SCALE_DTYPE.itemsize + self._rank * len(self._bits_K)]
+        )
+        planes_by_axis = np.split(planes.reshape(sum(self._bits_K), -1), np.cumsum(self._bits_K)[:-1])
+        levels_KD = np.stack([_unpack(planes_PY, self._columns) for planes_PY in planes_by_axis])
+        mixing_RK = mixing.view(np.int8).reshape(self._rank, -1).astype(np.float32)
+        # Every partial sum is an integer below 2**24, so the product is exact in any order.
+        delta: NDArray[np.float32] = levels_KD.T @ mixing_RK.T if self._rank_axis else mixing_RK @ levels_KD
+        delta *= scale.view(SCALE_DTYPE)[0]
+        return delta
+
+
+class BlockCode:
+    """Blockwise quantization for any tensor: difference = scale of the block · level.
+
+    Args:
+        shape: The tensor's shape. Blocks are runs of 256 values in row-major order.
+        bits: Bits per value, from 1 to 8.
+    """
+
+    def __init__(self, shape: tuple[int, ...], bits: int) -> None:
+        self._shape, self._size, self._bits = shape, math.prod(shape), bits
+        self.num_scales = _ceil_div(self._size, _BLOCK_VALUES)
+        self.size_bytes = SCALE_DTYPE.itemsize * self.num_scales + bits * _ceil_div(self._size, 8)
+
+    def encode(self, parent: FloatArray, tensor: FloatArray) -> bytes:
+        """Return the code of ``tensor - parent``. Its scales may exceed ``MAX_SCALE``."""
+        code = np.empty(self.size_bytes, np.uint8)
+        before, after = parent.reshape(-1), tensor.reshape(-1)
+        for values, scales_G, planes_PY in self._iter_chunks(code):
+            delta_GV = np.subtract(after[values], before[values], dtype=np.float64).reshape(len(scales_G), -1)
+            levels_GV = _quantize(delta_GV, self._bits)
+            scales_G[:] = _fit_scales(np.square(delta_GV).sum(axis=1), (levels_GV * delta_GV).sum(axis=1))
+            planes_PY[:] = _pack(levels_GV.reshape(-1), self._bits)
+        return code.tobytes()
+
+    def decode(self, code: ByteArray) -> NDArray[np.float32]:
+        """Return the difference that a code with valid scales stands for, in the tensor's shape."""
+        delta = np.empty(self._size, np.float32)
+        for values, scales_G, planes_PY in self._iter_chunks(code):
+            levels_GV = _unpack(planes_PY, values.stop - values.start).reshape(len(scales_G), -1)
+            delta[values] = (levels_GV * scales_G[:, None]).reshape(-1)
+        return delta.reshape(self._shape)
+
+    def _iter_chunks(self, code: ByteArray) -> Iterator[tuple[slice, NDArray[np.float32], ByteArray]]:
+        """Yield runs of equally long blocks: their values' positions, and views of scales and planes."""
+        scales, planes = np.split(code, [SCALE_DTYPE.itemsize * self.num_scales])
+        scales_G, planes_PY = scales.view(SCALE_DTYPE), planes.reshape(self._bits, -1)
+        whole = self._size - self._size % _BLOCK_VALUES
+        edges = sorted({*range(0, whole, _CHUNK_BLOCKS * _BLOCK_VALUES), whole, self._size})
+        for start, stop in pairwise(edges):
+            yield (
+                slice(start, stop),
+                scales_G[start // _BLOCK_VALUES : _ceil_div(stop, _BLOCK_VALUES)],
+                planes_PY[:, start // 8 : _ceil_div(stop, 8)],
+            )
+
+
+TensorCode = AxesCode | BlockCode
+
+
+def select_code(tensor: TensorSpec, bits: int) -> TensorCode:
+    """Return the axes code for a LoRA factor, and the block code with ``bits`` per value otherwise."""
+    for rank_axis, suffix in enumerate((".lora_A.weight", ".lora_B.weight")):
+        if tensor.name.endswith(suffix) and len(tensor.shape) == 2 and tensor.shape[rank_axis] <= _MAX_RANK:
+            return AxesCode(tensor.shape, rank_axis)
+    return BlockCode(tensor.shape, bits)
+
+
+@lru_cache(maxsize=256)
+def allocate_bits(rank: int, columns: int) -> tuple[int, ...]:
+    """Return the bits of each principal axis of a LoRA factor; (4, 3, 2, 2, 1, 1, 1, 1) for rank 16.
+
+    Axis k of K gets 1 + ⌊log₂(K / k)⌋ bits, which is reverse water-filling for variances that fall as 1/k².
+    K is the largest number that keeps within 15/16 bit per value and 1/30 of the float32 size.
+    """
+    columns = max(columns, _MIN_BUDGET_COLUMNS)
+    best_K: tuple[int, ...] = (1,)
+    for count in range(2, _MAX_AXES + 1):
+        bits_K = tuple((count // axis).bit_length() for axis in range(1, count + 1))
+        is_too_large = _MIN_RATIO * _count_axes_bytes(rank, columns, bits_K) > 4 * rank * columns
+        if is_too_large or sum(bits_K) > rank - rank // 16:
+            break
+        best_K = bits_K
+    return best_K
+
+
+def _count_axes_bytes(rank: int, columns: int, bits_K: tuple[int, ...]) -> int:
+    return SCALE_DTYPE.itemsize + rank * len(bits_K) + sum(bits_K) * _ceil_div(columns, 8)
+
+
+def _quantize(rows: NDArray[np.float64], bits: int) -> NDArray[np.float64]:
+    """Return levels that are roughly proportional to the values along the last axis."""
+    magnitudes, count = np.abs(rows), 1 << (bits - 1)
+    steps = _STEP_BY_BITS[bits] * np.sqrt(np.square(rows).mean(axis=-1, keepdims=True))
+    indices = np.minimum(np.floor(magnitudes / np.where(steps > 0, steps, 1.0)), count - 1)
+    levels: NDArray[np.float64] = np.where(rows < 0, -1.0, 1.0) * (2 * indices + 1)
+    return levels
+
+
+def _fit_scales(squared_norms: NDArray[np.float64], products: NDArray[np.float64]) -> NDArray[np.float32]:
+    """Return ‖true‖² / ⟨unscaled, true⟩, or 0 where the difference is too small to encode."""
+    scales = squared_norms / np.where(products > 0, products, np.inf)
+    with np.errstate(over="ignore"):
+        return np.where(scales < MIN_SCALE, 0.0, scales).astype(SCALE_DTYPE)
+
+
+def _pack(levels: NDArray[np.float64], bits: int) -> ByteArray:
+    """Return the (P, Y) bit planes of a row of levels, least significant first."""
+    unsigned = ((levels + ((1 << bits) - 1)) / 2).astype(np.uint8)
+    return np.stack([np.packbits(unsigned & (1 << plane), bitorder="little") for plane in range(bits)])
+
+
+def _unpack(planes_PY: ByteArray, count: int) -> NDArray[np.float32]:
+    unsigned = np.zeros(count, np.uint8)
+    for plane_Y in planes_PY[::-1]:
+        unsigned += unsigned
+        unsigned += np.unpackbits(plane_Y, count=count, bitorder="little")
+    levels = unsigned.astype(np.float32)
+    levels *= 2
+    levels -= (1 << len(planes_PY)) - 1
+    return levels
+
+
+def _ceil_div(dividend: int, divisor: int) -> int:
+    return -(-dividend // divisor)

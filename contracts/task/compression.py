@@ -1,0 +1,26 @@
+"""The ``compression`` section: the form in which networks send their proposals."""
+
+from typing import Annotated, Literal
+
+from pydantic import Field
+
+from contracts.spec_model import SpecModel
+
+
+class NoCompression(SpecModel):
+    """A proposal is the trained adapter's safetensors file."""
+
+    method: Literal["none"] = "none"
+
+
+class QuantizedDelta(SpecModel):
+    """A proposal is the quantized difference between the trained adapter and the round's parent.
+
+    LoRA factors take about one bit per value. All other tensors take ``bits`` per value.
+    """
+
+    method: Literal["quantized_delta"]
+    bits: Annotated[int, Field(ge=1, le=8)] = 4
+
+
+Compression = Annotated[NoCompression | QuantizedDelta, Field(discriminator="method")]
