@@ -17,6 +17,7 @@ from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapterError, InvalidTaskSpecError, NonFiniteError
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import Parent, next_parent, read_parent
+from contracts.task.proposal import decode_proposal, get_proposal_format
 
 _MAX_REPORT_BYTES = 16 << 20
 _SPARE_BYTES = 1 << 30
@@ -60,6 +61,7 @@ class ArtifactChecks:
             ) from error
         compare.assert_equal("the task spec's canonical form", expected=spec_digest, found=self.spec.digest)
         self._parent: Parent | None = None
+        self._proposal_bytes = get_proposal_format(self.spec).file_bytes
         self._round = 0
         self._tensors: dict[str, Tensors] = {}
 
@@ -74,26 +76,29 @@ class ArtifactChecks:
         )
         self._check_parent("the initial adapter", digest, None)
 
-    def check_proposal(self, round_number: int, node: str, digest: str, *, accepted: bool) -> None:
-        """Check a proposal's file against its on-chain digest and, if accepted, the task's tensor layout.
+    def check_proposal(
+        self, round_number: int, parent_digest: str, node: str, digest: str, *, accepted: bool
+    ) -> None:
+        """Check a proposal's file against its on-chain digest and, if accepted, the task's file format.
 
         An adapter that was not accepted may be missing or malformed, since that may be the reason. If it is
         missing, it is noted as unchecked; if it is stored, it must still match its digest.
 
         Args:
             round_number: The round of the proposal.
+            parent_digest: The digest of the model that the round started from.
             node: The proposer's address.
-            digest: The adapter's digest on chain.
+            digest: The proposal file's digest on chain.
             accepted: Whether the voters accepted it.
 
         Raises:
             MismatchError: The stored bytes have another digest, or an accepted adapter is unusable.
         """
         if not accepted:
-            max_bytes = self.spec.manifest.file_bytes + _SPARE_BYTES
+            max_bytes = self._proposal_bytes + _SPARE_BYTES
             self._check_optional("the adapter that was not accepted", digest, max_bytes, round_number, node)
         elif not self._cache.get(inputs := ("adapter", self._spec_digest, digest)):
-            self._adapter(digest, round_number, node)
+            self._adapter(self._load_parent(parent_digest, round_number), digest, round_number, node)
             self._cache.put(inputs, digest)
 
     def check_report(self, round_number: int, node: str, digest: str) -> None:
@@ -127,13 +132,11 @@ class ArtifactChecks:
         inputs = ("aggregate", self._spec_digest, parent_digest, accepted)
         if known := self._cache.get(inputs):
             return known
+        parent = self._load_parent(parent_digest, round_number)
         contributions = [
-            Contribution(node, digest, self._adapter(digest, round_number, node), weight)
+            Contribution(node, digest, self._adapter(parent, digest, round_number, node), weight)
             for node, digest, weight in accepted
         ]
-        parent = self._parent
-        if parent is None or parent.digest != parent_digest:
-            parent = self._read_parent("the parent's artifact", parent_digest, round_number)
         try:
             aggregate = next_parent(self.spec, parent, contributions).digest
         except NonFiniteError as error:
@@ -155,16 +158,21 @@ class ArtifactChecks:
         """
         self._check_parent("the aggregate's artifact", digest, round_number)
 
-    def _adapter(self, digest: str, round_number: int, node: str) -> Tensors:
+    def _load_parent(self, digest: str, round_number: int) -> Parent:
+        if self._parent is None or self._parent.digest != digest:
+            self._parent = self._read_parent("the parent's artifact", digest, round_number)
+        return self._parent
+
+    def _adapter(self, parent: Parent, digest: str, round_number: int, node: str) -> Tensors:
         if round_number != self._round:
             # Only one round's adapters stay mapped.
             self._round, self._tensors = round_number, {}
         if digest in self._tensors:
             return self._tensors[digest]
         what = "the accepted adapter"
-        data = self._read_required(what, digest, self.spec.manifest.file_bytes, round_number, node)
+        data = self._read_required(what, digest, self._proposal_bytes, round_number, node)
         try:
-            self._tensors[digest] = self.spec.manifest.decode(data)
+            self._tensors[digest] = decode_proposal(self.spec, parent.adapter, data)
         except InvalidAdapterError as error:
             raise build_mismatch(
                 what,

@@ -295,7 +295,7 @@ class RoundChecks:
             for each in self.view.proposals:
                 if each.accepted:
                     self._artifacts.check_proposal(
-                        self._number, each.node, each.adapter_digest, accepted=True
+                        self._number, self.view.parent_digest, each.node, each.adapter_digest, accepted=True
                     )
         except MismatchError as found:
             if found.wrong.suspect is not Suspect.NODE or not self._has_unproven:
@@ -386,7 +386,9 @@ class RoundChecks:
         """
         for each in self.view.proposals:
             if not each.accepted:
-                self._artifacts.check_proposal(self._number, each.node, each.adapter_digest, accepted=False)
+                self._artifacts.check_proposal(
+                    self._number, self.view.parent_digest, each.node, each.adapter_digest, accepted=False
+                )
         # A round is voided by a later event, so that flag is compared at the end of the task.
         shown = replace(self._facts.rounds[self._number], is_voided=False)
         self._compare.assert_fields_equal("Lens.roundOf", self.view, shown, self._number)

@@ -1,7 +1,7 @@
 """The delta file: an adapter stored as its quantized difference to a parent.
 
-The file is ``MAGIC`` followed by one code per tensor, in the manifest's order. The manifest fixes every offset,
-so nothing is parsed. ``docs/reference/protocol.md`` specifies the format. This module does no file I/O.
+The file is ``MAGIC`` followed by one code per tensor, in the manifest's order. The manifest fixes every
+offset, so nothing is parsed. ``docs/reference/protocol.md`` specifies the format.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -42,7 +42,7 @@ class Contribution:
 
     Attributes:
         node: The node's address.
-        digest: The adapter's digest.
+        digest: The digest of the file that the adapter came from.
         tensors: The adapter's tensors.
         weight: Ignored by unweighted rules. If all weights are 0, they count as equal.
     """

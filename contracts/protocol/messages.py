@@ -37,7 +37,7 @@ from contracts.sanitize import describe_validation_error
 SCORE_LIMIT_MICRONATS = 8_000_000
 """Scores are clipped to ±8 nats."""
 BROKEN_SCORE = -(2**31)
-"""Sentinel score: the adapter matches its digest, but violates the manifest or the magnitude limit."""
+"""Sentinel score: the file matches its digest, but is malformed or exceeds the magnitude limit."""
 UNAVAILABLE_SCORE = BROKEN_SCORE + 1
 """Sentinel score: the voter could not fetch an adapter that matches the digest."""
 MAX_REPORT_BYTES = 1 << 20

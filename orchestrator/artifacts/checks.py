@@ -2,9 +2,9 @@
 
 from contextlib import closing
 
-from contracts.adapter.manifest import Manifest
 from contracts.protocol.terms import Terms
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
+from contracts.task.proposal import FileFormat
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.common.errors import NotFoundError, UnprocessableError
 
@@ -54,21 +54,21 @@ def load_spec(artifacts: ArtifactStore, spec_digest: str) -> TaskSpec:
     return spec
 
 
-def check_stored_adapter(artifacts: ArtifactStore, manifest: Manifest, digest: str) -> None:
-    """Check that a stored adapter has exactly the tensors of a manifest.
+def check_stored_adapter(artifacts: ArtifactStore, file_format: FileFormat, digest: str) -> None:
+    """Check that a stored adapter or proposal is well-formed, without decoding it.
 
     Args:
         artifacts: The store.
-        manifest: Expected tensor names, shapes and dtypes.
+        file_format: A task's manifest, or the format of its proposals.
         digest: The adapter's digest.
 
     Raises:
         UnprocessableError: The adapter is not stored.
-        InvalidAdapterError: It does not match the manifest.
+        InvalidAdapterError: It does not match the format.
     """
     try:
         with closing(artifacts.chunks(digest)) as chunks:
-            manifest.check_file(artifacts.size_bytes(digest), chunks, digest=digest)
+            file_format.check_file(artifacts.size_bytes(digest), chunks, digest=digest)
     except NotFoundError as error:
         raise UnprocessableError(
             f"the adapter {digest} is not stored; upload it first", code="artifact_missing"

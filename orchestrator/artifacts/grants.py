@@ -1,7 +1,7 @@
 """Grants: tokens with which a drawn node downloads a round's artifacts, and a proposer uploads its own.
 
 The round coordinator sends them with its requests. However many grants a node gets, it can upload only a few
-files per round, none larger than an adapter or a report.
+files per round, none larger than a proposal file or a report.
 """
 
 from dataclasses import dataclass
@@ -10,6 +10,7 @@ from sqlalchemy import delete, select
 
 from contracts.api.rounds import GrantResponse
 from contracts.protocol.messages import MAX_REPORT_BYTES
+from contracts.task.proposal import get_proposal_format
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.tables import Grant
@@ -64,8 +65,8 @@ class Grants:
             )
         max_bytes = 0
         if node in state.proposers:
-            adapter_bytes = load_spec(self.artifacts, terms.spec_digest).manifest.file_bytes
-            max_bytes = max(adapter_bytes, MAX_REPORT_BYTES)
+            spec = load_spec(self.artifacts, terms.spec_digest)
+            max_bytes = max(get_proposal_format(spec).file_bytes, MAX_REPORT_BYTES)
         request = TokenCreateRequest(
             name=GRANT, role="operator", node=node, operations=OPERATIONS, ttl_s=TTL_S
         )
@@ -89,7 +90,7 @@ class Grants:
 
         Raises:
             NotAllowedError: The token is not a proposer's grant, or its files for the round are used up.
-            TooLargeError: The size is unknown, or larger than an adapter.
+            TooLargeError: The size is unknown, or larger than a proposal file.
         """
         with self.database.write() as unit:
             grant = unit.scalar(select(Grant).filter_by(token=principal.token, node=principal.node))

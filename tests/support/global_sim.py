@@ -42,6 +42,7 @@ from contracts.protocol.views import (
     VoteView,
 )
 from contracts.task import TaskSpec
+from contracts.task.proposal import get_proposal_format
 from tests.chain.wallets import recover_account
 from tests.support.api_examples import build_round_response
 from tests.support.task_specs import task_spec
@@ -368,7 +369,8 @@ class SimHub:
     def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
         if not {opening.adapter_digest, opening.report_digest} <= self.chain.artifacts.keys():
             raise HubRejectedError(opening.node, 422, "artifact_missing")
-        self.chain.spec.manifest.decode(self.chain.artifacts[opening.adapter_digest])
+        data = self.chain.artifacts[opening.adapter_digest]
+        get_proposal_format(self.chain.spec).check_file(len(data), [data])
         self._take(Phase.TRAINING, proposal)
         self.chain.proposals[proposal.node] = proposal
         self.held[proposal.node] = opening

@@ -241,8 +241,9 @@ class Node:
         with work.folder.work_folder(Stage.TRAIN) as out:
             trained = self._inner.train(self._build_job(work, out))
         try:
-            work.spec.manifest.decode(trained.adapter)
+            adapter = work.spec.manifest.decode(trained.adapter)
             report = trained.report.decode("utf-8")
+            digest = work.folder.files.write_proposal(work.spec, work.parent, adapter)
         except (InvalidAdapterError, UnicodeDecodeError) as error:
             raise InnerJobError(f"the network's own adapter or report is not usable: {error}") from error
         opening = Opening(
@@ -250,7 +251,7 @@ class Node:
             task=work.request.task,
             round=work.request.round,
             context=work.view.context,
-            adapter_digest=work.folder.files.write_bytes(trained.adapter),
+            adapter_digest=digest,
             report_digest=sha256_digest(trained.report),
         )
         seconds = {"train": self._clock.now_unix_s() - started_unix_s}
@@ -287,7 +288,7 @@ class Node:
     def _run_scoring(self, work: _StageContext) -> StoredVote:
         files = work.folder.files
         entries = [
-            load_proposal_entry(files, work.spec.manifest, proposal.node, proposal.adapter_digest)
+            load_proposal_entry(files, work.spec, work.parent, proposal.node, proposal.adapter_digest)
             for proposal in work.view.proposals
         ]
         started_unix_s = self._clock.now_unix_s()

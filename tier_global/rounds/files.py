@@ -10,13 +10,14 @@ from pathlib import Path
 from typing import Protocol
 
 from collegium.client.errors import HubRejectedError
-from collegium.system.files import PARTIAL_PREFIX, atomic_write, partial_path
-from contracts.adapter.adapter_file import FileTensors, write_tensors
-from contracts.adapter.manifest import Manifest, NamedTensor
+from collegium.system.files import PARTIAL_PREFIX, atomic_write, atomic_writer, partial_path
+from contracts.adapter.adapter_file import write_tensors
+from contracts.adapter.manifest import Manifest, NamedTensor, Tensors
 from contracts.digests import file_digest, sha256_digest
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import Parent, open_parent
+from contracts.task.proposal import get_proposal_format, iter_proposal_chunks, open_proposal
 
 MAX_ARTIFACT_BYTES = 1 << 30
 _MISSING_FILE_CODES = ("not_found", "wrong_bytes", "artifact_too_large")
@@ -105,15 +106,30 @@ class RoundFiles:
         """
         return open_parent(spec, digest, self.path(digest, spec.parent_manifest.file_bytes))
 
-    def adapter(self, manifest: Manifest, digest: str) -> FileTensors:
-        """Open the proposed adapter with this digest, downloading it if needed.
+    def proposal(self, spec: TaskSpec, parent: Parent, digest: str) -> Tensors:
+        """Return the adapter in the proposal file with this digest, downloading the file if needed.
 
         Raises:
-            InvalidAdapterError: Its tensors' names, shapes or dtypes differ from ``manifest``.
+            InvalidAdapterError: The file is not a valid proposal for the task.
         """
         # Allow the size that the hub accepts from a proposer, so that a non-adapter counts as broken, not
         # missing.
-        return FileTensors(manifest, self.path(digest, max(manifest.file_bytes, MAX_REPORT_BYTES)))
+        max_bytes = max(get_proposal_format(spec).file_bytes, MAX_REPORT_BYTES)
+        return open_proposal(spec, parent.adapter, self.path(digest, max_bytes))
+
+    def write_proposal(self, spec: TaskSpec, parent: Parent, adapter: Tensors) -> str:
+        """Write a trained adapter's proposal file durably, named by its SHA-256, and return that digest.
+
+        Raises:
+            InvalidAdapterError: The adapter does not fit the task, or cannot be compressed.
+        """
+        temporary = partial_path(self._folder / "new")
+        with atomic_writer(temporary, is_private=True) as file:
+            file.writelines(iter_proposal_chunks(spec, parent.adapter, adapter))
+        digest = file_digest(temporary)
+        temporary.replace(self._folder / digest)
+        self._checked.add(digest)
+        return digest
 
     def write_bytes(self, data: bytes) -> str:
         """Write ``data`` durably to the round's local folder, named by its SHA-256; return that digest."""

@@ -20,7 +20,7 @@ from fractions import Fraction
 
 import numpy as np
 
-from contracts.adapter.manifest import Manifest, Tensors
+from contracts.adapter.manifest import Tensors
 from contracts.aggregation import Contribution, iter_aggregate
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.api.rounds import ProposalResponse
@@ -84,24 +84,27 @@ _Indices = frozenset[int]
 """A subset of the proposals, by their indices."""
 
 
-def load_proposal_entry(files: RoundFiles, manifest: Manifest, node: str, digest: str) -> ProposalEntry:
+def load_proposal_entry(
+    files: RoundFiles, spec: TaskSpec, parent: Parent, node: str, digest: str
+) -> ProposalEntry:
     """Download a proposal's adapter for scoring; a missing or invalid one gets a marker score instead.
 
     Args:
         files: The round's files.
-        manifest: The task's tensor names, shapes and dtypes.
+        spec: The task spec, which gives the format of proposals.
+        parent: The round's parent.
         node: The proposer's address.
-        digest: The adapter's digest on chain.
+        digest: The proposal file's digest on chain.
 
     Returns:
         An entry with tensors; or with ``UNAVAILABLE_SCORE`` if the hub lacks the file, or ``BROKEN_SCORE`` if
-        the file does not match ``manifest``.
+        the file is malformed.
 
     Raises:
         HubError: The download failed, so it is unknown whether the hub has the file.
     """
     try:
-        tensors = files.adapter(manifest, digest)
+        tensors = files.proposal(spec, parent, digest)
     except RoundFileMissingError as missing:
         log.warning("the adapter of %s is unavailable: %s", node, missing)
         return ProposalEntry(node, digest, None, UNAVAILABLE_SCORE)
@@ -127,16 +130,15 @@ def write_next_parent(
         InvalidAdapterError: A proposal's tensors do not fit the task, or the aggregate is not finite.
         HubError: A file cannot be downloaded.
     """
+    parent = files.parent(spec, parent_digest)
     weights = aggregation_weights([each.effect_micronats or 0 for each in accepted], spec.aggregation)
     contributions = [
         Contribution(
-            each.node, each.adapter_digest, files.adapter(spec.manifest, each.adapter_digest), weight
+            each.node, each.adapter_digest, files.proposal(spec, parent, each.adapter_digest), weight
         )
         for each, weight in zip(accepted, weights, strict=True)
     ]
-    return files.write_adapter(
-        spec.parent_manifest, next_tensors(spec, files.parent(spec, parent_digest), contributions)
-    )
+    return files.write_adapter(spec.parent_manifest, next_tensors(spec, parent, contributions))
 
 
 def score_proposals(
@@ -233,11 +235,15 @@ class _Comparison:
             worst = min(cures, key=lambda index: self._loss(self._all - {index}))
             return {worst: self._marginal_scores(self._all)[worst]}
         # Several poisoned proposals mask each other: removing any single one does not help.
-        self._evaluate_subsets(self._all, alone=self._all)
-        alone = {
-            index: improvement_micronats(self.losses_nats[self._parent.digest], self.losses_nats[each.digest])
+        digests = {
+            index: self._files.write_adapter(self._spec.manifest, each.tensors.items())
             for index, each in self._usable.items()
-            if self._is_degraded(self.losses_nats[each.digest])
+        }
+        self._evaluate_subsets(self._all, [Candidate(f"alone-{index}", digests[index]) for index in digests])
+        alone = {
+            index: improvement_micronats(self.losses_nats[self._parent.digest], self.losses_nats[digest])
+            for index, digest in digests.items()
+            if self._is_degraded(self.losses_nats[digest])
         }
         # An honest but specialised adapter can also look harmful in isolation, but far less so.
         return {index: score for index, score in alone.items() if 2 * score <= min(alone.values())}
@@ -258,8 +264,8 @@ class _Comparison:
         digest = self._digests[indices]
         return math.nan if digest is None else self.losses_nats[digest]
 
-    def _evaluate_subsets(self, indices: _Indices, alone: Iterable[int] = ()) -> None:
-        """Evaluate the aggregate of ``indices``, its leave-one-out variants, and each of ``alone``."""
+    def _evaluate_subsets(self, indices: _Indices, extra: Iterable[Candidate] = ()) -> None:
+        """Evaluate the aggregate of ``indices``, its leave-one-out variants, and each of ``extra``."""
         wanted = {"all": indices} | {
             f"without-{index}": indices - {index} for index in sorted(indices & self._scored)
         }
@@ -273,9 +279,8 @@ class _Comparison:
                 self._digests[subset] = None
             else:
                 self._digests[subset] = candidates.setdefault(digest, Candidate(name, digest)).digest
-        for index in sorted(alone):
-            digest = self._usable[index].digest
-            candidates.setdefault(digest, Candidate(f"alone-{index}", digest))
+        for each in extra:
+            candidates.setdefault(each.digest, each)
         self._run_jobs([each for each in candidates.values() if each.digest not in self.losses_nats])
 
     def _write_aggregate(self, indices: _Indices) -> str:

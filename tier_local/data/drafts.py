@@ -291,6 +291,10 @@ rounds = 20
 # Average the LoRA weight updates (B @ A) rather than the factors A and B separately.
 rule = "mean"
 space = "updates"
+
+[compression]
+# Send other networks the quantized change of the adapter: about 1/31 of a LoRA file. "none" sends all of it.
+method = "quantized_delta"
 """
 
 

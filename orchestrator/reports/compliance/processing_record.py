@@ -17,6 +17,7 @@ from contracts.api.processing_record import (
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.phase import Phase
 from contracts.task.data import get_strata
+from contracts.task.proposal import get_proposal_format
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.lookups import require_task
@@ -62,6 +63,7 @@ def build_processing_record(
     }
     newest = {proposal.node: proposal.report_digest for each in rounds for proposal in each.proposals}
     reports = {node: read_report(artifacts, digest) for node, digest in newest.items()}
+    proposal_bytes = get_proposal_format(spec).file_bytes
     is_set_up = {"tls": options.is_https, "single_sign_on": options.identity_provider is not None}
     return ProcessingRecordResponse.from_source(
         state,
@@ -94,7 +96,7 @@ def build_processing_record(
             TransferResponse(
                 kind=kind,
                 count=sent[kind].total(),
-                size_bytes=sent[kind].total() * spec.manifest.file_bytes if kind == "adapter" else None,
+                size_bytes=sent[kind].total() * proposal_bytes if kind == "adapter" else None,
                 recipients=recipients,
             )
             for kind, (_, recipients) in _TRANSFERS.items()

@@ -8,6 +8,7 @@ from functools import cached_property
 from contracts.api.ledger import IntentStatus
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
+from contracts.task.proposal import get_proposal_format
 from orchestrator.artifacts.checks import check_stored_adapter, load_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit.service import record_change
@@ -242,8 +243,8 @@ class MessageService:
         admission.check_round_message(request.call, state, node, domain, now_unix_s, request.accepted)
 
     def _check_artifacts(self, spec_digest: str, call: RelayProposal) -> None:
-        manifest = load_spec(self.artifacts, spec_digest).manifest
-        check_stored_adapter(self.artifacts, manifest, call.adapter_digest)
+        file_format = get_proposal_format(load_spec(self.artifacts, spec_digest))
+        check_stored_adapter(self.artifacts, file_format, call.adapter_digest)
         try:
             self.artifacts.size_bytes(call.report_digest)
         except errors.NotFoundError as error:

@@ -52,7 +52,7 @@ def _files(tmp_path: Path) -> None:
 def entry(node: str, digest: str, data: bytes | None) -> ProposalEntry:
     """Return a proposal, and store the bytes that the hub serves for its digest."""
     STORED.update({} if data is None else {digest: data})
-    return load_proposal_entry(FILES[0], MANIFEST, node, digest)
+    return load_proposal_entry(FILES[0], SPEC, PARENT, node, digest)
 
 
 def at_levels(*levels: float) -> list[ProposalEntry]:
