@@ -21,7 +21,7 @@ from contracts.api.models import ModelResponse
 from contracts.api.nodes import NodeResponse
 from contracts.api.rounds import RoundResponse
 from contracts.api.status import EgressSummary, NetworkStatus
-from contracts.api.tasks import TaskResponse
+from contracts.api.tasks import ImprovementResponse, TaskResponse
 from contracts.api.withdrawals import WithdrawalResponse
 from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.terms import Terms
@@ -182,6 +182,10 @@ class Client(Session):
     def rounds(self, task: int) -> Iterator[RoundResponse]:
         """List a task's rounds in order."""
         return self._list(RoundResponse, f"/v1/tasks/{task}/rounds")
+
+    def improvements(self, task: int) -> Iterator[ImprovementResponse]:
+        """List how much each played round of a task lowered the validation loss, in order."""
+        return self._list(ImprovementResponse, f"/v1/tasks/{task}/improvements")
 
     def round(self, task: int, round_number: int) -> RoundResponse | None:
         """Return one round of a task, or None if it has not been requested yet."""

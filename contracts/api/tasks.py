@@ -47,6 +47,23 @@ class TaskResponse(ResponseModel):
     treasury: TreasuryResponse | None
 
 
+class ImprovementResponse(ResponseModel):
+    """How much a played round lowered the validation loss, according to its voters. Positive is better.
+
+    Median, minimum and maximum describe the attested scores, and are null if the round was rejected before
+    any attestation. `improvement_micronats` is the median, or 0 if the round was rejected and left the model
+    unchanged. `total_improvement_micronats` is its sum over the rounds so far.
+    """
+
+    round: int
+    is_rejected: bool
+    median_micronats: int | None
+    min_micronats: int | None
+    max_micronats: int | None
+    improvement_micronats: int
+    total_improvement_micronats: int
+
+
 class ApprovalResponse(ResponseModel):
     """A node's on-chain approval of a task."""
 

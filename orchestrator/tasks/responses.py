@@ -1,8 +1,9 @@
 """Converts projected task state into API responses."""
 
 from collections.abc import Sequence
+from itertools import accumulate
 
-from contracts.api.tasks import TaskResponse, TaskStatus
+from contracts.api.tasks import ImprovementResponse, TaskResponse, TaskStatus
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.database import UnitOfWork
@@ -29,6 +30,17 @@ def build_task_responses(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[T
 def build_task_response(unit: UnitOfWork, task: TaskState) -> TaskResponse:
     """Build the response for one task."""
     return build_task_responses(unit, [task])[0]
+
+
+def build_improvement_responses(task: TaskState) -> list[ImprovementResponse]:
+    """Build a task's learning curve: one point per played round, in order."""
+    totals = accumulate(each.improvement_micronats for each in task.improvements)
+    return [
+        ImprovementResponse.from_source(
+            each, improvement_micronats=each.improvement_micronats, total_improvement_micronats=total
+        )
+        for each, total in zip(task.improvements, totals, strict=True)
+    ]
 
 
 def task_status(task: TaskState) -> TaskStatus:

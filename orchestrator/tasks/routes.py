@@ -6,7 +6,7 @@ from fastapi import APIRouter, Response
 
 from contracts.api.base import ListPage
 from contracts.api.ledger import IntentResponse
-from contracts.api.tasks import ApprovalResponse, TaskResponse
+from contracts.api.tasks import ApprovalResponse, ImprovementResponse, TaskResponse
 from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.chain.ports import RelayApproval, RelayRevocation
 from orchestrator.chain.projection.lookups import require_task
@@ -15,7 +15,11 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.pagination import Page
 from orchestrator.common.versions import compute_task_version
 from orchestrator.rounds.messages.service import MessageService
-from orchestrator.tasks.responses import build_task_response, build_task_responses
+from orchestrator.tasks.responses import (
+    build_improvement_responses,
+    build_task_response,
+    build_task_responses,
+)
 from orchestrator.web.access import permissions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.pagination import Listing, PagingOfRequest
@@ -44,6 +48,18 @@ def get_task(task: TaskInPath, services: ServicesOfApp, _: Caller, response: Res
         view = build_task_response(unit, require_task(unit, task))
     response.headers["ETag"] = entity_tag(compute_task_version(view))
     return view
+
+
+@router.get("/{task}/improvements", operation_id="list_improvements")
+def list_improvements(
+    task: TaskInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
+) -> ListPage[ImprovementResponse]:
+    """List how much each played round lowered the validation loss, according to the voters' attestations."""
+    listing = Listing(f"improvements of {task}", (int,))
+    with services.database.read() as unit:
+        found = build_improvement_responses(require_task(unit, task))
+    page = Page.paginate(found, paging.after(listing), paging.limit, lambda each: (each.round,))
+    return listing.to_response(page)
 
 
 @router.get("/{task}/approvals", operation_id="list_approvals")

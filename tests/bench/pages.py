@@ -142,7 +142,15 @@ def _add_rounds(chain: ProjectionRepository, nodes: list[str]) -> None:
         chain.save(state, *results)
     counted = {"rounds_requested": ROUNDS + 1, "rounds_closed": ROUNDS, "rounds_played": ROUNDS}
     terms = task.terms.model_copy(update={"rounds": 2 * ROUNDS})
+    improvements = tuple(replace(task.improvements[0], round=number) for number in range(1, ROUNDS + 1))
     chain.save(
         replace(opened, round=ROUNDS + 1, **block),
-        replace(task, terms=terms, parent_digest=digest(f"aggregate {ROUNDS}"), **counted, **block),
+        replace(
+            task,
+            terms=terms,
+            improvements=improvements,
+            parent_digest=digest(f"aggregate {ROUNDS}"),
+            **counted,
+            **block,
+        ),
     )

@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Any, Protocol, TypeVar
 
 from contracts.protocol import events
+from contracts.protocol.improvement import compute_improvement
 from contracts.protocol.phase import Phase
 from orchestrator.chain.ports import IndexedEvent
 from orchestrator.chain.projection.state import (
@@ -218,8 +219,11 @@ class Ledger:
 
     def _close(self, state: RoundState, event: events.RoundClosed) -> None:
         task = self.get(TaskState, event.task)
-        played = task.rounds_played + (event.phase is not Phase.ABORTED)
-        self._put(task, rounds_closed=event.round, rounds_played=played, parent_digest=event.parent_digest)
+        if event.phase is not Phase.ABORTED:
+            attested = [(each.aggregate_digest, each.score_micronats) for each in state.attestations]
+            improvements = (*task.improvements, compute_improvement(event.round, attested, len(state.voters)))
+            task = replace(task, rounds_played=task.rounds_played + 1, improvements=improvements)
+        self._put(task, rounds_closed=event.round, parent_digest=event.parent_digest)
         if event.phase is Phase.FINAL:
             self._put(state, aggregate_digest=event.parent_digest)
 

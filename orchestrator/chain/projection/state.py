@@ -8,6 +8,7 @@ amounts are in the token's base units, points are in the contract's units, and t
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from contracts.protocol.improvement import RoundImprovement
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
 from contracts.protocol.terms import Terms
@@ -106,6 +107,8 @@ class TaskState:
     points: Mapping[int, int] = field(default_factory=dict)
     """Point balances by group."""
     treasury: TreasuryState = TreasuryState()
+    improvements: tuple[RoundImprovement, ...] = ()
+    """One entry per played round, in order, so that the learning curve loads no rounds."""
     changed_block: int = 0
 
     @property

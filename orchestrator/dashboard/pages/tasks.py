@@ -15,6 +15,7 @@ from contracts.task import TaskSpec
 from contracts.task.example import example_parts
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.service import ArtifactService
+from orchestrator.chain.projection.lookups import require_task
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.common.pagination import NEWEST
 from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
@@ -32,6 +33,7 @@ from orchestrator.reports.overview.consortium import Consortium
 from orchestrator.rounds.absences.responses import build_absences, load_absence_notes
 from orchestrator.rounds.comments.service import CommentRequest, CommentService, load_comments
 from orchestrator.rounds.responses import build_round_response
+from orchestrator.tasks.responses import build_improvement_responses
 from orchestrator.web.paths import TaskInPath
 
 router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
@@ -82,6 +84,7 @@ def show_task(task: TaskInPath, ctx: PageContextDep, before: Before = NEWEST) ->
             ],
             older=after + 1 if after else None,
             curve=load_accuracy_curve(consortium, found),
+            improvements={each.round: each for each in build_improvement_responses(require_task(unit, task))},
             approvals=consortium.chain.approvals(task),
             refusals={each.node: each for each in load_comments(unit, ctx.session, [(task, 0)])},
         )

@@ -1,18 +1,26 @@
-// Draws accuracy by round with its confidence band. `data-chart` holds {locale, points: [{name, value, low, high}]}.
+// Draws a metric by round. `data-chart` holds {locale, unit, points}. Points of the unit "share" are
+// {name, value, low, high} and get a confidence band; points of the unit "nats" are {name, value, detail}.
 // Tooltips are drawn on the canvas: HTML tooltips need inline styles, which the Content Security Policy forbids.
 "use strict";
 (function () {
   const drawn = new Map(); // element -> {chart, key}
   const colour = (name) => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
 
-  function options({ locale, points }) {
+  function options({ locale, unit, points }) {
     const [text, line, accent, ink] = ["--muted", "--line", "--accent", "--ink"].map(colour);
     const percent = (share, digits = 1) => `${(share * 100).toLocaleString(locale, { minimumFractionDigits: digits, maximumFractionDigits: digits })} %`;
+    const nats = (value, digits = 3) => value.toLocaleString(locale, { minimumFractionDigits: digits, maximumFractionDigits: digits || 6, signDisplay: "exceptZero" }).replace("-", "−");
+    const isShare = unit === "share";
+    const format = isShare ? percent : nats;
     const band = { type: "line", stack: "interval", symbol: "none", silent: true, lineStyle: { opacity: 0 } };
+    const interval = [
+      { ...band, data: points.map((each) => each.low) },
+      { ...band, data: points.map((each) => each.high - each.low), areaStyle: { color: accent, opacity: 0.14 } },
+    ];
     return {
       animation: false,
       textStyle: { color: text, fontFamily: getComputedStyle(document.body).fontFamily },
-      grid: { left: 4, right: 28, top: 24, bottom: 4, containLabel: true },
+      grid: { left: 4, right: 28, top: 28, bottom: 4, containLabel: true },
       tooltip: {
         trigger: "axis",
         renderMode: "richText",
@@ -22,14 +30,14 @@
         textStyle: { color: ink, fontSize: 12 },
         formatter([{ dataIndex }]) {
           const point = points[dataIndex];
-          return `${point.name}: ${percent(point.value)}\n${percent(point.low)} – ${percent(point.high)}`;
+          const detail = isShare ? `${percent(point.low)} – ${percent(point.high)}` : point.detail;
+          return `${point.name}: ${format(point.value)}\n${detail}`.trim();
         },
       },
       xAxis: { type: "category", data: points.map((each) => each.name), axisTick: { show: false }, axisLine: { lineStyle: { color: line } }, axisLabel: { color: text, hideOverlap: true } },
-      yAxis: { type: "value", min: 0, axisLabel: { color: text, formatter: (share) => percent(share, 0) }, splitLine: { lineStyle: { color: line } } },
+      yAxis: { type: "value", min: isShare ? 0 : undefined, axisLabel: { color: text, formatter: (value) => format(value, 0) }, splitLine: { lineStyle: { color: line } } },
       series: [
-        { ...band, data: points.map((each) => each.low) },
-        { ...band, data: points.map((each) => each.high - each.low), areaStyle: { color: accent, opacity: 0.14 } },
+        ...(isShare ? interval : []),
         {
           type: "line",
           data: points.map((each) => each.value),
@@ -37,7 +45,7 @@
           symbolSize: points.length > 30 ? 3 : 8,
           lineStyle: { width: 2, color: accent },
           itemStyle: { color: accent },
-          label: { show: points.length <= 12, position: "top", distance: 10, color: ink, formatter: (item) => percent(item.value) },
+          label: { show: points.length <= 12, position: "top", distance: 10, color: ink, formatter: (item) => format(item.value) },
           labelLayout: { hideOverlap: true },
         },
       ],

@@ -85,6 +85,7 @@
       beforeNodeMorphed(before, after) {
         if (before.id && before.id === after.id && before.matches("[data-chart]")) {
           before.dataset.chart = after.dataset.chart;
+          before.setAttribute("aria-label", after.getAttribute("aria-label"));
           return false;
         }
         return !(hasTyped && before.nodeName === "FORM" && before.id === after.id);

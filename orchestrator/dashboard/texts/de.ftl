@@ -1242,6 +1242,7 @@ standing-reason-undecided = <strong>Unentschieden: Die fehlenden Stimmen hätten
 
 summary-task-accuracy = <strong>Die Genauigkeit liegt bei { $now }, vor dem Training bei { $before }.</strong>
 summary-task-accuracy-since = <strong>Die Genauigkeit liegt bei { $now }, nach Runde { $n } lag sie bei { $before }.</strong>
+summary-task-loss = <strong>Der Validierungs-Loss hat sich seit dem Start um { $change } Nats verändert (niedriger ist besser).</strong>
 summary-task-waiting = <strong>{ $n ->
         [one] 1 weiterer Verbund muss
        *[other] { $n } weitere Verbünde müssen
@@ -1262,6 +1263,12 @@ pause = Pausieren
 unpause = Fortsetzen
 cancel-task = Vorzeitig beenden …
 current-round = Runde { $n } (läuft)
+loss-by-round = Validierungs-Loss pro Runde
+loss-by-round-unit = Änderung gegenüber der Baseline, in Nats
+loss-by-round-hint = Jede Runde addiert den Median der Änderungen, die ihre Voter auf eigenen Validierungsdaten gemessen haben. Die Tabelle der Runden zeigt jeden Median und die Spanne der Voter.
+loss-change = Loss-Änderung
+loss-range = { $low } bis { $high }
+model-unchanged = Modell unverändert
 accuracy-by-round = Genauigkeit pro Runde
 on-records = auf { $n ->
         [one] 1 Testdatensatz

@@ -1248,6 +1248,7 @@ standing-reason-undecided = <strong>Undecided: the missing votes could have chan
 
 summary-task-accuracy = <strong>Accuracy is { $now }, compared with { $before } before training.</strong>
 summary-task-accuracy-since = <strong>Accuracy is { $now }, compared with { $before } after round { $n }.</strong>
+summary-task-loss = <strong>The validation loss has changed by { $change } nats since the start (lower is better).</strong>
 summary-task-waiting = <strong>{ $n ->
         [one] 1 more network
        *[other] { $n } more networks
@@ -1268,6 +1269,12 @@ pause = Pause
 unpause = Unpause
 cancel-task = Cancel task …
 current-round = Round { $n } (in progress)
+loss-by-round = Validation loss by round
+loss-by-round-unit = change from the baseline, in nats
+loss-by-round-hint = Each round adds the median change that its voters measured on their own held-out records. The table of rounds shows each median and the voters' range.
+loss-change = Loss change
+loss-range = { $low } to { $high }
+model-unchanged = model unchanged
 accuracy-by-round = Accuracy by round
 on-records = on { $n ->
         [one] 1 test record

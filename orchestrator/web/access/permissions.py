@@ -45,6 +45,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "list_absences": _ALL,
     "list_approvals": _ALL,
     "list_events": _ALL,
+    "list_improvements": _ALL,
     "list_intents": _ALL,
     "list_models": _ALL,
     "list_nodes": _ALL,
