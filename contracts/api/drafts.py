@@ -7,6 +7,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from contracts.api.base import AddressText, ResponseModel, StrictInteger
 from contracts.digests import Digest
 from contracts.protocol.terms import DEFAULT_TERMS, Terms
+from contracts.task.early_stopping import DRAFT_EARLY_STOPPING
 
 SimpleRule = Literal["mean", "coordinate_median", "trimmed_mean"]
 """Aggregation rules that need no parameters. The trimmed mean drops one value at each end."""
@@ -61,7 +62,7 @@ class TaskDraft(BaseModel):
     with the same layout to use as the initial adapter. `prompt` and the label fields apply to `choices`
     tasks, and `strata` to `chat` tasks. `max_tokens`, `steps`, `batch_size`, `learning_rate` and `rule`
     default to the template's values. `requested_nodes` are the nodes that the dashboard asks for approval
-    (all, if empty); the list is not stored on chain.
+    (all, if empty); the list is not stored on chain. An `early_stopping_rounds` of 0 turns early stopping off.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")
@@ -88,6 +89,8 @@ class TaskDraft(BaseModel):
     rule: SimpleRule | None = None
 
     rounds: StrictInteger = _default("rounds")
+    early_stopping_rounds: StrictInteger = DRAFT_EARLY_STOPPING.rounds
+    min_improvement_micronats: StrictInteger = DRAFT_EARLY_STOPPING.min_improvement_micronats
     proposers: StrictInteger = _default("proposers")
     voters: StrictInteger = _default("voters")
     min_seats: StrictInteger = _default("min_seats")

@@ -11,6 +11,7 @@ DecisionKind = Literal[
     "withdrawal",
     "approvals",
     "paused",
+    "stopped_early",
     "approval_requested",
     "own_fine",
     "own_certificate",

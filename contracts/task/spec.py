@@ -21,6 +21,7 @@ from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter, FullFineTuning, PrefixTuning
 from contracts.task.base_model import BaseModelSpec
 from contracts.task.data import ChoicesData, Data
+from contracts.task.early_stopping import EarlyStopping
 from contracts.task.example import ExampleRecord
 from contracts.task.training import Training
 
@@ -48,6 +49,7 @@ class TaskSpec(SpecModel):
     data: Data
     example: ExampleRecord | None = None
     training: Training
+    early_stopping: EarlyStopping | None = None
     aggregation: AggregationRule
     outer_optimiser: OuterOptimiser = NoOuterOptimiser()
 

@@ -27,6 +27,7 @@ from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.flower.command import register_node, unregister_node
 from orchestrator.rounds.flower.ports import FlowerError
 from orchestrator.settings import Settings
+from orchestrator.tasks.queries import SpecRepository
 
 _INTERVALS_S = {
     "coordinator": 2,
@@ -106,6 +107,8 @@ class Maintenance:
     def _check(self, subject: str, now_unix_s: int) -> str | None:
         with self.database.read() as unit:
             tasks = unit[ProjectionRepository].tasks()
+            stopped = unit[SpecRepository].find_stopped_early(tasks)
+            tasks = [task for task in tasks if task.task not in stopped]
             if subject == "tokens":
                 return expiry_checks.check_token_expiry(unit, now_unix_s)
         match subject:

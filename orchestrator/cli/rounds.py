@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 app = CommandGroup(no_args_is_help=True, help="Watch rounds, and list their points and faults.")
 
 TaskFilter = Annotated[int | None, typer.Option(min=1, help="Filter by task ID.")]
-_ENDED_STATUSES = ("finished", "cancelled")
+_ENDED_STATUSES = ("finished", "cancelled", "stopped_early")
 
 
 @app.result_command("points")
@@ -84,7 +84,7 @@ def _wait_for_rounds(
                 last_phase[each.round] = each.phase
                 print_status(_format_round(each))
         closed = [each for each in watched if each.phase.closed]
-        # A cancelled task ends before its last round.
+        # A task that is cancelled or stops early ends before its last round.
         is_over = bool(closed) if round_number is not None else api.task(task).status in _ENDED_STATUSES
         if is_over:
             return closed

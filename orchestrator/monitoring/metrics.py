@@ -25,7 +25,7 @@ from orchestrator.common.errors import OrchestratorError
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.alerts.tables import SUBJECTS, load_alerts
 from orchestrator.events.feed import EventFeed
-from orchestrator.tasks.responses import task_status
+from orchestrator.tasks.responses import build_task_responses
 from orchestrator.web.access.concurrency_limiter import THREADS
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.webhooks.tables import Delivery
@@ -111,7 +111,9 @@ class HubCollector(Collector):
 
 
 def _database_metrics(unit: UnitOfWork, now_unix_s: int) -> Iterator[Metric]:
-    statuses: list[str] = [task_status(task) for task in unit[ProjectionRepository].tasks()]
+    statuses: list[str] = [
+        task.status for task in build_task_responses(unit, unit[ProjectionRepository].tasks())
+    ]
     tasks = {status: statuses.count(status) for status in set(statuses)}
     yield _labelled("collegium_tasks", "Tasks by status.", "status", tasks)
     phases = dict.fromkeys((phase.label for phase in Phase if phase is not Phase.NONE), 0)

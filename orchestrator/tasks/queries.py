@@ -3,12 +3,16 @@
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from sqlalchemy import func, select
+from sqlalchemy import func, select, union
 
 from contracts.api.drafts import TaskTemplateResponse
+from contracts.task import TaskSpec
+from contracts.task.early_stopping import EarlyStopping
+from orchestrator.chain.projection.state import TaskState
 from orchestrator.chain.projection.tables import NameRow
 from orchestrator.database import Repository
 from orchestrator.database.base import DigestText
+from orchestrator.tasks.rules import find_early_stop
 from orchestrator.tasks.tables import SpecMetadata
 
 _OF_A_TASK = func.length(NameRow.subject) == DigestText.length
@@ -17,26 +21,47 @@ _SAME_SPEC = SpecMetadata.spec_digest == NameRow.subject
 
 @dataclass(frozen=True)
 class TaskSummary:
-    """A task's name and purpose, and the nodes asked to approve it (all, if empty)."""
+    """A task's name, purpose and early stopping rule, and the nodes asked to approve it (all, if empty)."""
 
     name: str | None = None
     purpose: str | None = None
     requested_nodes: tuple[str, ...] = ()
+    early_stopping: EarlyStopping | None = None
 
 
 class SpecRepository(Repository):
     """Reads and writes the metadata of task specs."""
 
     def summaries(self, spec_digests: Collection[str]) -> dict[str, TaskSummary]:
-        """Return the task name, purpose and requested nodes for each spec digest.
-
-        The summary is empty for a task that was created without the hub.
-        """
-        columns = select(NameRow.subject, NameRow.name, SpecMetadata.purpose, SpecMetadata.requested_nodes)
-        query = columns.outerjoin(SpecMetadata, _SAME_SPEC).where(NameRow.subject.in_(spec_digests))
+        """Return the summary for each spec digest. A task that was created without the hub has no name."""
+        known = union(
+            select(NameRow.subject.label("digest")).where(NameRow.subject.in_(spec_digests)),
+            select(SpecMetadata.spec_digest).where(SpecMetadata.spec_digest.in_(spec_digests)),
+        ).subquery()
+        query = (
+            select(
+                known.c.digest,
+                NameRow.name,
+                SpecMetadata.purpose,
+                SpecMetadata.requested_nodes,
+                SpecMetadata.early_stopping,
+            )
+            .select_from(known)
+            .outerjoin(NameRow, NameRow.subject == known.c.digest)
+            .outerjoin(SpecMetadata, SpecMetadata.spec_digest == known.c.digest)
+        )
         return dict.fromkeys(spec_digests, TaskSummary()) | {
-            digest: TaskSummary(name, purpose, tuple(requested_nodes or ()))
-            for digest, name, purpose, requested_nodes in self._session.execute(query)
+            digest: TaskSummary(name, purpose, tuple(nodes or ()), EarlyStopping(**rule) if rule else None)
+            for digest, name, purpose, nodes, rule in self._session.execute(query)
+        }
+
+    def find_stopped_early(self, tasks: Collection[TaskState]) -> set[int]:
+        """Return the numbers of those tasks that have stopped early."""
+        summaries = self.summaries({task.terms.spec_digest for task in tasks})
+        return {
+            task.task
+            for task in tasks
+            if find_early_stop(task, summaries[task.terms.spec_digest].early_stopping)
         }
 
     def names(self) -> dict[str, str]:
@@ -50,10 +75,16 @@ class SpecRepository(Repository):
             self._session.scalars(query.where(_OF_A_TASK, SpecMetadata.spec_digest.is_(None)).limit(limit))
         )
 
-    def upsert(self, spec_digest: str, purpose: str | None) -> SpecMetadata:
-        """Set a spec's purpose and return its metadata row, creating the row if needed."""
+    def filter_unindexed(self, spec_digests: set[str]) -> list[str]:
+        """Return those of the digests whose metadata has not been extracted yet, sorted."""
+        query = select(SpecMetadata.spec_digest).where(SpecMetadata.spec_digest.in_(spec_digests))
+        return sorted(spec_digests.difference(self._session.scalars(query)))
+
+    def upsert(self, spec_digest: str, spec: TaskSpec | None) -> SpecMetadata:
+        """Store a spec's purpose and early stopping rule, and return its row. `spec` is None if unusable."""
         note = self._session.get(SpecMetadata, spec_digest) or SpecMetadata(spec_digest)
-        note.purpose = purpose
+        note.purpose = spec.purpose if spec else None
+        note.early_stopping = spec.early_stopping.model_dump() if spec and spec.early_stopping else None
         self._session.add(note)
         return note
 

@@ -3,11 +3,12 @@
 from collections.abc import Sequence
 from itertools import accumulate
 
-from contracts.api.tasks import ImprovementResponse, TaskResponse, TaskStatus
+from contracts.api.tasks import ImprovementResponse, TaskResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.database import UnitOfWork
 from orchestrator.tasks.queries import SpecRepository
+from orchestrator.tasks.rules import derive_task_status, find_early_stop
 
 
 def build_task_responses(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[TaskResponse]:
@@ -18,7 +19,8 @@ def build_task_responses(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[T
             task,
             **vars(summaries[task.terms.spec_digest]),
             final=unit[ProjectionRepository].is_final(task),
-            status=task_status(task),
+            status=derive_task_status(task, summaries[task.terms.spec_digest].early_stopping),
+            early_stop=find_early_stop(task, summaries[task.terms.spec_digest].early_stopping),
             spec_digest=task.terms.spec_digest,
             open_round=task.rounds_requested if task.has_open_round else None,
             treasury=task.treasury if task.terms.has_money else None,
@@ -41,12 +43,3 @@ def build_improvement_responses(task: TaskState) -> list[ImprovementResponse]:
         )
         for each, total in zip(task.improvements, totals, strict=True)
     ]
-
-
-def task_status(task: TaskState) -> TaskStatus:
-    """Derive a task's status from its on-chain flags."""
-    if task.is_over:
-        return "cancelled" if task.is_cancelled else "finished"
-    if task.is_cancelled:
-        return "ending"
-    return "paused" if task.is_paused else "active"

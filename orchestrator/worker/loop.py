@@ -172,12 +172,13 @@ class Worker:
     def _decide(self) -> bool:
         self.anchoring.run_once()
         queue_executable_actions(self.outbox.database, self.outbox.clock)
+        # The reconciler needs the specs' early stopping rules.
+        if self.artifacts is not None:
+            index_new_specs(self.outbox.database, self.artifacts)
         decided = self.reconciler.run_once()
         for run in decided.runs:
             if self.coordinators is not None:
                 self.coordinators.start(run)
-        if self.artifacts is not None:
-            index_new_specs(self.outbox.database, self.artifacts)
         self._decide_again_s = time.monotonic() + _DECIDE_EVERY_S
         return decided.has_queued
 

@@ -221,7 +221,7 @@ class Scenario:
         with self.database.write() as unit:
             for named, name in {**NAMES, TERMS.spec_digest: SPEC.name}.items():
                 unit[NameRepository].set_name(named, name)
-            unit[SpecRepository].upsert(SPEC.digest, SPEC.purpose)
+            unit[SpecRepository].upsert(SPEC.digest, SPEC)
         with self.batched():
             self.set_up_council()
             for group, node in enumerate(NAMES, start=1):

@@ -146,9 +146,9 @@ def request_enrolment(services: Services, name: str = "Emme Clinics", key: bytes
 def add_task_template(scenario: Scenario, spec: TaskSpec = SPEC) -> None:
     """Register a spec as a task template."""
     with scenario.database.write() as unit:
-        unit[SpecRepository].upsert(spec.digest, spec.purpose).task_template = describe_template(
-            spec
-        ).model_dump(mode="json")
+        unit[SpecRepository].upsert(spec.digest, spec).task_template = describe_template(spec).model_dump(
+            mode="json"
+        )
 
 
 def populate_showcase(scenario: Scenario, app: FastAPI) -> str:
@@ -200,7 +200,7 @@ def _second_task(scenario: Scenario, services: Services) -> None:
     scenario.artifacts.put(_SECOND.digest, [_SECOND.canonical_bytes()])
     with scenario.database.write() as unit:
         unit[NameRepository].set_name(_SECOND.digest, _SECOND.name)
-        unit[SpecRepository].upsert(_SECOND.digest, _SECOND.purpose)
+        unit[SpecRepository].upsert(_SECOND.digest, _SECOND)
     scenario.emit(events.TaskCreated(2, _SECOND.digest, terms, scenario.time_unix_s))
     scenario.emit(*(events.Approved(2, node, digest("policy"), 1, 0, "0x") for node in (AARE, DOUBS)))
     with audit_as(audit_context(operator_principal(CASSARATE), "decline_task", 2, CASSARATE)):

@@ -20,6 +20,7 @@ import numpy as np
 
 from contracts.task.base_model import Source
 from contracts.task.data import ChatData, ChoicesData
+from contracts.task.early_stopping import DRAFT_EARLY_STOPPING
 from tier_local.data.check import UNLIMITED_TOKENS, DataChecker
 from tier_local.data.layouts import Conversation, Layout, normalize_label
 from tier_local.data.model_size import (
@@ -285,7 +286,13 @@ seed = 1
 # Linear warmup, then decay to 10% of the peak over this many rounds.
 warmup_steps = 10
 shape = "cosine"
-rounds = 20
+rounds = 5
+
+[early_stopping]
+# Stop once this many rounds in a row each lowered the voters' validation loss by less than the minimum
+# (in millionths of a nat). Delete this section to always play all rounds.
+rounds = {DRAFT_EARLY_STOPPING.rounds}
+min_improvement_micronats = {DRAFT_EARLY_STOPPING.min_improvement_micronats}
 
 [aggregation]
 # Average the LoRA weight updates (B @ A) rather than the factors A and B separately.

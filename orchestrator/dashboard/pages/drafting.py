@@ -25,6 +25,7 @@ STEPS = {
     "training": ("steps", "batch_size", "learning_rate", "rule"),
     "rounds": (
         *("rounds", "proposers", "voters", "min_seats", "with_money"),
+        *("early_stopping_rounds", "min_improvement_micronats"),
         *("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s", "notice_s"),
     ),
     "networks": ("requested_nodes",),

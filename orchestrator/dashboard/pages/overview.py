@@ -44,8 +44,8 @@ def show_overview(ctx: PageContextDep) -> Response:
             f"browser libraries are missing ({', '.join(missing)}): run `collegium hub doctor`"
         )
     with ctx.read_consortium() as consortium:
-        active = [task for task in consortium.tasks.values() if task.ended_unix_s is None]
-        ended = [task for task in consortium.tasks.values() if task.ended_unix_s is not None]
+        active = [task for task in consortium.tasks.values() if not (task.ended_unix_s or task.early_stop)]
+        ended = [task for task in consortium.tasks.values() if task.ended_unix_s or task.early_stop]
         shown = sorted(active + ended[:1], key=lambda task: task.open_round is None)[:5]
         return ctx.render(
             "overview",

@@ -242,6 +242,10 @@ alert-paused = { $task } ist pausiert
 alert-paused-detail = Der Rat hat die Aufgabe pausiert, mehrere Runden in Folge wurden abgebrochen, oder eine Runde wurde nicht rechtzeitig ausgelost.
 alert-paused-consequence = Bis zur Fortsetzung startet keine Runde.
 alert-paused-button = Aufgabe ansehen
+alert-stopped_early = { $task } wurde automatisch gestoppt
+alert-stopped_early-detail = Der Validierungs-Loss sinkt nicht mehr genug, daher startet der Hub keine weiteren Runden.
+alert-stopped_early-consequence = Bis der Rat die Aufgabe beendet, bleibt sie auf der Chain offen und ein etwaiges Budget gesperrt.
+alert-stopped_early-button = Aufgabe ansehen
 alert-approval_requested = Zustimmung zu { $task } angefragt
 alert-approval_requested-detail = Angefragt am { $since }.
 alert-approval_requested-consequence = Ohne Ihre Zustimmung nimmt Ihr Verbund nicht teil.
@@ -1000,6 +1004,10 @@ draft-batch_size = Batch-Größe
 draft-learning_rate = Lernrate
 draft-rule = Aggregationsregel
 draft-rounds = Runden
+draft-early_stopping_rounds = Early Stopping nach
+draft-min_improvement_micronats = Mindestverbesserung
+early-stopping-hint = Runden in Folge unter der Mindestverbesserung. 0 schaltet Early Stopping aus.
+min-improvement-hint = Des Validierungs-Loss pro Runde, in Millionstel Nats.
 draft-proposers = Proposer pro Runde
 draft-voters = Voter pro Runde
 draft-min_seats = Mindestzahl Verbünde
@@ -1037,6 +1045,10 @@ terms-draw = Die Aufgabe hat { $rounds ->
         [one] 1 Runde
        *[other] { $rounds } Runden
     }. Pro Runde werden bis zu { $proposers } Proposer für das Training und bis zu { $voters } Voter für die Bewertung ausgelost. Die Auslosung ist für alle überprüfbar.
+terms-early-stopping = Das Training stoppt vorzeitig, wenn der Validierungs-Loss in { $n ->
+        [one] einer Runde
+       *[other] { $n } Runden in Folge jeweils
+    } um weniger als { $min } Nats sinkt.
 terms-seats = Eine Runde erfordert { $seats } teilnehmende Verbünde. Verbünde derselben Gruppe zählen als einer.
 terms-start = Keine Runde startet vor dem { $time }.
 terms-notice = Wartefrist für Verbünde, die später beitreten: { $time }
@@ -1062,6 +1074,7 @@ stage-waiting = Wartet auf Zustimmungen
 stage-paused = Pausiert
 stage-ending = Wird beendet
 stage-cancelled = Vorzeitig beendet
+stage-stopped_early = Automatisch gestoppt
 stage-expired = Abgelaufen
 stage-finished = Abgeschlossen
 phase-requested = Angefordert
@@ -1254,6 +1267,12 @@ summary-task-running = Die nächste Runde startet automatisch.
 summary-task-paused = Die Aufgabe ist nach { $n } von { $total } Runden pausiert, bis der Rat sie fortsetzt.
 summary-task-ending = Der Rat hat die Aufgabe beendet. Ihre letzte Runde ist noch offen.
 summary-task-cancelled = Der Rat hat die Aufgabe nach { $n } von { $total } Runden beendet.
+summary-task-stopped_early = Das Training wurde nach { $played } von { $total } Runden gestoppt, weil { $n ->
+        [one] die letzte Runde den Validierungs-Loss nicht
+       *[other] keine der letzten { $n } Runden den Validierungs-Loss
+    } um mindestens { $min } Nats gesenkt hat.
+summary-task-open = Die Aufgabe bleibt auf der Chain offen, bis der Rat sie beendet.
+summary-task-open-with-money = Vergütungen und Rückzahlungen erfolgen erst, nachdem der Rat die Aufgabe beendet hat.
 summary-task-expired = Die Aufgabe ist nach { $n } von { $total } Runden wegen zu langer Inaktivität abgelaufen.
 summary-task-finished = Die Aufgabe wurde nach { $total ->
         [one] 1 Runde
@@ -1262,6 +1281,7 @@ summary-task-finished = Die Aufgabe wurde nach { $total ->
 pause = Pausieren
 unpause = Fortsetzen
 cancel-task = Vorzeitig beenden …
+end-task = Aufgabe beenden …
 current-round = Runde { $n } (läuft)
 loss-by-round = Validierungs-Loss pro Runde
 loss-by-round-unit = Änderung gegenüber der Baseline, in Nats

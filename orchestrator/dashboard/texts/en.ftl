@@ -242,6 +242,10 @@ alert-paused = { $task } is paused
 alert-paused-detail = The council paused it, several consecutive rounds were aborted, or a round was not drawn in time.
 alert-paused-consequence = No round starts until it is unpaused.
 alert-paused-button = View task
+alert-stopped_early = { $task } has stopped early
+alert-stopped_early-detail = The validation loss no longer improves enough, so the hub starts no further rounds.
+alert-stopped_early-consequence = Until the council ends the task, it stays open on chain and any budget stays locked.
+alert-stopped_early-button = View task
 alert-approval_requested = Approval requested for { $task }
 alert-approval_requested-detail = Requested on { $since }.
 alert-approval_requested-consequence = Your network does not participate unless you approve.
@@ -1003,6 +1007,10 @@ draft-batch_size = Batch size
 draft-learning_rate = Learning rate
 draft-rule = Aggregation rule
 draft-rounds = Rounds
+draft-early_stopping_rounds = Early stopping after
+draft-min_improvement_micronats = Minimum improvement
+early-stopping-hint = Consecutive rounds below the minimum improvement. 0 turns early stopping off.
+min-improvement-hint = Of the validation loss per round, in millionths of a nat.
 draft-proposers = Proposers per round
 draft-voters = Voters per round
 draft-min_seats = Minimum networks
@@ -1040,6 +1048,10 @@ terms-draw = The task has { $rounds ->
         [one] 1 round
        *[other] { $rounds } rounds
     }. Each round draws up to { $proposers } proposers to train and up to { $voters } voters to score. Anyone can verify the draw.
+terms-early-stopping = Training stops early if the validation loss falls by less than { $min } nats in { $n ->
+        [one] a round
+       *[other] each of { $n } consecutive rounds
+    }.
 terms-seats = A round requires { $seats } participating networks. Networks in the same group count as one.
 terms-start = No round starts before { $time }.
 terms-notice = Networks that join the consortium later have a notice period of { $time }.
@@ -1065,6 +1077,7 @@ stage-waiting = Awaiting approvals
 stage-paused = Paused
 stage-ending = Ending
 stage-cancelled = Cancelled
+stage-stopped_early = Stopped early
 stage-expired = Expired
 stage-finished = Finished
 phase-requested = Requested
@@ -1260,6 +1273,12 @@ summary-task-running = The next round starts automatically.
 summary-task-paused = The task is paused after { $n } of { $total } rounds, until the council unpauses it.
 summary-task-ending = The council has cancelled the task. Its last round is still open.
 summary-task-cancelled = The council cancelled the task after { $n } of { $total } rounds.
+summary-task-stopped_early = Training stopped after { $played } of { $total } rounds, because { $n ->
+        [one] the last round did not lower
+       *[other] none of the last { $n } rounds lowered
+    } the validation loss by at least { $min } nats.
+summary-task-open = The task stays open on chain until the council ends it.
+summary-task-open-with-money = Rewards and refunds are paid only after the council has ended the task.
 summary-task-expired = The task expired after { $n } of { $total } rounds because it was inactive for too long.
 summary-task-finished = The task finished after { $total ->
         [one] 1 round
@@ -1268,6 +1287,7 @@ summary-task-finished = The task finished after { $total ->
 pause = Pause
 unpause = Unpause
 cancel-task = Cancel task …
+end-task = End task …
 current-round = Round { $n } (in progress)
 loss-by-round = Validation loss by round
 loss-by-round-unit = change from the baseline, in nats

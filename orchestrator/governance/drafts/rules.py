@@ -111,7 +111,8 @@ def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str
         InvalidDraftError: For the first invalid field, in form order.
     """
     document = json.loads(template.canonical_bytes())
-    document = {name: part for name, part in document.items() if name not in ("purpose", "example")}
+    for name in ("purpose", "example", "early_stopping"):
+        document.pop(name, None)
     document |= _given(draft, {"name", "purpose"}) | {"initial_adapter_digest": initial_adapter_digest}
     of_model = template.data.model_dump(include={"template", "max_tokens", "min_stratum_records"})
     document["data"] = of_model | _given(draft, _DATA_FIELDS)
@@ -119,6 +120,11 @@ def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str
     if template.training.schedule.rounds is not None:
         # Clamp here: `build_terms` reports an invalid number of rounds.
         document["training"]["schedule"]["rounds"] = min(max(draft.rounds, 1), MAX_ROUNDS)
+    if draft.early_stopping_rounds != 0:
+        document["early_stopping"] = {
+            "rounds": draft.early_stopping_rounds,
+            "min_improvement_micronats": draft.min_improvement_micronats,
+        }
     if example := _given(draft, {"example_text", "example_completion"}):
         document["example"] = {name.removeprefix("example_"): text for name, text in example.items()}
     if draft.rule not in (None, template.aggregation.rule):
@@ -199,11 +205,13 @@ def build_draft(spec: TaskSpec, terms: Terms, taken: Collection[str]) -> TaskDra
         | spec.training.model_dump(include=_TRAINING_FIELDS)
         | terms.model_dump(include=_TERMS_FIELDS - {"not_before_unix_s"})
         | {f"example_{name}": text for name, text in spec.example or ()}
+        | (spec.early_stopping.model_dump(exclude={"rounds"}) if spec.early_stopping else {})
         | {
             "name": next(name for name in names if name not in taken),
             "purpose": spec.purpose,
             "task_template": spec.digest,
             "rule": rule if rule in get_args(SimpleRule) else None,
+            "early_stopping_rounds": spec.early_stopping.rounds if spec.early_stopping else 0,
             "with_money": terms.has_money,
         }
     )
@@ -276,7 +284,8 @@ def _find_terms_problems(
 def _translate_errors(error: ValidationError) -> Iterator[InvalidDraftError]:
     """Map validation errors of a spec or terms to draft fields; the template is blamed for the rest."""
     for each in error.errors():
-        locations = (_FIELD_AT.get(str(location), location) for location in each["loc"])
+        path = ("early_stopping_rounds",) if each["loc"] == ("early_stopping", "rounds") else each["loc"]
+        locations = (_FIELD_AT.get(str(location), location) for location in path)
         otherwise = "example_completion" if each["loc"] == ("example",) else "task_template"
         yield _invalid(
             next((str(location) for location in locations if location in _FIELDS), otherwise), each

@@ -83,7 +83,7 @@ class DraftService:
             ):
                 raise ConflictError(f"the hub keeps {MAX_TASK_TEMPLATES} task templates; delete one first")
             task_template = describe_template(spec)
-            unit[SpecRepository].upsert(spec_digest, spec.purpose).task_template = task_template.model_dump()
+            unit[SpecRepository].upsert(spec_digest, spec).task_template = task_template.model_dump()
         return task_template
 
     def delete_template(self, spec_digest: str) -> None:
@@ -132,7 +132,7 @@ class DraftService:
             if error := self._check_name(unit, spec.name, terms):
                 raise error
             unit[NameRepository].set_name(spec.digest, spec.name)
-            note = unit[SpecRepository].upsert(spec.digest, spec.purpose)
+            note = unit[SpecRepository].upsert(spec.digest, spec)
             note.requested_nodes = list(built.requested_nodes)
             if draft.start_from not in (None, spec.initial_adapter_digest):
                 note.source_digest = draft.start_from
@@ -229,14 +229,19 @@ class DraftService:
 
 
 def index_new_specs(database: Database, artifacts: ArtifactStore) -> None:
-    """Read a batch of task specs that are not indexed yet, and store each one's stated purpose.
+    """Read a batch of task specs that are not indexed yet, and store their metadata.
 
-    A spec also becomes a task template if there is room, its initial adapter is not a trained model, and no
-    template has the same base model and initial adapter. If the store is unavailable, the next call retries.
+    A spec that was drafted at the hub also becomes a task template if there is room, its initial adapter is
+    not a trained model, and no template has the same base model and initial adapter. If the store is
+    unavailable, the next call retries.
     """
     with database.read() as unit:
-        unread = unit[SpecRepository].unindexed(_SPECS_PER_TICK)
-    for digest in unread:
+        drafted = unit[SpecRepository].unindexed(_SPECS_PER_TICK)
+        # The spec of a task that was created directly on chain may be uploaded late, but no round is
+        # played without it.
+        played = {task.terms.spec_digest for task in unit[ProjectionRepository].tasks() if task.rounds_played}
+        others = unit[SpecRepository].filter_unindexed(played.difference(drafted))
+    for digest in drafted + others[:_SPECS_PER_TICK]:
         try:
             spec = load_spec(artifacts, digest)
         except _UNUSABLE:
@@ -246,8 +251,8 @@ def index_new_specs(database: Database, artifacts: ArtifactStore) -> None:
             return
         with database.write() as unit:
             task_templates = unit[SpecRepository].task_templates()
-            note = unit[SpecRepository].upsert(digest, None if spec is None else spec.purpose)
-            if spec is None or len(task_templates) >= MAX_TASK_TEMPLATES:
+            note = unit[SpecRepository].upsert(digest, spec)
+            if spec is None or digest in others or len(task_templates) >= MAX_TASK_TEMPLATES:
                 continue
             known = {(each.base_model_digest, each.initial_adapter_digest) for each in task_templates}
             is_trained = unit[ProjectionRepository].find_final_round(spec.initial_adapter_digest) is not None

@@ -121,6 +121,9 @@ def _find_task_alerts(consortium: Consortium, reader: Principal) -> Iterator[Ale
         is_own = fault.node == reader.node
         if ("explained" if is_own else "upheld", fault.task, fault.round, fault.node) not in commented:
             yield Alert.from_source(fault, kind="own_fine" if is_own else "fine", until_unix_s=until_unix_s)
+    for task in consortium.tasks.values():
+        if task.early_stop and task.ended_unix_s is None:
+            yield Alert(kind="stopped_early", task=task.task)
     for task in ongoing:
         if task.status == "paused":
             yield Alert(kind="paused", task=task.task)

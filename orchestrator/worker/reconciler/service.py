@@ -14,6 +14,7 @@ from orchestrator.common.correlation import new_correlation_id
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.rounds.flower.coordinators import needs_coordinator
 from orchestrator.rounds.flower.tables import FlowerRunRecord, list_round_runs
+from orchestrator.tasks.queries import SpecRepository
 from orchestrator.worker.reconciler import rules as reconciler
 from orchestrator.worker.reconciler.rules import PlannedCall
 
@@ -59,10 +60,11 @@ class Reconciler:
         now_unix_s = self.clock.now_unix_s()
         with self.database.read() as unit:
             tasks, last = unit[ProjectionRepository].tasks(), unit[ProjectionRepository].last_block()
+            stopped = unit[SpecRepository].find_stopped_early(tasks)
         # Estimate the next block's time: an idle chain may produce no blocks, and a chain may be ahead of the
         # local clock.
         block_unix_s = max(now_unix_s, last.timestamp_unix_s if last else 0)
-        due = {task.task for task in tasks if self._is_due(task, block_unix_s)}
+        due = {task.task for task in tasks if task.task not in stopped and self._is_due(task, block_unix_s)}
         with self.database.read() as unit:
             if not any(self._plan(unit, tasks, due, block_unix_s)):
                 return ReconcileResult()

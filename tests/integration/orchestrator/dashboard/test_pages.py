@@ -204,7 +204,7 @@ def test_nothing_from_outside_becomes_markup(scenario: Scenario) -> None:
     with scenario.database.write() as unit:
         for subject in (*NAMES, SPEC.digest):
             unit[NameRepository].set_name(subject, hostile)
-        unit[SpecRepository].upsert(SPEC.digest, hostile)
+        unit[SpecRepository].upsert(SPEC.digest, SPEC).purpose = hostile
         unit.add(AlertRecord("disk", hostile))
     comments, text = showcase.app.state.services[CommentService], CommentRequest(reason=hostile)
     comments.decline(operator_principal(BIRS), 2, BIRS, text)

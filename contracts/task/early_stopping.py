@@ -1,0 +1,24 @@
+"""The early stopping section of a task spec, and its rule."""
+
+from collections.abc import Sequence
+from typing import Annotated
+
+from pydantic import Field
+
+from contracts.spec_model import SpecModel
+
+
+class EarlyStopping(SpecModel):
+    """Stop once ``rounds`` played rounds in a row each improved by less than ``min_improvement_micronats``."""
+
+    rounds: Annotated[int, Field(ge=1, le=1_000)]
+    min_improvement_micronats: Annotated[int, Field(ge=1, le=2_000_000)]
+
+    def should_stop(self, improvements_micronats: Sequence[int]) -> bool:
+        """Return whether to stop, given the improvement of every played round, oldest first."""
+        latest = improvements_micronats[-self.rounds :]
+        return len(latest) == self.rounds and max(latest) < self.min_improvement_micronats
+
+
+DRAFT_EARLY_STOPPING = EarlyStopping(rounds=2, min_improvement_micronats=5_000)
+"""What new drafts propose. A spec without the section never stops early."""
