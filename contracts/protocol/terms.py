@@ -28,9 +28,9 @@ _PhaseSeconds = Annotated[int, Field(ge=1, le=7 * DAY_S)]
 
 
 DEFAULT_TERMS: dict[str, object] = {
-    "rounds": 10,
-    "proposers": 4,
-    "voters": 8,
+    "rounds": 5,
+    "proposers": MAX_PROPOSERS,
+    "voters": 7,
     "min_seats": 3,
     "tolerance_micronats": 50_000,
     "training_s": 14_400,
@@ -42,7 +42,11 @@ DEFAULT_TERMS: dict[str, object] = {
     "not_before_unix_s": 0,
     "gate": ZERO_ADDRESS,
 }
-"""The defaults of ``collegium task create``."""
+"""The defaults of ``collegium task create`` and of drafts.
+
+Every network trains, up to the protocol's limit. Each voter evaluates every proposal, so a fixed number of
+voters keeps the cost of scoring proportional to that of training.
+"""
 
 
 def parse_term_assignments(pairs: Iterable[str]) -> dict[str, object]:

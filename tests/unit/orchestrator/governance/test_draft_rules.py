@@ -54,7 +54,7 @@ def test_name_and_template_suffice_and_template_texts_are_not_copied() -> None:
     spec, terms = build_task(make_draft())
     assert (spec.name, spec.purpose, spec.example, spec.data.kind) == ("wards", None, None, "chat")
     assert (spec.manifest, spec.training.steps, spec.data.max_tokens) == (TEMPLATE.manifest, 3, 8)
-    assert spec.training.schedule.rounds == terms.rounds == 10
+    assert spec.training.schedule.rounds == terms.rounds == 5
     assert TaskSpec.parse(spec.canonical_bytes()).digest == terms.spec_digest
 
 
