@@ -59,6 +59,21 @@ class PhaseResponse(ResponseModel):
     started_unix_s: int
 
 
+class ProgressResponse(ResponseModel):
+    """A drawn network's progress in the current phase of a round.
+
+    `state` is `done` once its message is on chain. Until then, `state` and `percent` are what its node
+    reports, which nobody can verify; `pending` means that it reports no job. `estimated_from` names the basis
+    of `remaining_s`, and is null if there is none. `remaining_s` is also null once the estimate is exceeded.
+    """
+
+    node: AddressText
+    state: Literal["pending", "starting", "running", "done"]
+    percent: int | None = None
+    remaining_s: int | None = None
+    estimated_from: Literal["progress", "previous_round"] | None = None
+
+
 class GrantResponse(ResponseModel):
     """A token that lets a drawn node download a round's artifacts and, as a proposer, upload its own."""
 

@@ -12,6 +12,7 @@ from contracts.digests import Digest
 
 MAX_SITES = 100
 MAX_SUMMARY_TASKS = 50
+MAX_JOBS = 50
 HEARTBEATS_FILE = "sites.json"
 """Output file of an inner job, with a `SiteHeartbeat` for each site that replied."""
 STATUS_FILE = "status.json"
@@ -130,11 +131,22 @@ class SiteStatus(_StatusModel):
     shares_summary: StrictBool = False
 
 
+class JobProgress(_StatusModel):
+    """The progress of a network's job in one phase of a round. `percent` is null if the node cannot tell."""
+
+    task: NonNegativeInt
+    round: NonNegativeInt
+    phase: Literal["training", "committing", "attesting"]
+    state: Literal["starting", "running"]
+    percent: Annotated[StrictInteger, Field(ge=0, le=100)] | None = None
+
+
 class NetworkStatus(_StatusModel):
-    """The status of all sites, and the earliest expiry among the server, node and CA certificates."""
+    """All sites and running jobs, and the earliest expiry among the server, node and CA certificates."""
 
     sites: Annotated[tuple[SiteStatus, ...], Field(max_length=MAX_SITES)]
     certificate_expires_unix_s: UnixSeconds | None = None
+    jobs: Annotated[tuple[JobProgress, ...], Field(max_length=MAX_JOBS)] = ()
 
     @model_validator(mode="after")
     def _sites_are_named_once(self) -> Self:

@@ -25,6 +25,7 @@ from tier_global.node.config import INNER_COMMAND, NodeConfig
 from tier_global.node.factory import build_hub_transport
 from tier_global.node.heartbeat import HEARTBEAT_FOLDER, load_heartbeat
 from tier_global.node.inner import InnerProcess
+from tier_global.node.progress import read_job_progress
 from tier_global.supernode.message_sandbox import build_node_sandbox
 
 POLL_INTERVAL_S = 30.0
@@ -40,12 +41,12 @@ log = logging.getLogger("collegium.node")
 
 
 class StatusReporter:
-    """Sends site status and egress summaries to the hub when they change, and the status periodically.
+    """Sends site status, job progress and egress summaries to the hub on change, and the status regularly.
 
     Args:
         node: The node's address.
         query_status: Returns the current status from the network's server.
-        heartbeat_folder: Holds the heartbeats that sites sent during their last jobs.
+        state_folder: The node's state folder, with the sites' last heartbeats and the jobs' progress.
         sign_in: Returns a newly authenticated hub client.
         clock: The time source.
     """
@@ -54,11 +55,11 @@ class StatusReporter:
         self,
         node: str,
         query_status: Callable[[], NetworkStatus],
-        heartbeat_folder: Path,
+        state_folder: Path,
         sign_in: Callable[[], Client],
         clock: Clock,
     ) -> None:
-        self._node, self._query_status, self._heartbeat_folder = node, query_status, heartbeat_folder
+        self._node, self._query_status, self._state_folder = node, query_status, state_folder
         self._sign_in, self._clock = sign_in, clock
         self._hub: Client | None = None
         self._observed: NetworkStatus | None = None
@@ -109,9 +110,11 @@ class StatusReporter:
             # Resend all summaries, in case the hub was restored from a backup.
             self._hub, self._sign_in_at_s, self._summaries = hub, now_s + SIGN_IN_INTERVAL_S, {}
         heartbeats = {
-            site.name: load_heartbeat(self._heartbeat_folder, site.name) for site in self._observed.sites
+            site.name: load_heartbeat(self._state_folder / HEARTBEAT_FOLDER, site.name)
+            for site in self._observed.sites
         }
         status = merge_heartbeats(self._observed, heartbeats, self._clock.now_unix_s())
+        status = status.model_copy(update={"jobs": read_job_progress(self._state_folder)})
         if status != self._reported:
             self._hub.report_sites(self._node, status)
             self._reported = status
@@ -177,9 +180,8 @@ def report_forever(config: NodeConfig) -> NoReturn:
         return Client(config.hub_url, token, transport=build_hub_transport(config))
 
     clock = SystemClock()
-    heartbeat_folder = config.state_folder / HEARTBEAT_FOLDER
     reporter = StatusReporter(
-        config.address, lambda: query_status_in_sandbox(config), heartbeat_folder, sign_in, clock
+        config.address, lambda: query_status_in_sandbox(config), config.state_folder, sign_in, clock
     )
     while True:
         reporter.run_once()

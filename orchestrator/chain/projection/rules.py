@@ -242,6 +242,10 @@ class Ledger:
 
 def _round_after(state: RoundState, event: events.RoundsEvent, now_unix_s: int) -> RoundState:
     """Return a round's state after an event that affects only this round."""
+    if isinstance(event, events.Proposed | events.Committed | events.Attested):
+        label, elapsed_s = state.phase.label, now_unix_s - state.phases[-1].started_unix_s
+        by_node = {**state.work_seconds.get(label, {}), event.node: elapsed_s}
+        state = replace(state, work_seconds={**state.work_seconds, label: by_node})
     match event:
         case events.PhaseChanged(_, _, phase, context, deadline_unix_s) if phase > state.phase:
             phases = (*state.phases, PhaseStart(phase, now_unix_s))

@@ -225,6 +225,8 @@ class RoundState:
     votes: tuple[VoteState, ...] = ()
     attestations: tuple[AttestationState, ...] = ()
     results: tuple[ResultState, ...] = ()
+    work_seconds: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
+    """Time from the start of a phase to a node's seal, commitment or attestation, by phase label and node."""
     changed_block: int = 0
 
     @property

@@ -32,6 +32,7 @@ from orchestrator.reports.compliance.routes import stream_download
 from orchestrator.reports.overview.consortium import Consortium
 from orchestrator.rounds.absences.responses import build_absences, load_absence_notes
 from orchestrator.rounds.comments.service import CommentRequest, CommentService, load_comments
+from orchestrator.rounds.progress import load_progress
 from orchestrator.rounds.responses import build_round_response
 from orchestrator.tasks.responses import build_improvement_responses
 from orchestrator.web.paths import TaskInPath
@@ -85,6 +86,9 @@ def show_task(task: TaskInPath, ctx: PageContextDep, before: Before = NEWEST) ->
             older=after + 1 if after else None,
             curve=load_accuracy_curve(consortium, found),
             improvements={each.round: each for each in build_improvement_responses(require_task(unit, task))},
+            progress=load_progress(unit, task, found.open_round, consortium.now_unix_s)
+            if found.open_round
+            else [],
             approvals=consortium.chain.approvals(task),
             refusals={each.node: each for each in load_comments(unit, ctx.session, [(task, 0)])},
         )

@@ -31,8 +31,8 @@ class StatusService:
     def report(self, caller: Principal, node: str, status: NetworkStatus) -> NetworkStatusResponse:
         """Replace a network's reported site statuses, record the time of contact, and return the new status.
 
-        Emits a `sites.reported` event if anything changed. The egress summary of a site that no longer shares
-        it is deleted.
+        Emits a `sites.reported` event if anything but the jobs' progress changed. The egress summary of a
+        site that no longer shares it is deleted.
 
         Args:
             caller: Must be the network's operator.
@@ -48,7 +48,8 @@ class StatusService:
         with self.database.write() as unit:
             require_node(unit, node)
             before = load_statuses(unit, node).get(node, NO_STATUS)
-            unit.merge(Contact(node, now_unix_s, status.certificate_expires_unix_s))
+            jobs = [job.model_dump() for job in status.jobs]
+            unit.merge(Contact(node, now_unix_s, status.certificate_expires_unix_s, jobs))
             known = {site.name: site for site in unit.scalars(select(Site).filter_by(node=node))}
             for reported in status.sites:
                 site = known.pop(reported.name, None) or Site(

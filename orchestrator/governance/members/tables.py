@@ -3,7 +3,7 @@
 import json
 from typing import Any
 
-from sqlalchemy import String, Text
+from sqlalchemy import JSON, String, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
 from contracts.api.status import SiteProblem
@@ -12,7 +12,7 @@ from orchestrator.database.base import Address, DigestText, Record, RowNumber
 
 
 class Contact(Record):
-    """The time of a network's last status report. Updating it alone is not an audited change."""
+    """A network's last status report, without its sites. Updating it alone is not an audited change."""
 
     __tablename__ = "contacts"
     is_state = False
@@ -20,6 +20,8 @@ class Contact(Record):
     node: Mapped[str] = mapped_column(Address, primary_key=True)
     last_contact_unix_s: Mapped[int]
     certificate_expires_unix_s: Mapped[int | None]
+    jobs: Mapped[list[dict[str, Any]]] = mapped_column(JSON, default_factory=list)
+    """A `JobProgress` for each running job."""
 
 
 class Site(Record):

@@ -52,6 +52,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "list_reports": _ALL,
     "list_points": _ALL,
     "list_privacy_spent": _ALL,
+    "list_progress": _ALL,
     "list_rounds": _ALL,
     "list_faults": _ALL,
     "list_task_evaluations": _ALL,

@@ -153,7 +153,7 @@ class RunningReporter:
 
     def __post_init__(self) -> None:
         self.declarer = StatusReporter(
-            NODE, lambda: NetworkStatus(sites=tuple(self.seen)), self.folder / "sites", self._sign_in, self
+            NODE, lambda: NetworkStatus(sites=tuple(self.seen)), self.folder, self._sign_in, self
         )
 
     def now_unix_s(self) -> float:

@@ -1,0 +1,67 @@
+"""Each network's progress in an open round, and an estimate of its remaining time."""
+
+from sqlalchemy import select
+
+from contracts.api.rounds import ProgressResponse
+from contracts.api.status import JobProgress
+from contracts.protocol.phase import Phase
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.database import UnitOfWork
+from orchestrator.governance.members.tables import Contact
+
+MAX_REPORT_AGE_S = 11 * 60
+"""Two missed status reports: a node sends one at least every five minutes."""
+_EARLIER_ROUNDS = 5
+"""How far to look back for a round in which a network did the same work."""
+_WORK_PHASES = (Phase.TRAINING, Phase.COMMITTING, Phase.ATTESTING)
+
+
+def load_progress(unit: UnitOfWork, task: int, round_number: int, now_unix_s: int) -> list[ProgressResponse]:
+    """Return the progress of the networks that train, score or attest, in draw order; none in other phases.
+
+    Args:
+        unit: Database transaction.
+        task: The task's number.
+        round_number: A round of the task that exists.
+        now_unix_s: Current time.
+    """
+    after = max(0, round_number - 1 - _EARLIER_ROUNDS)
+    *earlier, state = unit[ProjectionRepository].rounds_after(task, after, round_number - after)
+    if state.phase not in _WORK_PHASES:
+        return []
+    phase, started_unix_s = state.phase.label, state.phases[-1].started_unix_s
+    missing = state.missing(state.phase)
+    previous_s = {
+        node: seconds for each in earlier for node, seconds in each.work_seconds.get(phase, {}).items()
+    }
+    is_recent = Contact.last_contact_unix_s >= now_unix_s - MAX_REPORT_AGE_S
+    reports = {
+        contact.node: (job, contact.last_contact_unix_s - started_unix_s)
+        for contact in unit.scalars(select(Contact).where(Contact.node.in_(missing), is_recent))
+        for job in map(JobProgress.model_validate, contact.jobs)
+        if (job.task, job.round, job.phase) == (task, round_number, phase)
+    }
+    return [
+        _estimate(node, max(0, now_unix_s - started_unix_s), reports.get(node), previous_s.get(node))
+        if node in missing
+        else ProgressResponse(node=node, state="done")
+        for node in (state.proposers if state.phase is Phase.TRAINING else state.voters)
+    ]
+
+
+def _estimate(
+    node: str, elapsed_s: int, report: tuple[JobProgress, int] | None, previous_s: int | None
+) -> ProgressResponse:
+    """Extrapolate a report, or else expect the previous duration. Times count from the start of the phase."""
+    job, reported_s = report or (None, 0)
+    known = ProgressResponse(
+        node=node, state=job.state if job else "pending", percent=job.percent if job else None
+    )
+    if known.percent and reported_s > 0:
+        total_s, basis = 100 * reported_s // known.percent, "progress"
+    elif previous_s is not None:
+        total_s, basis = previous_s, "previous_round"
+    else:
+        return known
+    remaining_s = total_s - elapsed_s if total_s >= elapsed_s else None
+    return ProgressResponse.from_source(known, remaining_s=remaining_s, estimated_from=basis)
