@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import Any, Protocol, TypeVar
 
 from contracts.protocol import events
+from contracts.protocol.improvement import compute_improvement
 from contracts.protocol.phase import Phase
 from orchestrator.chain.ports import IndexedEvent
 from orchestrator.chain.projection.state import (
@@ -218,8 +219,11 @@ class Ledger:
 
     def _close(self, state: RoundState, event: events.RoundClosed) -> None:
         task = self.get(TaskState, event.task)
-        played = task.rounds_played + (event.phase is not Phase.ABORTED)
-        self._put(task, rounds_closed=event.round, rounds_played=played, parent_digest=event.parent_digest)
+        if event.phase is not Phase.ABORTED:
+            attested = [(each.aggregate_digest, each.score_micronats) for each in state.attestations]
+            improvements = (*task.improvements, compute_improvement(event.round, attested, len(state.voters)))
+            task = replace(task, rounds_played=task.rounds_played + 1, improvements=improvements)
+        self._put(task, rounds_closed=event.round, parent_digest=event.parent_digest)
         if event.phase is Phase.FINAL:
             self._put(state, aggregate_digest=event.parent_digest)
 
@@ -238,6 +242,10 @@ class Ledger:
 
 def _round_after(state: RoundState, event: events.RoundsEvent, now_unix_s: int) -> RoundState:
     """Return a round's state after an event that affects only this round."""
+    if isinstance(event, events.Proposed | events.Committed | events.Attested):
+        label, elapsed_s = state.phase.label, now_unix_s - state.phases[-1].started_unix_s
+        by_node = {**state.work_seconds.get(label, {}), event.node: elapsed_s}
+        state = replace(state, work_seconds={**state.work_seconds, label: by_node})
     match event:
         case events.PhaseChanged(_, _, phase, context, deadline_unix_s) if phase > state.phase:
             phases = (*state.phases, PhaseStart(phase, now_unix_s))
