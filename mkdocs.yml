@@ -70,6 +70,7 @@ nav:
           - how-to/withdrawal.md
           - how-to/compliance-reports.md
       - Train and verify:
+          - how-to/simulate.md
           - how-to/custom-trainer.md
           - how-to/validators.md
   - Reference:

@@ -1,1 +1,1 @@
-"""Deployment: setup and operation of hub, node and hospital machines, and the single-machine demo."""
+"""Deployment: setup and operation of hub, node and hospital machines; the demo; the simulation."""

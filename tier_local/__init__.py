@@ -1,4 +1,4 @@
 """The local tier: federated training among the hospitals of one network, built on NVFlare.
 
-An inner round takes a task spec and a parent adapter, and produces a new adapter and a report.
+A training job takes a task spec and a parent adapter, and produces a new adapter and a report.
 """

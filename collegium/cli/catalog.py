@@ -22,6 +22,7 @@ _VALIDATORS = "Validators"
 
 CATALOG = {
     "demo": CommandInfo(_ENGINEERS, "Run a whole consortium on this machine.", "demo"),
+    "simulate": CommandInfo(_ENGINEERS, "Try a task on simulated networks, in one process.", "hospital"),
     "local": CommandInfo(_ENGINEERS, "Check data, train, evaluate and export on this machine.", "hospital"),
     "task": CommandInfo(_ENGINEERS, "Draft, create, list, pause and cancel fine-tuning tasks.", "hospital"),
     "rounds": CommandInfo(_ENGINEERS, "Watch rounds, and list their points and faults.", "hub"),

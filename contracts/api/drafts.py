@@ -46,6 +46,8 @@ class TaskTemplateResponse(ResponseModel):
     trainer: str
     max_tokens: int
     steps: int
+    epochs: float | None
+    inner_rounds: int
     batch_size: int
     learning_rate: float
     rule: str
@@ -60,7 +62,7 @@ class TaskDraft(BaseModel):
 
     `task_template` is a template's digest, or the spec digest of an existing task. `start_from` names a model
     with the same layout to use as the initial adapter. `prompt` and the label fields apply to `choices`
-    tasks, and `strata` to `chat` tasks. `max_tokens`, `steps`, `batch_size`, `learning_rate` and `rule`
+    tasks, and `strata` to `chat` tasks. `max_tokens` and the training fields from `steps` to `rule`
     default to the template's values. `requested_nodes` are the nodes that the dashboard asks for approval
     (all, if empty); the list is not stored on chain. An `early_stopping_rounds` of 0 turns early stopping off.
     """
@@ -84,6 +86,8 @@ class TaskDraft(BaseModel):
     too_long: Literal["cut", "skip"] = "cut"
 
     steps: StrictInteger | None = None
+    epochs: Annotated[float, Field(strict=True, allow_inf_nan=False)] | None = None
+    inner_rounds: StrictInteger | None = None
     batch_size: StrictInteger | None = None
     learning_rate: Annotated[float, Field(strict=True, allow_inf_nan=False)] | None = None
     rule: SimpleRule | None = None

@@ -4,7 +4,7 @@ import math
 from dataclasses import dataclass
 from typing import Annotated, Literal, Self
 
-from pydantic import Field, StringConstraints, model_validator
+from pydantic import Field, StringConstraints, ValidationInfo, field_validator, model_validator
 
 from contracts.spec_model import SpecModel
 
@@ -76,11 +76,12 @@ class Training(SpecModel):
     gradient_checkpointing: bool = False
     seed: Annotated[int, Field(ge=0, lt=1 << 32)]
 
-    @model_validator(mode="after")
-    def _check_inner_rounds(self) -> Self:
-        if self.inner_rounds > self.steps:
-            raise ValueError("inner_rounds must not exceed steps, which are divided among the inner rounds")
-        return self
+    @field_validator("inner_rounds")
+    @classmethod
+    def _check_inner_rounds(cls, inner_rounds: int, info: ValidationInfo) -> int:
+        if inner_rounds > info.data.get("steps", inner_rounds):
+            raise ValueError("must not exceed steps, which are divided among the inner rounds")
+        return inner_rounds
 
     def count_steps(self, examples: int) -> int:
         """Return the optimiser steps that a site with this many examples takes in a whole round."""

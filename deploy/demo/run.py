@@ -419,8 +419,8 @@ class DemoRun:
         self, nodes: list[NetworkNode], rounds: list[RoundResponse]
     ) -> Mapping[str, Evaluation]:
         proposers = [proposal.node for resource in rounds for proposal in resource.proposals]
-        inner_rounds = {node.name: proposers.count(node.address) for node in nodes}
-        return train_baselines(self._commands, self._layout, self._evaluator, inner_rounds)
+        rounds_trained = {node.name: proposers.count(node.address) for node in nodes}
+        return train_baselines(self._commands, self._layout, self._evaluator, rounds_trained)
 
     def _verify(self, task: int) -> tuple[str | None, AuditReport | None]:
         """Check the rounds and the audit log against the chain; return an error or the audit summary."""

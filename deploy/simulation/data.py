@@ -6,9 +6,8 @@ from pathlib import Path
 
 from contracts.task.data import Data
 from tier_local.errors import InvalidInputError
-from tier_local.files import read_input
 from tier_local.network import SITE_NAME_PATTERN
-from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, read_records
+from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, read_lines, read_records
 
 
 def find_hospitals(folder: Path) -> dict[str, dict[str, Path]]:
@@ -52,7 +51,7 @@ def partition_records(
     """
     for name in (TRAINING_FILE, HELDOUT_FILE):
         records = read_records(source / name, data)
-        lines = [line for line in read_input(source / name, "the records").split(b"\n") if line.strip()]
+        lines = read_lines(source / name)
         if len(records) < networks * hospitals:
             raise InvalidInputError(
                 f"{source / name} has {len(records)} records, too few for {networks * hospitals} hospitals"
@@ -66,4 +65,4 @@ def partition_records(
             for hospital in range(hospitals):
                 folder = target / f"network-{network + 1}" / f"hospital-{hospital + 1}"
                 folder.mkdir(parents=True, exist_ok=True)
-                (folder / name).write_bytes(b"".join(lines[index] + b"\n" for index in own[hospital::hospitals]))
+                (folder / name).write_bytes(b"".join(lines[index] for index in own[hospital::hospitals]))

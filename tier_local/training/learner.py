@@ -441,11 +441,14 @@ def infinite_batches(examples: Sequence[Example], batch_size: int, seed: str) ->
     order = random.Random(seed)
     pending: list[Example] = []
     batch_size = min(batch_size, len(examples))
-    # Keep the pool within one epoch, or sorting would put repeats of an example into one batch.
-    pool_size = batch_size * min(_LENGTH_POOL_BATCHES, len(examples) // batch_size)
     while True:
-        while len(pending) < pool_size:
+        # What is left of an epoch is less than a batch. Complete that batch before starting on the next.
+        is_between_epochs = 0 < len(pending) < batch_size
+        if len(pending) < batch_size:
             pending += order.sample(examples, len(examples))
+        # Keep the pool within one epoch, or sorting would put repeats of an example into one batch.
+        pool_batches = 1 if is_between_epochs else min(_LENGTH_POOL_BATCHES, len(pending) // batch_size)
+        pool_size = batch_size * pool_batches
         pool = sorted(pending[:pool_size], key=lambda example: len(example.input_ids))
         pending = pending[pool_size:]
         starts = range(0, pool_size, batch_size)

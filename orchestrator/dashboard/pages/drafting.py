@@ -22,7 +22,7 @@ router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 STEPS = {
     "model": ("name", "purpose", "task_template"),
     "records": ("kind", "system", "prompt", "labels", "example_text", "example_completion"),
-    "training": ("steps", "batch_size", "learning_rate", "rule"),
+    "training": ("steps", "epochs", "inner_rounds", "batch_size", "learning_rate", "rule"),
     "rounds": (
         *("rounds", "proposers", "voters", "min_seats", "with_money"),
         *("early_stopping_rounds", "min_improvement_micronats"),

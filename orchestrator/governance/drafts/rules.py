@@ -26,7 +26,7 @@ from contracts.task.adapter import Lora
 
 _FIELDS = tuple(TaskDraft.model_fields)
 _DATA_FIELDS = {"kind", "system", "prompt", "labels", "label_words", "strata", "max_tokens", "too_long"}
-_TRAINING_FIELDS = {"steps", "batch_size", "learning_rate"}
+_TRAINING_FIELDS = {"steps", "epochs", "inner_rounds", "batch_size", "learning_rate"}
 _TERMS_FIELDS = DEFAULT_TERMS.keys() - {"gate"}
 _FIELD_AT = {"text": "example_text", "completion": "example_completion", "gate": "notice_s"}
 """Maps spec and terms keys to the draft fields that have a different name."""
@@ -114,7 +114,8 @@ def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str
     for name in ("purpose", "example", "early_stopping"):
         document.pop(name, None)
     document |= _given(draft, {"name", "purpose"}) | {"initial_adapter_digest": initial_adapter_digest}
-    of_model = template.data.model_dump(include={"template", "max_tokens", "min_stratum_records"})
+    inherited = {"template", "max_tokens", "min_stratum_records", "max_vote_examples"}
+    of_model = template.data.model_dump(include=inherited, exclude_none=True)
     document["data"] = of_model | _given(draft, _DATA_FIELDS)
     document["training"] |= _given(draft, _TRAINING_FIELDS)
     if template.training.schedule.rounds is not None:

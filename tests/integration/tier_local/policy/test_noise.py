@@ -36,12 +36,11 @@ def build_trap(spec: TaskSpec, model_folder: Path, text: str) -> dict[str, np.nd
     return parent
 
 
+@pytest.mark.usefixtures("no_memory_limit")
 @pytest.mark.parametrize("text", ["w", "q"], ids=["in the records", "not in the records"])
 def test_a_parent_that_overflows_on_one_token_reveals_nothing_by_equal_replies(
     tmp_path: Path, text: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # A site limits the memory of its process, which here is the test process.
-    monkeypatch.setattr("tier_local.job.trainer.limit_to_free_memory", lambda: None)
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
     spec, site = make_task(tmp_path, "builtin"), make_site(tmp_path, "builtin")
     model_folder = model_cache.find(spec.base_model, site.model_cache)

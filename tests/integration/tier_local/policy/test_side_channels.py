@@ -88,9 +88,7 @@ def task(tmp_path_factory: pytest.TempPathFactory) -> Task:
     return Task(tmp_path_factory.mktemp("task"))
 
 
-@pytest.fixture(autouse=True)
-def _no_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trainer, "limit_to_free_memory", lambda: None)
+pytestmark = pytest.mark.usefixtures("no_memory_limit")
 
 
 def make_site(folder: Path, task: Task, *more_lines: str, **policy: Any) -> SiteFile:

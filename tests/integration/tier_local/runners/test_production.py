@@ -32,6 +32,7 @@ from tests.support.federation import (
 from tests.support.flower_rig import free_port
 from tests.support.hostile_participant import ATTACKS, FORGED
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, run, start
+from tests.support.task_specs import changed
 from tier_local.errors import InvalidInputError
 from tier_local.job.exchange import JobFile
 from tier_local.job.job_folder import write_job_folder
@@ -116,6 +117,25 @@ def test_a_deployed_round_gives_the_bytes_of_a_simulated_one(
     deployed, there = report_in(tmp_path), report_in(simulated)
     assert deployed | {"seconds": 0} == there | {"seconds": 0}
     assert deployed["sites_left_out"] == {}
+
+
+def test_deployed_sites_log_one_update_for_each_inner_round(federation: Federation, tmp_path: Path) -> None:
+    spec = federation.world.spec
+    spec = changed(spec, training=spec.training.model_dump(mode="json") | {"inner_rounds": 3})
+    (tmp_path / "task.json").write_bytes(spec.canonical_bytes())
+    done = run(*arguments(federation, tmp_path, "inner-rounds"), "--spec", str(tmp_path / "task.json"))
+    assert (done.returncode, done.stderr) == (0, ""), done.stdout
+    first, second = (
+        [
+            row.entry.parent_digest
+            for row in read_rows(Path(str(federation.site_file(site).state_folder)))
+            if isinstance(row.entry, EgressEvent)
+            and (row.entry.task_digest, row.entry.payloads[0].kind) == (spec.digest, "adapter")
+        ]
+        for site in SITES
+    )
+    assert first == second
+    assert (first[0], len(set(first))) == (spec.initial_adapter_digest, 3)
 
 
 def test_poc_round_leaves_nothing_and_gives_the_same_bytes(
