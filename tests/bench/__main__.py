@@ -5,6 +5,7 @@ import importlib
 import json
 import pkgutil
 import sys
+import traceback
 from dataclasses import asdict
 from pathlib import Path
 
@@ -15,7 +16,7 @@ OUTPUT = Path("var/bench")
 
 
 def main() -> int:
-    """Run the selected benchmarks; return 1 if any target was missed."""
+    """Run the selected benchmarks; return 1 if any failed or missed a target."""
     modules = [module.name for module in pkgutil.iter_modules(tests.bench.__path__)]
     known = [name for name in modules if not name.startswith("_")]
     parser = argparse.ArgumentParser(prog="python -m tests.bench", description="Run the benchmarks.")
@@ -29,11 +30,15 @@ def main() -> int:
     met = True
     for name in names:
         rows: list[Row] = []
-        for row in importlib.import_module(f"tests.bench.{name}").run():
-            # Print immediately, because the next row may take a quarter of an hour.
-            sys.stdout.write(f"{row}\n")
-            sys.stdout.flush()
-            rows.append(row)
+        try:
+            for row in importlib.import_module(f"tests.bench.{name}").run():
+                # Print immediately, because the next row may take a quarter of an hour.
+                sys.stdout.write(f"{row}\n")
+                sys.stdout.flush()
+                rows.append(row)
+        except Exception:  # Report it and go on: one broken benchmark must not cost an hour's run.
+            traceback.print_exc()
+            met = False
         text = json.dumps([asdict(row) for row in rows], indent=2, ensure_ascii=False)
         (arguments.output / f"{name}.json").write_text(text + "\n")
         met = met and all(row.met for row in rows)

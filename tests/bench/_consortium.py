@@ -16,6 +16,7 @@ from contracts.adapter.manifest import Tensors
 from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.spec import Mean, Space
 from contracts.task import TaskSpec
+from contracts.task.proposal import decode_proposal, encode_proposal
 
 if TYPE_CHECKING:
     from tier_local.training.encoding import Example
@@ -48,8 +49,10 @@ class Consortium:
         return self.pool.submit(_evaluate, self.model, self.spec, adapters, examples)
 
 
-def next_parent(networks: Sequence[Sequence[Future[Tensors]]], parent: Tensors, space: Space) -> Tensors:
-    """Average the hospitals' adapters within each network, then average the networks."""
+def next_parent(
+    networks: Sequence[Sequence[Future[Tensors]]], parent: Tensors, spec: TaskSpec, space: Space
+) -> Tensors:
+    """Average the hospitals' adapters within each network, then average the networks' proposals."""
 
     def average(adapters: Sequence[Tensors]) -> Tensors:
         contributions = [
@@ -58,7 +61,8 @@ def next_parent(networks: Sequence[Sequence[Future[Tensors]]], parent: Tensors, 
         ]
         return aggregate(Mean(rule="mean", space=space), contributions, parent=parent)
 
-    return average([average([hospital.result() for hospital in network]) for network in networks])
+    trained = [average([hospital.result() for hospital in network]) for network in networks]
+    return average([decode_proposal(spec, parent, encode_proposal(spec, parent, each)) for each in trained])
 
 
 def _train(

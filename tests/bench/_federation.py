@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from contracts.adapter.manifest import Tensors
+from contracts.adapter.manifest import Manifest, Tensors
 from contracts.aggregation.spec import Space
 from contracts.task import TaskSpec
 from contracts.task.base_model import parse_source
@@ -101,7 +101,8 @@ def _losses(data_folder: Path, cache: Path) -> Mapping[str, Any]:
         central = Consortium(model, _spec(STEPS * ROUNDS, HOSPITALS * BATCH_SIZE, 1), pool).train(
             initial_adapter, [example for examples in train for example in examples], "central", 1
         )
-        consortium = Consortium(model, spec, pool)
+        manifest = Manifest.from_tensors(initial_adapter)
+        consortium = Consortium(model, spec.model_copy(update={"manifest": manifest}), pool)
         adapters = {
             "base": initial_adapter,
             **_train_federated(consortium, initial_adapter, train),
@@ -129,10 +130,15 @@ def _train_federated(
     after_first = [train_network(network, initial_adapter, 1) for network in all_networks]
 
     def final_adapter(networks: Sequence[int], space: Space) -> Tensors:
-        parent = next_parent([after_first[network] for network in networks], initial_adapter, space)
+        parent = next_parent(
+            [after_first[network] for network in networks], initial_adapter, consortium.spec, space
+        )
         for number in range(2, ROUNDS + 1):
             parent = next_parent(
-                [train_network(network, parent, number) for network in networks], parent, space
+                [train_network(network, parent, number) for network in networks],
+                parent,
+                consortium.spec,
+                space,
             )
         return parent
 

@@ -1,9 +1,10 @@
 """A site that replies with a random adapter instead of training; everything else is real.
 
-The benchmark puts ``Launcher`` into its sites' kits. It starts this module, which runs
+The benchmark copies this file into its sites' kits. ``Launcher`` starts it as a script, which runs
 ``tier_local.nvflare_patches.job_process`` with the trainer replaced.
 """
 
+import shlex
 import sys
 from collections.abc import Mapping
 from typing import Any
@@ -18,8 +19,6 @@ from tier_local.job.transfers import FileTransport, fetch_adapter, publish_adapt
 from tier_local.nvflare_patches import job_process
 from tier_local.nvflare_patches.launchers import SiteJobLauncher
 
-_MODULE = "tests.bench._prepared_site"
-
 
 class Launcher(SiteJobLauncher):
     """Starts this module as a site's job process."""
@@ -27,7 +26,7 @@ class Launcher(SiteJobLauncher):
     def get_command(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> str:
         """Return the job's command line with the module replaced."""
         return str(super().get_command(job_meta, fl_ctx)).replace(
-            "tier_local.nvflare_patches.job_process", _MODULE
+            "-m tier_local.nvflare_patches.job_process", shlex.quote(__file__)
         )
 
 

@@ -64,7 +64,7 @@ def _accuracy(consortium: Consortium, parent: Tensors, folder: Path, seed: int) 
             ]
             for name in draw.sample(NETWORK_NAMES, DEMO.terms["proposers"])
         ]
-        parent = next_parent(trained, parent, spec.aggregation.space)
+        parent = next_parent(trained, parent, spec, spec.aggregation.space)
     return float(
         consortium.evaluate({"last": parent}, examples("test.jsonl")).result()["last"].is_correct.mean()
     )

@@ -17,6 +17,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+import numpy as np
+
 from contracts.adapter.manifest import FloatArray, Manifest
 from contracts.digests import sha256_digest
 from contracts.task.base_model import parse_source
@@ -47,13 +49,11 @@ _READY_S = 180.0
 _ADAPTER_BYTES = 2 * _adapters.PAIRS * _adapters.RANK * _adapters.WIDTH * 4
 
 
-def run() -> list[Row]:
-    """Return the rows of ``inner``."""
-    rows: list[Row] = []
+def run() -> Iterator[Row]:
+    """Yield the rows of ``inner``."""
     for measure in (_overhead, _frozen_site, _server_memory):
         with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder:
-            rows += measure(Path(folder))
-    return rows
+            yield from measure(Path(folder))
 
 
 # --- overhead ----------------------------------------------------------------------------------------
@@ -216,7 +216,7 @@ def _server_memory(folder: Path) -> list[Row]:
     sites = tuple(f"hospital-{number}" for number in range(1, MEMORY_SITES + 1))
     with _running(world, sites, prepared=True) as federation:
         peaks: dict[str, MemoryWatch] = {}
-        tiny = {"layer.lora_A.weight": _adapters.adapter(0)["layer_00.lora_A.weight"][:, :16].copy()}
+        tiny = {f"layer.lora_{factor}.weight": np.eye(11, dtype=np.float32) for factor in "AB"}
         # The first round warms up whatever the server loads once.
         for name, adapter in (("first", tiny), ("tiny", tiny), ("large", _adapters.adapter(0))):
             _set_adapter(world, adapter)
@@ -257,10 +257,13 @@ def _running(world: LocalWorld, sites: tuple[str, ...], *, prepared: bool = Fals
     if prepared:
         for site in sites:
             resources = federation.kits[site].folder / "local" / "resources.json"
+            # A sandboxed site cannot read the tests, but NVFlare imports from this folder of its kit.
+            (custom := resources.with_name("custom")).mkdir(exist_ok=True)
+            shutil.copy(Path(__file__).with_name("_prepared_site.py"), custom)
             fields = json.loads(resources.read_bytes())
             for component in fields["components"]:
                 if component["id"] == "process_launcher":
-                    component["path"] = "tests.bench._prepared_site.Launcher"
+                    component["path"] = "_prepared_site.Launcher"
             resources.write_text(json.dumps(fields))
     try:
         for name in ("server", *sites):

@@ -58,6 +58,15 @@ def test_name_and_template_suffice_and_template_texts_are_not_copied() -> None:
     assert TaskSpec.parse(spec.canonical_bytes()).digest == terms.spec_digest
 
 
+def test_draft_sets_epochs_and_inner_rounds_and_inherits_the_vote_limit() -> None:
+    template = changed(TEMPLATE, data=TEMPLATE.data.model_dump(mode="json") | {"max_vote_examples": 64})
+    spec, _ = build_task(make_draft(epochs="0.5", inner_rounds="3"), template)
+    assert (spec.training.epochs, spec.training.inner_rounds, spec.data.max_vote_examples) == (0.5, 3, 64)
+    with pytest.raises(InvalidDraftError) as caught:
+        build_task(make_draft(inner_rounds="4"))
+    assert caught.value.problem.field == "inner_rounds"
+
+
 def test_form_strings_are_parsed() -> None:
     draft = make_draft(steps="7", learning_rate="0.5", with_money="on", purpose="", rounds="")
     assert (draft.steps, draft.learning_rate, draft.with_money, draft.purpose) == (7, 0.5, True, None)
