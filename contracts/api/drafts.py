@@ -62,7 +62,9 @@ class TaskDraft(BaseModel):
     with the same layout to use as the initial adapter. `prompt` and the label fields apply to `choices`
     tasks, and `strata` to `chat` tasks. `max_tokens`, `steps`, `batch_size`, `learning_rate` and `rule`
     default to the template's values. `requested_nodes` are the nodes that the dashboard asks for approval
-    (all, if empty); the list is not stored on chain. An `early_stopping_rounds` of 0 turns early stopping off.
+    (all, if empty); the list is not stored on chain.
+
+    An `early_stopping_rounds` of 0 turns early stopping off.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")

@@ -14,7 +14,7 @@ from contracts.protocol.settlement import decide_outcome, is_majority
 
 @dataclass(frozen=True)
 class RoundImprovement:
-    """The median and range of the scores in a played round; None if it was rejected before any attestation."""
+    """The median and range of a played round's scores; None if it was rejected before any attestation."""
 
     round: int
     is_rejected: bool

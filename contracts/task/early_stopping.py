@@ -9,7 +9,7 @@ from contracts.spec_model import SpecModel
 
 
 class EarlyStopping(SpecModel):
-    """Stop once ``rounds`` played rounds in a row each improved by less than ``min_improvement_micronats``."""
+    """Stop once ``rounds`` played rounds in a row each improved the loss by less than the minimum."""
 
     rounds: Annotated[int, Field(ge=1, le=1_000)]
     min_improvement_micronats: Annotated[int, Field(ge=1, le=2_000_000)]

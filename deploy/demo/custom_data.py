@@ -109,6 +109,8 @@ def prepare(
     tokenizer = load_tokenizer(folder)
     document = tomllib.loads(drafts.build_draft(source, folder, tokenizer, layouts))
     document["data"]["min_stratum_records"] = 1
+    # The demo waits for every round, and for the payouts after the last one.
+    del document["early_stopping"]
     data_spec, checked = _check_records(document["data"], tokenizer, layouts)
     document["data"]["max_tokens"] = data_spec.max_tokens
     # Keep one record of each group of near-duplicates, so that training data cannot leak into the test set.
