@@ -68,6 +68,9 @@ def test_only_what_has_changed_is_touched(scenario: Scenario, hub: Hub, tabs: Ta
         )
         expect(page.get_by_text("Terms digest")).to_be_visible()
         assert page.evaluate("echarts.getInstanceByDom(curve).getOption().xAxis[0].data.length") == 3
+        loss = page.get_by_role("img", name=message("summary-task-loss", change="−0.875"))
+        plotted = loss.evaluate("chart => echarts.getInstanceByDom(chart).getOption().series[0].data")
+        assert plotted == [0, -0.7, -0.875]
 
 
 def test_a_lost_connection_is_said_and_what_was_missed_arrives(

@@ -308,8 +308,9 @@ class Scenario:
     def attest(self, number: int, voters: Sequence[str] = VOTERS) -> None:
         """Attesting begins, and these voters attest the round's aggregate."""
         self.enter(number, Phase.ATTESTING, TERMS.attesting_s, after_s=0)
-        for voter in voters:
-            self.emit(events.Attested(TASK, number, voter, digest(f"aggregate {number}"), 118_300, "0x"))
+        for place, voter in enumerate(voters):
+            score = (640_000 + 40_000 * place) // number**2
+            self.emit(events.Attested(TASK, number, voter, digest(f"aggregate {number}"), score, "0x"))
 
     def close(self, number: int, phase: Phase, results: Sequence[settlement.Result] = ()) -> None:
         """The round closes."""

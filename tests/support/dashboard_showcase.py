@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from fastapi import FastAPI
 
 from contracts.api.identity import Role
-from contracts.api.status import EgressSummary, NetworkStatus
+from contracts.api.status import EgressSummary, JobProgress, NetworkStatus
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol import events
 from contracts.protocol.governance_actions import Pause
@@ -113,7 +113,13 @@ def audit_context(
     return AuditContext(lambda: AuditAction(operation, "none", task, None, node), who.name, who.role)
 
 
-def report_status(services: Services, node: str, problem: str | None = None, days_left: int = 200) -> None:
+def report_status(
+    services: Services,
+    node: str,
+    problem: str | None = None,
+    days_left: int = 200,
+    jobs: tuple[JobProgress, ...] = (),
+) -> None:
     """Report the status of a network's two hospitals; `problem` applies to the second."""
     name = NAMES.get(node, "Some").split()[0]
     sites = [
@@ -121,7 +127,9 @@ def report_status(services: Services, node: str, problem: str | None = None, day
         {"name": f"{name} West", "problem": problem},
     ]
     expires_unix_s = services.clock.now_unix_s() + days_left * DAY_S
-    status = NetworkStatus.model_validate({"sites": sites, "certificate_expires_unix_s": expires_unix_s})
+    status = NetworkStatus.model_validate(
+        {"sites": sites, "jobs": jobs, "certificate_expires_unix_s": expires_unix_s}
+    )
     with audit_as(audit_context(operator_principal(node), "report_sites", node=node)):
         services[StatusService].report(operator_principal(node), node, status)
 
@@ -187,8 +195,9 @@ def populate_showcase(scenario: Scenario, app: FastAPI) -> str:
     with scenario.batched():
         scenario.train(4)
         scenario.commit(4, (AARE, DOUBS))
+    scoring = JobProgress(task=TASK, round=4, phase="committing", state="running", percent=15)
     for node, problem, days_left in ((AARE, None, 200), (BIRS, None, 150), (CASSARATE, None, 9)):
-        report_status(services, node, problem, days_left)
+        report_status(services, node, problem, days_left, (scoring,) if node == BIRS else ())
     report_status(services, DOUBS, "not_connected")
     services[StatusService].report_egress(operator_principal(BIRS), BIRS, "Birs General", _summary(scenario))
     services[AuditSelfCheck].run_once()

@@ -372,12 +372,12 @@ class Rig:
             self.post(f"/v1/tasks/1/rounds/{number}/reveals", BY_ADDRESS[node].reveal(state))
         return state
 
-    def attest_all(self, number: int = 1) -> Any:
+    def attest_all(self, number: int = 1, score_micronats: int = 50_000) -> Any:
         """Submit all attestations, and return the round as it was before."""
         state = self.round_in("attesting", number)
         digest = self.put(adapter(9.0 + number))
         for node in state["voters"]:
-            body = BY_ADDRESS[node].attestation(DOMAIN, state, digest)
+            body = BY_ADDRESS[node].attestation(DOMAIN, state, digest, score_micronats)
             self.post(f"/v1/tasks/1/rounds/{number}/attestations", body)
         return state
 

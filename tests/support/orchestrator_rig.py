@@ -187,9 +187,11 @@ class Network:
         """Those scores, revealed."""
         return {"message": self.reveal_message(state, **changes).model_dump(mode="json")}
 
-    def attestation(self, domain: Domain, state: dict[str, Any], digest: str) -> dict[str, Any]:
-        """A signed attestation of an aggregate that is a little better than the parent."""
-        message = Attestation(**self._header(state), aggregate_digest=digest, score_micronats=50_000)
+    def attestation(
+        self, domain: Domain, state: dict[str, Any], digest: str, score_micronats: int = 50_000
+    ) -> dict[str, Any]:
+        """A signed attestation of an aggregate, by default a little better than the parent."""
+        message = Attestation(**self._header(state), aggregate_digest=digest, score_micronats=score_micronats)
         return self.signed(message, domain)
 
     def _header(self, state: dict[str, Any]) -> dict[str, Any]:

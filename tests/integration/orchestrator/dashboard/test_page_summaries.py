@@ -33,6 +33,7 @@ from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import OidcIdentity, RoleGrant
 from orchestrator.identity.tables import PasskeyRecord
 from orchestrator.identity.users import UserService
+from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access.api_limits import Limits
 from orchestrator.web.access.principal import FRESH_S
 from orchestrator.web.services import Services
@@ -50,6 +51,7 @@ from tests.support.dashboard_scenario import (
     HONEST,
     MEMBER_KEYS,
     POISONED,
+    SPEC,
     TASK,
     TOKEN,
     WITHOUT_BIRS,
@@ -62,6 +64,7 @@ from tests.support.dashboard_scenario import (
 )
 from tests.support.dashboard_showcase import NEWCOMER_KEY, add_task_template, report_status, request_enrolment
 from tests.support.orchestrator_double_rig import confirm_link
+from tests.support.task_specs import changed
 
 
 def summary_ids(response: httpx.Response) -> list[str]:
@@ -232,7 +235,25 @@ def test_a_task_that_ends_by_itself(scenario: Scenario, hub: Hub, rounds: int, s
     scenario.set_up_task(rounds=rounds)
     scenario.play_round(1)
     scenario.emit(events.TaskEnded(TASK, scenario.time_unix_s))
-    hub.assert_get("/tasks/1", summary)
+    hub.assert_get("/tasks/1", "task-loss", summary, contains=message("summary-task-loss", change="−0.700"))
+
+
+@pytest.mark.parametrize(("pool", "next_step"), [(None, "task-open"), (TOKEN, "task-open-with-money")])
+def test_a_task_that_stops_early(scenario: Scenario, hub: Hub, pool: int | None, next_step: str) -> None:
+    scenario.set_up_task(pool=pool)
+    spec = changed(SPEC, early_stopping={"rounds": 1, "min_improvement_micronats": 200_000})
+    with scenario.database.write() as unit:
+        unit[SpecRepository].upsert(SPEC.digest, spec)
+    scenario.play_round(1)
+    hub.assert_get("/tasks/1", "task-loss", "task-running")
+    scenario.play_round(2)
+    reason = message("summary-task-stopped_early", played=2, total=3, n=1, min="0.200")
+    hub.assert_get("/tasks/1", "task-loss", "task-stopped_early", next_step, contains=reason)
+    hub.assert_get("/tasks", "tasks-over", contains=message("stage-stopped_early"))
+    hub.assert_get("/", "decisions", "idle", contains=message("alert-stopped_early", task=SPEC.name))
+    hub.assert_post("/tasks/1/cancel", "action-waiting")
+    scenario.emit(events.TaskCancelled(TASK), events.TaskEnded(TASK, scenario.time_unix_s))
+    hub.assert_get("/tasks/1", "task-loss", "task-stopped_early")
 
 
 def test_a_task_whose_initial_adapter_was_not_evaluated(scenario: Scenario, hub: Hub) -> None:

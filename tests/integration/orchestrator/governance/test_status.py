@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -35,6 +36,9 @@ from tier_global.cli.status_reporter import (
 from tier_global.errors import InnerJobError
 from tier_global.node.config import NodeConfig
 from tier_global.node.heartbeat import save_heartbeats
+from tier_global.node.round_folder import RoundFolder
+from tier_global.rounds.stages import Stage
+from tier_local import report as inner_report
 
 NODE, OTHER = NETWORKS[0].address, NETWORKS[1].address
 SITES, EGRESS = f"/v1/nodes/{NODE}/sites", f"/v1/nodes/{NODE}/egress"
@@ -150,10 +154,11 @@ class RunningReporter:
     seen: list[SiteStatus] = field(default_factory=lambda: [SiteStatus(name="a"), SiteStatus(name="b")])
     sign_ins: int = 0
     is_hub_away: bool = False
+    node: str = NODE
 
     def __post_init__(self) -> None:
         self.declarer = StatusReporter(
-            NODE, lambda: NetworkStatus(sites=tuple(self.seen)), self.folder, self._sign_in, self
+            self.node, lambda: NetworkStatus(sites=tuple(self.seen)), self.folder, self._sign_in, self
         )
 
     def now_unix_s(self) -> float:
@@ -178,7 +183,7 @@ class RunningReporter:
         if self.is_hub_away:
             raise HubUnavailableError("away")
         self.sign_ins += 1
-        return self.rig.make_node_client(NODE)
+        return self.rig.make_node_client(self.node)
 
 
 def test_running_node_reports_its_status(rig: Rig, tmp_path: Path) -> None:
@@ -208,6 +213,38 @@ def test_running_node_reports_its_status(rig: Rig, tmp_path: Path) -> None:
     assert rig.get(EGRESS)["items"] == []
     node.sleep(MAX_REFRESH_INTERVAL_S)
     assert node.ailments() == [None, "not_connected"]
+
+
+@pytest.mark.parametrize(("stage", "out"), [(Stage.TRAIN, "."), (Stage.COMMIT, "out")])
+def test_running_node_reports_the_progress_of_its_job(
+    rig: Rig, tmp_path: Path, stage: Stage, out: str
+) -> None:
+    node = RunningReporter(rig, tmp_path, node=rig.round_in("training")["proposers"][0])
+    if stage is Stage.COMMIT:
+        rig.propose_all()
+        rig.round_in("committing")
+
+    def poll() -> tuple[str, int | None]:
+        node.sleep(POLL_INTERVAL_S)
+        items = rig.get("/v1/tasks/1/rounds/1/progress")["items"]
+        return next((each["state"], each["percent"]) for each in items if each["node"] == node.node)
+
+    assert poll() == ("pending", None)
+    before = changes(rig)
+    with RoundFolder(tmp_path, 1, 1, Mock()).work_folder(stage) as folder:
+        file = folder / out / inner_report.PROGRESS_FILE
+        file.parent.mkdir(exist_ok=True)
+        for inner_stage, done, total, expected in (
+            (inner_report.Stage.LOADING, 3, 9, ("starting", None)),
+            (inner_report.Stage.TRAINING, 0, 1, ("running", None)),
+            (inner_report.Stage.TRAINING, 9, 8, ("pending", None)),
+            (inner_report.Stage.EVALUATING, 3, 8, ("running", 37)),
+        ):
+            inner_report.Progress(stage=inner_stage, done=done, total=total, unit="steps").write(file)
+            assert poll() == expected
+    assert poll() == ("pending", None)
+    assert changes(rig) == before
+    assert rig.admin.get("/v1/tasks/1/rounds/2/progress").json()["code"] == "not_found"
 
 
 def test_inner_tier_is_queried_and_cannot_read_the_key(tmp_path: Path) -> None:

@@ -111,6 +111,7 @@ def test_defaults_are_frozen() -> None:
         "Schedule.shape": "constant",
         "Schedule.warmup_steps": 0,
         "TaskSpec.example": None,
+        "TaskSpec.early_stopping": None,
         "TaskSpec.outer_optimiser": NoOuterOptimiser(),
         "TaskSpec.purpose": None,
         "Training.gradient_checkpointing": False,

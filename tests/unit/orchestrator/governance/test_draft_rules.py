@@ -8,6 +8,7 @@ from contracts.adapter.manifest import Manifest
 from contracts.api.drafts import TaskDraft
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
+from contracts.task.early_stopping import DRAFT_EARLY_STOPPING
 from orchestrator.governance.drafts.rules import (
     InvalidDraftError,
     build_draft,
@@ -58,6 +59,14 @@ def test_name_and_template_suffice_and_template_texts_are_not_copied() -> None:
     assert TaskSpec.parse(spec.canonical_bytes()).digest == terms.spec_digest
 
 
+def test_early_stopping_is_on_by_default_and_can_be_turned_off() -> None:
+    spec, _ = build_task(make_draft())
+    assert spec.early_stopping == DRAFT_EARLY_STOPPING
+    without, terms = build_task(make_draft(early_stopping_rounds=0), spec)
+    assert without.early_stopping is None
+    assert build_draft(without, terms, taken=()).early_stopping_rounds == 0
+
+
 def test_form_strings_are_parsed() -> None:
     draft = make_draft(steps="7", learning_rate="0.5", with_money="on", purpose="", rounds="")
     assert (draft.steps, draft.learning_rate, draft.with_money, draft.purpose) == (7, 0.5, True, None)
@@ -89,6 +98,8 @@ def test_form_strings_are_parsed() -> None:
         ({"learning_rate": 0}, ("learning_rate", "too_small", 0)),
         ({"rounds": 10**6}, ("rounds", "too_large", 1_000)),
         ({"rule": "trimmed_mean", "proposers": 2, "voters": 0}, ("proposers", "too_small", 3)),
+        ({"early_stopping_rounds": -1}, ("early_stopping_rounds", "too_small", 1)),
+        ({"min_improvement_micronats": 0}, ("min_improvement_micronats", "too_small", 1)),
         ({"training_s": 59}, ("training_s", "too_small", 60)),
         ({"with_money": True}, ("with_money", "no_treasury", None)),
         ({"requested_nodes": ["0x" + "11" * 20]}, ("requested_nodes", "unknown", None)),
@@ -118,6 +129,8 @@ def test_redrafted_task_differs_only_in_its_name() -> None:
         "example_text": "x",
         "example_completion": "no",
         "purpose": "Sorts.",
+        "early_stopping_rounds": 3,
+        "min_improvement_micronats": 77,
     }
     spec, terms = build_task(make_draft(**CHOICES, **more, rule="trimmed_mean", rounds=4, too_long="skip"))
     again, its_terms = build_task(build_draft(spec, terms, taken={"wards", "wards-2"}), spec)

@@ -10,6 +10,7 @@ from safetensors.numpy import load_file, save_file
 
 from contracts.task.base_model import FolderSource
 from contracts.task.data import ChatData, ChoicesData
+from contracts.task.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.task.spec import TaskSpec
 from deploy.demo import random_llama
 from tests.support.chat_tokenizer import COMPLETION_DEPENDENT_PREFIX, make_tokenizer
@@ -53,6 +54,7 @@ def test_few_short_completions_become_labels_and_rare_ones_are_omitted(tmp_path:
     spec = make_draft(tmp_path, rows)
     assert isinstance(spec.data, ChoicesData)
     assert (spec.data.labels, spec.data.system) == (('no "\x7f', "yes"), SYSTEM)
+    assert spec.early_stopping == DRAFT_EARLY_STOPPING
     # Even the longest prompt fits.
     assert spec.data.max_tokens % 64 == 0
     assert 128 <= spec.data.max_tokens <= 256
