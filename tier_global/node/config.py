@@ -69,7 +69,8 @@ class NodeConfig(BaseModel):
     reports_status: bool = True
     """Whether the node reports the status of its sites to the hub.
 
-    A report contains their names, problems and certificate expiry, and the summaries that hospitals share.
+    A report contains their names, problems and certificate expiry, the summaries that hospitals share, and
+    the progress of running jobs.
     """
     network: dict[str, Any] = {}
     _file: Path = PrivateAttr()
