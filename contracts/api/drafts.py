@@ -64,7 +64,9 @@ class TaskDraft(BaseModel):
     with the same layout to use as the initial adapter. `prompt` and the label fields apply to `choices`
     tasks, and `strata` to `chat` tasks. `max_tokens` and the training fields from `steps` to `rule`
     default to the template's values. `requested_nodes` are the nodes that the dashboard asks for approval
-    (all, if empty); the list is not stored on chain. An `early_stopping_rounds` of 0 turns early stopping off.
+    (all, if empty); the list is not stored on chain.
+
+    An `early_stopping_rounds` of 0 turns early stopping off.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")

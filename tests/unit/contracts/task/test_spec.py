@@ -88,13 +88,17 @@ def test_defaults_are_frozen() -> None:
         if not field.is_required()
     }
     spaces = {f"{rule.__name__}.space": "factors" for rule in RULES}
-    assert defaults == spaces | {
+    refitting = ("Mean", "WeightedMean", "NormClippedMean", "Krum", "MultiKrum", "GeometricMedian")
+    ridges = {f"{name}.ridge_millionths": 50_000 for name in refitting}
+    assert defaults == spaces | ridges | {
         "BaseModelSpec.precision": "float32",
+        "ChatData.max_vote_examples": None,
         "ChatData.min_stratum_records": 1,
         "ChatData.strata": None,
         "ChatData.system": None,
         "ChatData.template": "model",
         "ChatData.too_long": "skip",
+        "ChoicesData.max_vote_examples": None,
         "ChoicesData.min_stratum_records": 1,
         "ChoicesData.prompt": "{text}",
         "ChoicesData.label_words": None,
@@ -111,9 +115,15 @@ def test_defaults_are_frozen() -> None:
         "Schedule.shape": "constant",
         "Schedule.warmup_steps": 0,
         "TaskSpec.example": None,
+        "TaskSpec.early_stopping": None,
         "TaskSpec.outer_optimiser": NoOuterOptimiser(),
         "TaskSpec.purpose": None,
         "Training.gradient_checkpointing": False,
+        "Training.epochs": None,
+        "Training.inner_rounds": 1,
+        "Training.min_inner_steps": 10,
+        "Training.site_weights": "examples",
+        "Training.max_site_weight": 10_000,
         "Training.max_grad_norm": 1.0,
         "Training.micro_batch_size": None,
         "Training.schedule": Schedule(),
