@@ -7,7 +7,7 @@ line with ``Sandbox(read=..., write=...).command([...])``. The restrictions appl
   listed ones. It also blocks tracing, signalling or reading the memory and environment of outside processes.
 * ``no_new_privs`` blocks privilege escalation through programs such as sudo.
 * seccomp blocks Unix sockets (through which container runtimes, systemd and databases take commands) and the
-  kernel's keyrings (which may hold tickets and passwords).
+  kernel's keyrings (which may hold tickets and passwords). A GPU's driver gets one type of Unix socket.
 * A process that stays root loses most capabilities, and a private /proc hides other processes.
 
 This file is run as a script for a fast start, so it imports only the standard library. Existing threads are
@@ -68,6 +68,7 @@ _REMOVE_AND_MAKE = 0b1_1111_1111 << 4
 _MAKE_DEVICES = 1 << 6 | 1 << 11
 _REFER, _TRUNCATE, _IOCTL_DEV = 1 << 13, 1 << 14, 1 << 15
 _FILE_RIGHTS = ((1, 0x1FFF), (2, _REFER), (3, _TRUNCATE), (5, _IOCTL_DEV))
+_RESOLVE_UNIX, _RESOLVE_UNIX_SINCE = 1 << 16, 9
 _BIND_TCP, _CONNECT_TCP = 1, 2
 _NETWORK_SINCE, _SCOPES_SINCE = 4, 6
 _SCOPE_ABSTRACT_SOCKETS, _SCOPE_SIGNALS = 1, 2
@@ -97,7 +98,9 @@ _X32_SYSCALL_BIT = 0x40000000
 """From this number on, x86_64 offers the same syscalls again (x32 ABI)."""
 _SOCKET_FAMILIES = (2, 10, 16)
 """IPv4, IPv6 and netlink, which the C library uses to look up the machine's own addresses."""
-_PAIR_TYPES, _TYPE_WITHOUT_FLAGS = (1, 5), 0xF
+_AF_UNIX, _SOCK_SEQPACKET = 1, 5
+"""The socket that NVIDIA's driver listens on. It cannot connect to a stream or datagram socket."""
+_PAIR_TYPES, _TYPE_WITHOUT_FLAGS = (1, _SOCK_SEQPACKET), 0xF
 """SOCK_STREAM and SOCK_SEQPACKET pairs stay connected to each other; a datagram pair can send anywhere."""
 
 _LIBC = ctypes.CDLL(None, use_errno=True)
@@ -118,9 +121,9 @@ class Sandbox:
     connect_ports: tuple[int, ...] | None = None
     """The TCP ports it may connect to; it may then listen on none. None leaves TCP unrestricted."""
     unix_sockets: bool = False
-    """Whether it may use Unix sockets. Landlock cannot restrict which ones."""
+    """Whether it may use Unix sockets of any type, at any path."""
     gpus: bool = False
-    """Whether it may use the machine's GPUs."""
+    """Whether it may use the machine's GPUs, and create the SOCK_SEQPACKET socket that CUDA needs."""
     user: str | None = None
     """The user to switch to; needs root."""
 
@@ -196,12 +199,15 @@ def enter_sandbox(sandbox: Sandbox) -> None:
     if ruleset is not None:
         _check_result("Landlock", _LIBC.syscall(_RESTRICT_SELF, ruleset, 0))
         os.close(ruleset)
-    _install_seccomp_filters(unix_sockets=sandbox.unix_sockets)
+    _install_seccomp_filters(sandbox)
 
 
 def _create_ruleset(sandbox: Sandbox, version: int) -> int:
     """Build the Landlock ruleset and return its file descriptor."""
     files = sum(rights for since, rights in _FILE_RIGHTS if version >= since)
+    if sandbox.gpus and not sandbox.unix_sockets and version >= _RESOLVE_UNIX_SINCE:
+        # No rule grants this right, so the driver's type of socket reaches no service outside the sandbox.
+        files |= _RESOLVE_UNIX
     restrict_network = sandbox.connect_ports is not None and version >= _NETWORK_SINCE
     handled = [
         files,
@@ -300,31 +306,33 @@ def _drop_capabilities() -> None:
     _check_result("capabilities", _LIBC.capset(header, struct.pack("6I", kept, kept, 0, 0, 0, 0)))
 
 
-def _install_seccomp_filters(*, unix_sockets: bool) -> None:
-    """Deny the keyring syscalls and, unless allowed, Unix sockets other than connected pairs."""
+def _install_seccomp_filters(sandbox: Sandbox) -> None:
+    """Deny the keyring syscalls and, unless allowed, Unix sockets other than connected pairs and CUDA's."""
     if platform.machine() not in _SYSTEM_CALLS:
         raise SandboxError(f"Unix sockets and keyrings cannot be blocked on {platform.machine()}")
     architecture, socket_call, pair_call, key_calls = _SYSTEM_CALLS[platform.machine()]
     for call in key_calls:
         _deny_syscall(architecture, call)
-    if not unix_sockets:
-        _deny_syscall(architecture, _IO_URING_SETUP)
-        _deny_syscall(architecture, socket_call, allowed_values=_SOCKET_FAMILIES)
-        _deny_syscall(
-            architecture, pair_call, allowed_values=_PAIR_TYPES, argument=1, mask=_TYPE_WITHOUT_FLAGS
-        )
+    if sandbox.unix_sockets:
+        return
+    _deny_syscall(architecture, _IO_URING_SETUP)
+    _deny_syscall(architecture, pair_call, allowed_types=_PAIR_TYPES)
+    # Filters add up: the first limits the family, the second the type of a Unix socket.
+    _deny_syscall(architecture, socket_call, allowed_families=(*_SOCKET_FAMILIES, _AF_UNIX))
+    unix_types = (_SOCK_SEQPACKET,) if sandbox.gpus else ()
+    _deny_syscall(architecture, socket_call, allowed_families=_SOCKET_FAMILIES, allowed_types=unix_types)
 
 
 def _deny_syscall(
     architecture: int,
     call: int,
-    allowed_values: tuple[int, ...] = (),
-    argument: int = 0,
-    mask: int = 0xFFFFFFFF,
+    allowed_families: tuple[int, ...] = (),
+    allowed_types: tuple[int, ...] = (),
 ) -> None:
-    """Install a BPF filter that fails a syscall with EACCES unless one argument has an allowed value."""
+    """Install a BPF filter that fails a syscall with EACCES, except for an allowed socket family or type."""
     load, bitwise_and, equal, at_least, ret = 0x20, 0x54, 0x15, 0x35, 0x06
-    deny = 7 + len(allowed_values)
+    load_type = 6 + len(allowed_families)
+    deny = load_type + 2 + len(allowed_types)
     allow = deny + 1
     # Each instruction: opcode, line to jump to if true, line to jump to if false, operand.
     program = [
@@ -333,9 +341,11 @@ def _deny_syscall(
         (load, 3, 3, 0),  # the call's number
         (at_least, deny, 4, _X32_SYSCALL_BIT),
         (equal, 5, allow, call),
-        (load, 6, 6, 16 + 8 * argument),
-        (bitwise_and, 7, 7, mask),
-        *((equal, allow, line, value) for line, value in enumerate(allowed_values, start=8)),
+        (load, 6, 6, 16),  # the first argument
+        *((equal, allow, line, family) for line, family in enumerate(allowed_families, start=7)),
+        (load, load_type + 1, load_type + 1, 24),  # the second argument
+        (bitwise_and, load_type + 2, load_type + 2, _TYPE_WITHOUT_FLAGS),
+        *((equal, allow, line, kind) for line, kind in enumerate(allowed_types, start=load_type + 3)),
         (ret, 0, 0, 0x00050000 | errno.EACCES),
         (ret, 0, 0, 0x7FFF0000),
     ]

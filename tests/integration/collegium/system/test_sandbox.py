@@ -47,6 +47,9 @@ attempts = {
     "signal a process": lambda: os.kill(outsider, 0),
     "ask by a Unix socket": lambda: socket.socket(socket.AF_UNIX).connect(folder + "/socket"),
     "send by one of a pair": lambda: socket.socketpair(type=2)[0].sendto(b"x", folder + "/datagrams"),
+    "send a datagram": lambda: socket.socket(socket.AF_UNIX, 2).sendto(b"x", folder + "/datagrams"),
+    "ask by CUDA's type of socket": lambda: socket.socket(socket.AF_UNIX, 5).connect(folder + "/socket"),
+    "reach the hypervisor": lambda: socket.socket(socket.AF_VSOCK, socket.SOCK_SEQPACKET),
     "have a pair": lambda: socket.socketpair(),
     "read the kernel's keyrings": read_keyring,
     "connect to another port": lambda: socket.create_connection(("127.0.0.1", other_port)),
@@ -110,10 +113,10 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
         outsider.kill()
 
 
-@pytest.fixture(scope="module")
-def probe_results(machine: Machine) -> dict[str, str]:
+@pytest.fixture(scope="module", params=[False, True], ids=["cpu", "gpu"])
+def probe_results(machine: Machine, request: pytest.FixtureRequest) -> dict[str, str]:
     """The error of each operation that a sandboxed process attempted, or "" if it succeeded."""
-    kept = Sandbox(write=(machine.folder / "here",), connect_ports=(machine.port,))
+    kept = Sandbox(write=(machine.folder / "here",), connect_ports=(machine.port,), gpus=request.param)
     numbers = (machine.outsider, machine.port, machine.other_port)
     ended = machine.run(kept, sys.executable, "-c", PROBE, str(machine.folder), *map(str, numbers))
     assert ended.returncode == 0, ended.stderr
@@ -149,6 +152,30 @@ def test_process_started_as_another_user_keeps_no_root_privileges(machine: Machi
     nobody = subprocess.run(["id", "-u", "nobody"], capture_output=True, text=True, check=True).stdout
     groups = subprocess.run(["id", "-G", "nobody"], capture_output=True, text=True, check=True).stdout
     assert seen.stdout == f"{nobody}{groups}{0:016x}\n", seen.stderr
+
+
+SEQPACKET = "import os, socket; own = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)"
+
+
+@pytest.mark.parametrize("gpus", [False, True])
+def test_only_a_sandbox_with_gpus_can_listen_as_cuda_does(machine: Machine, gpus: bool) -> None:
+    script = SEQPACKET + r"; own.bind(f'\0cuda-uvmfd-test-{os.getpid()}'); own.listen()"
+    assert (machine.run(Sandbox(gpus=gpus), sys.executable, "-c", script).returncode == 0) == gpus
+
+
+@pytest.mark.parametrize(
+    ("prefix", "since", "code"), [("\0", 6, errno.EPERM), ("", 9, errno.EACCES)], ids=["abstract", "path"]
+)
+def test_cudas_type_of_socket_reaches_no_service_on_recent_kernels(
+    machine: Machine, prefix: str, since: int, code: int
+) -> None:
+    address = prefix + os.path.relpath(machine.folder / "packets")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as service:
+        service.bind(address)
+        service.listen()
+        script = f"{SEQPACKET}; print(own.connect_ex({address!r}))"
+        ended = machine.run(Sandbox(gpus=True), sys.executable, "-c", script)
+    assert int(ended.stdout) == (code if sandbox.landlock_version() >= since else 0)
 
 
 def test_missing_allowed_path_is_reported(machine: Machine) -> None:
