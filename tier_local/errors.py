@@ -5,7 +5,7 @@ import re
 from collegium.cli.exit_codes import ExitCode
 from tier_local.rules import REDUCE_MEMORY_HINT, Rule
 
-_CPU_OUT_OF_MEMORY = re.compile(r"can't allocate memory|bad_alloc")
+_CPU_OUT_OF_MEMORY = re.compile(r"can't allocate memory|Cannot allocate memory|bad_alloc")
 """Matches PyTorch's errors for CPU allocation failures, which have no exception class of their own."""
 
 PROCESS_KILLED_MESSAGE = (
@@ -33,6 +33,10 @@ class InvalidInputError(InnerRoundError):
 
 class ModelNotFoundError(InvalidInputError):
     """A task's base model is not in the cache."""
+
+
+class DeviceUnavailableError(InvalidInputError):
+    """The configured device or attention implementation cannot be used on this machine."""
 
 
 class DeadlineExceededError(InnerRoundError):

@@ -13,6 +13,7 @@ from collegium.system.settings_file import (
 )
 from contracts.digests import Digest
 from contracts.sanitize import describe_validation_error
+from tier_local.devices import AttnImplementation, DeviceSetting
 from tier_local.errors import InvalidInputError
 from tier_local.files import read_user_text
 
@@ -80,6 +81,10 @@ class Network(BaseModel):
     """The model cache folder, for `simulator` and `poc`."""
     threads_per_site: Annotated[int, Field(ge=1, le=256)] = 1
     """CPU threads for each site, for `simulator` and `poc`."""
+    device: DeviceSetting = "auto"
+    """The device of all sites, for `simulator` and `poc`: `auto`, `cpu`, `cuda` or `cuda:N`."""
+    attn_implementation: Annotated[AttnImplementation | None, Field(examples=["sdpa"])] = None
+    """The attention implementation, for `simulator` and `poc`: `eager`, `sdpa` or `flash_attention_2`."""
 
     @model_validator(mode="after")
     def _site_names_are_unique_and_free(self) -> Self:

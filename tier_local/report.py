@@ -14,6 +14,7 @@ from collegium.system.files import atomic_write
 from contracts.digests import Digest
 from contracts.task.base_model import Precision
 from contracts.task.training import Schedule
+from tier_local.devices import DeviceType
 from tier_local.files import atomic_write_unsynced
 from tier_local.network import SiteName
 
@@ -61,7 +62,8 @@ class TrainReport(_Report):
     """Records skipped because they exceed the task's or a hospital's length limit."""
     trainer: str
     precision: Precision
-    sites_on_gpu: int
+    devices: dict[DeviceType, int]
+    """Number of sites that trained on each type of device, without those that withhold their metrics."""
     steps_per_site: int
     batch_size: int
     micro_batch_size: int

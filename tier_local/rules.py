@@ -33,6 +33,7 @@ class Rule(Enum):
     REPLIES_PER_DAY = "replies_per_day"
     MEMORY = "memory"
     GPU = "gpu"
+    DEVICE = "device"
     METRICS = "metrics"
     PRIVACY_BUDGET = "privacy_budget"
     EGRESS_LOG = "egress_log"
@@ -64,6 +65,7 @@ _PUBLIC_MESSAGES = {
     Rule.REPLIES_PER_DAY: "the policy's limit of replies per 24 hours is reached",
     Rule.MEMORY: f"the job needs more memory than the hospital provides; {REDUCE_MEMORY_HINT}",
     Rule.GPU: f"the job needs more GPU memory than the hospital provides; {REDUCE_MEMORY_HINT}",
+    Rule.DEVICE: "the site cannot use its GPU; the hospital's staff can run `collegium hospital doctor`",
     Rule.METRICS: "the policy withholds metrics, so the hospital cannot evaluate adapters",
     Rule.PRIVACY_BUDGET: "the annual privacy budget is used up",
     Rule.EGRESS_LOG: "the hospital cannot read or write its egress log",

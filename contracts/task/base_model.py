@@ -7,7 +7,7 @@ from pydantic import Field, StringConstraints, ValidationError
 from contracts.digests import Digest
 from contracts.spec_model import SpecModel
 
-Precision = Literal["float32", "bfloat16", "nf4"]
+Precision = Literal["float32", "bfloat16", "float16", "nf4"]
 """Storage format of the base weights. ``nf4`` is QLoRA's 4-bit NormalFloat (arXiv:2305.14314)."""
 
 # Avoid \w: it matches Unicode letters, which the Hugging Face Hub rejects, and takes 150 ms to compile.

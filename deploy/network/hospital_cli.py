@@ -53,6 +53,9 @@ def init(
     threads: Annotated[
         int | None, typer.Option(min=1, max=256, help="CPU threads. Default: one per core.")
     ] = None,
+    device: Annotated[
+        str | None, typer.Option(help="cpu, cuda or cuda:N. Default: auto, a GPU if there is one.")
+    ] = None,
     folder: Annotated[
         Path | None, typer.Option(readable=False, help="Folder for all files, if not the default.")
     ] = None,
@@ -99,6 +102,7 @@ def init(
                     "data_folder": real.relative_to(home) if real.is_relative_to(home) else real,
                     "model_cache": model_cache and model_cache.resolve(),
                     "threads": threads or min(256, len(os.sched_getaffinity(0))),
+                    "device": device,
                 }
             )
         make_folder(home, user or ("collegium-hospital" if is_system_install else None))
@@ -144,7 +148,7 @@ def init(
 
 @app.command()
 def doctor(task: TaskOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
-    """Check policy, records, certificates, server and disk, and try one training step of a task."""
+    """Check policy, records, device, certificates, server and disk, and try one training step of a task."""
     from deploy.network.machine import exit_on_error
     from tier_local.runners.hospital_checks import hospital_checks
 

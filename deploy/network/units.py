@@ -9,9 +9,16 @@ from collegium.system.files import atomic_write
 from collegium.system.privileges import create_folders, find_owner, require_delegated
 from deploy.network.machine import owner_name
 from deploy.system import NO_GPU_DIRECTIVES, render_paths_directive, render_service_unit
+from tier_local.devices import count_gpus, requires_gpu
 from tier_local.provisioning.hospital import HospitalSettings
 
 _COLLEGIUM = Path(sys.executable).with_name("collegium")
+_GPU_DIRECTIVES = (
+    "# After a boot, CUDA creates its device files through a setuid program, which this service may not use.",
+    "ExecStartPre=-+/usr/bin/nvidia-smi -L",
+    "ExecStartPre=-+/usr/bin/nvidia-modprobe -u -c 0",
+)
+"""``+`` runs a command as root. ``-`` ignores its failure: the files may exist, and the site checks that."""
 
 
 def render_node_units(settings_file: Path, server_kit: Path | None, ca_folder: Path | None) -> dict[str, str]:
@@ -55,7 +62,8 @@ def render_node_units(settings_file: Path, server_kit: Path | None, ca_folder: P
 def render_hospital_units(settings_file: Path, hospital: HospitalSettings) -> dict[str, str]:
     """Render the hardened systemd unit of a hospital's site, keyed by its file name. Writes nothing.
 
-    The service can write only to the site's own folders; its settings and policy are read-only.
+    The service can write only to the site's own folders; its settings and policy are read-only. For a site
+    with a GPU, the unit first creates NVIDIA's device files.
     """
     start = [_COLLEGIUM, "hospital", "start", "--config", settings_file]
     home, policy = settings_file.parent, hospital.policy_file
@@ -64,6 +72,8 @@ def render_hospital_units(settings_file: Path, hospital: HospitalSettings) -> di
             "ReadOnlyPaths", [settings_file, policy if policy.parent == home else policy.parent], "-"
         )
     ]
+    if requires_gpu(hospital.device) or (hospital.device == "auto" and count_gpus()):
+        service_directives += _GPU_DIRECTIVES
     writable = [
         home,
         *(path for path in (hospital.kit, hospital.state_folder) if not path.is_relative_to(home)),

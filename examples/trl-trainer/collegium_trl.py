@@ -32,7 +32,7 @@ def train(context: TrainingContext) -> Tensors:
         The trained adapter: float32 arrays with the same names and shapes as `context.parent`.
 
     Raises:
-        ValueError: The task is not a `chat` task.
+        ValueError: The task is not a `chat` task, or the site uses a GPU and sees several.
     """
     spec = context.spec
     if spec.data.kind != "chat":
@@ -42,9 +42,12 @@ def train(context: TrainingContext) -> Tensors:
     os.environ["TOKENIZERS_PARALLELISM"] = "false"
     torch.set_num_threads(context.threads)
 
-    # GPUs are hidden from this process if the hospital's policy forbids them.
-    device = torch.device("cuda" if torch.cuda.is_available() else "cpu")
-    model = load_model(context.model_folder, spec.base_model.precision, device)
+    # The Trainer would spread over all visible GPUs, and multiply the batch size by their number.
+    if context.device.type == "cuda" and torch.cuda.device_count() > 1:
+        raise ValueError("the trl trainer supports one GPU: select it with CUDA_VISIBLE_DEVICES")
+    model = load_model(
+        context.model_folder, spec.base_model.precision, context.device, context.attn_implementation
+    )
     adapter = attach(model, spec.adapter)
     adapter.load(context.parent)
 
@@ -72,6 +75,8 @@ def build_config(context: TrainingContext) -> SFTConfig:
         max_grad_norm=training.max_grad_norm,
         seed=int(context.seed[:8], 16),  # NumPy accepts at most 32 bits.
         bf16=False,  # TRL would otherwise enable mixed precision.
+        fp16=context.spec.base_model.precision == "float16",  # Enables loss scaling on a GPU.
+        use_cpu=context.device.type == "cpu",
         # The examples are already tokenized, so TRL has nothing to prepare or cache.
         dataset_kwargs={"skip_prepare_dataset": True},
         # Checkpoints and logs could reveal records, so save and report nothing.

@@ -25,7 +25,7 @@ from tier_local.policy.schema import AllowedHours, Policy, PrivacySettings, Work
 DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 MONDAY = datetime(2026, 6, 1, tzinfo=UTC)
 DIGESTS = tuple("0x" + f"{number:064x}" for number in range(4))
-PRECISIONS = ("float32", "bfloat16", "nf4")
+PRECISIONS = ("float32", "bfloat16", "float16", "nf4")
 TRAINERS = ("builtin", "trl", "house")
 
 

@@ -51,6 +51,8 @@ def build_training_context(root: Path) -> TrainingContext:
         seed="12345678",
         round_number=1,
         threads=1,
+        device=torch.device("cpu"),
+        attn_implementation=None,
         folder=root / "work",
         progress=lambda *_: None,
     )

@@ -248,7 +248,7 @@ name = "my-task"
 
 [base_model]
 source = {{ {fields} }}
-# "bfloat16" needs half the memory of "float32"; "nf4" needs an eighth, and collegium[nf4].
+# "bfloat16" and "float16" need half the memory of "float32"; "nf4" needs an eighth, and collegium[nf4].
 precision = "{preset.precision}"
 
 [adapter]

@@ -12,6 +12,7 @@ import queue
 import shutil
 import threading
 import time
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from dataclasses import dataclass
@@ -344,7 +345,7 @@ def _aggregate_training(
         records=sum(reply.records for reply in site_replies),
         records_too_long=sum(reply.records_too_long for reply in site_replies),
         trained_tokens=sum(reply.trained_tokens for reply in site_replies),
-        sites_on_gpu=sum(reply.on_gpu for reply in site_replies),
+        devices=Counter(reply.device for reply in site_replies if reply.device is not None),
         losses_nats={
             "first": _mean_loss_nats([reply.first_loss_nats for reply in site_replies]),
             "last": _mean_loss_nats([reply.last_loss_nats for reply in site_replies]),

@@ -2,7 +2,7 @@
 
 `python -m tier_local.job.dry_run FOLDER` reads `site.json` and `task.json` from the folder and writes
 `checks.jsonl`. It reads the records as a real round would, trains one step and evaluates a few records. No
-result is kept or sent.
+result is kept or sent. Without `task.json`, it checks only the site's device.
 """
 
 import sys
@@ -16,15 +16,31 @@ import numpy as np
 from collegium.system.checks import Check, failed, note, ok
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
+from tier_local.devices import describe_device, require_attention
 from tier_local.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError
 from tier_local.job.exchange import JOB_KIND_LABELS, Assignment, JobKind, SiteFile
 from tier_local.job.trainer import build_job_context, check_records
 from tier_local.policy.enforcer import PolicyEnforcer
-from tier_local.policy.resources import limit_to_free_memory, to_memory_refusal
+from tier_local.policy.resources import limit_to_free_memory, select_permitted_device, to_memory_refusal
+from tier_local.policy.schema import read_policy
 from tier_local.training import model_cache
 
 if TYPE_CHECKING:
+    import torch
+
     from tier_local.training.encoding import Example
+
+
+def _check_device(site: SiteFile) -> Check:
+    assert site.policy_file is not None
+    try:
+        device = select_permitted_device(site.device, read_policy(site.policy_file).resources)
+        require_attention(site.attn_implementation, device)
+    except PolicyRefusalError as error:
+        return failed("device", error.detail)
+    except InnerRoundError as error:
+        return failed("device", str(error))
+    return ok("device", describe_device(device))
 
 
 def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
@@ -68,9 +84,11 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
         )
     if len(examples["evaluate"]) < (min_records := enforcer.min_group_records()):
         yield note("voting", f"with fewer than {min_records} held-out records, this site adds none to votes")
-    enforcer.limit_gpu()
+    device = enforcer.select_device(site.device)
     try:
-        yield ok("trial round", _run_trial_round(site, spec, examples["train"], examples["evaluate"]))
+        yield ok("trial round", _run_trial_round(site, spec, device, examples["train"], examples["evaluate"]))
+    except InnerRoundError as error:
+        yield failed("trial round", str(error))
     except (MemoryError, RuntimeError) as error:
         if (refusal := to_memory_refusal(error)) is None:
             raise
@@ -78,7 +96,11 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
 
 
 def _run_trial_round(
-    site: SiteFile, spec: TaskSpec, train_examples: "Sequence[Example]", heldout_examples: "Sequence[Example]"
+    site: SiteFile,
+    spec: TaskSpec,
+    device: "torch.device",
+    train_examples: "Sequence[Example]",
+    heldout_examples: "Sequence[Example]",
 ) -> str:
     from tier_local.training.encoding import Encoder, load_tokenizer
     from tier_local.training.learner import Learner
@@ -89,7 +111,14 @@ def _run_trial_round(
     folder = model_cache.find(spec.base_model, site.model_cache)
     encoder = Encoder(load_tokenizer(folder), spec.data)
     limit_to_free_memory()
-    learner = Learner(folder, spec.model_copy(update={"training": one_step}), encoder, site.threads)
+    learner = Learner(
+        folder,
+        spec.model_copy(update={"training": one_step}),
+        encoder,
+        site.threads,
+        device,
+        site.attn_implementation,
+    )
     # The initial adapter is not available here. Zeros need the same time and memory.
     parent = {tensor.name: np.zeros(tensor.shape, tensor.numpy_dtype) for tensor in spec.manifest.tensors}
     learner.evaluate({"parent": parent}, heldout_examples[:batch_size], lambda _done, _total: None)
@@ -100,10 +129,11 @@ def _run_trial_round(
 
 
 def _main(folder: Path) -> None:
-    site, spec = SiteFile.read(folder / "site.json"), TaskSpec.parse((folder / "task.json").read_bytes())
+    site, task = SiteFile.read(folder / "site.json"), folder / "task.json"
+    checks = _run_checks(site, TaskSpec.parse(task.read_bytes())) if task.exists() else [_check_device(site)]
     # Unbuffered, so that earlier results survive if this process is killed.
     with (folder / "checks.jsonl").open("wb", buffering=0) as file:
-        for check in _run_checks(site, spec):
+        for check in checks:
             file.write(check.model_dump_json().encode() + b"\n")
 
 

@@ -21,6 +21,7 @@ from contracts.api.status import SiteHeartbeat, SiteProblem
 from contracts.digests import Digest
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.sanitize import describe_validation_error
+from tier_local.devices import AttnImplementation, DeviceSetting, DeviceType
 from tier_local.errors import (
     InnerRoundError,
     InvalidInputError,
@@ -105,7 +106,7 @@ class Assignment(_StrictModel):
     is_precheck: bool = False
     """Whether the site only says if it would accept the work. No adapters are included then."""
     is_dry_run: bool = False
-    """Like `is_precheck`, but the site also checks its base model and tokenizer."""
+    """Like `is_precheck`, but the site also checks its base model, tokenizer and device."""
 
 
 class LossSums(_StrictModel):
@@ -144,14 +145,14 @@ class LossSums(_StrictModel):
 
 
 class Reply(_StrictModel):
-    """A site's successful reply. Withheld metrics appear as zero counts and no losses."""
+    """A site's successful reply. Withheld metrics appear as zero counts and no losses or device."""
 
     adapter: FileReference | None = None
     """The trained adapter; set only in a train job."""
     records: Count = 0
     records_too_long: Count = 0
     trained_tokens: Count = 0
-    on_gpu: bool = False
+    device: DeviceType | None = None
     first_loss_nats: float | None = None
     last_loss_nats: float | None = None
     sums: dict[str, LossSums] = {}
@@ -165,6 +166,8 @@ class SiteFile(_JsonFile):
     data_folder: Path
     model_cache: Path
     threads: int
+    device: DeviceSetting = "auto"
+    attn_implementation: AttnImplementation | None = None
     progress_file: Path
     process_file: Path
     """The site's job process writes its pid here, so that its death can be detected."""
@@ -226,7 +229,7 @@ class Outcome(_JsonFile):
     records: int = 0
     records_too_long: int = 0
     trained_tokens: int = 0
-    sites_on_gpu: int = 0
+    devices: dict[DeviceType, int] = {}
     strata: int = 0
     losses_nats: dict[str, float | None] = {}
     """Per adapter in an evaluate job; ``first`` and ``last`` in a train job."""

@@ -23,6 +23,7 @@ from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
 from contracts.task.training import BUILTIN_TRAINER
+from tier_local.devices import DeviceType, describe_device, require_attention
 from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
 from tier_local.job.exchange import (
     PARENT,
@@ -40,7 +41,7 @@ from tier_local.job.exchange import (
 from tier_local.job.transfers import FileTransport, fetch_adapter, publish_adapter
 from tier_local.policy.approval import store_offered_task
 from tier_local.policy.enforcer import Enforcer, JobContext, SiteResult, create_enforcer
-from tier_local.policy.resources import limit_to_free_memory, to_memory_refusal, uses_gpu
+from tier_local.policy.resources import limit_to_free_memory, to_memory_refusal
 from tier_local.report import Progress, Stage
 from tier_local.rules import Rule
 from tier_local.training import model_cache
@@ -54,6 +55,8 @@ if TYPE_CHECKING:
 
 _SECONDS_BETWEEN_PROGRESS = 0.5
 _MAX_LOGGED_REASONS = 3
+_DEVICE_TYPES: Mapping[float | None, DeviceType] = {0: "cpu", 1: "cuda"}
+"""The device by the value of the metric `on_gpu`, which a policy may withhold."""
 _RECORD_DEPENDENT_RULES = (Rule.MIN_RECORDS, Rule.EPOCHS_PER_ROUND, Rule.MEMORY, Rule.GPU)
 _log = logging.getLogger(__name__)
 
@@ -96,7 +99,7 @@ class _SiteJob:
         }
         self._model_folder = model_cache.find(self._spec.base_model, site.model_cache)
         self._encoder = _load_encoder(self._spec, self._model_folder)
-        enforcer.limit_gpu()
+        self._device = enforcer.select_device(site.device)
         limit_to_free_memory()
         is_builtin = assignment.kind == "evaluate" or self._spec.training.trainer == BUILTIN_TRAINER
         self._learner = self._load_learner(self._encoder) if is_builtin else None
@@ -168,10 +171,11 @@ class _SiteJob:
                 )
         batch_size = self._spec.training.batch_size
         metrics = _training_metrics(encoded, trained, batch_size, self._enforcer.min_group_records())
-        metrics["on_gpu"] = int(uses_gpu())
+        metrics["on_gpu"] = int(self._device.type == "cuda")
         description = ", ".join(f"{name} {value:g}" for name, value in metrics.items())
         self._enforcer.log_locally(
-            f"trained by {trainer}, base model in {self._spec.base_model.precision}: {description}"
+            f"trained by {trainer} on {describe_device(self._device)}, "
+            f"base model in {self._spec.base_model.precision}: {description}"
         )
         return SiteResult(adapter=adapter, metrics=metrics)
 
@@ -192,6 +196,8 @@ class _SiteJob:
             seed=seed,
             round_number=self._assignment.round_number,
             threads=self._site.threads,
+            device=self._device,
+            attn_implementation=self._site.attn_implementation,
             folder=self._trainers_folder,
             progress=progress,
         )
@@ -208,7 +214,14 @@ class _SiteJob:
     def _load_learner(self, encoder: "Encoder") -> "Learner":
         from tier_local.training.learner import Learner
 
-        learner = Learner(self._model_folder, self._spec, encoder, self._site.threads)
+        learner = Learner(
+            self._model_folder,
+            self._spec,
+            encoder,
+            self._site.threads,
+            self._device,
+            self._site.attn_implementation,
+        )
         # Raises if the manifest does not fit the model. No record is open yet, so the cause can still be
         # reported.
         learner.with_adapter(self._adapters[PARENT])
@@ -236,7 +249,7 @@ class _SiteJob:
             records=int(result.metrics.get("records", 0)),
             records_too_long=int(result.metrics.get("records_too_long", 0)),
             trained_tokens=int(result.metrics.get("trained_tokens", 0)),
-            on_gpu=bool(result.metrics.get("on_gpu", False)),
+            device=_DEVICE_TYPES.get(result.metrics.get("on_gpu")),
             first_loss_nats=result.metrics.get("first"),
             last_loss_nats=result.metrics.get("last"),
         )
@@ -351,6 +364,7 @@ def _dry_run(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> None
     spec = _admit_task(assignment, enforcer)
     if assignment.is_dry_run:
         _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
+        require_attention(site.attn_implementation, enforcer.select_device(site.device))
     enforcer.check_record_count(count_lines(_records_file(site, assignment)))
     enforcer.log_dry_run()
 

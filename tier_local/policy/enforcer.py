@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import rfc8785
 
@@ -21,6 +21,7 @@ from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.api.status import EgressSummary
 from contracts.digests import ZERO_DIGEST, format_digest, sha256_digest
 from contracts.task import TaskSpec
+from tier_local.devices import DeviceSetting, select_device
 from tier_local.errors import (
     InnerRoundError,
     InvalidInputError,
@@ -51,6 +52,9 @@ from tier_local.policy.schema import (
 from tier_local.rules import Rule
 from tier_local.training.records import Record
 from tier_local.training.scoring import StratumSums
+
+if TYPE_CHECKING:
+    import torch
 
 CLOCK_TOLERANCE_S = 300
 """How far the clock may move backwards, to allow for NTP corrections."""
@@ -129,8 +133,8 @@ class Enforcer(Protocol):
         A training job's steps are counted against the policy's daily and per-task limits.
         """
 
-    def limit_gpu(self) -> None:
-        """Apply the hospital policy's GPU memory limit. Call after importing torch, before it uses a GPU."""
+    def select_device(self, setting: DeviceSetting) -> "torch.device":
+        """Return the device to work on, within the hospital policy's GPU limits. Imports torch."""
 
     def check_still_permitted(self) -> None:
         """Raise `PolicyRefusalError` if the hospital's policy or kill switch now forbids the running job.
@@ -204,8 +208,9 @@ class AllowAllEnforcer:
     def begin_work(self, records: int) -> None:
         """Let the job start; a site without a policy has no limits on records or training steps."""
 
-    def limit_gpu(self) -> None:
-        """Leave GPU memory unlimited."""
+    def select_device(self, setting: DeviceSetting) -> "torch.device":
+        """Return the device that the setting stands for, with GPU memory unlimited."""
+        return select_device(setting)
 
     def check_still_permitted(self) -> None:
         """Let the running job continue; there is no policy or kill switch that could stop it."""
@@ -274,7 +279,7 @@ class PolicyEnforcer:
         self._next_check_s = 0.0
 
     def admit(self, spec: TaskSpec) -> None:
-        """Check that the policy permits the task now, and apply its memory limit to this process for good.
+        """Check that the policy permits the task now, and apply its memory limit to this process.
 
         Call this first, before opening any record. No budget is spent yet. GPUs are hidden from the process
         if the policy permits none.
@@ -390,9 +395,9 @@ class PolicyEnforcer:
                 )
             )
 
-    def limit_gpu(self) -> None:
-        """Limit torch to the fraction of GPU memory that the hospital's policy permits."""
-        resources.limit_gpu(read_policy(self._policy_file).resources)
+    def select_device(self, setting: DeviceSetting) -> "torch.device":
+        """Return the device to work on, and limit a GPU to the policy's fraction of its memory."""
+        return resources.select_permitted_device(setting, read_policy(self._policy_file).resources)
 
     def check_still_permitted(self) -> None:
         """Raise `PolicyRefusalError` if the policy or kill switch now forbids the job.

@@ -1,23 +1,30 @@
 """Memory and GPU limits for a site's process, enforced by the kernel and torch's allocator."""
 
 import os
-import resource
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import psutil
 
-from tier_local.errors import PolicyRefusalError, is_out_of_memory
+from tier_local.devices import DeviceSetting, count_gpus, requires_gpu, select_device
+from tier_local.errors import DeviceUnavailableError, PolicyRefusalError, is_out_of_memory
 from tier_local.policy.schema import ResourceLimits
 from tier_local.rules import Rule
+from tier_local.training.mapped_weights import count_mapped_bytes, set_data_limit
+
+if TYPE_CHECKING:
+    import torch
 
 _FREE_MEMORY_FRACTION = 0.95
 """Leaves headroom for the kernel and other processes."""
 _UNRECLAIMABLE_FIELDS = ("AnonPages", "Shmem", "SUnreclaim", "KernelStack", "PageTables", "Hugetlb")
 """Fields of /proc/meminfo that count memory the kernel cannot reclaim."""
 _CGROUP_ROOT = Path("/sys/fs/cgroup")
-_NVIDIA_FOLDER = Path("/proc/driver/nvidia/gpus")
+
+_policy_limit_bytes: int | None = None
+"""The memory limit of the policy that was last applied to this process."""
 
 
 def hide_gpus(limits: ResourceLimits) -> None:
@@ -27,32 +34,20 @@ def hide_gpus(limits: ResourceLimits) -> None:
 
 
 def limit_memory(limits: ResourceLimits) -> None:
-    """Apply the policy's memory limit to this process irreversibly, and hide GPUs if none is permitted.
+    """Apply the policy's memory limit to this process, and hide GPUs if none is permitted.
 
     Call before torch initializes CUDA. `RLIMIT_DATA` counts writable memory, including that of shared
-    libraries and the allocator. The base model's read-only mapping does not count.
-
-    Raises:
-        PolicyRefusalError: The limit cannot be set.
+    libraries and the allocator. Memory-mapped model files do not count (see `mapped_weights`).
     """
+    global _policy_limit_bytes
     hide_gpus(limits)
-    if limits.max_memory_bytes is None:
-        return
-    _, hard = resource.getrlimit(resource.RLIMIT_DATA)
-    limit = limits.max_memory_bytes if hard == resource.RLIM_INFINITY else min(limits.max_memory_bytes, hard)
-    try:
-        resource.setrlimit(resource.RLIMIT_DATA, (limit, limit))
-    except (ValueError, OSError) as error:
-        raise PolicyRefusalError(Rule.MEMORY, f"the limit of {limit} bytes cannot be set: {error}") from error
-
-
-def count_gpus() -> int:
-    """Return the number of NVIDIA GPUs in the machine, including those hidden from this process."""
-    return len(list(_NVIDIA_FOLDER.iterdir())) if _NVIDIA_FOLDER.is_dir() else 0
+    _policy_limit_bytes = limits.max_memory_bytes
+    if _policy_limit_bytes is not None:
+        set_data_limit(_policy_limit_bytes + count_mapped_bytes())
 
 
 def limit_to_free_memory() -> None:
-    """Limit this process's memory to what is currently free on the machine.
+    """Limit this process's memory to what is currently free on the machine, within the policy's limit.
 
     Running out then raises an error that can be reported, instead of invoking the kernel's OOM killer. Does
     nothing on machines with a GPU, whose driver allocates memory in its own way.
@@ -62,9 +57,9 @@ def limit_to_free_memory() -> None:
     own = psutil.Process().memory_info()
     # Leave room for this process's mapped files, above all the base model.
     limit = own.data + int(_FREE_MEMORY_FRACTION * min(_free_bytes())) - own.shared
-    _, hard = resource.getrlimit(resource.RLIMIT_DATA)
-    soft = max(0, limit) if hard == resource.RLIM_INFINITY else max(0, min(limit, hard))
-    resource.setrlimit(resource.RLIMIT_DATA, (soft, hard))
+    if _policy_limit_bytes is not None:
+        limit = min(limit, _policy_limit_bytes + count_mapped_bytes())
+    set_data_limit(limit)
 
 
 def _free_bytes() -> Iterator[int]:
@@ -85,19 +80,30 @@ def _free_bytes() -> Iterator[int]:
             yield limit - int((folder / "memory.stat").read_text().split()[1])
 
 
-def limit_gpu(limits: ResourceLimits) -> None:
-    """Limit torch to the policy's fraction of GPU memory, if a GPU is available. Imports torch."""
+def select_permitted_device(setting: DeviceSetting, limits: ResourceLimits) -> "torch.device":
+    """Return a site's device, with a GPU limited to the policy's fraction of its memory. Imports torch.
+
+    Raises:
+        PolicyRefusalError: The GPU does not work, or the setting names one and the policy permits none.
+    """
     import torch
 
-    if limits.gpu_memory_fraction is not None and torch.cuda.is_available():
-        torch.cuda.set_per_process_memory_fraction(limits.gpu_memory_fraction)
-
-
-def uses_gpu() -> bool:
-    """Return whether this process has initialized CUDA. Imports torch."""
-    import torch
-
-    return bool(torch.cuda.is_initialized())  # type: ignore[no-untyped-call]
+    if limits.gpu_memory_fraction is None:
+        if requires_gpu(setting):
+            raise PolicyRefusalError(
+                Rule.DEVICE,
+                f"the device is {setting}, but the policy permits no GPU: set its "
+                'resources.gpu_memory_fraction, or set device = "cpu"',
+            )
+        return torch.device("cpu")
+    try:
+        device = select_device(setting)
+    except DeviceUnavailableError as error:
+        # A refusal reaches the network even if the policy shares no error messages.
+        raise PolicyRefusalError(Rule.DEVICE, str(error)) from error
+    if device.type == "cuda":
+        torch.cuda.set_per_process_memory_fraction(limits.gpu_memory_fraction, device)
+    return device
 
 
 def to_memory_refusal(error: Exception) -> PolicyRefusalError | None:

@@ -12,6 +12,7 @@ from collegium.system.files import atomic_write
 from collegium.system.settings_file import InvalidSettingsError, read_settings, render_toml
 from contracts.sanitize import describe_validation_error
 from contracts.task.base_model import BaseModelSpec
+from tier_local.devices import AttnImplementation, DeviceSetting, require_device_files, requires_gpu
 from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
 from tier_local.job.exchange import SiteFile
@@ -53,6 +54,14 @@ class HospitalSettings(BaseModel):
     """The folder with the hospital's key and certificate."""
     threads: Annotated[int, Field(ge=1, le=256)] = 1
     """The number of CPU threads for training and evaluation."""
+    device: DeviceSetting = "auto"
+    """Where to train and evaluate: `cpu`, `cuda`, `cuda:N`, or `auto` for the first GPU if there is one.
+    A site set to `cuda` never falls back to the CPU.
+    """
+    attn_implementation: Annotated[AttnImplementation | None, Field(examples=["sdpa"])] = None
+    """The attention implementation: `eager`, `sdpa` or `flash_attention_2`. If unset, `sdpa` for models
+    that support it, and `eager` for others.
+    """
 
     @classmethod
     def read(cls, path: Path) -> Self:
@@ -84,6 +93,8 @@ class HospitalSettings(BaseModel):
             data_folder=self.data_folder.resolve(),
             model_cache=self.model_cache.resolve(),
             threads=self.threads,
+            device=self.device,
+            attn_implementation=self.attn_implementation,
             progress_file=workspace / "progress.json",
             process_file=workspace / "process",
             recipient=f"the server of {self.network}",
@@ -189,6 +200,7 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
 
     Raises:
         InvalidInputError: There is no certificate yet, it is not this hospital's, or a folder is unreadable.
+        DeviceUnavailableError: The settings name a GPU, and its device files are missing.
     """
     signed_file = hospital.signed_file(settings_file)
     if signed_file.exists():
@@ -216,6 +228,9 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
                 f"{folder} is missing, or the site's user cannot read it; {settings_file} names it. "
                 "To grant access to records, run as root: `collegium hospital init --data-folder FOLDER`"
             )
+    if requires_gpu(hospital.device):
+        # Likewise, the sandbox allows only the device files that exist now.
+        require_device_files()
     expires_unix_s = int(kit.certificate().valid_until.timestamp())
     kit.write_site_file(
         hospital.site_file().model_copy(update={"certificate_expires_unix_s": expires_unix_s})

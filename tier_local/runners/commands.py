@@ -157,7 +157,7 @@ def train(options: JobOptions) -> TrainReport:
         records_too_long=result.outcome.records_too_long,
         trainer=training.trainer,
         precision=spec.base_model.precision,
-        sites_on_gpu=result.outcome.sites_on_gpu,
+        devices=result.outcome.devices,
         steps_per_site=training.steps,
         batch_size=training.batch_size,
         micro_batch_size=min(training.micro_batch_size or training.batch_size, training.batch_size),

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from collegium.system.checks import Check, all_pass, check_disk_space, check_sandbox, failed, note, ok
 from contracts.task import TaskSpec
+from tier_local.devices import count_gpus, may_use_gpu
 from tier_local.errors import PROCESS_KILLED_MESSAGE, InnerRoundError, PolicyRefusalError
 from tier_local.policy import consent
 from tier_local.policy.description import ANY_TASK_WARNING
@@ -28,7 +29,7 @@ from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, count_recor
 def hospital_checks(
     hospital: HospitalSettings, settings_file: Path, spec: TaskSpec | None, now: datetime | None = None
 ) -> list[Check]:
-    """Check that a hospital is ready for a round: sandbox, policy, data, disk and connection.
+    """Check that a hospital is ready for a round: sandbox, policy, data, device, disk and connection.
 
     Problems are returned as failed checks. Connects to the network's server, and creates the egress log and
     the consent database if they are missing.
@@ -42,14 +43,18 @@ def hospital_checks(
     """
     now = now or datetime.now(UTC)
     policy = _run_check("policy", lambda: _check_policy(hospital))
+    egress_log = _run_check("egress log", lambda: _check_egress_log(hospital, now))
+    sandbox = check_sandbox()
     own = [
-        check_sandbox(),
+        sandbox,
         policy,
-        _run_check("egress log", lambda: _check_egress_log(hospital, now)),
+        egress_log,
         _run_check("withdrawals", lambda: _check_withdrawals(hospital)),
         _run_check("records for training", lambda: _check_records(hospital, TRAINING_FILE)),
         _run_check("records for voting", lambda: _check_records(hospital, HELDOUT_FILE)),
     ]
+    if all_pass([sandbox, policy, egress_log]):
+        own += _check_device(hospital)
     approvals = [_check_approvals(hospital)] if all_pass([policy]) else []
     found = [
         *own,
@@ -60,7 +65,7 @@ def hospital_checks(
     if spec is None:
         found.append(note("task", "the network has not requested a task yet; use --task FILE to check one"))
     elif all_pass(own):
-        found += _check_dry_run(hospital, spec)
+        found += [ok("task", f"{spec.name}, {spec.digest}"), *_check_in_sandbox(hospital, spec)]
     return found
 
 
@@ -139,13 +144,24 @@ def _check_connection(hospital: HospitalSettings, settings_file: Path, now: date
         yield ok("site", f"running as process {process}")
 
 
-def _check_dry_run(hospital: HospitalSettings, spec: TaskSpec) -> list[Check]:
-    """Run a trial round in the site's sandbox, so that it has exactly the site's file access."""
+def _check_device(hospital: HospitalSettings) -> list[Check]:
+    on_cpu = [ok("device", "cpu")]
+    # Importing torch takes seconds, so it is skipped where the result is certain.
+    needs_torch = may_use_gpu(hospital.device) or hospital.attn_implementation is not None
+    found = _check_in_sandbox(hospital, None) if needs_torch else on_cpu
+    if found == on_cpu and hospital.device == "auto" and count_gpus():
+        return [note("device", 'cpu, although this machine has a GPU: set device = "cuda" to see why')]
+    return found
+
+
+def _check_in_sandbox(hospital: HospitalSettings, spec: TaskSpec | None) -> list[Check]:
+    """Run a trial round, or without a task the device check, with exactly the site's access."""
     site = hospital.site_file()
     with tempfile.TemporaryDirectory(prefix="collegium-doctor-") as name:
         scratch = Path(name)
         site.write(scratch / "site.json")
-        (scratch / "task.json").write_bytes(spec.canonical_bytes())
+        if spec is not None:
+            (scratch / "task.json").write_bytes(spec.canonical_bytes())
         profile = build_site_profile(site)
         done = subprocess.run(
             replace(profile, write=(*profile.write, scratch)).command(
@@ -167,5 +183,6 @@ def _check_dry_run(hospital: HospitalSettings, spec: TaskSpec) -> list[Check]:
         )
     if done.returncode != 0:
         last_line = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        found.append(failed("trial round", PROCESS_KILLED_MESSAGE if done.returncode < 0 else last_line))
-    return [ok("task", f"{spec.name}, {spec.digest}"), *found]
+        check = "device" if spec is None else "trial round"
+        found.append(failed(check, PROCESS_KILLED_MESSAGE if done.returncode < 0 else last_line))
+    return found

@@ -102,6 +102,8 @@ def _make_kits(request: JobRequest, scratch: Path) -> dict[str, Kit]:
                 data_folder=site.data_folder,
                 model_cache=network.model_cache,
                 threads=network.threads_per_site,
+                device=network.device,
+                attn_implementation=network.attn_implementation,
                 progress_file=kit.workspace / "progress.json",
                 process_file=kit.workspace / "process",
                 recipient=f"the server of {network.name}",

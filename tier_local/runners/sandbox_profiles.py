@@ -10,6 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from collegium.system.sandbox import Sandbox
+from tier_local.devices import may_use_gpu
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning.kit import SITE_FILES_FOLDER, Kit, Role
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
@@ -23,7 +24,7 @@ def build_kit_profile(kit: Kit) -> Sandbox:
     """Return the sandbox rules for the NVFlare processes of a startup kit.
 
     They may read the kit, and write only its workspace and temporary folder. A site may also read its
-    records, base models and policy, write its state folder and use GPUs.
+    records, base models and policy, write its state folder and, unless it works on the CPU, use GPUs.
 
     Raises:
         InvalidInputError: A site's kit lacks the site's settings.
@@ -37,10 +38,12 @@ def build_kit_profile(kit: Kit) -> Sandbox:
 
 
 def build_site_profile(site: SiteFile) -> Sandbox:
-    """Return a site's sandbox rules: read its data, models and policy, write its state, use GPUs."""
+    """Return a site's sandbox rules: read its data, models and policy, write its state, use its device."""
     writes = () if site.state_folder is None else (site.state_folder,)
     return Sandbox(
-        read=tuple(path for path in _readable_paths(site) if path.exists()), write=writes, gpus=True
+        read=tuple(path for path in _readable_paths(site) if path.exists()),
+        write=writes,
+        gpus=may_use_gpu(site.device),
     )
 
 

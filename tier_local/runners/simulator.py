@@ -121,6 +121,8 @@ def _write_site_files(request: JobRequest, scratch: Path) -> None:
             data_folder=site.data_folder,
             model_cache=network.model_cache,
             threads=network.threads_per_site,
+            device=network.device,
+            attn_implementation=network.attn_implementation,
             progress_file=_site_progress_file(scratch, site.name),
             process_file=_site_process_file(scratch, site.name),
             recipient=f"the server of {network.name}",

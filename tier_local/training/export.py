@@ -24,7 +24,7 @@ from tier_local.training.adapters import attach
 from tier_local.training.auto_class import resolve_auto_class
 from tier_local.training.encoding import Encoder, get_chat_template, load_tokenizer
 from tier_local.training.generation import get_stop_token_ids
-from tier_local.training.language_model import load_model_as_stored
+from tier_local.training.language_model import load_model_as_stored, load_model_for_merging
 from tier_local.training.model_card import ModelCard
 from tier_local.training.model_files import copy_licences
 from tier_local.training.records import Message
@@ -88,7 +88,8 @@ def export_merged(
 ) -> None:
     """Merge the adapter into the base model, and save it for `AutoModelForCausalLM.from_pretrained`.
 
-    The merged weights keep the dtype in which the base model was published.
+    The merged weights keep the dtype in which the base model was published. A quantized base model is
+    dequantized and stays so, because rounding to 4 bits again would erase much of the adapter's change.
 
     Args:
         spec: The task that the adapter was trained for.
@@ -104,7 +105,7 @@ def export_merged(
         raise InvalidInputError(
             f"{spec.adapter.method} cannot be merged into the model's weights; omit --merged"
         )
-    model = load_model_as_stored(model_folder)
+    model = load_model_for_merging(model_folder, spec.base_model.precision)
     tokenizer, generation = _build_inference_config(spec, model_folder, model.generation_config)
     attached = attach(model, spec.adapter)
     attached.load(tensors)

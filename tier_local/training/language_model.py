@@ -17,19 +17,31 @@ from typing import TYPE_CHECKING, Any
 import torch
 
 from contracts.task.base_model import Precision
+from tier_local.devices import AttnImplementation, require_attention
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.training import packing
 from tier_local.training.auto_class import resolve_auto_class
+from tier_local.training.mapped_weights import exempt_from_memory_limit
 from tier_local.training.model_files import CONFIG_FILE
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
     from transformers import PretrainedConfig, PreTrainedModel
 
-_DTYPE = {"float32": torch.float32, "bfloat16": torch.bfloat16, "nf4": torch.bfloat16}
+_DTYPE = {
+    "float32": torch.float32,
+    "bfloat16": torch.bfloat16,
+    "float16": torch.float16,
+    "nf4": torch.bfloat16,
+}
 
 
-def load_model(folder: Path, precision: Precision, device: torch.device) -> PreTrainedModel:
+def load_model(
+    folder: Path,
+    precision: Precision,
+    device: torch.device,
+    attn_implementation: AttnImplementation | None = None,
+) -> PreTrainedModel:
     """Load a base model, frozen and with dropout disabled so that training is deterministic.
 
     On a CPU the weights are memory-mapped, so processes share them.
@@ -38,19 +50,37 @@ def load_model(folder: Path, precision: Precision, device: torch.device) -> PreT
         folder: Local folder of the model.
         precision: Weight format; `nf4` quantizes to 4 bits and computes in bfloat16.
         device: Device for all weights.
+        attn_implementation: How to compute attention. Default: `sdpa` if the model supports it, else `eager`.
 
     Raises:
-        InvalidInputError: `nf4` is requested and bitsandbytes is not installed.
+        InvalidInputError: `nf4` is requested and bitsandbytes is not installed, or the attention
+            implementation does not support the device, the precision or the model.
         JobFailedError: A weight is missing from the checkpoint or has the wrong shape.
     """
     from transformers import AutoConfig
 
+    require_attention(attn_implementation, device)
+    if attn_implementation == "flash_attention_2" and precision == "float32":
+        raise InvalidInputError(
+            "flash_attention_2 does not support float32; choose another attn_implementation"
+        )
     options: dict[str, Any] = {"quantization_config": _nf4_config()} if precision == "nf4" else {}
     config = AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
     _disable_dropout(config)
-    return _from_pretrained(
-        folder, config=config, dtype=_DTYPE[precision], device_map={"": device}, **options
-    )
+    if attn_implementation is not None:
+        options["attn_implementation"] = attn_implementation
+    try:
+        return _from_pretrained(
+            folder, config=config, dtype=_DTYPE[precision], device_map={"": device}, **options
+        )
+    except ValueError as error:
+        # Transformers has no exception class for this.
+        if attn_implementation is None or "does not support" not in str(error):
+            raise
+        raise InvalidInputError(
+            f"{config.model_type} models do not support {attn_implementation}; "
+            "choose another attn_implementation"
+        ) from error
 
 
 def load_model_as_stored(folder: Path) -> PreTrainedModel:
@@ -60,6 +90,45 @@ def load_model_as_stored(folder: Path) -> PreTrainedModel:
         JobFailedError: A weight is missing from the checkpoint or has the wrong shape.
     """
     return _from_pretrained(folder, dtype="auto", device_map={"": "cpu"})
+
+
+def load_model_for_merging(folder: Path, precision: Precision) -> PreTrainedModel:
+    """Load a frozen model on the CPU, with floating-point weights to which an adapter can be added.
+
+    A model that is stored or trained in quantized form gets the dequantized values that training saw. Any
+    other is loaded as stored.
+
+    Raises:
+        InvalidInputError: `precision` is `nf4` and bitsandbytes is not installed.
+        JobFailedError: A weight is missing from the checkpoint or has the wrong shape.
+    """
+    model = load_model_as_stored(folder)
+    if not getattr(model, "is_quantized", False):
+        if precision != "nf4":
+            return model
+        model = _from_pretrained(
+            folder, dtype=_DTYPE[precision], device_map={"": "cpu"}, quantization_config=_nf4_config()
+        )
+    _dequantize(model)
+    return model
+
+
+def _dequantize(model: Any) -> None:
+    from transformers.pytorch_utils import Conv1D
+
+    transposed = [
+        name for name, layer in model.named_modules() if getattr(layer, "source_cls", None) is Conv1D
+    ]
+    model.dequantize()
+    # Every dequantized layer is a `Linear`, but GPT-2's checkpoints hold the transposed weights.
+    for name in transposed:
+        linear = model.get_submodule(name)
+        layer = Conv1D(linear.out_features, linear.in_features)
+        layer.weight, layer.bias = torch.nn.Parameter(linear.weight.T.contiguous()), linear.bias
+        model.set_submodule(name, layer)
+    # Otherwise `save_pretrained` tries to reverse the parsing of the quantized checkpoint, and fails.
+    model._weight_conversions = None
+    model.requires_grad_(False)
 
 
 def _disable_dropout(config: PretrainedConfig) -> None:
@@ -79,16 +148,17 @@ def _from_pretrained(folder: Path, **options: Any) -> PreTrainedModel:
     disable_progress_bar()
     config = transformers.AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
     model: PreTrainedModel
-    model, loading_info = getattr(transformers, resolve_auto_class(config)).from_pretrained(
-        folder,
-        local_files_only=True,
-        trust_remote_code=False,
-        use_safetensors=True,
-        output_loading_info=True,
-        # Mismatches are reported below, with a shorter message.
-        ignore_mismatched_sizes=True,
-        **options,
-    )
+    with exempt_from_memory_limit(folder):
+        model, loading_info = getattr(transformers, resolve_auto_class(config)).from_pretrained(
+            folder,
+            local_files_only=True,
+            trust_remote_code=False,
+            use_safetensors=True,
+            output_loading_info=True,
+            # Mismatches are reported below, with a shorter message.
+            ignore_mismatched_sizes=True,
+            **options,
+        )
     if loading_info["missing_keys"]:
         raise JobFailedError(
             f"the base model in {folder} lacks the tensor {min(loading_info['missing_keys'])}"
@@ -133,6 +203,9 @@ class LanguageModel:
 
         Does nothing if a trial shows that the model does not support the attention mask that this needs.
         """
+        # FlashAttention reads any mask as padding. A trial could index out of bounds, a fatal CUDA error.
+        if self._model.config._attn_implementation == "flash_attention_2":
+            return
         if packing.supports_packing(self._run_decoder, self._model.device, self._model.dtype):
             self._max_packed_tokens = packing.max_pack_length(self._model.config.get_text_config())
 

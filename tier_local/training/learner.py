@@ -26,10 +26,12 @@ from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
 from contracts.task.training import Training
+from tier_local.devices import AttnImplementation, select_device
 from tier_local.training.adapters import attach
 from tier_local.training.adapters.blocks import get_blocks
 from tier_local.training.encoding import Batch, Encoder, Example, batches_by_length
 from tier_local.training.language_model import LanguageModel, load_model
+from tier_local.training.loss_scaling import LossScaler
 from tier_local.training.objectives import TargetPositions, build_objective, per_position_loss
 from tier_local.training.scoring import StratumSums, clip_losses
 from tier_local.training.shared_blocks import SharedBlocks
@@ -82,7 +84,7 @@ class PerExampleMetrics:
 
 
 class Learner:
-    """Trains and evaluates adapters on one base model, which it loads once, on a GPU if there is one.
+    """Trains and evaluates adapters on one base model, which it loads once.
 
     Enables PyTorch's deterministic algorithms for the whole process.
 
@@ -91,23 +93,35 @@ class Learner:
         spec: The task.
         encoder: The task's encoder, which provides the label tokens.
         threads: Number of CPU threads for PyTorch.
+        device: The device for the model. Default: the first GPU if there is one, else the CPU.
+        attn_implementation: How to compute attention. Default: Transformers' choice.
     """
 
-    def __init__(self, model_folder: Path, spec: TaskSpec, encoder: Encoder, threads: int) -> None:
+    def __init__(
+        self,
+        model_folder: Path,
+        spec: TaskSpec,
+        encoder: Encoder,
+        threads: int,
+        device: torch.device | None = None,
+        attn_implementation: AttnImplementation | None = None,
+    ) -> None:
         # cuBLAS is deterministic only with a fixed workspace size, set before its first use.
         os.environ.setdefault("CUBLAS_WORKSPACE_CONFIG", ":4096:8")
+        os.environ.setdefault("FLASH_ATTENTION_DETERMINISTIC", "1")
         torch.set_num_threads(threads)
         torch.use_deterministic_algorithms(True)
-        self._device = torch.device("cuda" if torch.cuda.is_available() else "cpu")
+        self._device = device or select_device("auto")
         self._spec = spec
         self._objective = build_objective(encoder)
-        model = load_model(model_folder, spec.base_model.precision, self._device)
+        model = load_model(model_folder, spec.base_model.precision, self._device, attn_implementation)
         if spec.training.gradient_checkpointing:
             model.activation_checkpointing_enable({"use_reentrant": False})
         self._adapter = attach(model, spec.adapter)
         self._model = LanguageModel(model, self._adapter.module)
         self._model.enable_packing()
         self._blocks = get_blocks(model)
+        self._loss_scaler = LossScaler(list(self._adapter.parameters.values()), model.dtype)
 
     def train(
         self,
@@ -131,6 +145,7 @@ class Learner:
         """
         training = self._spec.training
         self._adapter.load(parent)
+        self._loss_scaler.reset()
         parameters = list(self._adapter.parameters.values())
         optimizer = torch.optim.AdamW(
             parameters, lr=training.learning_rate, weight_decay=training.weight_decay
@@ -151,7 +166,7 @@ class Learner:
             optimizer.zero_grad(set_to_none=True)
             batch, check_cancelled = next(batches), partial(progress, step, training.steps)
             tokens = len(self._objective.target_positions(Batch.collate(batch)).targets)
-            losses_B = self._add_gradients(batch, tokens, check_cancelled)
+            losses_B = self._compute_gradients(batch, tokens, check_cancelled)
             if _has_diverged(parameters):
                 losses_B = self._recompute_without_diverging(batch, tokens, check_cancelled)
                 dropped += int(np.isnan(losses_B).sum())
@@ -274,8 +289,20 @@ class Learner:
         self._adapter.load(tensors)
         return self._adapter.module
 
-    def _add_gradients(
+    def _compute_gradients(
         self, examples: Sequence[Example], step_tokens: int, check_cancelled: Callable[[], None]
+    ) -> NDArray[np.float64]:
+        """Set the gradients to those of the examples, with loss scaling in float16; return each loss."""
+        return self._loss_scaler.compute_gradients(
+            partial(self._add_gradients, examples, step_tokens, check_cancelled)
+        )
+
+    def _add_gradients(
+        self,
+        examples: Sequence[Example],
+        step_tokens: int,
+        check_cancelled: Callable[[], None],
+        loss_scale: float,
     ) -> NDArray[np.float64]:
         """Accumulate the examples' gradients, and return each example's mean loss per target token.
 
@@ -296,7 +323,7 @@ class Learner:
                 losses_N = per_position_loss(
                     self._objective.select_logits(self._model.logits(chunk_NH)), chunk_targets_N
                 )
-                (losses_N.sum() / step_tokens).backward()  # type: ignore[no-untyped-call]
+                (losses_N.sum() * loss_scale / step_tokens).backward()  # type: ignore[no-untyped-call]
                 token_losses.append(losses_N.detach().double().cpu().numpy())
             hidden_NH.backward(leaf_NH.grad)  # type: ignore[no-untyped-call]
             losses.append(
@@ -313,9 +340,7 @@ class Learner:
         totals = [torch.zeros_like(parameter) for parameter in parameters]
         losses_B = np.full(len(examples), np.nan)
         for index, example in enumerate(examples):
-            for parameter in parameters:
-                parameter.grad = None
-            (loss,) = self._add_gradients([example], step_tokens, check_cancelled)
+            (loss,) = self._compute_gradients([example], step_tokens, check_cancelled)
             if _has_diverged(parameters):
                 continue
             losses_B[index] = loss

@@ -12,14 +12,19 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from contracts.adapter.manifest import Tensors
 from contracts.aggregation.ranks import match_parent_rank
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
+from tier_local.devices import AttnImplementation
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.training.encoding import Example
 from tier_local.training.records import Record
+
+if TYPE_CHECKING:
+    import torch
 
 GROUP = "collegium.trainers"
 
@@ -30,7 +35,7 @@ class TrainingContext:
 
     spec: TaskSpec
     model_folder: Path
-    """Local folder of the base model, for `from_pretrained`."""
+    """Local folder of the base model, for `load_model`."""
     parent: Tensors
     """The adapter to start from: float32 arrays by name."""
     examples: Sequence[Example]
@@ -41,6 +46,10 @@ class TrainingContext:
     """A hexadecimal seed. Derive all randomness from it, so that training is reproducible."""
     round_number: int
     threads: int
+    device: "torch.device"
+    """The device that the hospital provides. The trainer must use no other."""
+    attn_implementation: AttnImplementation | None
+    """The hospital's choice of attention implementation; None leaves it to Transformers."""
     folder: Path
     """Scratch folder, deleted afterwards. The trainer must not write anywhere else."""
     progress: Callable[[int, int], None]

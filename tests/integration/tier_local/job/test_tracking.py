@@ -46,7 +46,7 @@ def trained(loss_nats: float) -> TrainReport:
         records_too_long=0,
         trainer="builtin",
         precision="float32",
-        sites_on_gpu=0,
+        devices={"cpu": 2},
         steps_per_site=6,
         batch_size=8,
         micro_batch_size=8,

@@ -108,6 +108,7 @@ def test_a_train_job_leaves_the_networks_adapter_and_report(world: LocalWorld, t
     world.spec.manifest.decode(adapter)
     report = report_in(trained)
     assert report["kind"] == "train"
+    assert report["devices"] in ({"cpu": report["sites"]}, {"cuda": report["sites"]})
     assert report["adapter_digest"] == sha256_digest(adapter)
     assert report["adapter_bytes"] == len(adapter)
     assert report["parent_digest"] == world.spec.initial_adapter_digest != report["adapter_digest"]

@@ -17,11 +17,11 @@ from contracts.task.data import ChatData
 from deploy.demo import random_llama
 from tests.integration.tier_local.training.test_architectures import TINY
 from tests.support.chat_tokenizer import make_tokenizer
-from tests.support.task_specs import task_spec
+from tests.support.task_specs import changed, task_spec
 from tier_local.errors import InvalidInputError
 from tier_local.training import adapters, model_cache
 from tier_local.training.export import BaseModelName, export_adapter, export_merged
-from tier_local.training.language_model import load_model_as_stored
+from tier_local.training.language_model import load_model, load_model_as_stored
 
 TOKENS_BT = torch.tensor([[5, 6, 7, 8]])
 DATA = ChatData(kind="chat", template="plain", max_tokens=64)
@@ -87,6 +87,36 @@ def test_merged_export_matches_the_trained_model(method: Adapter, model: Path, t
     loaded = AutoModelForCausalLM.from_pretrained(tmp_path)
     torch.testing.assert_close(logits(loaded), trained.logits, atol=1e-4, rtol=1e-4)
     assert (tmp_path / "LICENSE.md").read_text() == "Only for research."
+
+
+@pytest.mark.parametrize("architecture", ["llama", "gpt2"])
+@pytest.mark.parametrize("is_published_in_4_bits", [False, True])
+def test_merge_into_a_4_bit_base_matches_the_trained_model(
+    architecture: str, is_published_in_4_bits: bool, tmp_path: Path
+) -> None:
+    base, cpu = tmp_path / "base", torch.device("cpu")
+    sizes = {"hidden_size": 64, "intermediate_size": 128, "num_hidden_layers": 2, "num_attention_heads": 2}
+    config = AutoConfig.for_model(architecture, vocab_size=300, bos_token_id=1, eos_token_id=2, **sizes)
+    torch.manual_seed(1)
+    AutoModelForCausalLM.from_config(config).save_pretrained(base)
+    trained, quantized = Trained(WEIGHTS[0], base), load_model(base, "nf4", cpu)
+    spec = trained.spec
+    if is_published_in_4_bits:
+        base = tmp_path / "quantized"
+        quantized.save_pretrained(base)
+    else:
+        spec = changed(spec, base_model=spec.base_model.model_dump(mode="json") | {"precision": "nf4"})
+    make_tokenizer().save_pretrained(base)
+    plain = logits(quantized)
+    attached = adapters.attach(quantized, spec.adapter)
+    attached.load(trained.tensors)
+    expected = logits(attached.module)
+
+    export_merged(spec, trained.tensors, base, None, tmp_path / "merged")
+
+    merged = AutoModelForCausalLM.from_pretrained(tmp_path / "merged")
+    assert not hasattr(merged.config, "quantization_config")
+    assert (logits(merged) - expected).norm() < 0.1 * (plain - expected).norm()
 
 
 def test_vision_language_model_is_accepted_and_loads_as_its_card_says(

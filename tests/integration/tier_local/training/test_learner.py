@@ -253,7 +253,7 @@ def test_memory_saving_options_change_results_only_by_rounding(
     assert any(np.abs(plain[name] - parent[name]).max() > 1e-3 for name in plain)
 
 
-@pytest.mark.parametrize("precision", ["bfloat16", "nf4"])
+@pytest.mark.parametrize("precision", ["bfloat16", "float16", "nf4"])
 @pytest.mark.parametrize("gradient_checkpointing", [False, True])
 def test_training_works_in_lower_precision(
     folder: Path, spec: TaskSpec, precision: str, gradient_checkpointing: bool

@@ -570,16 +570,20 @@ def test_without_a_limit_nothing_is_limited(monkeypatch: pytest.MonkeyPatch) -> 
     assert "CUDA_VISIBLE_DEVICES" not in os.environ
 
 
-@pytest.mark.parametrize("available", [False, True])
-def test_gpu_memory_fraction_is_passed_to_torch(monkeypatch: pytest.MonkeyPatch, available: bool) -> None:
+@pytest.mark.parametrize(
+    ("found", "fraction", "used"), [("cuda:1", 0.25, "cuda:1"), ("cuda:1", None, "cpu"), ("cpu", 0.25, "cpu")]
+)
+def test_gpu_memory_fraction_is_passed_to_torch(
+    monkeypatch: pytest.MonkeyPatch, found: str, fraction: float | None, used: str
+) -> None:
     import torch
 
-    fractions: list[float] = []
-    monkeypatch.setattr(torch.cuda, "is_available", lambda: available)
-    monkeypatch.setattr(torch.cuda, "set_per_process_memory_fraction", fractions.append)
-    resources.limit_gpu(ResourceLimits(max_memory_bytes=None, gpu_memory_fraction=0.25))
-    resources.limit_gpu(ResourceLimits(max_memory_bytes=None, gpu_memory_fraction=None))
-    assert fractions == ([0.25] if available else [])
+    calls: list[object] = []
+    monkeypatch.setattr(resources, "select_device", lambda _: torch.device(found))
+    monkeypatch.setattr(torch.cuda, "set_per_process_memory_fraction", lambda *call: calls.append(call))
+    limits = ResourceLimits(max_memory_bytes=None, gpu_memory_fraction=fraction)
+    assert resources.select_permitted_device("auto", limits) == torch.device(used)
+    assert calls == ([] if used == "cpu" else [(fraction, torch.device(used))])
 
 
 def test_other_errors_are_not_policy_refusals() -> None:

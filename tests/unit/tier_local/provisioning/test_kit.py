@@ -13,7 +13,7 @@ from cryptography.x509.oid import NameOID
 from collegium.system.checks import Check
 from tests.support.local_policies import policy_fields
 from tier_local.errors import InvalidInputError
-from tier_local.provisioning.hospital import HospitalSettings, init_hospital, render_settings
+from tier_local.provisioning.hospital import HospitalSettings, init_hospital, prepare_kit, render_settings
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.provisioning.kit_checks import check_certificate, check_server
 from tier_local.runners import participant
@@ -219,3 +219,15 @@ def test_kit_log_size_is_limited(site: Kit, monkeypatch: pytest.MonkeyPatch) -> 
             rotate_log(site)
     assert log.read_bytes() == b"third\n"
     assert log.with_name(f"{LOG_FILE}.1").read_bytes() == b"second line\n"
+
+
+def test_site_set_to_cuda_does_not_start_without_device_files(
+    hospital: HospitalSettings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tier_local.devices._DEVICE_FOLDER", tmp_path)
+    hospital = hospital.model_copy(update={"device": "cuda"})
+    for name in ("nvidiactl", "nvidia-uvm"):
+        with pytest.raises(InvalidInputError, match=name):
+            prepare_kit(hospital, tmp_path / "hospital.toml")
+        (tmp_path / name).touch()
+    assert prepare_kit(hospital, tmp_path / "hospital.toml").name == hospital.name

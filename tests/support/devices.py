@@ -1,0 +1,74 @@
+"""A hospital and a training run on a chosen device, shared by the CPU and GPU tests."""
+
+from pathlib import Path
+
+import torch
+
+from collegium.system.checks import Check
+from contracts.task import TaskSpec
+from tests.support.one_hospital import make_site
+from tests.support.task_specs import changed
+from tier_local.devices import AttnImplementation
+from tier_local.provisioning.hospital import (
+    HospitalSettings,
+    build_default_policy,
+    init_hospital,
+    render_settings,
+    write_policy,
+)
+from tier_local.runners.hospital_checks import hospital_checks
+from tier_local.training.adapters import create_initial_adapter
+from tier_local.training.encoding import Encoder, load_tokenizer
+from tier_local.training.language_model import load_model
+from tier_local.training.learner import Learner, TrainedAdapter
+from tier_local.training.trainers import TrainingContext
+
+ADAPTERS: dict[str, dict[str, int]] = {
+    "lora": {"rank": 4, "alpha": 8},
+    "dora": {"rank": 4, "alpha": 8},
+    "ia3": {},
+    "prompt_tuning": {"num_virtual_tokens": 4},
+    "prefix_tuning": {"num_virtual_tokens": 4},
+}
+
+
+def make_hospital(folder: Path, device: str, **resources: float | None) -> HospitalSettings:
+    """Set up a hospital with records and the initial policy, but with any task approved."""
+    records = make_site(folder, "builtin").data_folder
+    values = {"name": "hospital-1", "network": "aurora", "ca_fingerprint": "00" * 32, "data_folder": records}
+    hospital = init_hospital(folder / "hospital.toml", render_settings(values | {"device": device}))
+    limits = {"max_memory_bytes": None, "gpu_memory_fraction": 1.0} | resources
+    write_policy(
+        hospital.policy_file,
+        build_default_policy(hospital.name, records) | {"tasks": "any", "resources": limits},
+    )
+    hospital.site_file().progress_file.parent.mkdir(exist_ok=True)
+    return hospital
+
+
+def run_doctor(hospital: HospitalSettings, spec: TaskSpec | None = None) -> dict[str, Check]:
+    """Return the doctor's checks by name."""
+    return {
+        each.name: each for each in hospital_checks(hospital, hospital.kit.with_name("hospital.toml"), spec)
+    }
+
+
+def train_on(
+    context: TrainingContext,
+    device: str,
+    precision: str = "float32",
+    method: str = "lora",
+    attn_implementation: AttnImplementation | None = None,
+) -> TrainedAdapter:
+    """Train a new adapter on the context's examples for eight steps."""
+    folder = context.model_folder
+    spec = changed(
+        context.spec,
+        adapter={"method": method, **ADAPTERS[method]},
+        base_model=context.spec.base_model.model_dump(mode="json") | {"precision": precision},
+        training={"steps": 8, "batch_size": 12, "learning_rate": 0.003, "seed": 1},
+    )
+    parent = create_initial_adapter(spec.adapter, load_model(folder, "float32", torch.device("cpu")), seed=1)
+    encoder = Encoder(load_tokenizer(folder), spec.data)
+    learner = Learner(folder, spec, encoder, 1, torch.device(device), attn_implementation)
+    return learner.train(parent, context.examples, context.seed, 1, context.progress)
