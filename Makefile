@@ -162,6 +162,10 @@ test-hostile: setup ## attack a running demo as an unauthenticated client, a tok
 test-compatibility: setup s3-server tests/compatibility/hardhat/node_modules/.ready ## test RPC provider quirks, Hardhat, proxies, private CAs and clock skew
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/chain/test_providers.py tests/integration/collegium/http/test_client.py tests/compatibility $(PYTEST_ARGS)
 
+.PHONY: test-gpu
+test-gpu: setup ## run the tests that need an NVIDIA GPU and PyTorch's CUDA build (not as root)
+	$(BIN)/pytest tests/gpu $(PYTEST_ARGS)
+
 .PHONY: test-fast
 test-fast: setup ## run only the unit and property tests
 	$(BIN)/pytest tests/unit tests/property $(PYTEST_ARGS)

@@ -57,6 +57,7 @@ nav:
           - how-to/deploy-hub.md
           - how-to/deploy-network.md
           - how-to/containers.md
+          - how-to/gpus.md
           - how-to/chains.md
       - Operate:
           - how-to/operations.md

@@ -1,0 +1,72 @@
+"""Training and the sandbox on a real GPU. Only `make test-gpu` collects these tests."""
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+
+from tests.support.devices import ADAPTERS, make_hospital, run_doctor, train_on
+from tests.support.one_hospital import make_task, run_assignment
+from tests.support.trainer_plugins import build_training_context
+from tier_local import devices
+from tier_local.devices import AttnImplementation
+from tier_local.job.exchange import decode_reply
+from tier_local.rules import Rule
+from tier_local.training.trainers import TrainingContext
+
+GPU = "cuda:0"
+
+
+@pytest.fixture(scope="module")
+def context(tmp_path_factory: pytest.TempPathFactory) -> TrainingContext:
+    return build_training_context(tmp_path_factory.mktemp("training"))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _require_gpu() -> None:
+    devices.select_device(GPU)
+
+
+def test_auto_selects_the_gpu() -> None:
+    assert devices.select_device("auto") == torch.device(GPU)
+
+
+@pytest.mark.parametrize("method", ADAPTERS)
+@pytest.mark.parametrize("precision", ["float32", "bfloat16", "float16", "nf4"])
+def test_training_matches_the_cpu_and_is_deterministic(
+    context: TrainingContext, precision: str, method: str
+) -> None:
+    on_cpu, first, second = (train_on(context, device, precision, method) for device in ("cpu", GPU, GPU))
+    assert first.dropped_examples == 0
+    assert first.last_loss_nats == pytest.approx(on_cpu.last_loss_nats, rel=0.05)
+    np.testing.assert_equal(first.tensors, second.tensors)
+
+
+@pytest.mark.parametrize("attention", ["sdpa", "flash_attention_2"])
+def test_fused_attention_matches_eager(context: TrainingContext, attention: AttnImplementation) -> None:
+    if attention == "flash_attention_2":
+        pytest.importorskip("flash_attn")
+    eager = train_on(context, GPU, "float16", attn_implementation="eager")
+    fused = train_on(context, GPU, "float16", attn_implementation=attention)
+    assert fused.last_loss_nats == pytest.approx(eager.last_loss_nats, rel=0.05)
+
+
+def test_site_reports_its_gpu(tmp_path: Path) -> None:
+    spec, site = make_task(tmp_path, "builtin"), make_hospital(tmp_path, GPU).site_file()
+    parent = (tmp_path / "task/adapter.safetensors").read_bytes()
+    assert decode_reply(run_assignment(site, spec, "train", parent)).device == "cuda"
+
+
+@pytest.mark.parametrize("max_memory_bytes", [None, 8 << 30])
+def test_site_trains_and_evaluates_inside_its_sandbox(tmp_path: Path, max_memory_bytes: int | None) -> None:
+    spec = make_task(tmp_path, "builtin")
+    checks = run_doctor(make_hospital(tmp_path, GPU, max_memory_bytes=max_memory_bytes), spec)
+    assert torch.cuda.get_device_name(GPU) in checks["device"].detail
+    assert checks["trial round"].state == "ok", checks
+
+
+def test_policy_limits_gpu_memory(tmp_path: Path) -> None:
+    spec = make_task(tmp_path, "builtin")
+    checks = run_doctor(make_hospital(tmp_path, GPU, gpu_memory_fraction=1e-6), spec)
+    assert Rule.GPU.public_message in checks["trial round"].detail
