@@ -4,6 +4,7 @@ Replies are aggregated in order of site name, so the result does not depend on a
 """
 
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -157,7 +158,7 @@ def _aggregate_metrics(inner_rounds: Sequence[Sequence[Reply]]) -> Outcome:
         records=sum(reply.records for reply in last),
         records_too_long=sum(reply.records_too_long for reply in last),
         trained_tokens=sum(reply.trained_tokens for replies in inner_rounds for reply in replies),
-        sites_on_gpu=sum(reply.on_gpu for reply in last),
+        devices=Counter(reply.device for reply in last if reply.device is not None),
         losses_nats={
             "first": _mean_loss_nats([reply.first_loss_nats for reply in first]),
             "last": _mean_loss_nats([reply.last_loss_nats for reply in last]),
