@@ -106,6 +106,7 @@ def test_a_round_without_money_is_final_and_verified(
     assert all(proposal["standing"] == "accepted" for entry in rounds for proposal in entry["proposals"])
     spec = TaskSpec.parse((tmp_path / "run" / "task" / "task.json").read_bytes())
     assert rounds[0]["parent"] == spec.initial_adapter_digest
+    assert spec.compression.method == "quantized_delta"
     assert report["verified"] is True
     audit = report["audit"]
     assert audit["epochs"] >= 1

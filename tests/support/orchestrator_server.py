@@ -4,17 +4,25 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Protocol
 
 import uvicorn
+from fastapi import FastAPI
 
 from orchestrator.web.connections import Connections
-from tests.support.orchestrator_double_rig import Rig
 
 DEADLINE_S = 60.0
 
 
+class HasApp(Protocol):
+    """A test rig with the hub's API."""
+
+    @property
+    def app(self) -> FastAPI: ...
+
+
 @contextmanager
-def serving(rig: Rig, connections: Connections | None = None, port: int = 0) -> Iterator[str]:
+def serving(rig: HasApp, connections: Connections | None = None, port: int = 0) -> Iterator[str]:
     """Serve the app and yield its URL. All requests have ended when the context exits."""
     config = uvicorn.Config(
         rig.app,

@@ -12,6 +12,7 @@ from contracts.errors import InvalidTaskSpecError
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Ia3, Lora
 from contracts.task.base_model import BaseModelSpec
+from contracts.task.compression import NoCompression, QuantizedDelta
 from contracts.task.data import ChatData, ChoicesData
 from contracts.task.training import Schedule, Training
 from tests.support.task_specs import document
@@ -81,9 +82,10 @@ def test_a_field_that_a_later_version_adds_changes_no_digest() -> None:
 
 def test_defaults_are_frozen() -> None:
     """Otherwise a spec that omits a field would change its meaning but keep its digest."""
+    parts = (BaseModelSpec, ChatData, ChoicesData, Ia3, Lora, QuantizedDelta, Schedule, TaskSpec, Training)
     defaults = {
         f"{part.__name__}.{name}": field.get_default()
-        for part in (BaseModelSpec, ChatData, ChoicesData, Ia3, Lora, Schedule, TaskSpec, Training, *RULES)
+        for part in (*parts, *RULES)
         for name, field in part.model_fields.items()
         if not field.is_required()
     }
@@ -107,9 +109,11 @@ def test_defaults_are_frozen() -> None:
         "Lora.target_modules": "all_linear",
         "MultiKrum.weights": "equal",
         "NormClippedMean.weights": "equal",
+        "QuantizedDelta.bits": 4,
         "Schedule.rounds": None,
         "Schedule.shape": "constant",
         "Schedule.warmup_steps": 0,
+        "TaskSpec.compression": NoCompression(),
         "TaskSpec.example": None,
         "TaskSpec.outer_optimiser": NoOuterOptimiser(),
         "TaskSpec.purpose": None,

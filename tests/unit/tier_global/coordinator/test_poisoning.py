@@ -8,7 +8,8 @@ import pytest
 from contracts.protocol.messages import SCORE_LIMIT_MICRONATS
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
-from tests.support.global_sim import INITIAL_ADAPTER, Sim, loss_nats
+from tests.support.global_sim import INITIAL_ADAPTER, SPEC, Sim, loss_nats
+from tests.support.task_specs import changed
 from tier_global.errors import InnerJobTimeoutError
 from tier_global.rounds.scoring import PARENT, Vote, score_proposals
 
@@ -64,6 +65,18 @@ def test_a_round_that_the_late_network_could_have_tipped_is_aborted(
 
     standings = [sim.chain.tallies[node].standing for node in list(sim.nodes)[:3]]
     assert standings == [Standing.REFUSED, Standing.UNDECIDED, Standing.UNDECIDED]
+
+
+def test_compressed_poisons_that_mask_each_other_are_evaluated_alone(tmp_path: Path) -> None:
+    sim = Sim(tmp_path, nodes=5, proposers=5, spec=changed(SPEC, compression={"method": "quantized_delta"}))
+    nodes = list(sim.nodes.values())
+    nodes[0].inner.step = nodes[1].inner.step = 100.0
+
+    assert sim.coordinate() is Phase.FINAL
+
+    standings = [sim.chain.tallies[node].standing for node in sim.nodes]
+    assert standings == [Standing.REFUSED] * 2 + [Standing.ACCEPTED] * 3
+    assert "alone-0" in nodes[-1].inner.evaluated
 
 
 def make_poisoned_sim(

@@ -56,6 +56,7 @@ def test_few_short_completions_become_labels_and_rare_ones_are_omitted(tmp_path:
     # Even the longest prompt fits.
     assert spec.data.max_tokens % 64 == 0
     assert 128 <= spec.data.max_tokens <= 256
+    assert spec.compression.method == "quantized_delta"
 
 
 def test_label_may_look_like_the_text_placeholder(tmp_path: Path) -> None:

@@ -1,0 +1,218 @@
+"""Compressed proposals through real nodes, hub, contracts and verifier. Only training is simulated."""
+
+import struct
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from typer.testing import CliRunner
+
+from collegium.client.errors import HubRejectedError
+from collegium.system.clock import SystemClock
+from collegium.verify import verify_task
+from collegium.verify.cli import app as verify_app
+from collegium.verify.verdict import Suspect
+from contracts.adapter.delta_file import MAGIC
+from contracts.adapter.manifest import Manifest
+from contracts.digests import sha256_digest
+from contracts.protocol.governance_actions import CreateTask
+from contracts.protocol.messages import BROKEN_SCORE
+from contracts.protocol.phase import Phase
+from contracts.task.proposal import get_proposal_format
+from orchestrator.identity.tokens import TokenService
+from tests.chain.hub_on_anvil import Hub, hub_on
+from tests.chain.world import DEFAULT_TERMS, Script, World, wait_until
+from tests.support.orchestrator_server import serving
+from tests.support.task_specs import task_spec
+from tier_global.coordinator.aggregates import AggregatePublisher
+from tier_global.keys import SigningKey
+from tier_global.node.database import NodeDatabase
+from tier_global.node.inner import InnerJob, TrainingResult
+from tier_global.node.node import Node
+from tier_global.rounds.chain_view import JsonRpcChainView
+from tier_global.rounds.exchange import (
+    AttestRequest,
+    CommitRequest,
+    RefusalReply,
+    RevealRequest,
+    TrainRequest,
+    WorkReply,
+)
+from tier_global.rounds.hub_client import HttpHub, HttpStore
+from tier_global.signer.signing import KeySigner
+
+TASK = 1
+A, B = "m.lora_A.weight", "m.lora_B.weight"
+TARGET = {
+    name: np.random.default_rng(shape).standard_normal(shape, np.float32) / 4
+    for name, shape in ((A, (16, 64)), (B, (64, 16)))
+}
+MANIFEST = Manifest.from_tensors(TARGET)
+INITIAL_ADAPTER = MANIFEST.encode(TARGET | {B: np.zeros_like(TARGET[B])})
+SPEC = task_spec(
+    MANIFEST,
+    initial_adapter_digest=sha256_digest(INITIAL_ADAPTER),
+    aggregation={"rule": "mean", "space": "updates"},
+    compression={"method": "quantized_delta"},
+)
+PROPOSAL_BYTES = get_proposal_format(SPEC).file_bytes
+MALFORMED = (MAGIC + struct.pack("<f", -1.0)).ljust(PROPOSAL_BYTES, b"\0")
+
+
+class Inner:
+    """Takes a noisy step towards ``TARGET``; no two jobs give the same adapter."""
+
+    def __init__(self) -> None:
+        self._random = np.random.default_rng(0)
+
+    def train(self, job: InnerJob) -> TrainingResult:
+        trained: dict[str, Any] = {
+            name: x + self._random.random(x.shape, np.float32) * (TARGET[name] - x)
+            for name, x in MANIFEST.decode(job.parent.read_bytes()).items()
+        }
+        return TrainingResult(adapter=MANIFEST.encode(trained), report=b"{}")
+
+    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path]) -> Mapping[str, float]:
+        files = {"parent": job.parent, **candidates}
+        adapters = {name: MANIFEST.decode(file.read_bytes()) for name, file in files.items()}
+        goal = TARGET[B] @ TARGET[A]
+        return {name: float(np.square(x[B] @ x[A] - goal).mean()) for name, x in adapters.items()}
+
+
+class Consortium:
+    """Three networks that all propose and vote; the test passes their messages to the hub."""
+
+    def __init__(self, hub: Hub, url: str, folder: Path) -> None:
+        self.hub, self.world, self.url, self.folder = hub, hub.world, url, folder
+        self.api = HttpHub(url, TokenService(hub.database, hub.clock).issue("coordinator", "coordinator"))
+        self.inner = Inner()
+        self.fetched_bytes: Counter[tuple[int, str]] = Counter()
+        terms = {
+            "spec_digest": self.store(SPEC.canonical_bytes()),
+            "initial_adapter_digest": self.store(INITIAL_ADAPTER),
+            "rounds": 2,
+            "min_seats": 3,
+        }
+        self.world.execute_action(CreateTask(terms=DEFAULT_TERMS.model_copy(update=terms)))
+        for node in self.world.nodes.values():
+            self.world.approve(TASK, node)
+        self.world.open_round(TASK)
+        hub.worker.indexer.run_once()
+
+    def store(self, data: bytes) -> str:
+        digest = self.world.store(data)
+        HttpStore(self.url, self.hub.tokens["admin"]).upload(digest, self.world.artifact_path(digest))
+        return digest
+
+    def ask(self, address: str, kind: Any, number: int) -> Any:
+        """Return the reply of a newly started node."""
+        world, folder = self.world, self.folder / address
+        grant = {} if kind is RevealRequest else {"grant": self.api.grant(TASK, number, address)}
+        signer = KeySigner(address, SigningKey(world.nodes[address].key), world.deployment.rounds_domain)
+        chain, store = JsonRpcChainView(world.anvil.rpc_url, world.deployment), partial(HttpStore, self.url)
+        with NodeDatabase(folder / "node.sqlite") as database:
+            node = Node(signer, chain, self.inner, store, database, folder, SystemClock())
+            reply = node.handle(kind(task=TASK, round=number, **grant))
+        assert not isinstance(reply, RefusalReply), reply
+        self.fetched_bytes[number, address] += reply.fetched_bytes if isinstance(reply, WorkReply) else 0
+        return reply
+
+    def await_phase(self, number: int, phase: Phase) -> None:
+        def has_begun() -> bool:
+            self.hub.step()
+            return self.world.phase(TASK, number) is phase
+
+        wait_until(has_begun, phase.label)
+        self.hub.worker.indexer.run_once()
+
+    def ask_all(self, kind: Any, number: int, phase: Phase) -> list[Any]:
+        self.await_phase(number, phase)
+        return [self.ask(node, kind, number) for node in self.world.nodes]
+
+    def play(self, number: int) -> None:
+        for reply in self.ask_all(TrainRequest, number, Phase.TRAINING):
+            assert self.ask(reply.opening.node, TrainRequest, number).opening == reply.opening
+            self.api.propose(reply.proposal, reply.signature, reply.opening)
+        for reply in self.ask_all(CommitRequest, number, Phase.COMMITTING):
+            self.api.commit(reply.commit, reply.signature)
+        for reply in self.ask_all(RevealRequest, number, Phase.REVEALING):
+            self.api.reveal(reply.reveal)
+        for reply in self.ask_all(AttestRequest, number, Phase.ATTESTING):
+            assert reply.attestation.score_micronats > 0
+            self.api.attest(reply.attestation, reply.signature)
+        publisher = AggregatePublisher(self.api, self.folder / f"coordinator-{number}", SystemClock())
+        assert publisher.store(self.api.round(TASK, number))
+        self.await_phase(number, Phase.FINAL)
+
+    def propose_malformed_on_chain(self) -> None:
+        """Bypass the hub's validation, and move on to the Committing phase."""
+        self.store(MALFORMED)
+        for step in (self.world.propose_all, self.world.open_all):
+            step(TASK, 1, Script(adapters=dict.fromkeys(self.world.nodes, MALFORMED)))
+            self.world.close_phase(TASK)
+
+
+@pytest.fixture
+def consortium(make_world: Callable[..., World], tmp_path: Path) -> Iterator[Consortium]:
+    with hub_on(make_world(groups=(1, 2, 3)), tmp_path) as hub, serving(hub) as url:
+        yield Consortium(hub, url, tmp_path)
+
+
+def test_rounds_verify_and_voters_download_only_proposals(consortium: Consortium, tmp_path: Path) -> None:
+    world, hub = consortium.world, consortium.hub
+
+    consortium.play(1)
+    consortium.play(2)
+
+    task_bytes = len(SPEC.canonical_bytes()) + len(INITIAL_ADAPTER)
+    for node in world.nodes:
+        assert consortium.fetched_bytes[1, node] == 2 * PROPOSAL_BYTES + task_bytes
+        assert consortium.fetched_bytes[2, node] == 2 * PROPOSAL_BYTES
+    transfers = hub.request("GET", f"/v1/tasks/{TASK}/processing-record").json()["transfers"]
+    assert [each["size_bytes"] for each in transfers if each["kind"] == "adapter"] == [6 * PROPOSAL_BYTES]
+    assert verify_task(
+        world.anvil.rpc_url, consortium.url, world.deployment, TASK, token=hub.tokens["auditor"]
+    ).ok
+    (tmp_path / "bundle").write_bytes(hub.request("GET", f"/v1/tasks/{TASK}/evidence").content)
+    (tmp_path / "deployment").write_bytes(world.deployment.to_json())
+    options = [f"--{name}={tmp_path / name}" for name in ("bundle", "deployment")]
+    result = CliRunner().invoke(verify_app, [*options, f"--task={TASK}", f"--rpc-url={world.anvil.rpc_url}"])
+    assert result.exit_code == 0, result.output
+
+
+def test_hub_refuses_malformed_and_uncompressed_proposals(consortium: Consortium) -> None:
+    node = next(iter(consortium.world.nodes.values()))
+    honest = consortium.ask(node.address, TrainRequest, 1).opening
+    for data, code in ((MALFORMED, "invalid_scale"), (MANIFEST.encode(TARGET), "not_canonical")):
+        opening = honest.model_copy(update={"adapter_digest": consortium.store(data)})
+        proposal = opening.proposal(SPEC.initial_adapter_digest)
+        signature = proposal.sign(consortium.world.deployment.rounds_domain, node.key)
+        with pytest.raises(HubRejectedError) as refusal:
+            consortium.api.propose(proposal, signature, opening)
+        assert (refusal.value.status, refusal.value.code) == (422, code)
+
+
+def test_voters_score_a_malformed_proposal_as_broken(consortium: Consortium) -> None:
+    consortium.propose_malformed_on_chain()
+    for reply in consortium.ask_all(CommitRequest, 1, Phase.COMMITTING):
+        consortium.api.commit(reply.commit, reply.signature)
+    for reply in consortium.ask_all(RevealRequest, 1, Phase.REVEALING):
+        assert sorted(reply.reveal.scores_micronats) == [BROKEN_SCORE, BROKEN_SCORE, 0]
+
+
+def test_verifier_reports_an_accepted_malformed_proposal(consortium: Consortium) -> None:
+    world = consortium.world
+    consortium.propose_malformed_on_chain()
+    for step in (world.commit_all, world.reveal_all):
+        step(TASK, 1, Script())
+        world.close_phase(TASK)
+
+    wrong = verify_task(world.anvil.rpc_url, world.artifacts, world.deployment, TASK).wrong
+
+    assert wrong is not None
+    assert wrong.suspect is Suspect.NODE
+    assert wrong.node in world.nodes
