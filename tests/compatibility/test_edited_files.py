@@ -11,6 +11,7 @@ from collegium.cli.output import CommandError
 from collegium.system.files import PrivateFileError, read_private
 from collegium.system.settings_file import render_toml
 from contracts.errors import ProtocolError
+from deploy.demo import random_llama
 from orchestrator.cli.inputs import read_json_object
 from tests.support.paths import REPOSITORY
 from tests.unit.tier_global.node.test_node_files import CONFIG
@@ -22,6 +23,7 @@ from tier_local.network import Network
 from tier_local.policy.schema import read_policy
 from tier_local.provisioning.hospital import HospitalSettings, build_default_policy, render_settings
 from tier_local.training import model_cache
+from tier_local.training.model_files import compute_model_digest
 
 HOSPITAL = {
     "name": "nord",
@@ -90,10 +92,12 @@ def test_a_wrong_line_of_the_settings_is_reported(tmp_path: Path) -> None:
 def test_read_only_model_cache_serves_cached_models(tmp_path: Path) -> None:
     # File modes do not stop root, so make the lock file unwritable by making it a folder.
     (tmp_path / ".lock").mkdir()
-    (tmp_path / "12").mkdir()
+    random_llama.write(tmp_path / "model")
+    digest = compute_model_digest(tmp_path / "model")
+    (tmp_path / "model").rename(model_cache.model_path(digest, tmp_path))
     there, missing = (f"hub:some/{name}@{'0' * 40}" for name in ("model", "other"))
-    (tmp_path / "sources.json").write_text(json.dumps({there: "0x12"}))
+    (tmp_path / "sources.json").write_text(json.dumps({there: digest}))
 
-    assert model_cache.add(model_cache.parse_model_name(there, tmp_path), tmp_path) == "0x12"
+    assert model_cache.add(model_cache.parse_model_name(there, tmp_path), tmp_path) == digest
     with pytest.raises(InvalidInputError, match=r"model cache.*write access"):
         model_cache.add(model_cache.parse_model_name(missing, tmp_path), tmp_path)

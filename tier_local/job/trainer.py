@@ -85,6 +85,8 @@ class SiteCache:
     """The model and tokenized records of the latest task, kept in memory between assignments."""
 
     task_digest: str | None = None
+    model_folder: Path | None = None
+    """Set once the model's files have been hashed and found unchanged."""
     encoder: "Encoder | None" = None
     learner: "Learner | None" = None
     datasets: "dict[Path, tuple[Sequence[Record], EncodedDataset]]" = field(default_factory=dict)
@@ -93,7 +95,8 @@ class SiteCache:
     def select_task(self, digest: str) -> None:
         """Drop everything unless it belongs to the task with this spec digest."""
         if digest != self.task_digest:
-            self.task_digest, self.encoder, self.learner, self.datasets = digest, None, None, {}
+            self.task_digest, self.datasets = digest, {}
+            self.model_folder = self.encoder = self.learner = None
 
 
 class _SiteJob:
@@ -120,9 +123,10 @@ class _SiteJob:
             )
             for name, reference in assignment.adapters.items()
         }
-        self._model_folder = model_cache.find(self._spec.base_model, site.model_cache)
         self._cache = cache
         cache.select_task(self._spec.digest)
+        cache.model_folder = cache.model_folder or model_cache.find(self._spec.base_model, site.model_cache)
+        self._model_folder = cache.model_folder
         self._encoder = cache.encoder = cache.encoder or _load_encoder(self._spec, self._model_folder)
         self._device = enforcer.select_device(site.device)
         if cache.learner is not None and cache.learner.device != self._device:
