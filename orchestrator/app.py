@@ -55,6 +55,7 @@ from orchestrator.monitoring.telemetry import start_tracing, trace_requests
 from orchestrator.options import AppOptions
 from orchestrator.reports.compliance import routes as compliance
 from orchestrator.reports.overview import routes as overview
+from orchestrator.reports.progress import routes as progress
 from orchestrator.rounds import result_routes as results
 from orchestrator.rounds import routes as rounds
 from orchestrator.rounds.absences import routes as absences
@@ -102,6 +103,7 @@ _ROUTERS = (
     users.router,
     comments.router,
     overview.router,
+    progress.router,
 )
 _DEFAULT_OPTIONS = AppOptions()
 

@@ -1,1 +1,1 @@
-"""Read-only reports across the hub's data: the overview with its alerts, and compliance reports."""
+"""Read-only reports across the hub's data: the overview, round progress and compliance reports."""

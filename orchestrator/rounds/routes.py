@@ -6,14 +6,13 @@ from fastapi import APIRouter, Depends, Response
 
 from contracts.api.base import ListPage
 from contracts.api.models import ReportResponse
-from contracts.api.rounds import GrantResponse, ProgressResponse, RoundResponse
+from contracts.api.rounds import GrantResponse, RoundResponse
 from contracts.protocol.messages import Address
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.pagination import Page
-from orchestrator.rounds.progress import load_progress
 from orchestrator.rounds.reports import load_reports
 from orchestrator.rounds.responses import build_round_responses
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
@@ -63,19 +62,6 @@ def list_reports(
         state, names = require_round(unit, task, round_number), unit[NameRepository].names()
     found = load_reports(state, names, services[ArtifactService].store)
     page = Page.paginate(found, paging.after(listing), paging.limit, lambda report: (report.node.lower(),))
-    return listing.to_response(page)
-
-
-@router.get("/{round_number}/progress", operation_id="list_progress")
-def list_progress(
-    task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
-) -> ListPage[ProgressResponse]:
-    """List the progress and estimated time left of the networks that now train, score or attest, by node."""
-    listing = Listing(f"progress of {task}/{round_number}", (str,))
-    with services.database.read() as unit:
-        require_round(unit, task, round_number)
-        found = load_progress(unit, task, round_number, services.clock.now_unix_s())
-    page = Page.paginate(found, paging.after(listing), paging.limit, lambda each: (each.node.lower(),))
     return listing.to_response(page)
 
 

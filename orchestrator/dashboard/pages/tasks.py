@@ -30,9 +30,9 @@ from orchestrator.reports.compliance.evidence import EvidenceService
 from orchestrator.reports.compliance.processing_record import build_processing_record
 from orchestrator.reports.compliance.routes import stream_download
 from orchestrator.reports.overview.consortium import Consortium
+from orchestrator.reports.progress.estimates import load_progress
 from orchestrator.rounds.absences.responses import build_absences, load_absence_notes
 from orchestrator.rounds.comments.service import CommentRequest, CommentService, load_comments
-from orchestrator.rounds.progress import load_progress
 from orchestrator.rounds.responses import build_round_response
 from orchestrator.tasks.responses import build_improvement_responses
 from orchestrator.web.paths import TaskInPath
@@ -86,9 +86,7 @@ def show_task(task: TaskInPath, ctx: PageContextDep, before: Before = NEWEST) ->
             older=after + 1 if after else None,
             curve=load_accuracy_curve(consortium, found),
             improvements={each.round: each for each in build_improvement_responses(require_task(unit, task))},
-            progress=load_progress(unit, task, found.open_round, consortium.now_unix_s)
-            if found.open_round
-            else [],
+            progress=load_progress(unit, states[::-1], consortium.now_unix_s) if states else [],
             approvals=consortium.chain.approvals(task),
             refusals={each.node: each for each in load_comments(unit, ctx.session, [(task, 0)])},
         )

@@ -46,7 +46,7 @@
           lineStyle: { width: 2, color: accent },
           itemStyle: { color: accent },
           label: { show: points.length <= 12, position: "top", distance: 10, color: ink, formatter: (item) => format(item.value) },
-          labelLayout: { hideOverlap: true },
+          labelLayout: { hideOverlap: true, dx: isShare ? 0 : 18 },
         },
       ],
     };

@@ -1035,7 +1035,7 @@ draft-error-no_treasury = dieses Konsortium hat keine Treasury.
 
 elapsed = bisher { $time }
 pending = ausstehend
-waiting-for = Warten auf { $names }. Verbleibende Zeit: { $time }
+waiting-for = Warten auf { $names }. Zeit bis zur Frist: { $time }
 waiting-overdue = Die Frist ist ohne Antwort von { $names } abgelaufen.
 accuracy-from = Genauigkeit, zuvor { $before }
 accuracy-baseline = Genauigkeit vor dem Training
@@ -1289,7 +1289,7 @@ progress-starting = Startet
 progress-running = Läuft
 progress-done = Eingereicht
 progress-percent = { $n } % erledigt
-time-left = Restzeit
+time-left = Geschätzte Restzeit
 time-left-about = etwa { $time }
 time-left-short = unter einer Minute
 time-left-unknown = unbekannt

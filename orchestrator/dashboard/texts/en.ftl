@@ -1038,7 +1038,7 @@ draft-error-no_treasury = this consortium has no treasury.
 
 elapsed = { $time } elapsed
 pending = pending
-waiting-for = Waiting for { $names }. Time left: { $time }.
+waiting-for = Waiting for { $names }. Time to the deadline: { $time }.
 waiting-overdue = The deadline has passed with no response from { $names }.
 accuracy-from = accuracy, from { $before }
 accuracy-baseline = accuracy before training
@@ -1295,7 +1295,7 @@ progress-starting = Starting
 progress-running = Running
 progress-done = Submitted
 progress-percent = { $n } % done
-time-left = Time left
+time-left = Estimated time left
 time-left-about = about { $time }
 time-left-short = under a minute
 time-left-unknown = unknown

@@ -142,3 +142,8 @@ def test_redrafted_task_differs_only_in_its_name() -> None:
 def test_purpose_is_shown_without_control_characters() -> None:
     spec, terms = build_task(make_draft(purpose="Sorts\x9b2J\u202e letters."))
     assert ": Sorts·2J· letters.\n" in TaskReview(1, spec.name, terms, None, spec).describe()
+
+
+def test_early_stopping_is_shown_before_approval() -> None:
+    spec, terms = build_task(make_draft(min_improvement_micronats=4_321))
+    assert "4,321" in TaskReview(1, spec.name, terms, None, spec).describe()

@@ -1,32 +1,32 @@
 """Each network's progress in an open round, and an estimate of its remaining time."""
 
+from collections.abc import Sequence
+
 from sqlalchemy import select
 
 from contracts.api.rounds import ProgressResponse
 from contracts.api.status import JobProgress
 from contracts.protocol.phase import Phase
-from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.chain.projection.state import RoundState
 from orchestrator.database import UnitOfWork
 from orchestrator.governance.members.tables import Contact
 
 MAX_REPORT_AGE_S = 11 * 60
 """Two missed status reports: a node sends one at least every five minutes."""
-_EARLIER_ROUNDS = 5
+EARLIER_ROUNDS = 5
 """How far to look back for a round in which a network did the same work."""
 _WORK_PHASES = (Phase.TRAINING, Phase.COMMITTING, Phase.ATTESTING)
 
 
-def load_progress(unit: UnitOfWork, task: int, round_number: int, now_unix_s: int) -> list[ProgressResponse]:
+def load_progress(unit: UnitOfWork, rounds: Sequence[RoundState], now_unix_s: int) -> list[ProgressResponse]:
     """Return the progress of the networks that train, score or attest, in draw order; none in other phases.
 
     Args:
         unit: Database transaction.
-        task: The task's number.
-        round_number: A round of the task that exists.
+        rounds: Consecutive rounds of one task, ending with the round in question.
         now_unix_s: Current time.
     """
-    after = max(0, round_number - 1 - _EARLIER_ROUNDS)
-    *earlier, state = unit[ProjectionRepository].rounds_after(task, after, round_number - after)
+    *earlier, state = rounds[-EARLIER_ROUNDS - 1 :]
     if state.phase not in _WORK_PHASES:
         return []
     phase, started_unix_s = state.phase.label, state.phases[-1].started_unix_s
@@ -39,7 +39,7 @@ def load_progress(unit: UnitOfWork, task: int, round_number: int, now_unix_s: in
         contact.node: (job, contact.last_contact_unix_s - started_unix_s)
         for contact in unit.scalars(select(Contact).where(Contact.node.in_(missing), is_recent))
         for job in map(JobProgress.model_validate, contact.jobs)
-        if (job.task, job.round, job.phase) == (task, round_number, phase)
+        if (job.task, job.round, job.phase) == (state.task, state.round, phase)
     }
     return [
         _estimate(node, max(0, now_unix_s - started_unix_s), reports.get(node), previous_s.get(node))

@@ -1,7 +1,8 @@
 """Estimates of the time that each network has left in a round."""
 
 from contracts.api.status import JobProgress
-from orchestrator.rounds.progress import MAX_REPORT_AGE_S, load_progress
+from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.reports.progress.estimates import MAX_REPORT_AGE_S, load_progress
 from tests.support.dashboard_scenario import (
     AARE,
     CASSARATE,
@@ -19,7 +20,8 @@ from tests.support.dashboard_showcase import report_status
 
 def read(scenario: Scenario, number: int) -> dict[str, tuple[str, int | None, str | None]]:
     with scenario.database.read() as unit:
-        found = load_progress(unit, TASK, number, scenario.time_unix_s)
+        rounds = unit[ProjectionRepository].rounds_after(TASK, 0, number)
+        found = load_progress(unit, rounds, scenario.time_unix_s)
     return {each.node: (each.state, each.remaining_s, each.estimated_from) for each in found}
 
 

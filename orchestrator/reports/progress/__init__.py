@@ -1,0 +1,1 @@
+"""The progress of open rounds, from the chain and the networks' status reports."""
