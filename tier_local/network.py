@@ -70,7 +70,7 @@ class Network(BaseModel):
     """Minimum number of hospitals that must reply in a round. Defaults to all of them."""
     reply_timeout_seconds: Annotated[float | None, Field(gt=0, examples=[3600])] = None
     """How long to wait for a hospital's reply, counted from the job request, before continuing without it.
-    Required if `min_sites` is less than the number of sites.
+    The inner rounds of a job share this time. Required if `min_sites` is less than the number of sites.
     """
     tracking: Annotated[
         str | None,

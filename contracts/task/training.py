@@ -87,7 +87,7 @@ class Training(SpecModel):
         """Return the optimiser steps that a site with this many examples takes in a whole round."""
         if self.epochs is None:
             return self.steps
-        wanted = math.ceil(self.epochs * max(1.0, examples / self.batch_size))
+        wanted = math.floor(self.epochs * max(1.0, examples / self.batch_size))
         return min(self.steps, max(wanted, self.inner_rounds * self.min_inner_steps))
 
     def select_steps(self, examples: int, inner_round: int) -> StepRange:

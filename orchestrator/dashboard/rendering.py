@@ -9,6 +9,7 @@ from starlette.requests import Request
 
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.protocol.settlement import compute_payout
+from contracts.task.proposal import get_proposal_format
 from orchestrator.dashboard.assets import asset_url
 from orchestrator.dashboard.translator import Language, Translator, get_translator, negotiate_language
 
@@ -45,6 +46,7 @@ def _environment(language: Language) -> Environment:
     environment.globals.update(
         t=get_translator(language),
         asset=asset_url,
+        proposal_format=get_proposal_format,
         payout=compute_payout,
         BROKEN_SCORE=BROKEN_SCORE,
         UNAVAILABLE_SCORE=UNAVAILABLE_SCORE,

@@ -239,7 +239,9 @@ def _share_deadline(job: JobFile, spec: TaskSpec, inner_round: int) -> float | N
     if job.reply_deadline_unix_s is None or job.kind == "evaluate":
         return job.reply_deadline_unix_s
     now_unix_s, rounds_left = time.time(), spec.training.inner_rounds - inner_round + 1
-    return now_unix_s + (job.reply_deadline_unix_s - now_unix_s) / rounds_left
+    # The first inner round also loads the model and tokenizes the records.
+    shares = min(2, rounds_left) if inner_round == 1 else rounds_left
+    return now_unix_s + (job.reply_deadline_unix_s - now_unix_s) / shares
 
 
 def _load_adapter(files: Sequence[str], spec: TaskSpec, inputs: Path, work: Path) -> Tensors:

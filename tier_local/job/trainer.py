@@ -91,12 +91,24 @@ class SiteCache:
     learner: "Learner | None" = None
     datasets: "dict[Path, tuple[Sequence[Record], EncodedDataset]]" = field(default_factory=dict)
     """For each file, the records that were last tokenized and the result."""
+    positions: dict[Path, tuple[str, int, int]] = field(default_factory=dict)
+    """For each site's data folder, the parent digest, round and inner round of its last assignment."""
 
     def select_task(self, digest: str) -> None:
         """Drop everything unless it belongs to the task with this spec digest."""
         if digest != self.task_digest:
-            self.task_digest, self.datasets = digest, {}
+            self.task_digest, self.datasets, self.positions = digest, {}, {}
             self.model_folder = self.encoder = self.learner = None
+
+    def advance(self, site: SiteFile, assignment: Assignment) -> None:
+        """Raise `InvalidInputError` unless the assignment starts a round or follows the site's last one.
+
+        Only the first inner round proves the parent's digest, by which withdrawals are traced.
+        """
+        outer, inner = (assignment.parent_digest, assignment.round_number), assignment.inner_round
+        if inner > 1 and self.positions.get(site.data_folder) != (*outer, inner - 1):
+            raise InvalidInputError(f"inner round {inner} does not follow this site's last one")
+        self.positions[site.data_folder] = (*outer, inner)
 
 
 class _SiteJob:
@@ -125,6 +137,7 @@ class _SiteJob:
         }
         self._cache = cache
         cache.select_task(self._spec.digest)
+        cache.advance(site, assignment)
         cache.model_folder = cache.model_folder or model_cache.find(self._spec.base_model, site.model_cache)
         self._model_folder = cache.model_folder
         self._encoder = cache.encoder = cache.encoder or _load_encoder(self._spec, self._model_folder)

@@ -284,6 +284,8 @@ class PolicyEnforcer:
         self._now_unix_s, self._ignore_hours = now_unix_s, ignore_hours
         self._spec: TaskSpec | None = None
         self._records = 0
+        self._round_steps: int | None = None
+        """Fixed by `begin_work`, even if fewer records then prove usable."""
         self._withdrawn: set[bytes] = set()
         self._has_read_records = False
         self._next_check_s = 0.0
@@ -327,7 +329,7 @@ class PolicyEnforcer:
         """
         self._has_read_records = True
         spec = self._admitted()
-        _require_records(self._permitting_policy(spec), spec, self._job_context.use == "train", records)
+        self._require_records(self._permitting_policy(spec), records)
         self._records = records
 
     def log_dry_run(self) -> None:
@@ -395,12 +397,13 @@ class PolicyEnforcer:
         spec = self._admitted()
         policy = self._permitting_policy(spec)
         self._records, self._has_read_records = records, True
-        _require_records(policy, spec, self._job_context.use == "train", records)
+        self._require_records(policy, records)
         if self._job_context.use != "train":
             return
         with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._checked_time(log)
             steps = self._require_steps(policy, log, now_unix_s)
+            self._round_steps = steps.total
             log.append(
                 TrainingEvent(
                     time_unix_s=now_unix_s,
@@ -479,7 +482,7 @@ class PolicyEnforcer:
         """
         spec = self._admitted()
         policy = self._permitting_policy(spec)
-        _require_records(policy, spec, self._job_context.use == "train", self._records)
+        self._require_records(policy, self._records)
         if any(sums.has_group_below(policy.min_group_records) for sums in result.sums.values()):
             raise PolicyRefusalError(Rule.MIN_RECORDS, "min_group_records was raised during the vote")
         if policy.withholds_metrics:
@@ -577,6 +580,29 @@ class PolicyEnforcer:
         if policy.site != self._job_context.site:
             raise PolicyRefusalError(
                 Rule.SITE, f"the policy is for {policy.site}, but this site is {self._job_context.site}"
+            )
+
+    def _require_records(self, policy: Policy, records: int) -> None:
+        spec, training = self._admitted(), self._job_context.use == "train"
+        if not training and policy.min_records < policy.min_group_records:
+            # Without a complete group a vote reports no records. A refusal would stop the network's vote.
+            return
+        # Refuse "no records" and "too few" alike. A task chooses which records are usable, so it could
+        # otherwise probe whether a kind of record exists.
+        min_records = max(policy.min_records, policy.min_group_records)
+        if records < min_records:
+            raise PolicyRefusalError(
+                Rule.MIN_RECORDS, f"there are {records} usable records, but the policy requires {min_records}"
+            )
+        # Round down like the reported count, so that probing the epoch limit reveals no exact number.
+        records = round_down_count(records, policy.min_group_records)
+        max_epochs = policy.work.max_epochs_per_round
+        steps = self._round_steps or spec.training.count_steps(records)
+        epochs = steps * min(spec.training.batch_size, records) / records
+        if training and max_epochs is not None and epochs > max_epochs:
+            raise PolicyRefusalError(
+                Rule.EPOCHS_PER_ROUND,
+                f"the task needs {epochs:.2f} epochs, but the policy permits {max_epochs}",
             )
 
     def _require_steps(self, policy: Policy, log: EgressLog, now_unix_s: int) -> StepRange:
@@ -683,27 +709,6 @@ def create_enforcer(
 def round_down_count(records: int, min_group_records: int) -> int:
     """Round a number of records down to whole groups. Whatever the server can observe must use this count."""
     return records - records % min_group_records
-
-
-def _require_records(policy: Policy, spec: TaskSpec, training: bool, records: int) -> None:
-    if not training and policy.min_records < policy.min_group_records:
-        # Without a complete group a vote reports no records. A refusal would stop the whole network's vote.
-        return
-    # Refuse "no records" and "too few" alike. A task chooses which records are usable, so it could otherwise
-    # probe whether a kind of record exists.
-    min_records = max(policy.min_records, policy.min_group_records)
-    if records < min_records:
-        raise PolicyRefusalError(
-            Rule.MIN_RECORDS, f"there are {records} usable records, but the policy requires {min_records}"
-        )
-    # Round down like the reported count, so that probing the epoch limit does not reveal the exact number.
-    records = round_down_count(records, policy.min_group_records)
-    max_epochs = policy.work.max_epochs_per_round
-    epochs = spec.training.count_steps(records) * min(spec.training.batch_size, records) / records
-    if training and max_epochs is not None and epochs > max_epochs:
-        raise PolicyRefusalError(
-            Rule.EPOCHS_PER_ROUND, f"the task needs {epochs:.2f} epochs, but the policy permits {max_epochs}"
-        )
 
 
 def _is_over_quota(policy: Policy, log: EgressLog, now_unix_s: int, replies: int = 1) -> bool:

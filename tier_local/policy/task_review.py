@@ -19,6 +19,7 @@ MIN_STEPS = 10
 MIN_BATCH_SIZE = 8
 MIN_EXAMPLES_PER_UPDATE = 100
 MIN_MAX_TOKENS = 32
+MIN_VOTE_EXAMPLES = 64
 MAX_RANK = 64
 MAX_VIRTUAL_TOKENS = 128
 CLIP_NORM_RANGE = (0.01, 100.0)
@@ -64,6 +65,7 @@ def describe_task(spec: TaskSpec) -> list[str]:
     rows += [
         ("Records", f"up to {data.max_tokens} tokens each; longer ones are {too_long}"),
         ("Each round", f"{work} of {training.batch_size} records, by {training.trainer}"),
+        ("Each vote", f"{data.max_vote_examples or 'all'} held-out records"),
         (
             "Optimizer",
             f"learning rate {training.learning_rate:g} ({schedule.shape}, {schedule.warmup_steps} warm-up "
@@ -177,6 +179,12 @@ def _data_risks(spec: TaskSpec) -> Iterator[Risk]:
         yield Risk(
             "short_records",
             f"Only {data.max_tokens} tokens of a record fit. That can single out a few short records.",
+        )
+    if data.max_vote_examples is not None and data.max_vote_examples < MIN_VOTE_EXAMPLES:
+        yield Risk(
+            "small_votes",
+            f"A vote uses only about {data.max_vote_examples} of your records, so each of them has a visible "
+            "effect on your network's public scores.",
         )
     if isinstance(data, ChatData):
         yield Risk(

@@ -74,8 +74,9 @@ def _select_groups(
         taken[strata] += len(group)
         ranked.append((turn, sorted(strata), group))
     selected: dict[int, bool] = {}
-    for _, group_strata, group in sorted(ranked, key=lambda each: each[:2]):
-        if data.max_vote_examples is not None and len(selected) >= data.max_vote_examples:
+    for turn, group_strata, group in sorted(ranked, key=lambda each: each[:2]):
+        # Every stratum gets its first turn, or a proposal could harm the last ones unnoticed.
+        if turn > 0 and data.max_vote_examples is not None and len(selected) >= data.max_vote_examples:
             break
         selected |= dict.fromkeys(group, len(group_strata) > 1)
     return dict(sorted(selected.items()))

@@ -7,11 +7,15 @@ from typing import Any
 
 import pytest
 
+from contracts.digests import ZERO_DIGEST
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent, read_parent
 from tests.support.local_world import LocalWorld, make_world, run, write_records
 from tests.support.task_specs import changed
-from tier_local.job.trainer import SiteCache
+from tests.support.transport_double import TransportDouble
+from tier_local.job.exchange import PARENT, Assignment, SiteFile, encode_assignment, is_failure
+from tier_local.job.trainer import SiteCache, handle_assignment
+from tier_local.job.transfers import publish_adapter
 from tier_local.runners.in_process import InProcessNetwork
 from tier_local.training.encoding import Encoder
 from tier_local.training.learner import Learner
@@ -98,3 +102,33 @@ def test_model_and_tokens_are_reused_until_the_records_change(
     write_records(world.hospital(1) / "train.jsonl", 23, random.Random(5))
     network.train(parent, 2)
     assert (len(loads), [len(records) for records in encoded]) == (1, [24, 23])
+
+
+def test_site_accepts_only_the_next_inner_round_with_true_digests(world: LocalWorld, tmp_path: Path) -> None:
+    spec, cache, transport = with_training(world, inner_rounds=2), SiteCache(), TransportDouble()
+    _, parent = build_network(world, spec)
+    site = SiteFile(
+        site="hospital-1",
+        data_folder=world.hospital(1),
+        model_cache=world.model_cache,
+        threads=1,
+        progress_file=tmp_path / "progress",
+        process_file=tmp_path / "process",
+        is_simulated=True,
+    )
+
+    def is_accepted(inner_round: int, **changes: str) -> bool:
+        assignment = Assignment(
+            kind="train",
+            spec=spec.canonical_bytes().decode(),
+            parent_digest=parent.digest,
+            round_number=1,
+            inner_round=inner_round,
+            average_digest=parent.digest if inner_round > 1 else None,
+            adapters={PARENT: publish_adapter(transport, spec.manifest, parent.adapter, tmp_path)},
+        ).model_copy(update=changes)
+        return not is_failure(handle_assignment(site, encode_assignment(assignment), transport, cache))
+
+    assert [is_accepted(number) for number in (2, 1, 2, 2, 3, 1)] == [False, True, True, False, False, True]
+    assert not is_accepted(2, parent_digest=ZERO_DIGEST)
+    assert not is_accepted(2, average_digest=ZERO_DIGEST)

@@ -12,7 +12,7 @@ from tests.support.local_policies import make_spec
     ("settings", "examples", "steps"),
     [
         ({}, 3, 100),
-        ({"epochs": 1}, 161, 41),
+        ({"epochs": 1}, 163, 40),
         ({"epochs": 0.5}, 160, 20),
         ({"epochs": 1}, 10**6, 100),
         ({"epochs": 1, "inner_rounds": 3}, 8, 30),

@@ -68,6 +68,15 @@ def test_round_that_cannot_finish_spends_nothing(
     assert not read_rows(hospital.state)
 
 
+def test_epoch_limit_holds_when_few_of_the_counted_lines_are_usable(hospital: Hospital) -> None:
+    enforcer = hospital.permit(work=NO_WORK_LIMITS | {"max_epochs_per_round": 1}).enforcer()
+    enforcer.admit(hospital.spec)
+    enforcer.begin_work(1001)
+    with pytest.raises(PolicyRefusalError) as caught:
+        enforcer.check_record_count(100)
+    assert caught.value.rule is Rule.EPOCHS_PER_ROUND
+
+
 def test_each_noised_update_is_charged_once_even_if_the_round_is_retried(hospital: Hospital) -> None:
     hospital.permit(privacy=FLOOR)
     for _ in range(2):

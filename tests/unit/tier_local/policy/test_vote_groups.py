@@ -95,10 +95,17 @@ def test_limited_vote_takes_the_same_whole_groups_evenly_from_the_strata(
     assert Counter(records[index].stratum for index in first) == {0: 10, 1: 10, 2: 5}
 
 
-@pytest.mark.parametrize("limit", range(1, 12))
+@pytest.mark.parametrize("limit", range(6, 17))
 def test_limit_never_splits_a_group(tmp_path: Path, limit: int) -> None:
     data = DATA.model_copy(update={"max_vote_examples": limit})
     with consent.open_ledger(tmp_path) as ledger:
         selected = select_records(ledger, make_records(20, 20), data, MIN_RECORDS)
     assert len(selected) % MIN_RECORDS == 0
     assert limit <= len(selected) < limit + MIN_RECORDS
+
+
+def test_limit_leaves_out_no_stratum(tmp_path: Path) -> None:
+    records, data = make_records(*[20] * 8), DATA.model_copy(update={"max_vote_examples": 12})
+    with consent.open_ledger(tmp_path) as ledger:
+        selected = select_records(ledger, records, data, MIN_RECORDS)
+    assert Counter(records[index].stratum for index in selected) == dict.fromkeys(range(8), MIN_RECORDS)
