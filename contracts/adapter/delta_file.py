@@ -10,7 +10,7 @@ from typing import NamedTuple, cast
 import numpy as np
 
 from contracts.adapter.manifest import Buffer, ChunkReader, FloatArray, Manifest, Tensors, TensorSpec
-from contracts.adapter.quantization import MAX_SCALE, MIN_SCALE, SCALE_DTYPE, TensorCode, select_code
+from contracts.adapter.quantization import MAX_SCALE, MIN_SCALE, SCALE_DTYPE, TensorCodec, select_codec
 from contracts.errors import InvalidScaleError, NonCanonicalFileError
 
 MAGIC = b"CLGDLT01"
@@ -21,7 +21,7 @@ ReadRange = Callable[[int, int], Buffer]
 
 class _Section(NamedTuple):
     tensor: TensorSpec
-    code: TensorCode
+    codec: TensorCodec
     start: int
 
 
@@ -40,9 +40,9 @@ class DeltaFormat:
         self._sections: dict[str, _Section] = {}
         self.file_bytes = len(MAGIC)
         for tensor in manifest.tensors:
-            code = select_code(tensor, bits)
-            self._sections[tensor.name] = _Section(tensor, code, self.file_bytes)
-            self.file_bytes += code.size_bytes
+            codec = select_codec(tensor, bits)
+            self._sections[tensor.name] = _Section(tensor, codec, self.file_bytes)
+            self.file_bytes += codec.size_bytes
 
     def iter_chunks(self, parent: Tensors, adapter: Tensors) -> Iterator[bytes]:
         """Yield the file of ``adapter - parent``, one tensor at a time. Both must match the manifest.
@@ -51,9 +51,9 @@ class DeltaFormat:
             InvalidScaleError: A difference is too large to encode.
         """
         yield MAGIC
-        for name, (_, code, _) in self._sections.items():
-            data = code.encode(parent[name], adapter[name])
-            if not _are_valid_scales(data[: code.num_scales * SCALE_DTYPE.itemsize]):
+        for name, (_, codec, _) in self._sections.items():
+            data = codec.encode(parent[name], adapter[name])
+            if not _are_valid_scales(data[: codec.num_scales * SCALE_DTYPE.itemsize]):
                 raise InvalidScaleError(f"tensor {name} differs too much from the parent to be compressed")
             yield data
 
@@ -77,12 +77,12 @@ class DeltaFormat:
             )
         file, invalid = ChunkReader(chunks), None
         magic = file.read(len(MAGIC))
-        for name, (_, code, _) in self._sections.items():
-            scales_bytes = code.num_scales * SCALE_DTYPE.itemsize
+        for name, (_, codec, _) in self._sections.items():
+            scales_bytes = codec.num_scales * SCALE_DTYPE.itemsize
             for scales in file.iter_read(scales_bytes):
                 if not _are_valid_scales(scales):
                     invalid = invalid or name
-            for _ in file.iter_read(code.size_bytes - scales_bytes):
+            for _ in file.iter_read(codec.size_bytes - scales_bytes):
                 pass
         # Check the digest first: bytes corrupted in storage must not be blamed on the proposer.
         file.check_digest(digest)
@@ -105,8 +105,8 @@ class _DecodedTensors(Mapping[str, FloatArray]):
         self._read = read
 
     def __getitem__(self, name: str) -> FloatArray:
-        tensor, code, start = self._sections[name]
-        values = code.decode(np.frombuffer(self._read(start, code.size_bytes), np.uint8))
+        tensor, codec, start = self._sections[name]
+        values = codec.decode(np.frombuffer(self._read(start, codec.size_bytes), np.uint8))
         limit = float(np.finfo(tensor.numpy_dtype).max)
         with np.errstate(over="ignore", under="ignore"):
             values += self._parent[name]

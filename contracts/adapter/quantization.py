@@ -42,7 +42,7 @@ _RIDGE = 1e-3
 """Keeps the mixing matrix small when the levels of two axes are nearly parallel."""
 
 
-class AxesCode:
+class AxesCodec:
     """Transform code for a LoRA factor: difference = scale · (int8 mixing matrix @ levels).
 
     Most of a factor's change lies along a few directions among its R rows. The levels are the coordinates
@@ -88,7 +88,7 @@ class AxesCode:
         return delta
 
 
-class BlockCode:
+class BlockCodec:
     """Blockwise quantization for any tensor: difference = scale of the block · level.
 
     Args:
@@ -134,15 +134,15 @@ class BlockCode:
             )
 
 
-TensorCode = AxesCode | BlockCode
+TensorCodec = AxesCodec | BlockCodec
 
 
-def select_code(tensor: TensorSpec, bits: int) -> TensorCode:
+def select_codec(tensor: TensorSpec, bits: int) -> TensorCodec:
     """Return the axes code for a LoRA factor, and the block code with ``bits`` per value otherwise."""
     for rank_axis, suffix in enumerate((".lora_A.weight", ".lora_B.weight")):
         if tensor.name.endswith(suffix) and len(tensor.shape) == 2 and tensor.shape[rank_axis] <= _MAX_RANK:
-            return AxesCode(tensor.shape, rank_axis)
-    return BlockCode(tensor.shape, bits)
+            return AxesCodec(tensor.shape, rank_axis)
+    return BlockCodec(tensor.shape, bits)
 
 
 @lru_cache(maxsize=256)

@@ -20,7 +20,7 @@ from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
 from contracts.task.proposal import get_proposal_format
 from deploy.simulation.consortium import SimulatedRound, simulate_rounds
-from deploy.simulation.data import find_hospitals, partition_records
+from deploy.simulation.data import check_records, find_hospitals, partition_records
 from tier_local.cli.common import handle_errors
 from tier_local.cli.model import CacheOption
 from tier_local.data.task_files import read_draft
@@ -92,6 +92,7 @@ def simulate(
                 )
         if min(terms.proposers, len(folders)) < (needed := spec.aggregation.min_contributions):
             raise InvalidInputError(f"the rule {spec.aggregation.rule} needs {needed} proposing networks")
+        check_records(folders, spec.data)
         spec = init_adapter(draft, model_cache, out / "task")
         report, lines = _run(spec, terms, folders, model_cache, threads or len(os.sched_getaffinity(0)), out)
     print_result(report, "\n".join(lines), as_json)
@@ -126,7 +127,7 @@ def _run(
         "proposal_bytes": proposal_bytes,
         "rounds": rounds,
     }
-    lines, cache = [], SiteCache()
+    cache = SiteCache()
     with progress_bars() as update:
 
         def show_progress(network: str, kind: JobKind, done: int, total: int) -> None:
@@ -138,10 +139,12 @@ def _run(
         }
         for result in simulate_rounds(spec, terms, parent, networks):
             rounds.append(_describe_round(result))
-            lines.append(_format_round(result))
             atomic_write(out / ADAPTER_FILE, result.model.data)
             atomic_write(out / REPORT_FILE, json.dumps(report, indent=2).encode())
-            print_status(f"finished round {result.number} of {terms.rounds}")
+            print_status(_format_round(result))
+    lines = [
+        f"validation loss after round {result.number}: {fmean(result.losses_after_nats.values()):.3f} nats"
+    ]
     if len(rounds) < terms.rounds:
         lines.append("stopped early: the validation loss no longer improved enough")
     lines.append(f"a proposal has {proposal_bytes:,} bytes; wrote {out / ADAPTER_FILE}")

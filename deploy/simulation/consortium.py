@@ -140,8 +140,7 @@ class _Round:
         for name, loss_nats in self.networks[self._names[node]].evaluate(self.parent, adapters).items():
             if loss_nats is None:
                 raise InvalidInputError(
-                    f"{self._names[node]} cannot vote: no stratum has data.min_stratum_records held-out "
-                    "records there; use more records or fewer networks"
+                    f"{self._names[node]} cannot vote: too few of its held-out records fit data.max_tokens"
                 )
             known[self.parent.digest if name == scoring.PARENT else name] = loss_nats
         return known

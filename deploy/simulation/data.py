@@ -2,6 +2,8 @@
 
 import random
 import re
+from collections import Counter
+from collections.abc import Mapping
 from pathlib import Path
 
 from contracts.task.data import Data
@@ -30,6 +32,24 @@ def find_hospitals(folder: Path) -> dict[str, dict[str, Path]]:
             "NETWORK/HOSPITAL folders of at least two networks"
         )
     return networks
+
+
+def check_records(networks: Mapping[str, Mapping[str, Path]], data: Data) -> None:
+    """Validate all records in the result of `find_hospitals`, and check that every network can vote.
+
+    Raises:
+        InvalidInputError: A record does not fit the task, or a network has too few held-out records.
+    """
+    for network, hospitals in networks.items():
+        strata = Counter[int]()
+        for folder in hospitals.values():
+            read_records(folder / TRAINING_FILE, data)
+            strata.update(record.stratum for record in read_records(folder / HELDOUT_FILE, data))
+        if max(strata.values()) < data.min_stratum_records:
+            raise InvalidInputError(
+                f"{network} cannot vote: none of its strata has {data.min_stratum_records} held-out records "
+                "(data.min_stratum_records); use more records or fewer networks"
+            )
 
 
 def partition_records(

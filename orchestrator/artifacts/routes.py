@@ -16,7 +16,7 @@ from orchestrator.web.authorization import Caller, StreamingRoute
 from orchestrator.web.closing_stream import ClosingStream
 from orchestrator.web.preconditions import entity_tag, matches_if_none_match
 from orchestrator.web.problems import problem_response
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.services import ServicesDep
 
 PREFIX = "/v1/artifacts"
 OFFSET_HEADER = "Upload-Offset"
@@ -53,7 +53,7 @@ async def put_artifact(
     digest: DigestInPath,
     request: Request,
     response: Response,
-    services: ServicesOfApp,
+    services: ServicesDep,
     principal: Caller,
     _: ContentRangeHeader = None,
 ) -> ArtifactResponse:
@@ -86,7 +86,7 @@ async def put_artifact(
 
 
 @router.head("/{digest}", operation_id="get_artifact_size", response_class=ClosingStream, responses=_BYTES)
-def get_artifact_size(digest: DigestInPath, services: ServicesOfApp, principal: Caller) -> Response:
+def get_artifact_size(digest: DigestInPath, services: ServicesDep, principal: Caller) -> Response:
     """Get an artifact's size. The permissions are the same as for downloading it."""
     size_bytes = services[ArtifactService].size_bytes(digest, principal)
     return Response(headers=_headers(digest, size_bytes), media_type=_MEDIA_TYPE)
@@ -106,7 +106,7 @@ def get_artifact_size(digest: DigestInPath, services: ServicesOfApp, principal: 
 def get_artifact(
     digest: DigestInPath,
     request: Request,
-    services: ServicesOfApp,
+    services: ServicesDep,
     principal: Caller,
     _: RangeHeader = None,
     __: IfRangeHeader = None,

@@ -15,8 +15,8 @@ from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.service import search_log
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import NoNullBytes
-from orchestrator.web.pagination import Listing, PagingOfRequest
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.pagination import Listing, PagingDep
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/audit", tags=["audit"], route_class=AuthenticatedRoute)
 
@@ -37,9 +37,9 @@ Outcome = Annotated[AuditOutcome | None, Query(description="filter by outcome")]
 
 @router.get("", operation_id="list_audit_rows")
 def list_audit_rows(
-    services: ServicesOfApp,
+    services: ServicesDep,
     _: Caller,
-    paging: PagingOfRequest,
+    paging: PagingDep,
     principal: Text = None,
     operation: Text = None,
     outcome: Outcome = None,
@@ -61,13 +61,13 @@ def list_audit_rows(
 
 
 @router.get("/state")
-def get_audit_state(services: ServicesOfApp, _: Caller) -> AuditStateResponse:
+def get_audit_state(services: ServicesDep, _: Caller) -> AuditStateResponse:
     """Get the result of the hub's own integrity check. `collegium audit verify` checks against the chain."""
     return services[AuditSelfCheck].state()
 
 
 @router.post("/checks", status_code=HTTPStatus.ACCEPTED)
-def verify_audit_log(services: ServicesOfApp, _: Caller) -> AuditStateResponse:
+def verify_audit_log(services: ServicesDep, _: Caller) -> AuditStateResponse:
     """Restart the hub's integrity check from the first row."""
     return services[AuditSelfCheck].restart()
 

@@ -30,7 +30,7 @@ from orchestrator.web.access import permissions
 from orchestrator.web.access.audit_context import set_audit_caller, set_refusal_reason
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.authorization import get_operation_id
-from orchestrator.web.services import Services, ServicesOfApp
+from orchestrator.web.services import Services, ServicesDep
 
 Model = TypeVar("Model", bound=BaseModel)
 Route = TypeVar("Route", bound=Callable[..., Any])
@@ -135,7 +135,7 @@ class PageContext:
         return self.handle_form("confirm", perform, kind=kind, back=back, values=values)
 
 
-async def _build_context(request: Request, services: ServicesOfApp) -> PageContext:
+async def _build_context(request: Request, services: ServicesDep) -> PageContext:
     session: Principal | None = request.state.session
     if session is None:
         raise UnauthenticatedError("sign in first")

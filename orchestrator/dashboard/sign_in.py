@@ -22,7 +22,7 @@ from orchestrator.options import AppOptions
 from orchestrator.web.access import permissions
 from orchestrator.web.access.audit_context import set_audit_caller, set_refusal_reason
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.services import Services, ServicesOfApp, get_services
+from orchestrator.web.services import Services, ServicesDep, get_services
 
 if TYPE_CHECKING:
     from orchestrator.identity.passkeys import PasskeyService
@@ -32,7 +32,7 @@ router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 
 @router.api_route("/login", methods=["GET", "HEAD"])
 def show_sign_in(
-    request: Request, services: ServicesOfApp, ticket: Annotated[str, Query(max_length=200)] = ""
+    request: Request, services: ServicesDep, ticket: Annotated[str, Query(max_length=200)] = ""
 ) -> Response:
     """Show the sign-in page or, for a sign-in link, a confirmation page.
 
@@ -51,7 +51,7 @@ def show_sign_in(
 
 
 @router.post("/login/link")
-def sign_in_by_link(request: Request, services: ServicesOfApp) -> Response:
+def sign_in_by_link(request: Request, services: ServicesDep) -> Response:
     """Consume a sign-in link and open its session. ``HtmlRoute`` has refused forms from other sites."""
     try:
         secret = services[SessionService].redeem_ticket(request.state.form.get("ticket", ""))
@@ -67,7 +67,7 @@ def sign_in_by_link(request: Request, services: ServicesOfApp) -> Response:
 
 
 @router.post("/login")
-def sign_in(request: Request, services: ServicesOfApp) -> Response:
+def sign_in(request: Request, services: ServicesDep) -> Response:
     """Open a session for the API token in the form."""
     try:
         secret = services[SessionService].open(
@@ -79,13 +79,13 @@ def sign_in(request: Request, services: ServicesOfApp) -> Response:
 
 
 @router.get("/login/passkey")
-def begin_passkey_sign_in(services: ServicesOfApp) -> Response:
+def begin_passkey_sign_in(services: ServicesDep) -> Response:
     """Return the WebAuthn authentication options, including the challenge."""
     return JSONResponse(get_passkey_service(services).begin_authentication())
 
 
 @router.post("/login/passkey")
-def sign_in_by_passkey(request: Request, services: ServicesOfApp) -> Response:
+def sign_in_by_passkey(request: Request, services: ServicesDep) -> Response:
     """Verify a WebAuthn assertion and open a session for the passkey's owner."""
     try:
         holder = get_passkey_service(services).authenticate(request.state.form.get("credential", ""))
@@ -96,7 +96,7 @@ def sign_in_by_passkey(request: Request, services: ServicesOfApp) -> Response:
 
 
 @router.post("/logout")
-def sign_out(request: Request, services: ServicesOfApp) -> Response:
+def sign_out(request: Request, services: ServicesDep) -> Response:
     """End the caller's session, delete its cookie, and redirect to the sign-in page."""
     holder, secret = request.state.session, request.cookies.get(SESSION_COOKIE)
     if holder is not None and secret is not None:

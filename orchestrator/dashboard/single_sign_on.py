@@ -17,7 +17,7 @@ from orchestrator.identity.users import UserService
 from orchestrator.options import AppOptions
 from orchestrator.web.access.audit_context import set_audit_caller
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.services import Services, ServicesOfApp
+from orchestrator.web.services import Services, ServicesDep
 
 if TYPE_CHECKING:
     from orchestrator.identity.oidc import OidcProvider
@@ -37,7 +37,7 @@ router = APIRouter(route_class=_ProviderRoute, include_in_schema=False)
 
 
 @router.post(_PATH)
-def begin_single_sign_on(request: Request, services: ServicesOfApp) -> Response:
+def begin_single_sign_on(request: Request, services: ServicesDep) -> Response:
     """Send the browser to the identity provider, and set a cookie that binds the attempt to it."""
     provider = _provider(services)
     secret = secrets.token_urlsafe(32)
@@ -64,7 +64,7 @@ def begin_single_sign_on(request: Request, services: ServicesOfApp) -> Response:
 @router.get(_PATH + "/done")
 def finish_single_sign_on(
     request: Request,
-    services: ServicesOfApp,
+    services: ServicesDep,
     code: Annotated[str, Query(max_length=2048)] = "",
     state: Annotated[str, Query(max_length=200)] = "",
     iss: Annotated[str | None, Query(max_length=500)] = None,

@@ -15,7 +15,7 @@ from orchestrator.events.rules import StreamEvent
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.closing_stream import ClosingStream
-from orchestrator.web.services import Services, ServicesOfApp
+from orchestrator.web.services import Services, ServicesDep
 
 _MEDIA_TYPE = "text/event-stream"
 _EXAMPLE = """\
@@ -58,7 +58,7 @@ LastEventId = Annotated[
     responses={200: {"content": {_MEDIA_TYPE: {"schema": _ONE_EVENT, "example": _EXAMPLE}}}},
 )
 async def follow_events(
-    services: ServicesOfApp, caller: Caller, after: EventNumber = None, last_event_id: LastEventId = None
+    services: ServicesDep, caller: Caller, after: EventNumber = None, last_event_id: LastEventId = None
 ) -> ClosingStream:
     """Stream events as server-sent events.
 
@@ -75,7 +75,7 @@ async def follow_events(
 
 @router.get("/newest")
 def list_events(
-    services: ServicesOfApp,
+    services: ServicesDep,
     caller: Caller,
     task: Annotated[int | None, Query(ge=1, lt=1 << 63, description="only events of this task")] = None,
     number: Annotated[int | None, Query(alias="round", ge=1, lt=1 << 32, description="and round")] = None,

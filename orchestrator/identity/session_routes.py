@@ -10,8 +10,8 @@ from contracts.api.identity import SessionResponse, TicketResponse
 from orchestrator.identity.sessions import SessionService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.idempotency.handler import mark_no_store
-from orchestrator.web.pagination import Listing, PagingOfRequest
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.pagination import Listing, PagingDep
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(tags=["sessions"], route_class=AuthenticatedRoute)
 
@@ -21,13 +21,13 @@ SessionInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the session's
 
 
 @router.get("/v1/sessions")
-def list_sessions(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[SessionResponse]:
+def list_sessions(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[SessionResponse]:
     """List the open dashboard sessions."""
     return _SESSIONS.to_response(services[SessionService].list(paging.after(_SESSIONS), paging.limit))
 
 
 @router.delete("/v1/sessions/{session}", status_code=HTTPStatus.NO_CONTENT)
-def end_session(session: SessionInPath, services: ServicesOfApp, _: Caller) -> None:
+def end_session(session: SessionInPath, services: ServicesDep, _: Caller) -> None:
     """Sign a browser out at once, and revoke the credentials that were created in its session."""
     services[SessionService].end(session)
 
@@ -38,6 +38,6 @@ def end_session(session: SessionInPath, services: ServicesOfApp, _: Caller) -> N
     status_code=HTTPStatus.CREATED,
     dependencies=[Depends(mark_no_store)],
 )
-def create_ticket(services: ServicesOfApp, caller: Caller) -> TicketResponse:
+def create_ticket(services: ServicesDep, caller: Caller) -> TicketResponse:
     """Create a single-use link that signs a browser in to the dashboard, with the caller's permissions."""
     return services[SessionService].create_link(caller)

@@ -10,8 +10,8 @@ from contracts.api.identity import TokenResponse, TokenSecretResponse
 from orchestrator.identity.tokens import TokenCreateRequest, TokenService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.idempotency.handler import mark_no_store
-from orchestrator.web.pagination import Listing, PagingOfRequest
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.pagination import Listing, PagingDep
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/tokens", tags=["tokens"], route_class=AuthenticatedRoute)
 
@@ -22,36 +22,36 @@ TokenInPath = Annotated[int, Path(ge=1, lt=1 << 63, description="the token's num
 
 
 @router.get("")
-def list_tokens(services: ServicesOfApp, caller: Caller, paging: PagingOfRequest) -> ListPage[TokenResponse]:
+def list_tokens(services: ServicesDep, caller: Caller, paging: PagingDep) -> ListPage[TokenResponse]:
     """List API tokens, oldest first. Operators see only their own node's."""
     return _TOKENS.to_response(services[TokenService].list(caller, paging.after(_TOKENS), paging.limit))
 
 
 @router.post("", status_code=HTTPStatus.CREATED, dependencies=_SECRET)
-def create_token(request: TokenCreateRequest, services: ServicesOfApp, caller: Caller) -> TokenSecretResponse:
+def create_token(request: TokenCreateRequest, services: ServicesDep, caller: Caller) -> TokenSecretResponse:
     """Create an API token with at most the caller's permissions. Its secret is shown only once."""
     return services[TokenService].create(caller, request)
 
 
 @router.get("/current")
-def get_current_token(services: ServicesOfApp, caller: Caller) -> TokenResponse:
+def get_current_token(services: ServicesDep, caller: Caller) -> TokenResponse:
     """Get the token that authenticates this request."""
     return services[TokenService].current(caller)
 
 
 @router.delete("/current", status_code=HTTPStatus.NO_CONTENT)
-def revoke_current_token(services: ServicesOfApp, caller: Caller) -> None:
+def revoke_current_token(services: ServicesDep, caller: Caller) -> None:
     """Revoke the token that authenticates this request, and every credential derived from it."""
     services[TokenService].revoke(caller, services[TokenService].current(caller).token)
 
 
 @router.post("/{token}/rotation", status_code=HTTPStatus.CREATED, dependencies=_SECRET)
-def rotate_token(token: TokenInPath, services: ServicesOfApp, caller: Caller) -> TokenSecretResponse:
+def rotate_token(token: TokenInPath, services: ServicesDep, caller: Caller) -> TokenSecretResponse:
     """Replace a token's secret and restart its lifetime. The old secret stops working at once."""
     return services[TokenService].rotate(caller, token)
 
 
 @router.delete("/{token}", status_code=HTTPStatus.NO_CONTENT)
-def revoke_token(token: TokenInPath, services: ServicesOfApp, caller: Caller) -> None:
+def revoke_token(token: TokenInPath, services: ServicesDep, caller: Caller) -> None:
     """Revoke a token and every credential derived from it: tokens, sessions, passkeys, invites, webhooks."""
     services[TokenService].revoke(caller, token)

@@ -15,9 +15,9 @@ from orchestrator.models.queries import EvaluationRepository
 from orchestrator.models.tables import EvaluationRecord
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body, Float, NoNullBytes
-from orchestrator.web.pagination import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import RoundOrBaseInPath, TaskInPath
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/tasks", tags=["models"], route_class=AuthenticatedRoute)
 
@@ -68,7 +68,7 @@ def record_evaluation(
     task: TaskInPath,
     round_number: RoundOrBaseInPath,
     request: EvaluationRequest,
-    services: ServicesOfApp,
+    services: ServicesDep,
     _: Caller,
 ) -> ResultsResponse:
     """Record an evaluation, replacing an earlier one with the same name."""
@@ -80,7 +80,7 @@ def record_evaluation(
 
 @router.get("/{task}/evaluations")
 def list_task_evaluations(
-    task: TaskInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
+    task: TaskInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[EvaluationResponse]:
     """List a task's evaluations by round and name. Results per stratum are in the model card."""
     listing = Listing(f"evaluations of {task}", (int, str))

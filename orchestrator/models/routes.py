@@ -12,8 +12,8 @@ from contracts.digests import Digest
 from orchestrator.models.cards import render_markdown
 from orchestrator.models.service import ModelService, compare_models, list_newest_models
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.pagination import Listing, PagingOfRequest
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.pagination import Listing, PagingDep
+from orchestrator.web.services import ServicesDep
 
 _MARKDOWN = "text/markdown"
 router = APIRouter(prefix="/v1/models", tags=["models"], route_class=AuthenticatedRoute)
@@ -25,7 +25,7 @@ Compared = Annotated[Digest, Query(description="an adapter's digest; an initial 
 
 @router.get("")
 def list_models(
-    services: ServicesOfApp, _: Caller, paging: PagingOfRequest, task: Task = None
+    services: ServicesDep, _: Caller, paging: PagingDep, task: Task = None
 ) -> ListPage[ModelResponse]:
     """List the models of final rounds, newest first. Download a model as an artifact, by its digest."""
     listing = Listing(f"models of {task}", (int, int))
@@ -34,14 +34,14 @@ def list_models(
 
 
 @router.get("/compare")
-def get_model_comparison(a: Compared, b: Compared, services: ServicesOfApp, _: Caller) -> ComparisonResponse:
+def get_model_comparison(a: Compared, b: Compared, services: ServicesDep, _: Caller) -> ComparisonResponse:
     """Compare model b with model a, overall and per stratum, with confidence intervals."""
     with services.database.read() as unit:
         return compare_models(unit, a, b)
 
 
 @router.get("/{digest}", responses={422: {}})
-def get_model(digest: ModelInPath, services: ServicesOfApp, _: Caller) -> ModelCardResponse:
+def get_model(digest: ModelInPath, services: ServicesDep, _: Caller) -> ModelCardResponse:
     """Get a model's card: base model, lineage, each network's contribution, and evaluation results."""
     return services[ModelService].card(digest)
 
@@ -51,6 +51,6 @@ def get_model(digest: ModelInPath, services: ServicesOfApp, _: Caller) -> ModelC
     response_class=PlainTextResponse,
     responses={200: {"content": {_MARKDOWN: {"schema": {"type": "string"}, "example": "# Model 0x9f86…"}}}},
 )
-def get_model_card(digest: ModelInPath, services: ServicesOfApp, _: Caller) -> PlainTextResponse:
+def get_model_card(digest: ModelInPath, services: ServicesDep, _: Caller) -> PlainTextResponse:
     """Get a model's card as a Markdown document."""
     return PlainTextResponse(render_markdown(services[ModelService].card(digest)), media_type=_MARKDOWN)

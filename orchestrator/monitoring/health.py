@@ -12,7 +12,7 @@ from orchestrator.chain.rpc_health.tables import load_endpoint_health
 from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database.alerts.tables import load_alerts
 from orchestrator.web.authorization import OpenRoute
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(tags=["health"])
 open_router = APIRouter(tags=["health"], route_class=OpenRoute)
@@ -30,7 +30,7 @@ _NOT_READY: dict[int | str, dict[str, Any]] = {
 
 
 @open_router.get("/readyz", operation_id="readiness", responses=_NOT_READY)
-def readiness(services: ServicesOfApp, response: Response) -> ReadyResponse:
+def readiness(services: ServicesDep, response: Response) -> ReadyResponse:
     """Readiness probe. Returns 200 if the hub can serve requests, otherwise 503 with the reasons."""
     try:
         with services.database.read() as unit:

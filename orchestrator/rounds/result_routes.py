@@ -11,18 +11,18 @@ from orchestrator.chain.projection.state import ResultState
 from orchestrator.common.pagination import Key, Page
 from orchestrator.rounds.responses import build_fault_response
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.pagination import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import NodeInQuery, TaskInQuery
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1", tags=["ledger"], route_class=AuthenticatedRoute)
 
 
 @router.get("/points", operation_id="list_points")
 def list_points(
-    services: ServicesOfApp,
+    services: ServicesDep,
     _: Caller,
-    paging: PagingOfRequest,
+    paging: PagingDep,
     task: TaskInQuery = None,
     node: NodeInQuery = None,
 ) -> ListPage[PointsResponse]:
@@ -37,9 +37,9 @@ def list_points(
 
 @router.get("/faults", operation_id="list_faults")
 def list_faults(
-    services: ServicesOfApp,
+    services: ServicesDep,
     _: Caller,
-    paging: PagingOfRequest,
+    paging: PagingDep,
     task: TaskInQuery = None,
     node: NodeInQuery = None,
 ) -> ListPage[FaultResponse]:

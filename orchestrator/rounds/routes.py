@@ -19,9 +19,9 @@ from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.idempotency.handler import mark_no_store
 from orchestrator.web.media_types import json_response
-from orchestrator.web.pagination import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import RoundInPath, TaskInPath
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_class=AuthenticatedRoute)
 
@@ -31,7 +31,7 @@ MAX_ROUNDS = 20
 
 @router.get("", operation_id="list_rounds")
 def list_rounds(
-    task: TaskInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
+    task: TaskInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[RoundResponse]:
     """List a task's rounds, by number."""
     listing, limit = Listing(f"rounds of {task}", (int,)), min(paging.limit, MAX_ROUNDS)
@@ -45,7 +45,7 @@ def list_rounds(
 
 
 @router.get("/{round_number}", operation_id="get_round", response_model=RoundResponse)
-def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller) -> Response:
+def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller) -> Response:
     """Get a round."""
     with services.database.read() as unit:
         (response,) = build_round_responses(unit, [require_round(unit, task, round_number)], services.clock)
@@ -54,7 +54,7 @@ def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesOfA
 
 @router.get("/{round_number}/reports", operation_id="list_reports")
 def list_reports(
-    task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
+    task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[ReportResponse]:
     """List the training reports of a round's opened proposals, by node."""
     listing = Listing(f"reports of {task}/{round_number}", (str,))
@@ -81,7 +81,7 @@ def create_grant(
     task: TaskInPath,
     round_number: RoundInPath,
     request: GrantCreateRequest,
-    services: ServicesOfApp,
+    services: ServicesDep,
     caller: Caller,
 ) -> GrantResponse:
     """Create a token with which a drawn node transfers the round's artifacts, and revoke its previous one."""

@@ -22,10 +22,10 @@ from orchestrator.tasks.responses import (
 )
 from orchestrator.web.access import permissions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.pagination import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import TaskInPath
 from orchestrator.web.preconditions import entity_tag
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/tasks", tags=["tasks"], route_class=AuthenticatedRoute)
 
@@ -33,7 +33,7 @@ _TASKS = Listing("tasks", (int,))
 
 
 @router.get("", operation_id="list_tasks")
-def list_tasks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[TaskResponse]:
+def list_tasks(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[TaskResponse]:
     """List all tasks, by number."""
     with services.database.read() as unit:
         found = unit[ProjectionRepository].tasks(paging.number(_TASKS), paging.limit + 1)
@@ -42,7 +42,7 @@ def list_tasks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> L
 
 
 @router.get("/{task}", operation_id="get_task")
-def get_task(task: TaskInPath, services: ServicesOfApp, _: Caller, response: Response) -> TaskResponse:
+def get_task(task: TaskInPath, services: ServicesDep, _: Caller, response: Response) -> TaskResponse:
     """Get a task. Send its `ETag` as `If-Match` to make a change conditional."""
     with services.database.read() as unit:
         view = build_task_response(unit, require_task(unit, task))
@@ -52,7 +52,7 @@ def get_task(task: TaskInPath, services: ServicesOfApp, _: Caller, response: Res
 
 @router.get("/{task}/improvements", operation_id="list_improvements")
 def list_improvements(
-    task: TaskInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
+    task: TaskInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[ImprovementResponse]:
     """List how much each played round lowered the validation loss, according to the voters' attestations."""
     listing = Listing(f"improvements of {task}", (int,))
@@ -64,7 +64,7 @@ def list_improvements(
 
 @router.get("/{task}/approvals", operation_id="list_approvals")
 def list_approvals(
-    task: TaskInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
+    task: TaskInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[ApprovalResponse]:
     """List a task's current on-chain approvals, by node."""
     listing = Listing(f"approvals of {task}", (str,))
@@ -84,7 +84,7 @@ def list_approvals(
 
 @router.post("/{task}/approvals", operation_id="approve_task", status_code=HTTPStatus.ACCEPTED)
 def approve_task(
-    task: TaskInPath, call: RelayApproval, services: ServicesOfApp, caller: Caller
+    task: TaskInPath, call: RelayApproval, services: ServicesDep, caller: Caller
 ) -> IntentResponse:
     """Relay a node's signed approval of a task to the chain."""
     permissions.require_node(caller, call.message.node)
@@ -93,7 +93,7 @@ def approve_task(
 
 @router.post("/{task}/revocations", operation_id="revoke_task", status_code=HTTPStatus.ACCEPTED)
 def revoke_task(
-    task: TaskInPath, call: RelayRevocation, services: ServicesOfApp, caller: Caller
+    task: TaskInPath, call: RelayRevocation, services: ServicesDep, caller: Caller
 ) -> IntentResponse:
     """Relay a node's signed revocation of its approval, which takes effect from the next round."""
     permissions.require_node(caller, call.message.node)

@@ -92,7 +92,7 @@ def _paging(
     return Paging(limit, cursor)
 
 
-PagingOfRequest = Annotated[Paging, Depends(_paging)]
+PagingDep = Annotated[Paging, Depends(_paging)]
 
 
 def _decoded(cursor: str) -> Any:

@@ -50,4 +50,4 @@ async def _services(request: Request) -> Services:
     return get_services(request)
 
 
-ServicesOfApp = Annotated[Services, Depends(_services)]
+ServicesDep = Annotated[Services, Depends(_services)]

@@ -11,8 +11,8 @@ from contracts.api.events import DeliveryResponse, WebhookResponse, WebhookSecre
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.idempotency.handler import mark_no_store
-from orchestrator.web.pagination import Listing, PagingOfRequest
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.pagination import Listing, PagingDep
+from orchestrator.web.services import ServicesDep
 from orchestrator.webhooks.service import WebhookService
 
 router = APIRouter(prefix="/v1/webhooks", tags=["webhooks"], route_class=AuthenticatedRoute)
@@ -35,34 +35,34 @@ class WebhookRequest(Body):
 
 
 @router.post("", status_code=HTTPStatus.CREATED, dependencies=[Depends(mark_no_store)])
-def create_webhook(request: WebhookRequest, services: ServicesOfApp, caller: Caller) -> WebhookSecretResponse:
+def create_webhook(request: WebhookRequest, services: ServicesDep, caller: Caller) -> WebhookSecretResponse:
     """Subscribe a URL to future events. The signing secret is shown only in this response."""
     created, secret = services[WebhookService].subscribe(caller, request.url, request.kinds)
     return WebhookSecretResponse.from_source(created, secret=secret)
 
 
 @router.get("")
-def list_webhooks(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[WebhookResponse]:
+def list_webhooks(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[WebhookResponse]:
     """List all webhooks."""
     page = services[WebhookService].list(paging.after(_WEBHOOKS), paging.limit)
     return _WEBHOOKS.to_response(page.map(WebhookResponse.model_validate))
 
 
 @router.delete("/{webhook}", status_code=HTTPStatus.NO_CONTENT)
-def delete_webhook(webhook: WebhookInPath, services: ServicesOfApp, _: Caller) -> None:
+def delete_webhook(webhook: WebhookInPath, services: ServicesDep, _: Caller) -> None:
     """Delete a webhook and its deliveries."""
     services[WebhookService].remove(webhook)
 
 
 @router.post("/{webhook}/tries", status_code=HTTPStatus.NO_CONTENT)
-def send_test_event(webhook: WebhookInPath, services: ServicesOfApp, _: Caller) -> None:
+def send_test_event(webhook: WebhookInPath, services: ServicesDep, _: Caller) -> None:
     """Send a `webhook.test` event to this webhook only."""
     services[WebhookService].send_test_event(webhook)
 
 
 @router.get("/{webhook}/deliveries")
 def list_deliveries(
-    webhook: WebhookInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
+    webhook: WebhookInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[DeliveryResponse]:
     """List a webhook's deliveries, newest first."""
     listing = Listing(f"deliveries of {webhook}", (int,))
@@ -72,7 +72,7 @@ def list_deliveries(
 
 @router.post("/{webhook}/deliveries/{delivery}/replay", status_code=HTTPStatus.ACCEPTED)
 def replay_delivery(
-    webhook: WebhookInPath, delivery: DeliveryInPath, services: ServicesOfApp, _: Caller
+    webhook: WebhookInPath, delivery: DeliveryInPath, services: ServicesDep, _: Caller
 ) -> DeliveryResponse:
     """Send a delivery again, with the same message id."""
     return DeliveryResponse.model_validate(services[WebhookService].replay(webhook, delivery))

@@ -295,7 +295,7 @@ min_stratum_records = 2
 max_vote_examples = {vote_examples}
 
 [training]
-# A typical value for {parameters / 1e9:.2g}B parameters; larger models need lower rates.
+# A typical value for {parameters:,} parameters; larger models need lower rates.
 learning_rate = {preset.learning_rate}
 # Each round, a hospital makes `epochs` passes over its examples, in at most `steps` optimizer steps.
 # Delete `epochs` to make every hospital take exactly `steps`.

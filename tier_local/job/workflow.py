@@ -68,7 +68,7 @@ def run_workflow(
         job: The kind of work, the sites and how many of them are required.
         spec: The task.
         load_adapter: Returns one of `job.adapters` by name.
-        send: Reaches the sites.
+        send: Sends a request to the sites and returns their replies.
         result_file: Receives the adapter of a training job.
 
     Raises:

@@ -11,9 +11,9 @@ from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.common.errors import NotFoundError
 from orchestrator.common.pagination import NEWEST, Page
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.pagination import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import TaskInQuery
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/intents", tags=["ledger"], route_class=AuthenticatedRoute)
 
@@ -22,9 +22,9 @@ StatusInQuery = Annotated[IntentStatus | None, Query(description="Return only in
 
 @router.get("", operation_id="list_intents")
 def list_intents(
-    services: ServicesOfApp,
+    services: ServicesDep,
     _: Caller,
-    paging: PagingOfRequest,
+    paging: PagingDep,
     status: StatusInQuery = None,
     task: TaskInQuery = None,
 ) -> ListPage[IntentResponse]:
@@ -41,7 +41,7 @@ def list_intents(
 @router.get("/{intent}", operation_id="get_intent")
 def get_intent(
     intent: Annotated[int, Path(ge=1, lt=1 << 63, description="The intent's ID.")],
-    services: ServicesOfApp,
+    services: ServicesDep,
     _: Caller,
 ) -> IntentResponse:
     """Get one contract call of the hub, with its status and transaction."""

@@ -15,8 +15,8 @@ from contracts.protocol.messages import Address
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
-from orchestrator.web.pagination import Listing, PagingOfRequest
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.pagination import Listing, PagingDep
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1", tags=["council"], route_class=AuthenticatedRoute)
 
@@ -45,14 +45,14 @@ class DraftRequest(Body):
 
 
 @router.get("/council", operation_id="get_council")
-def get_council(services: ServicesOfApp, _: Caller) -> CouncilResponse:
+def get_council(services: ServicesDep, _: Caller) -> CouncilResponse:
     """Get the council's members and signature threshold."""
     return services[GovernanceActionService].council()
 
 
 @router.get("/governance-actions", operation_id="list_actions")
 def list_actions(
-    services: ServicesOfApp, _: Caller, paging: PagingOfRequest, status: StatusInQuery = None
+    services: ServicesDep, _: Caller, paging: PagingDep, status: StatusInQuery = None
 ) -> ListPage[GovernanceActionResponse]:
     """List governance actions, newest first."""
     listing = Listing(f"{status or 'all'} actions", (int,))
@@ -64,20 +64,20 @@ def list_actions(
 
 @router.post("/governance-actions", operation_id="submit_action", status_code=HTTPStatus.ACCEPTED)
 def submit_action(
-    file: GovernanceActionFile, services: ServicesOfApp, caller: Caller
+    file: GovernanceActionFile, services: ServicesDep, caller: Caller
 ) -> GovernanceActionResponse:
     """Submit a governance action file and merge its signatures. Only an admin may submit an unsigned one."""
     return services[GovernanceActionService].submit(file, is_admin=caller.role == "admin")
 
 
 @router.post("/governance-action-drafts", status_code=HTTPStatus.ACCEPTED, responses={404: {}})
-def draft_action(request: DraftRequest, services: ServicesOfApp, _: Caller) -> GovernanceActionResponse:
+def draft_action(request: DraftRequest, services: ServicesDep, _: Caller) -> GovernanceActionResponse:
     """Draft a governance action of any kind, for example to waive a fine. Idempotent."""
     return services[GovernanceActionService].draft_action(request.call)
 
 
 @router.get("/governance-actions/{digest}", operation_id="get_action")
-def get_action(digest: ActionInPath, services: ServicesOfApp, _: Caller) -> GovernanceActionResponse:
+def get_action(digest: ActionInPath, services: ServicesDep, _: Caller) -> GovernanceActionResponse:
     """Get a governance action with its signatures."""
     return services[GovernanceActionService].get(digest)
 
@@ -85,7 +85,7 @@ def get_action(digest: ActionInPath, services: ServicesOfApp, _: Caller) -> Gove
 @router.delete(
     "/governance-actions/{digest}", operation_id="discard_action", status_code=HTTPStatus.NO_CONTENT
 )
-def discard_action(digest: ActionInPath, services: ServicesOfApp, _: Caller) -> None:
+def discard_action(digest: ActionInPath, services: ServicesDep, _: Caller) -> None:
     """Delete a governance action from the hub. Copies of its signatures stay valid until it expires."""
     services[GovernanceActionService].discard(digest)
 
@@ -94,7 +94,7 @@ def discard_action(digest: ActionInPath, services: ServicesOfApp, _: Caller) -> 
     "/governance-actions/{digest}/signatures", operation_id="sign_action", status_code=HTTPStatus.ACCEPTED
 )
 def sign_action(
-    digest: ActionInPath, request: ActionSignatureRequest, services: ServicesOfApp, _: Caller
+    digest: ActionInPath, request: ActionSignatureRequest, services: ServicesDep, _: Caller
 ) -> GovernanceActionResponse:
     """Add a council member's signature. Any authenticated client may submit it."""
     return services[GovernanceActionService].sign(digest, request.member, request.signature)

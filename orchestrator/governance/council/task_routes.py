@@ -13,7 +13,7 @@ from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.paths import TaskInPath
 from orchestrator.web.preconditions import ExpectedVersions
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/tasks", tags=["tasks"], route_class=AuthenticatedRoute)
 
@@ -26,14 +26,14 @@ class TaskRequest(Body):
 
 
 @router.post("", operation_id="create_task", status_code=HTTPStatus.ACCEPTED)
-def create_task(request: TaskRequest, services: ServicesOfApp, _: Caller) -> GovernanceActionResponse:
+def create_task(request: TaskRequest, services: ServicesDep, _: Caller) -> GovernanceActionResponse:
     """Draft the governance action that creates a task. Idempotent."""
     return services[GovernanceActionService].create_task(request.name, request.terms)
 
 
 @router.post("/{task}/pause", operation_id="pause_task", status_code=HTTPStatus.ACCEPTED)
 def pause_task(
-    task: TaskInPath, services: ServicesOfApp, _: Caller, expected: ExpectedVersions
+    task: TaskInPath, services: ServicesDep, _: Caller, expected: ExpectedVersions
 ) -> GovernanceActionResponse:
     """Draft the action that pauses a task. Its open round is aborted without faults."""
     return services[GovernanceActionService].change_task(Pause(task=task), expected)
@@ -41,7 +41,7 @@ def pause_task(
 
 @router.delete("/{task}/pause", operation_id="unpause_task", status_code=HTTPStatus.ACCEPTED)
 def unpause_task(
-    task: TaskInPath, services: ServicesOfApp, _: Caller, expected: ExpectedVersions
+    task: TaskInPath, services: ServicesDep, _: Caller, expected: ExpectedVersions
 ) -> GovernanceActionResponse:
     """Draft the action that resumes a paused task."""
     return services[GovernanceActionService].change_task(Unpause(task=task), expected)
@@ -49,7 +49,7 @@ def unpause_task(
 
 @router.post("/{task}/cancellation", operation_id="cancel_task", status_code=HTTPStatus.ACCEPTED)
 def cancel_task(
-    task: TaskInPath, services: ServicesOfApp, _: Caller, expected: ExpectedVersions
+    task: TaskInPath, services: ServicesDep, _: Caller, expected: ExpectedVersions
 ) -> GovernanceActionResponse:
     """Draft the action that cancels a task. An open round is finished first."""
     return services[GovernanceActionService].change_task(Cancel(task=task), expected)

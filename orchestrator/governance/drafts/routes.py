@@ -13,9 +13,9 @@ from orchestrator.common.pagination import Page
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.pagination import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import TaskInPath
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1", tags=["tasks"], route_class=AuthenticatedRoute)
 
@@ -25,7 +25,7 @@ _TASK_TEMPLATES = Listing("task_templates", (str,))
 
 @router.get("/task-templates")
 def list_task_templates(
-    services: ServicesOfApp, _: Caller, paging: PagingOfRequest
+    services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[TaskTemplateResponse]:
     """List the task templates that a draft can use, by digest."""
     with services.database.read() as unit:
@@ -38,30 +38,30 @@ def list_task_templates(
 
 
 @router.put("/task-templates/{digest}")
-def put_task_template(digest: TaskTemplateInPath, services: ServicesOfApp, _: Caller) -> TaskTemplateResponse:
+def put_task_template(digest: TaskTemplateInPath, services: ServicesDep, _: Caller) -> TaskTemplateResponse:
     """Make an uploaded spec a task template. The spec and its initial adapter are then never deleted."""
     return services[DraftService].add_template(digest)
 
 
 @router.delete("/task-templates/{digest}", status_code=HTTPStatus.NO_CONTENT)
-def delete_task_template(digest: TaskTemplateInPath, services: ServicesOfApp, _: Caller) -> None:
+def delete_task_template(digest: TaskTemplateInPath, services: ServicesDep, _: Caller) -> None:
     """Remove a task template. Tasks created from it are not affected."""
     services[DraftService].delete_template(digest)
 
 
 @router.post("/drafts/preview")
-def preview_draft(draft: TaskDraft, services: ServicesOfApp, _: Caller) -> DraftPreview:
+def preview_draft(draft: TaskDraft, services: ServicesDep, _: Caller) -> DraftPreview:
     """Preview the spec and terms of a draft, and its first invalid field. Nothing is stored."""
     return services[DraftService].preview(draft)
 
 
 @router.post("/drafts", status_code=HTTPStatus.ACCEPTED, responses={507: {}})
-def draft_task(draft: TaskDraft, services: ServicesOfApp, _: Caller) -> GovernanceActionResponse:
+def draft_task(draft: TaskDraft, services: ServicesDep, _: Caller) -> GovernanceActionResponse:
     """Store a draft's spec, and draft the governance action that creates the task."""
     return services[DraftService].create(draft)
 
 
 @router.get("/tasks/{task}/draft")
-def get_task_draft(task: TaskInPath, services: ServicesOfApp, _: Caller) -> TaskDraft:
+def get_task_draft(task: TaskInPath, services: ServicesDep, _: Caller) -> TaskDraft:
     """Get a draft that repeats a task. To continue from one of its models, set `start_from`."""
     return services[DraftService].draft_from_task(task)

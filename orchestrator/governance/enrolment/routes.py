@@ -13,8 +13,8 @@ from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller, OpenRoute
 from orchestrator.web.bodies import Body, NoNullBytes
 from orchestrator.web.idempotency.handler import mark_no_store
-from orchestrator.web.pagination import Listing, PagingOfRequest
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.pagination import Listing, PagingDep
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/enrolments", tags=["enrolment"], route_class=AuthenticatedRoute)
 open_router = APIRouter(prefix="/v1/enrolments", tags=["enrolment"], route_class=OpenRoute)
@@ -57,7 +57,7 @@ class RefusalRequest(Body):
 
 
 @open_router.post("", operation_id="enrol", status_code=HTTPStatus.CREATED)
-def enrol(request: EnrolmentRequest, services: ServicesOfApp) -> EnrolmentResponse:
+def enrol(request: EnrolmentRequest, services: ServicesDep) -> EnrolmentResponse:
     """Submit the signed statement that binds a network to its keys. Idempotent."""
     return services[EnrolmentService].enrol(request.invite, request.message, request.signature)
 
@@ -68,44 +68,40 @@ def enrol(request: EnrolmentRequest, services: ServicesOfApp) -> EnrolmentRespon
     status_code=HTTPStatus.CREATED,
     dependencies=[Depends(mark_no_store)],
 )
-def invite_network(request: InviteRequest, services: ServicesOfApp, caller: Caller) -> InviteResponse:
+def invite_network(request: InviteRequest, services: ServicesDep, caller: Caller) -> InviteResponse:
     """Create a single-use invite for a network."""
     return services[EnrolmentService].invite(caller, request.network, request.group, request.ttl_s)
 
 
 @router.get("", operation_id="list_enrolments")
-def list_enrolments(
-    services: ServicesOfApp, _: Caller, paging: PagingOfRequest
-) -> ListPage[EnrolmentResponse]:
+def list_enrolments(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[EnrolmentResponse]:
     """List all enrolments, oldest first."""
     return _ENROLMENTS.to_response(services[EnrolmentService].list(paging.after(_ENROLMENTS), paging.limit))
 
 
 @router.get("/{enrolment}", operation_id="get_enrolment")
-def get_enrolment(enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller) -> EnrolmentResponse:
+def get_enrolment(enrolment: EnrolmentInPath, services: ServicesDep, _: Caller) -> EnrolmentResponse:
     """Get an enrolment with its original statement and signature."""
     return services[EnrolmentService].get(enrolment)
 
 
 @router.post("/{enrolment}/approval", operation_id="approve_enrolment", status_code=HTTPStatus.ACCEPTED)
 def approve_enrolment(
-    enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller, request: ApprovalRequest | None = None
+    enrolment: EnrolmentInPath, services: ServicesDep, _: Caller, request: ApprovalRequest | None = None
 ) -> EnrolmentDecisionResponse:
     """Approve an enrolment, and draft the governance action that admits its node."""
     return services[EnrolmentService].approve(enrolment, None if request is None else request.check_number)
 
 
 @router.post("/{enrolment}/end", operation_id="end_enrolment", status_code=HTTPStatus.ACCEPTED)
-def end_enrolment(
-    enrolment: EnrolmentInPath, services: ServicesOfApp, _: Caller
-) -> EnrolmentDecisionResponse:
+def end_enrolment(enrolment: EnrolmentInPath, services: ServicesDep, _: Caller) -> EnrolmentDecisionResponse:
     """Draft the governance action that dismisses the node. The network can rejoin with a new invite."""
     return services[EnrolmentService].end(enrolment)
 
 
 @router.post("/{enrolment}/refusal", operation_id="refuse_enrolment")
 def refuse_enrolment(
-    enrolment: EnrolmentInPath, request: RefusalRequest, services: ServicesOfApp, _: Caller
+    enrolment: EnrolmentInPath, request: RefusalRequest, services: ServicesDep, _: Caller
 ) -> EnrolmentResponse:
     """Refuse an enrolment. Its statement is kept."""
     return services[EnrolmentService].refuse(enrolment, request.reason)

@@ -25,9 +25,9 @@ from orchestrator.rounds.messages.service import MessageService
 from orchestrator.web.access import permissions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
-from orchestrator.web.pagination import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import NodeInPath
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/nodes", tags=["nodes"], route_class=AuthenticatedRoute)
 
@@ -51,7 +51,7 @@ class SignatureCheckRequest(Body):
 
 
 @router.get("")
-def list_nodes(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> ListPage[NodeResponse]:
+def list_nodes(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[NodeResponse]:
     """List all nodes that were ever admitted, by address."""
     (after,) = paging.after(_NODES) or ("",)
     with services.database.read() as unit:
@@ -62,7 +62,7 @@ def list_nodes(services: ServicesOfApp, _: Caller, paging: PagingOfRequest) -> L
 
 
 @router.post("", status_code=HTTPStatus.ACCEPTED)
-def admit_node(request: NodeRequest, services: ServicesOfApp, _: Caller) -> GovernanceActionResponse:
+def admit_node(request: NodeRequest, services: ServicesDep, _: Caller) -> GovernanceActionResponse:
     """Draft the governance action that admits a node. Idempotent."""
     return services[GovernanceActionService].admit(
         Admit(**request.model_dump(exclude={"name"})), request.name
@@ -70,7 +70,7 @@ def admit_node(request: NodeRequest, services: ServicesOfApp, _: Caller) -> Gove
 
 
 @router.get("/{node}")
-def get_node(node: NodeInPath, services: ServicesOfApp, _: Caller) -> NodeResponse:
+def get_node(node: NodeInPath, services: ServicesDep, _: Caller) -> NodeResponse:
     """Get a node."""
     with services.database.read() as unit:
         return build_node_response(unit, require_node(unit, node), unit[NameRepository].names().get(node))
@@ -81,7 +81,7 @@ def get_node(node: NodeInPath, services: ServicesOfApp, _: Caller) -> NodeRespon
 
 @router.post("/{node}/rotations", status_code=HTTPStatus.ACCEPTED)
 def rotate_signer(
-    node: NodeInPath, call: RelayRotation, services: ServicesOfApp, caller: Caller
+    node: NodeInPath, call: RelayRotation, services: ServicesDep, caller: Caller
 ) -> IntentResponse:
     """Relay the rotation of a node's signing key to the chain."""
     permissions.require_node(caller, node)
@@ -90,7 +90,7 @@ def rotate_signer(
 
 @router.post("/{node}/signature-checks")
 def check_signature(
-    node: NodeInPath, request: SignatureCheckRequest, services: ServicesOfApp, _: Caller
+    node: NodeInPath, request: SignatureCheckRequest, services: ServicesDep, _: Caller
 ) -> SignatureCheckResponse:
     """Check whether a signature is valid for a node's signer, which may be a contract wallet."""
     is_accepted = services[MessageService].has_signed(node, request.digest, request.signature)

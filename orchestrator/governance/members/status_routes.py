@@ -14,10 +14,10 @@ from orchestrator.governance.members.status import NO_STATUS, StatusService, loa
 from orchestrator.web.access import permissions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
-from orchestrator.web.pagination import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import NodeInPath
 from orchestrator.web.preconditions import ExpectedVersions, entity_tag
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/nodes/{node}", tags=["sites and policies"], route_class=AuthenticatedRoute)
 
@@ -29,7 +29,7 @@ class PolicyRequest(Body):
 
 
 @router.get("/sites")
-def list_sites(node: NodeInPath, services: ServicesOfApp, caller: Caller) -> NetworkStatusResponse:
+def list_sites(node: NodeInPath, services: ServicesDep, caller: Caller) -> NetworkStatusResponse:
     """List a network's sites and their problems. Operators can read only their own network."""
     permissions.require_node(caller, node)
     with services.database.read() as unit:
@@ -39,7 +39,7 @@ def list_sites(node: NodeInPath, services: ServicesOfApp, caller: Caller) -> Net
 
 @router.put("/sites")
 def report_sites(
-    node: NodeInPath, request: NetworkStatus, services: ServicesOfApp, caller: Caller
+    node: NodeInPath, request: NetworkStatus, services: ServicesDep, caller: Caller
 ) -> NetworkStatusResponse:
     """Replace the site status of the operator's own network. A running node does this automatically."""
     return services[StatusService].report(caller, node, request)
@@ -47,7 +47,7 @@ def report_sites(
 
 @router.get("/egress")
 def list_egress(
-    node: NodeInPath, services: ServicesOfApp, caller: Caller, paging: PagingOfRequest
+    node: NodeInPath, services: ServicesDep, caller: Caller, paging: PagingDep
 ) -> ListPage[SiteEgressResponse]:
     """List the egress summaries that a network's sites share. Operators can read only their own network."""
     permissions.require_node(caller, node)
@@ -65,7 +65,7 @@ def report_egress(
     node: NodeInPath,
     site: Annotated[Name, Path(description="a site that the network has reported")],
     request: EgressSummary,
-    services: ServicesOfApp,
+    services: ServicesDep,
     caller: Caller,
 ) -> SiteEgressResponse:
     """Replace the egress summary of one site in the operator's own network."""
@@ -73,9 +73,7 @@ def report_egress(
 
 
 @router.get("/policy")
-def get_policy(
-    node: NodeInPath, response: Response, services: ServicesOfApp, caller: Caller
-) -> PolicyResponse:
+def get_policy(node: NodeInPath, response: Response, services: ServicesDep, caller: Caller) -> PolicyResponse:
     """Get a network's current policy."""
     policy = services[PolicyService].policy(caller, node)
     response.headers["ETag"] = entity_tag(policy.digest)
@@ -87,7 +85,7 @@ def publish_policy(
     node: NodeInPath,
     request: PolicyRequest,
     response: Response,
-    services: ServicesOfApp,
+    services: ServicesDep,
     caller: Caller,
     expected: ExpectedVersions,
 ) -> PolicyResponse:
@@ -99,7 +97,7 @@ def publish_policy(
 
 @router.get("/policy/versions")
 def list_policies(
-    node: NodeInPath, services: ServicesOfApp, caller: Caller, paging: PagingOfRequest
+    node: NodeInPath, services: ServicesDep, caller: Caller, paging: PagingDep
 ) -> ListPage[PolicyResponse]:
     """List all versions of a network's policy, oldest first."""
     listing = Listing(f"policies of {node}", (int,))

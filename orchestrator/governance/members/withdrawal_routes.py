@@ -20,9 +20,9 @@ from orchestrator.governance.members.withdrawals import (
 )
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body, NoNullBytes
-from orchestrator.web.pagination import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import NodeInPath, TaskInPath
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1", tags=["withdrawals"], route_class=AuthenticatedRoute)
 
@@ -57,7 +57,7 @@ class RemedyRequest(Body):
 
 @router.post("/nodes/{node}/withdrawals", status_code=HTTPStatus.CREATED)
 def report_withdrawal(
-    node: NodeInPath, request: WithdrawalRequest, services: ServicesOfApp, caller: Caller
+    node: NodeInPath, request: WithdrawalRequest, services: ServicesDep, caller: Caller
 ) -> WithdrawalResponse:
     """Report withdrawn records of the operator's own network. The response lists the affected models."""
     return services[WithdrawalService].report(caller, node, **request.model_dump())
@@ -65,7 +65,7 @@ def report_withdrawal(
 
 @router.get("/withdrawals")
 def list_withdrawals(
-    services: ServicesOfApp, caller: Caller, paging: PagingOfRequest
+    services: ServicesDep, caller: Caller, paging: PagingDep
 ) -> ListPage[WithdrawalResponse]:
     """List withdrawals, oldest first. Operators see only their own network's."""
     query = select(Withdrawal).filter_by(**({} if caller.node is None else {"node": caller.node}))
@@ -77,7 +77,7 @@ def list_withdrawals(
 
 
 @router.get("/withdrawals/{withdrawal}")
-def get_withdrawal(withdrawal: _InPath, services: ServicesOfApp, caller: Caller) -> WithdrawalResponse:
+def get_withdrawal(withdrawal: _InPath, services: ServicesDep, caller: Caller) -> WithdrawalResponse:
     """Get a withdrawal, with the models that it currently affects."""
     with services.database.read() as unit:
         return load_withdrawal(unit, withdrawal, caller.node)
@@ -85,16 +85,14 @@ def get_withdrawal(withdrawal: _InPath, services: ServicesOfApp, caller: Caller)
 
 @router.put("/withdrawals/{withdrawal}/remedy")
 def record_remedy(
-    withdrawal: _InPath, request: RemedyRequest, services: ServicesOfApp, _: Caller
+    withdrawal: _InPath, request: RemedyRequest, services: ServicesDep, _: Caller
 ) -> WithdrawalResponse:
     """Record how a withdrawal was remedied."""
     return services[WithdrawalService].record_remedy(withdrawal, **request.model_dump())
 
 
 @router.get("/tasks/{task}/privacy")
-def list_privacy_spent(
-    task: TaskInPath, services: ServicesOfApp, _: Caller
-) -> ListPage[PrivacySpentResponse]:
+def list_privacy_spent(task: TaskInPath, services: ServicesDep, _: Caller) -> ListPage[PrivacySpentResponse]:
     """List the privacy budget that each network's hospitals report for a task. Not paginated."""
     with services.database.read() as unit:
         return ListPage(items=tuple(load_privacy_spent(unit, task)), next_cursor=None)

@@ -17,7 +17,7 @@ from orchestrator.web.access.principal import Principal
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.closing_stream import ClosingStream
 from orchestrator.web.paths import TaskInPath
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1", tags=["compliance"], route_class=AuthenticatedRoute)
 
@@ -27,14 +27,14 @@ def _file(media_type: str) -> dict[int | str, dict[str, Any]]:
 
 
 @router.get("/tasks/{task}/evidence", response_class=ClosingStream, responses=_file(evidence.MEDIA_TYPE))
-def export_evidence(task: TaskInPath, request: Request, services: ServicesOfApp, caller: Caller) -> Response:
+def export_evidence(task: TaskInPath, request: Request, services: ServicesDep, caller: Caller) -> Response:
     """Download a zip file of the task's artifacts and the audit log, for `collegium verify --bundle`."""
     chunks = services[EvidenceService].bundle(task)
     return stream_download(request, caller, chunks, f"evidence-task-{task}.zip", evidence.MEDIA_TYPE)
 
 
 @router.get("/audit/export", response_class=ClosingStream, responses=_file(export.MEDIA_TYPE))
-def export_audit_log(request: Request, services: ServicesOfApp, caller: Caller) -> Response:
+def export_audit_log(request: Request, services: ServicesDep, caller: Caller) -> Response:
     """Download the audit log as JSON Lines, for `collegium audit verify`."""
     return stream_download(
         request, caller, services[EvidenceService].audit_log(), "audit.jsonl", export.MEDIA_TYPE
@@ -42,7 +42,7 @@ def export_audit_log(request: Request, services: ServicesOfApp, caller: Caller) 
 
 
 @router.get("/tasks/{task}/processing-record")
-def get_processing_record(task: TaskInPath, services: ServicesOfApp, _: Caller) -> ProcessingRecordResponse:
+def get_processing_record(task: TaskInPath, services: ServicesDep, _: Caller) -> ProcessingRecordResponse:
     """Get the task's record of processing activities, with the fields that the controller must add."""
     with services.database.read() as unit:
         return build_processing_record(unit, services[ArtifactService].store, services[AppOptions], task)

@@ -9,16 +9,16 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.pagination import Page
 from orchestrator.reports.progress.estimates import EARLIER_ROUNDS, load_progress
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.pagination import Listing, PagingOfRequest
+from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import RoundInPath, TaskInPath
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_class=AuthenticatedRoute)
 
 
 @router.get("/{round_number}/progress", operation_id="list_progress")
 def list_progress(
-    task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller, paging: PagingOfRequest
+    task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[ProgressResponse]:
     """List the progress and estimated time left of the networks that now train, score or attest, by node."""
     listing = Listing(f"progress of {task}/{round_number}", (str,))

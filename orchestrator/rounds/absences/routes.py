@@ -20,7 +20,7 @@ from orchestrator.rounds.absences.tables import AbsenceNote
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.paths import RoundInPath, TaskInPath
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_class=AuthenticatedRoute)
 
@@ -50,7 +50,7 @@ class AbsenceNotes(Body):
 
 @router.get("/{round_number}/absences", operation_id="list_absences")
 def list_absences(
-    task: TaskInPath, round_number: RoundInPath, services: ServicesOfApp, _: Caller
+    task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller
 ) -> AbsenceList:
     """List the nodes that missed a phase of the round or are currently blocked, with the cause."""
     with services.database.read() as unit:
@@ -63,7 +63,7 @@ def report_absences(
     round_number: RoundInPath,
     phase: Annotated[WorkingPhase, Path(description="the phase that the nodes have not completed")],
     request: AbsenceNotes,
-    services: ServicesOfApp,
+    services: ServicesDep,
     _: Caller,
 ) -> AbsenceList:
     """Replace the absences that the round coordinator reported for a phase."""

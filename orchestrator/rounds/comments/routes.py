@@ -9,7 +9,7 @@ from contracts.api.comments import CommentResponse
 from orchestrator.rounds.comments.service import CommentRequest, CommentService, load_comments
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.paths import NodeInPath, RoundInPath, TaskInPath
-from orchestrator.web.services import ServicesOfApp
+from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/tasks/{task}", tags=["comments"], route_class=AuthenticatedRoute)
 
@@ -19,7 +19,7 @@ OfRound = Annotated[int, Query(alias="round", ge=0, lt=1 << 32, description="0 f
 
 @router.get("/comments")
 def list_comments(
-    task: TaskInPath, services: ServicesOfApp, caller: Caller, number: OfRound = 0
+    task: TaskInPath, services: ServicesDep, caller: Caller, number: OfRound = 0
 ) -> ListPage[CommentResponse]:
     """List the comments on a task or one of its rounds. Operators see only their own network's."""
     with services.database.read() as unit:
@@ -28,7 +28,7 @@ def list_comments(
 
 @router.put("/refusals/{node}")
 def decline_task(
-    task: TaskInPath, node: NodeInPath, request: CommentRequest, services: ServicesOfApp, caller: Caller
+    task: TaskInPath, node: NodeInPath, request: CommentRequest, services: ServicesDep, caller: Caller
 ) -> CommentResponse:
     """Record why the operator's own network declines a task. It can still approve later."""
     return services[CommentService].decline(caller, task, node, request)
@@ -40,7 +40,7 @@ def explain_fault(
     round_number: RoundInPath,
     node: NodeInPath,
     request: CommentRequest,
-    services: ServicesOfApp,
+    services: ServicesDep,
     caller: Caller,
 ) -> CommentResponse:
     """Explain a fault of the operator's own network."""
@@ -53,7 +53,7 @@ def uphold_fault(
     round_number: RoundInPath,
     node: NodeInPath,
     request: CommentRequest,
-    services: ServicesOfApp,
+    services: ServicesDep,
     caller: Caller,
 ) -> CommentResponse:
     """Record why a fault is upheld. Waiving its fine instead takes a governance action."""

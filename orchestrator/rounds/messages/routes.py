@@ -19,7 +19,7 @@ from orchestrator.rounds.messages.service import MessageService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.media_types import json_response
 from orchestrator.web.paths import RoundInPath, TaskInPath
-from orchestrator.web.services import Services, ServicesOfApp
+from orchestrator.web.services import Services, ServicesDep
 
 router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_class=AuthenticatedRoute)
 
@@ -28,7 +28,7 @@ _post_message = partial(router.post, status_code=HTTPStatus.ACCEPTED, response_m
 
 @_post_message("/{round_number}/proposals", operation_id="propose")
 def propose(
-    task: TaskInPath, round_number: RoundInPath, call: RelayProposal, services: ServicesOfApp, _: Caller
+    task: TaskInPath, round_number: RoundInPath, call: RelayProposal, services: ServicesDep, _: Caller
 ) -> Response:
     """Relay a sealed proposal. The hub checks the adapter, and opens the seal once training ends."""
     return _relay(services, task, round_number, call)
@@ -36,7 +36,7 @@ def propose(
 
 @_post_message("/{round_number}/openings", operation_id="open_proposal")
 def open_proposal(
-    task: TaskInPath, round_number: RoundInPath, call: RelayOpening, services: ServicesOfApp, _: Caller
+    task: TaskInPath, round_number: RoundInPath, call: RelayOpening, services: ServicesDep, _: Caller
 ) -> Response:
     """Relay a proposer's adapter and report digests, to open a sealed proposal that the hub cannot open."""
     return _relay(services, task, round_number, call)
@@ -44,7 +44,7 @@ def open_proposal(
 
 @_post_message("/{round_number}/commits", operation_id="commit")
 def commit(
-    task: TaskInPath, round_number: RoundInPath, call: RelayCommit, services: ServicesOfApp, _: Caller
+    task: TaskInPath, round_number: RoundInPath, call: RelayCommit, services: ServicesDep, _: Caller
 ) -> Response:
     """Relay a voter's commitment, the hash of its scores, to the chain."""
     return _relay(services, task, round_number, call)
@@ -52,7 +52,7 @@ def commit(
 
 @_post_message("/{round_number}/reveals", operation_id="reveal")
 def reveal(
-    task: TaskInPath, round_number: RoundInPath, call: RelayReveal, services: ServicesOfApp, _: Caller
+    task: TaskInPath, round_number: RoundInPath, call: RelayReveal, services: ServicesDep, _: Caller
 ) -> Response:
     """Relay a voter's revealed scores."""
     return _relay(services, task, round_number, call)
@@ -60,7 +60,7 @@ def reveal(
 
 @_post_message("/{round_number}/attestations", operation_id="attest")
 def attest(
-    task: TaskInPath, round_number: RoundInPath, call: RelayAttestation, services: ServicesOfApp, _: Caller
+    task: TaskInPath, round_number: RoundInPath, call: RelayAttestation, services: ServicesDep, _: Caller
 ) -> Response:
     """Relay a voter's attestation of the aggregate."""
     return _relay(services, task, round_number, call)

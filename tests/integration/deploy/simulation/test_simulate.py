@@ -90,6 +90,12 @@ def test_bad_input_is_rejected_before_any_work(world: LocalWorld, tmp_path: Path
     assert not (tmp_path / "out").exists()
 
 
+def test_network_that_could_not_vote_is_rejected_before_any_work(world: LocalWorld, tmp_path: Path) -> None:
+    data = draft()["data"] | {"min_stratum_records": 13}
+    assert simulate(world, tmp_path, data=data)[0] == ExitCode.BAD_INPUT
+    assert not (tmp_path / "out").exists()
+
+
 @pytest.mark.parametrize(("skew", "labels"), [(0, 2), (0.5, 2), (1, 1)])
 def test_partition_uses_every_record_once(
     world: LocalWorld, tmp_path: Path, skew: float, labels: int

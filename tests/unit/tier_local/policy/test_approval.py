@@ -237,6 +237,7 @@ def test_impossible_round_number_is_rejected(hospital: HospitalSettings) -> None
         ({"adapter": {"method": "ia3"}}, []),
         ({"adapter": {"method": "prompt_tuning", "num_virtual_tokens": 512}}, ["many_virtual_tokens"]),
         ({"data": DATA | {"max_tokens": 4}}, ["short_records"]),
+        ({"data": DATA | {"max_vote_examples": 10}}, ["small_votes"]),
         ({"data": {"kind": "chat", "max_tokens": 96}}, ["free_text"]),
     ],
 )
