@@ -97,7 +97,7 @@ folder = "."  # where this file is
 {loads}
 tokenizer = AutoTokenizer.from_pretrained(folder)
 
-text = "Your question"
+text = "Your prompt"
 messages = {messages}
 inputs = tokenizer.apply_chat_template(
     messages, add_generation_prompt=True, return_dict=True, return_tensors="pt"

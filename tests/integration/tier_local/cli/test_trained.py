@@ -206,7 +206,7 @@ def run_model_card_example(folder: Path, **environment: str) -> str:
     """Run the model card's example in a new process without Collegium and return its output."""
     (code,) = re.findall(r"```python\n(.*?)```", (folder / "README.md").read_text(), flags=re.DOTALL)
     done = subprocess.run(
-        [sys.executable, "-I", "-c", code.replace("Your question", "I have a headache")],
+        [sys.executable, "-I", "-c", code.replace("Your prompt", "I have a headache")],
         cwd=folder,
         env=os.environ | {"HF_HUB_OFFLINE": "1"} | environment,
         capture_output=True,
