@@ -31,12 +31,12 @@ def count_gpus() -> int:
 
 
 def requires_gpu(setting: DeviceSetting) -> bool:
-    """Return whether the setting names a GPU, so that work must not run on the CPU."""
+    """Return whether a `device` setting is `cuda` or `cuda:N`, so that work must not run on the CPU."""
     return setting.startswith("cuda")
 
 
 def may_use_gpu(setting: DeviceSetting) -> bool:
-    """Return whether the setting names a GPU, or is `auto` on a machine or in a container that has one."""
+    """Return whether a `device` setting is `cuda` or `cuda:N`, or is `auto` and an NVIDIA GPU is present."""
     return requires_gpu(setting) or (setting == "auto" and (_DEVICE_FOLDER / "nvidiactl").exists())
 
 
@@ -51,7 +51,7 @@ def require_device_files() -> None:
 
 
 def select_device(setting: DeviceSetting) -> "torch.device":
-    """Return the device that a setting stands for. A GPU is tested, and becomes torch's current one.
+    """Resolve `auto`, `cpu`, `cuda` or `cuda:N` to a torch device. A GPU is tested and made current.
 
     `auto` is the first GPU if there is one, torch is built with CUDA, and `CUDA_VISIBLE_DEVICES` does not
     hide all GPUs. A GPU that does not work is an error under `auto` too.

@@ -53,7 +53,7 @@ class ContractReader:
         return self.read(RoundView, "Lens", "roundOf", task, round_number)
 
     def node(self, node: str) -> NodeView:
-        """Return the registry's entry for a node address."""
+        """Return a node's on-chain registration: its signing address, its group, and if it is admitted."""
         return self.read(NodeView, "Registry", "nodeOf", node)
 
     def read(

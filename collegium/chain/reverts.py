@@ -45,7 +45,10 @@ def parse_revert_reason(method: str, error: object) -> str | None:
 
 
 def lookup_error_name(selector: str) -> str:
-    """Return a custom error's name; the selector if it is unknown; "" for the zero selector."""
+    """Return the name of the Solidity custom error with this 4-byte hex selector.
+
+    An unknown selector is returned unchanged, and the zero selector gives an empty string.
+    """
     return "" if int(selector, 16) == 0 else _error_names().get(selector, selector)
 
 

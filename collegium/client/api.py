@@ -184,7 +184,7 @@ class Client(Session):
         return self._list(RoundResponse, f"/v1/tasks/{task}/rounds")
 
     def improvements(self, task: int) -> Iterator[ImprovementResponse]:
-        """List how much each played round of a task lowered the validation loss, in order."""
+        """List how much each final or rejected round of a task lowered the validation loss, in order."""
         return self._list(ImprovementResponse, f"/v1/tasks/{task}/improvements")
 
     def round(self, task: int, round_number: int) -> RoundResponse | None:

@@ -79,7 +79,7 @@ class ChainSource:
         self._head = self._block(self.block)
 
     def rewind_to(self, block: int) -> None:
-        """Read at an earlier block from now on, such as one that all endpoints have.
+        """Make later reads see the chain as of an earlier block, such as one that all RPC endpoints have.
 
         Raises:
             ChainError: The endpoint does not serve that block.

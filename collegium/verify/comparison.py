@@ -106,7 +106,7 @@ class Comparison:
         self.assert_equal(f"whether {condition}", expected=True, found=holds, round_number=round_number)
 
     def note_unchecked(self, reason: str) -> None:
-        """Record a fact that could not be checked, and why."""
+        """Add a note to the verification's result that says what could not be checked, and why."""
         self.notes.append(reason)
 
 

@@ -94,12 +94,23 @@ class CouncilChecks:
         self._log.expect(self._council)
 
     def name_helper(self, helper: str) -> None:
-        """Apply a governance action that changes the helper, the account that may request rounds."""
+        """Replay the council's choice of the account that may start rounds (the *helper*).
+
+        Raises:
+            MismatchError: The chain's next event is not ``HelperNamed`` with this address.
+        """
         self._helper = helper
         self._log.expect(HelperNamed(helper))
 
     def expected_views(self) -> dict[ViewCall, object]:
-        """Return the replayed members, threshold and helper, keyed by the view call that must agree."""
+        """Return what the contracts must report about the council, for the caller to compare with the chain.
+
+        That is its members, the number of signatures it needs, and the account that it allows to start
+        rounds.
+
+        Each key is a call of a read-only Solidity function (a *view*). Its value is the result that the call
+        must have, as recomputed from the chain's events.
+        """
         return {
             ViewCall("Council", "members"): self._council.members,
             ViewCall("Council", "threshold"): self._council.threshold,

@@ -42,7 +42,10 @@ class EventLog:
         return self.peek()
 
     def peek(self, ahead: int = 0) -> Event | None:
-        """Return the event to replay after ``ahead`` others, or None if it is not in the current block."""
+        """Return an upcoming on-chain event without consuming it; ``ahead=0`` is the next one.
+
+        Returns None if the block that is being replayed has no such event.
+        """
         is_there = ahead < len(self._events) and self._events[ahead].block == self.block
         return self._events[ahead].event if is_there else None
 

@@ -41,17 +41,24 @@ class RegistryChecks:
         self._compare = compare
 
     def node(self, node: str) -> NodeView:
-        """Return a node's replayed registry entry. Raises ``MismatchError`` if it was never admitted."""
+        """Return a node's registration, such as its signing address, as rebuilt from the events so far.
+
+        Raises:
+            MismatchError: The node was never admitted.
+        """
         if node not in self.nodes:
             raise build_mismatch("the admission", expected="in the events", found=None, node=node)
         return self.nodes[node]
 
     def admit(self, call: Admit) -> None:
-        """Replay a governance action that admits a node. A group's first node becomes its owner and payee.
+        """Check the council's admission of a node, and add the node to the verifier's copy of the registry.
+
+        Every node joins a group: the nodes of one organisation, which share their rewards. A group's first
+        node becomes its owner and receives its payouts. Later nodes need the owner's consent.
 
         Raises:
             MismatchError: The group's owner has not consented, a known node was not dismissed or returns with
-                another key or group, or the chain's next event is not this admission.
+                another key or group, or the chain's next event is not the matching ``NodeAdmitted``.
         """
         node, signer, group, now = call.node, call.signer, call.group, self._log.now_unix_s
         if known := self.nodes.get(node):
@@ -66,7 +73,11 @@ class RegistryChecks:
         self._log.expect(NodeAdmitted(node, signer, group, now))
 
     def dismiss(self, node: str) -> None:
-        """Apply a governance action that dismisses a node."""
+        """Replay the council's removal of a node from the consortium: mark it as no longer admitted.
+
+        Raises:
+            MismatchError: It was never admitted, or the chain's next event is not its ``NodeDismissed``.
+        """
         self.nodes[node] = replace(self.node(node), admitted=False)
         self._log.expect(NodeDismissed(node))
 
@@ -77,7 +88,10 @@ class RegistryChecks:
         self._signatures.check_rotation(event)
 
     def apply_group_message(self, event: GroupEvent) -> None:
-        """Replay a group owner's message: consent to a new member, or a change of the group's payee or owner.
+        """Check a change to a group of nodes, and apply it to the verifier's copy of the registry.
+
+        A group is the nodes of one organisation. The node that owns it can consent to a new member, name the
+        account that receives its payouts, or hand over ownership.
 
         Raises:
             MismatchError: The group's owner did not sign it, its nonce is wrong, it has expired, or the new
@@ -100,12 +114,21 @@ class RegistryChecks:
                 self.owners[event.group] = self.payees[event.group] = event.owner
 
     def is_pay_held(self, group: int) -> bool:
-        """Return whether a group's payouts are frozen, because its owner or payee is a dismissed node."""
+        """Return whether payouts to a group (one organisation's nodes) are frozen.
+
+        They are if the council has dismissed the node that owns the group, or the one that is paid for it.
+        """
         accounts = (self.owners[group], self.payees[group])
         return any(not self.nodes[account].admitted for account in accounts if account in self.nodes)
 
     def expected_views(self) -> dict[ViewCall, object]:
-        """Return the replayed nodes, group owners and payees, keyed by the view call that must agree."""
+        """Return what the Registry contract must report, for the caller to compare with the chain.
+
+        That is each node's registration, and the owner and payout account of each group of nodes.
+
+        Each key is a call of a read-only Solidity function (a *view*). Its value is the result that the call
+        must have, as recomputed from the chain's events.
+        """
         return {
             **{ViewCall("Registry", "nodeOf", (node,)): view for node, view in self.nodes.items()},
             **{ViewCall("Registry", "ownerOf", (group,)): owner for group, owner in self.owners.items()},

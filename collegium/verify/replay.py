@@ -75,13 +75,16 @@ class Replay:
 
     @property
     def unconfirmed_rounds(self) -> tuple[int, ...]:
-        """The rounds whose outcome could differ if the endpoints hide attestations."""
+        """The numbers of the rounds whose outcome could differ if the RPC endpoints withhold data.
+
+        In these rounds, too many voters' signatures on the result (attestations) are missing or unverified.
+        """
         return tuple(self._task.unconfirmed_rounds) if self._task else ()
 
     def run(self) -> None:
-        """Replay and check the task's events, then compare the resulting state with the contracts' views.
+        """Recompute a task from its on-chain events, and compare the result with the contracts' state.
 
-        If the task uses the treasury, also checks that it holds what it owes.
+        For a paid task, also checks that the Treasury contract holds the tokens that it owes.
 
         Raises:
             MismatchError: The first reported value that differs from the recomputed one.

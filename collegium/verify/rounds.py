@@ -113,7 +113,10 @@ class RoundChecks:
     # Messages from nodes
 
     def apply_message(self, event: RoundMessage, signer: str) -> None:
-        """Replay a node's proposal, opening, commit, reveal or attestation, and update ``view``.
+        """Check one message that a node sent in this round, and add it to the recomputed state in ``view``.
+
+        The message is a hash of a trained adapter or of a vote, the later disclosure of either, or a voter's
+        signature on the aggregated adapter.
 
         Args:
             event: The next event on chain.
@@ -402,7 +405,10 @@ class RoundChecks:
 
 
 def next_parent_digest(view: RoundView) -> str:
-    """Return the digest of a closed round's aggregate if it is final, or else of its unchanged parent."""
+    """Return the digest of the adapter that the next round starts from, given a closed round.
+
+    That is the round's aggregated adapter if it ended as final, or else the adapter that it started from.
+    """
     return view.aggregate_digest if view.phase is Phase.FINAL else view.parent_digest
 
 

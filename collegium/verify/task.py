@@ -82,7 +82,7 @@ class TaskChecks:
     # Messages from nodes
 
     def apply_approval(self, event: Approved | Revoked) -> None:
-        """Replay a node's approval of the task's terms, or its revocation, and update ``view.approved``.
+        """Replay a node's signed agreement to join the task, or its revocation; update ``view.approved``.
 
         Raises:
             MismatchError: The signature or nonce is wrong, the node is unknown, or a dismissed node approves.
@@ -98,7 +98,10 @@ class TaskChecks:
         self.view = replace(view, approved=settlement.sort_addresses(approved))
 
     def request(self, is_eligible: Callable[[str], bool]) -> None:
-        """Replay the request of the next round: recompute its seats, check its event, and set ``open_round``.
+        """Replay the start of the task's next round, and set ``open_round``.
+
+        Recomputes which nodes can be drawn for it (its *seats*), and compares them with the chain's
+        ``RoundRequested`` event.
 
         Args:
             is_eligible: Returns whether a node may take part, which in a paid task depends on its collateral.
@@ -131,7 +134,7 @@ class TaskChecks:
         self.view = replace(view, rounds_requested=number)
 
     def apply_message(self, event: RoundMessage) -> None:
-        """Replay and check a node's proposal, opening, commit, reveal or attestation in the open round."""
+        """Check a node's on-chain message, such as a proposal or vote, and apply it to the open round."""
         checks = self._require_open(event.round)
         checks.apply_message(event, self._registry.node(event.node).signer)
         if self.unconfirmed_rounds and checks.confirms_parent:
@@ -196,7 +199,7 @@ class TaskChecks:
                     self._end()
 
     def void(self, number: int) -> None:
-        """Replay a governance action that voids round ``number``, and reverse the round's points.
+        """Replay the council's decision to annul the reward points of round ``number``.
 
         Raises:
             MismatchError: The round is not final or already voided, its appeal period is over, or the chain's
@@ -239,7 +242,11 @@ class TaskChecks:
         self._compare.assert_fields_equal("Lens.taskOf", self.view, self._facts.view)
 
     def expected_views(self) -> dict[ViewCall, object]:
-        """Return each group's replayed points and their total, keyed by the view call that must agree."""
+        """Return the reward points that the Rounds contract must report: per group of nodes, and in total.
+
+        Each key is a call of a read-only Solidity function (a *view*). Its value is the result that the call
+        must have, as recomputed from the chain's events.
+        """
         points = {
             ViewCall("Rounds", "pointsOf", (self._number, g)): self.points[g] for g in self._registry.owners
         }

@@ -114,9 +114,11 @@ class TreasuryChecks:
         self._log.expect(Waived(self._number, call.round, call.node, amount))
 
     def expected_views(self) -> dict[ViewCall, object]:
-        """Return the replayed pool, collateral and amounts owed, keyed by the view call that must agree.
+        """Return the balances that the Treasury contract must report: reward pool, collateral and debts.
 
-        The total owed includes the events of other tasks, which are not verified.
+        Each key is a call of a read-only Solidity function (a *view*). Its value is the result that the call
+        must have, as recomputed from the chain's events. The total owed includes the events of other tasks,
+        which are not verified.
         """
         task = self._number
         events = (logged.event for logged in self._facts.events)

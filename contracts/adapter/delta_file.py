@@ -45,7 +45,10 @@ class DeltaFormat:
             self.file_bytes += codec.size_bytes
 
     def iter_chunks(self, parent: Tensors, adapter: Tensors) -> Iterator[bytes]:
-        """Yield the file of ``adapter - parent``, one tensor at a time. Both must match the manifest.
+        """Yield a file that holds the quantized difference ``adapter - parent``, one tensor at a time.
+
+        ``parent`` is the adapter that training started from. Both must have the tensor names and shapes that
+        this format was created for.
 
         Raises:
             InvalidScaleError: A difference is too large to encode.
@@ -92,7 +95,12 @@ class DeltaFormat:
             raise InvalidScaleError(f"a scale of tensor {invalid} is neither 0 nor between 2^-100 and 2^100")
 
     def decode_lazily(self, parent: Tensors, read: ReadRange) -> Tensors:
-        """Return the adapter in a file that passed ``check_file``. Each lookup decodes one tensor anew."""
+        """Reconstruct an adapter from its compressed difference to ``parent``, anew at each tensor lookup.
+
+        Args:
+            parent: The adapter that training started from.
+            read: Returns the bytes at ``(offset, length)`` of a file that passed ``check_file``.
+        """
         return _DecodedTensors(self._sections, parent, read)
 
 

@@ -323,7 +323,10 @@ class ChunkReader:
             yield self.read(min(_CHUNK_BYTES, size_bytes - start))
 
     def check_digest(self, digest: str | None) -> None:
-        """Raise AdapterDigestMismatchError if ``digest`` is given and the fetched chunks have another."""
+        """Raise ``AdapterDigestMismatchError`` unless the chunks fetched so far have this SHA-256.
+
+        Does nothing if ``digest`` is None.
+        """
         if digest is not None and format_digest(self._sha256.digest()) != digest:
             raise _digest_mismatch(digest)
 

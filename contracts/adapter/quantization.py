@@ -4,8 +4,8 @@ A code consists of float32 scales, followed by integers for which every bit patt
 bits is an odd integer of magnitude below 2**b, stored as b bit planes. Decoding is bit-identical on every
 machine. Encoding need not be, because only the proposer does it.
 
-Scales preserve the length of the step, ⟨decoded, true⟩ = ‖true‖². Least-squares scales would shorten every
-step and slow training down.
+Scales preserve the projection onto the true update: ⟨decoded, true⟩ = ‖true‖². Least-squares scales would
+shrink that projection in every round and slow training down.
 
 Shape suffixes: R rank, D a LoRA factor's other dimension, K principal axes, G blocks, V values of a block,
 P bit planes, Y bytes of a plane.
@@ -32,7 +32,7 @@ _CHUNK_BLOCKS = 1024
 """Blocks that are processed at a time, which limits the size of temporary arrays."""
 _MAX_RANK = 512
 _MAX_AXES = 255
-"""The first of this many axes has 8 bits."""
+"""Limit on the principal axes kept. With more, the strongest would need over 8 bits and overflow a uint8."""
 _MIN_RATIO = 30
 _MIN_BUDGET_COLUMNS = 512
 """Narrower factors get as many axes as one of this width: they are cheap, and fewer axes would lose much."""
@@ -62,7 +62,10 @@ class AxesCodec:
         self.size_bytes = _count_axes_bytes(self._rank, self._columns, self._bits_K)
 
     def encode(self, parent: FloatArray, tensor: FloatArray) -> bytes:
-        """Return the code of ``tensor - parent``. Its scale may exceed ``MAX_SCALE``."""
+        """Compress ``tensor - parent`` to ``size_bytes`` bytes, which start with a float32 scale.
+
+        The caller must check that the scale does not exceed ``MAX_SCALE``.
+        """
         delta_RD = np.subtract(tensor, parent, dtype=np.float64).swapaxes(0, self._rank_axis)
         gram_RR = delta_RD @ delta_RD.T
         axes_KR = np.linalg.eigh(gram_RR).eigenvectors.T[::-1][: len(self._bits_K)].copy()
@@ -75,7 +78,10 @@ class AxesCodec:
         return scale.tobytes() + mixing_KR.T.astype(np.int8).tobytes() + planes_PY.tobytes()
 
     def decode(self, code: ByteArray) -> NDArray[np.float32]:
-        """Return the difference that a code with a valid scale stands for, in the factor's shape."""
+        """Decompress the bytes from ``encode`` to an approximation of ``tensor - parent``, in its shape.
+
+        The bytes are not validated.
+        """
         scale, mixing, planes = np.split(
             code, [SCALE_DTYPE.itemsize, SCALE_DTYPE.itemsize + self._rank * len(self._bits_K)]
         )
@@ -102,7 +108,10 @@ class BlockCodec:
         self.size_bytes = SCALE_DTYPE.itemsize * self.num_scales + bits * _ceil_div(self._size, 8)
 
     def encode(self, parent: FloatArray, tensor: FloatArray) -> bytes:
-        """Return the code of ``tensor - parent``. Its scales may exceed ``MAX_SCALE``."""
+        """Compress ``tensor - parent`` to ``size_bytes`` bytes, starting with a float32 scale per block.
+
+        The caller must check that no scale exceeds ``MAX_SCALE``.
+        """
         code = np.empty(self.size_bytes, np.uint8)
         before, after = parent.reshape(-1), tensor.reshape(-1)
         for values, scales_G, planes_PY in self._iter_chunks(code):
@@ -113,7 +122,10 @@ class BlockCodec:
         return code.tobytes()
 
     def decode(self, code: ByteArray) -> NDArray[np.float32]:
-        """Return the difference that a code with valid scales stands for, in the tensor's shape."""
+        """Decompress the bytes from ``encode`` to an approximation of ``tensor - parent``, in its shape.
+
+        The bytes are not validated.
+        """
         delta = np.empty(self._size, np.float32)
         for values, scales_G, planes_PY in self._iter_chunks(code):
             levels_GV = _unpack(planes_PY, values.stop - values.start).reshape(len(scales_G), -1)
@@ -138,7 +150,11 @@ TensorCodec = AxesCodec | BlockCodec
 
 
 def select_codec(tensor: TensorSpec, bits: int) -> TensorCodec:
-    """Return the axes code for a LoRA factor, and the block code with ``bits`` per value otherwise."""
+    """Choose how to compress a tensor's update.
+
+    A LoRA A or B matrix of rank up to 512 gets an ``AxesCodec``, which ignores ``bits``. Any other tensor
+    gets a ``BlockCodec`` with ``bits`` per value.
+    """
     for rank_axis, suffix in enumerate((".lora_A.weight", ".lora_B.weight")):
         if tensor.name.endswith(suffix) and len(tensor.shape) == 2 and tensor.shape[rank_axis] <= _MAX_RANK:
             return AxesCodec(tensor.shape, rank_axis)
@@ -147,10 +163,14 @@ def select_codec(tensor: TensorSpec, bits: int) -> TensorCodec:
 
 @lru_cache(maxsize=256)
 def allocate_bits(rank: int, columns: int) -> tuple[int, ...]:
-    """Return the bits of each principal axis of a LoRA factor; (4, 3, 2, 2, 1, 1, 1, 1) for rank 16.
+    """Return the bit width of each principal axis that is kept when a LoRA factor's update is quantized.
 
     Axis k of K gets 1 + ⌊log₂(K / k)⌋ bits, which is reverse water-filling for variances that fall as 1/k².
-    K is the largest number that keeps within 15/16 bit per value and 1/30 of the float32 size.
+    Rank 16 gives (4, 3, 2, 2, 1, 1, 1, 1).
+
+    K is the largest number for which the widths sum to at most ``rank - rank // 16`` and the code takes at
+    most 1/30 of the float32 size, but at least 1. A factor with fewer than 512 ``columns`` (its other
+    dimension) gets the widths of one with 512.
     """
     columns = max(columns, _MIN_BUDGET_COLUMNS)
     best_K: tuple[int, ...] = (1,)

@@ -23,9 +23,10 @@ BLOCK = 1 << 15
 
 
 def blocks(adapters_N: Sequence[Tensors], block: int) -> Iterator[list[FloatArray]]:
-    """Yield the corresponding blocks of all adapters, as N 1-D arrays of at most ``block`` elements.
+    """Iterate over N adapters in step, yielding the same slice of a flattened tensor from each.
 
-    The blocks are views, except that a non-contiguous tensor is copied.
+    Tensors come in name order, in slices of at most ``block`` elements. The slices are views, except that a
+    non-contiguous tensor is copied.
     """
     for name in sorted(adapters_N[0]):
         flat_N = [adapter[name].reshape(-1) for adapter in adapters_N]

@@ -56,10 +56,10 @@ def round_to(units: Float64Array, values: Float64Array) -> None:
 
 
 def product(left_QD: Float64Array, right_DS: Float64Array) -> Float64Array:
-    """Return ``left_QD @ right_DS`` reproducibly, with shape (Q, S).
+    """Return ``left_QD @ right_DS``, with shape (Q, S), bit-identical on every machine.
 
-    Each row of ``left_QD`` and each column of ``right_DS`` must be rounded to ``BITS`` with one unit. Chunks
-    of ``TERMS`` along D are multiplied exactly and then added in order.
+    Each row of ``left_QD`` and each column of ``right_DS`` must first be rounded with ``rounding_unit`` and
+    ``round_to``. Sums of up to ``TERMS`` products are then exact in float64, and these are added in order.
     """
     total_QS = left_QD[:, :TERMS] @ right_DS[:TERMS]
     for start in range(TERMS, right_DS.shape[0], TERMS):

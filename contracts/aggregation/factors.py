@@ -49,7 +49,7 @@ def factor_names(names: Collection[str]) -> list[tuple[str, str]]:
 
 
 def validate_lora_shapes(shapes: Mapping[str, tuple[int, ...]]) -> None:
-    """Check that tensors with these names and shapes can be aggregated in the ``updates`` space.
+    """Check that tensors with these names and shapes can be aggregated as LoRA products B · A.
 
     Raises:
         ValueError: They are not pairs of LoRA factors, or their ranks are too high.

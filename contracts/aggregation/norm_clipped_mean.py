@@ -10,10 +10,10 @@ from contracts.aggregation.spec import MILLION
 def norm_clipped_mean(
     products_NN: Float64Array, weights_N: Sequence[int], max_norm_millionths: int
 ) -> list[float]:
-    """Return the coefficient weight · min(1, max_norm / ‖update‖₂) of each contribution.
+    """Return each update's weight in a norm-clipped mean: weight · min(1, max_norm / ‖update‖₂).
 
-    The caller gives the remaining weight to the parent. Sun et al. 2019, "Can You Really Backdoor Federated
-    Learning?" (arXiv:1911.07963).
+    The caller gives the weight that clipping removed to the adapter that the round started from. Sun et al.
+    2019, "Can You Really Backdoor Federated Learning?" (arXiv:1911.07963).
 
     Args:
         products_NN: Gram matrix of the N updates, over all tensors of an adapter.

@@ -102,10 +102,10 @@ class SiteHeartbeat(_StatusModel):
     keeps_summary: StrictBool = True
 
     def merge(self, earlier: "SiteHeartbeat | None") -> "SiteHeartbeat":
-        """Return this heartbeat, completed from the same site's earlier one.
+        """Return this status report of a hospital site, completed from the site's previous one.
 
-        The earlier certificate expiry is used if this one has none, and the earlier egress summary if
-        `keeps_summary` is true. The earlier `problem` is never carried over.
+        The earlier certificate expiry is used if this one has none. The earlier `summary` of the data that
+        left the site is used if `keeps_summary` is true. The earlier `problem` is never carried over.
         """
         if earlier is None:
             return self

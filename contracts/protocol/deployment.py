@@ -66,7 +66,10 @@ class Deployment(BaseModel):
 
     @property
     def has_custom_randomness(self) -> bool:
-        """Whether seeds come from a custom contract instead of ``BlockhashRandomness``."""
+        """Whether the random seeds that select a round's nodes come from a custom contract.
+
+        By default they are block hashes, from ``BlockhashRandomness``.
+        """
         return self.randomness_code_hash is not None
 
     @property
@@ -80,17 +83,17 @@ class Deployment(BaseModel):
 
     @property
     def registry_domain(self) -> Domain:
-        """The EIP-712 domain of rotations and enrolments."""
+        """The EIP-712 domain for signing a node's registry messages, such as a change of its signing key."""
         return Domain(chain_id=self.chain_id, verifying_contract=self.registry)
 
     @property
     def tasks_domain(self) -> Domain:
-        """The EIP-712 domain of approvals and revocations."""
+        """The EIP-712 domain for signing a node's agreement to join a task, or its revocation."""
         return Domain(chain_id=self.chain_id, verifying_contract=self.tasks)
 
     @property
     def rounds_domain(self) -> Domain:
-        """The EIP-712 domain of proposals, commits and attestations."""
+        """The EIP-712 domain for signing a node's messages in a round: proposal, commit and attestation."""
         return Domain(chain_id=self.chain_id, verifying_contract=self.rounds)
 
     @classmethod

@@ -14,7 +14,11 @@ from contracts.protocol.settlement import decide_outcome, is_majority
 
 @dataclass(frozen=True)
 class RoundImprovement:
-    """The median and range of a played round's scores; None if it was rejected before any attestation."""
+    """The median and range of the validation loss decreases that voters reported for a round.
+
+    The three ``*_micronats`` fields are None if no majority of the voters attested the same aggregate, as in
+    a round that was rejected before any attestation.
+    """
 
     round: int
     is_rejected: bool
@@ -24,14 +28,17 @@ class RoundImprovement:
 
     @property
     def improvement_micronats(self) -> int:
-        """How much the task's model improved: the median, or 0 if the round was rejected."""
+        """How much the round lowered the validation loss: the voters' median, or 0 if it was rejected."""
         return 0 if self.is_rejected or self.median_micronats is None else self.median_micronats
 
 
 def compute_improvement(
     round_number: int, attestations: Collection[tuple[str, int]], voters: int
 ) -> RoundImprovement:
-    """Summarise the scores of the aggregate that a majority of the drawn voters attested.
+    """Return the median and range of the validation loss decreases that a round's voters reported.
+
+    Each voter signs (attests) the digest of the aggregated adapter, with the decrease as its score. Only the
+    scores for a digest that a majority signed count; without one, the median and range are None.
 
     Args:
         round_number: A final or rejected round.

@@ -49,7 +49,10 @@ class NetworkPolicy(BaseModel):
 
     @property
     def digest(self) -> str:
-        """The digest used in approvals: SHA-256 of the canonical JSON, or zeros if no site has a policy."""
+        """The hash of this policy that a node signs when it agrees to join a task.
+
+        It is the SHA-256 of the canonical JSON, or zeros if no site has a policy.
+        """
         if set(self.sites.values()) == {ZERO_DIGEST}:
             return ZERO_DIGEST
         return sha256_digest(self.canonical_bytes())

@@ -78,7 +78,7 @@ class ProposalTally:
 
     @property
     def refused(self) -> bool:
-        """Whether more than half of its judges found it harmful or broken."""
+        """Whether more than half of the voters, excluding its proposer, found it harmful or broken."""
         return self.standing in (Standing.REFUSED, Standing.BROKEN)
 
 
@@ -111,7 +111,9 @@ def is_majority(responded: int, expected: int) -> bool:
 
 
 def assign_seats(groups: Mapping[str, int], round_number: int) -> tuple[str, ...]:
-    """Choose one node from each group to take part in a round. A group's nodes rotate.
+    """Return the nodes among which a round's proposers and voters are drawn: one per group.
+
+    A group is a set of nodes with the same owner. Its nodes take turns from round to round.
 
     Args:
         groups: The group number of each eligible node.
@@ -126,14 +128,14 @@ def assign_seats(groups: Mapping[str, int], round_number: int) -> tuple[str, ...
 def draw(
     seed: str, seated: Iterable[str], balances: Mapping[str, int], proposers: int, voters: int
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Draw a round's proposers and voters with one Fisher-Yates shuffle of the seats.
+    """Choose at random which nodes train in a round (proposers) and which score the results (voters).
 
-    The first seats propose; those with a negative balance only if there are too few others. The remaining
-    seats vote, followed by proposers if more voters are needed.
+    The candidates get one Fisher-Yates shuffle. The first ones propose; those with a negative balance only if
+    there are too few others. The remaining ones vote, followed by proposers if more voters are needed.
 
     Args:
         seed: The round's 32-byte seed.
-        seated: The seated nodes.
+        seated: The candidate nodes, from ``assign_seats``.
         balances: For each node, its group's points when the round was requested.
         proposers: The maximum number of proposers.
         voters: The maximum number of voters.
@@ -416,10 +418,10 @@ def compute_points(votes: Votes) -> dict[str, int]:
 
 
 def proposer_points(votes: Votes) -> dict[str, int]:
-    """Return each proposer's reward for a round, based on its proposal's median score plus the tolerance.
+    """Return each proposer's reward for a round, based on how well the voters scored its adapter.
 
-    Leave-one-out scores of equally good proposals are noise around 0. Adding the tolerance gives the margin
-    above the refusal threshold, beside which that noise is small.
+    The reward grows with the median score plus the tolerance, the loss increase at which a proposal is still
+    accepted. The score alone would not do: leave-one-out scores of equally good proposals are noise around 0.
 
     Returns:
         Thousandths of a point by proposer, for the proposals that were accepted or refused. A refused

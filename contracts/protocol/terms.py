@@ -138,7 +138,7 @@ class Terms(BaseModel):
 
     @property
     def digest(self) -> str:
-        """The digest that an approval signs: ``keccak256(abi.encode(terms))``."""
+        """The hash that a node signs to agree to these task parameters: ``keccak256(abi.encode(terms))``."""
         types = [member.split()[0] for member in self.STRUCT.split(",")]
         return format_digest(keccak(abi_encode(types, [value for _, value in self])))
 

@@ -15,7 +15,12 @@ class EarlyStopping(SpecModel):
     min_improvement_micronats: Annotated[int, Field(ge=1, le=2_000_000)]
 
     def should_stop(self, improvements_micronats: Sequence[int]) -> bool:
-        """Return whether to stop, given the improvement of every played round, oldest first."""
+        """Return whether each of the last ``rounds`` rounds improved by less than the configured minimum.
+
+        Args:
+            improvements_micronats: The validation loss decrease of each final or rejected round, oldest
+                first, in millionths of a nat.
+        """
         latest = improvements_micronats[-self.rounds :]
         return len(latest) == self.rounds and max(latest) < self.min_improvement_micronats
 

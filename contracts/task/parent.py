@@ -37,10 +37,10 @@ class Parent:
 
 
 def read_parent(spec: TaskSpec, digest: str, data: Buffer) -> Parent:
-    """Parse and validate a parent file.
+    """Parse and validate the file of a parent, the adapter that a round starts from.
 
-    With an outer optimiser, every parent except the initial adapter must contain momentum. Without one, none
-    may.
+    With an outer optimiser (server-side SGD with momentum), every parent except the initial adapter must
+    contain momentum tensors. Without one, none may.
 
     Args:
         spec: The task.
@@ -54,7 +54,7 @@ def read_parent(spec: TaskSpec, digest: str, data: Buffer) -> Parent:
 
 
 def open_parent(spec: TaskSpec, digest: str, path: Path) -> Parent:
-    """Memory-map and validate a parent file whose digest has already been verified.
+    """Memory-map and validate the file of a parent, the adapter that a round starts from.
 
     Args:
         spec: The task.
@@ -71,7 +71,9 @@ def open_parent(spec: TaskSpec, digest: str, path: Path) -> Parent:
 
 
 def next_parent(spec: TaskSpec, parent: Parent, contributions: Sequence[Contribution]) -> Parent:
-    """Compute the next parent: apply the aggregation rule, then the outer optimiser.
+    """Compute the adapter that the next round starts from, given this round's accepted proposals.
+
+    Applies the task's aggregation rule, then its outer optimiser (server-side SGD with momentum), if any.
 
     Args:
         spec: The task, which names the rule and the optimiser.

@@ -28,7 +28,10 @@ FileFormat = Manifest | DeltaFormat
 
 
 def get_proposal_format(spec: TaskSpec) -> FileFormat:
-    """Return the format of a task's proposals, which sizes and validates them without the parent."""
+    """Return the file format in which nodes submit trained adapters: a quantized delta, or safetensors.
+
+    The format gives a file's exact size, and validates a file without needing any other adapter.
+    """
     if isinstance(spec.compression, QuantizedDelta):
         return DeltaFormat(spec.manifest, spec.compression.bits)
     return spec.manifest
@@ -50,7 +53,15 @@ def encode_proposal(spec: TaskSpec, parent: Tensors, adapter: Tensors) -> bytes:
 
 
 def iter_proposal_chunks(spec: TaskSpec, parent: Tensors, adapter: Tensors) -> Iterator[Buffer]:
-    """Yield the result of ``encode_proposal`` one tensor at a time."""
+    """Serialize a trained adapter for submission, and yield the file's bytes one tensor at a time.
+
+    If the task uses compression, the file holds the quantized difference to ``parent``.
+
+    Args:
+        spec: The task.
+        parent: The adapter that the round started from, without momentum.
+        adapter: The trained adapter.
+    """
     file_format = get_proposal_format(spec)
     if isinstance(file_format, Manifest):
         yield from file_format.iter_chunks(adapter)
@@ -85,7 +96,12 @@ def decode_proposal(spec: TaskSpec, parent: Tensors, data: Buffer) -> Tensors:
 
 
 def open_proposal(spec: TaskSpec, parent: Tensors, path: Path) -> Tensors:
-    """Do as ``decode_proposal``, but read tensors from disk on demand. The file must stay in place.
+    """Validate the file that a node submitted, and return its adapter, read from disk on demand.
+
+    Args:
+        spec: The task.
+        parent: The adapter that the round started from, without momentum.
+        path: The proposal file. It must stay in place while the result is in use.
 
     Raises:
         InvalidAdapterError: The file is malformed.

@@ -99,7 +99,7 @@ class TaskSpec(SpecModel):
 
     @property
     def parent_manifest(self) -> Manifest:
-        """The manifest of every parent after the initial adapter, including any momentum tensors."""
+        """The tensor names, shapes and dtypes of a round's result: the adapter plus any server momentum."""
         if isinstance(self.outer_optimiser, NoOuterOptimiser):
             return self.manifest
         return self.manifest.with_momentum()

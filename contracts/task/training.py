@@ -91,7 +91,14 @@ class Training(SpecModel):
         return min(self.steps, max(wanted, self.inner_rounds * self.min_inner_steps))
 
     def select_steps(self, examples: int, inner_round: int) -> StepRange:
-        """Return the steps that a site with this many examples takes in an inner round, counted from 1."""
+        """Return the range of a round's optimiser steps that a site takes in one inner round.
+
+        An inner round is one cycle of training and averaging among a network's hospitals.
+
+        Args:
+            examples: The site's number of training examples.
+            inner_round: The inner round's number, counted from 1.
+        """
         total = self.count_steps(examples)
         start, stop = (total * number // self.inner_rounds for number in (inner_round - 1, inner_round))
         return StepRange(start, stop, total)

@@ -14,7 +14,10 @@ THRESHOLD = 2
 
 
 def create_council(layout: RunLayout) -> list[str]:
-    """Create the members' keys and the signers file for ``collegium verify``; return their addresses."""
+    """Create a key file for each simulated council member, and return the members' addresses.
+
+    Also writes the file for ``collegium verify --signers``, and an empty list of actions for them to sign.
+    """
     members = [create_account(layout.council_key(member)) for member in MEMBERS]
     layout.pinned_council.write_text(f"council {THRESHOLD} {' '.join(members)}\n")
     write_json(layout.approved_actions, [])

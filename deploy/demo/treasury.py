@@ -14,7 +14,11 @@ from deploy.demo.supervisor import DemoError, Supervisor
 
 
 def create_funder(layout: RunLayout, hub: HubAddresses) -> list[str]:
-    """Create the funder's account; return the ``hub init`` options for a treasury and a test token."""
+    """Create the account that pays the demo's rewards and collateral, and give it currency for gas.
+
+    Returns:
+        The ``collegium hub init`` options that deploy a treasury and a test token held by this account.
+    """
     funder = create_account(layout.funder_key)
     fund_gas(hub.rpc_url, funder)
     return ["--test-token-holder", funder, "--collateral", str(COLLATERAL)]

@@ -151,5 +151,8 @@ def _randomness_check(chain: Rpc, deployment: Deployment) -> Check:
 
 
 def read_anchored_epochs(settings: Settings, senders: Sequence[str]) -> tuple[AnchoredEpoch, ...]:
-    """Read from the chain the audit log row ranges and Merkle roots that ``senders`` have anchored."""
+    """Read the checkpoints of the hub's audit log that the accounts in ``senders`` stored on chain.
+
+    Each checkpoint (epoch) is a range of log rows and their Merkle root.
+    """
     return read_anchors(settings.chain_rpc_url(), settings.deployment(), senders)

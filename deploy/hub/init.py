@@ -96,7 +96,7 @@ def initialise(
 
 
 def validate_plan(plan: DeploymentPlan) -> DeploymentPlan:
-    """Validate a deployment plan and return it with checksummed addresses.
+    """Validate the parameters for deploying the contracts, and return them with checksummed addresses.
 
     Raises:
         CommandError: An address, the council or the token options are invalid.

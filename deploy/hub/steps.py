@@ -189,7 +189,7 @@ def ensure_tokens(settings: Settings) -> Progress:
 
 
 def deployment_plan_file(config: Path) -> Path:
-    """Return the file that stores the deployment plan until the relayer can pay for the contracts."""
+    """Return the file, next to hub.toml, that keeps the contracts' parameters until they are deployed."""
     return config.with_name("deployment-plan.json")
 
 

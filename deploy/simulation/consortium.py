@@ -47,7 +47,9 @@ class SimulatedRound:
 def simulate_rounds(
     spec: TaskSpec, terms: Terms, parent: Parent, networks: Mapping[str, InProcessNetwork]
 ) -> Iterator[SimulatedRound]:
-    """Play a task's rounds among honest networks, until the last one or until it stops early.
+    """Simulate a task's rounds (train, vote, aggregate) in this process, and yield each round's result.
+
+    All networks are honest. Ends after the last round, or when the task's early stopping rule applies.
 
     Args:
         spec: The task. Its seed also draws the proposers and voters.

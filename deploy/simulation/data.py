@@ -13,7 +13,7 @@ from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, read_lines,
 
 
 def find_hospitals(folder: Path) -> dict[str, dict[str, Path]]:
-    """Return each hospital's data folder in a tree, by network name and hospital name.
+    """Return the data folders `folder/NETWORK/HOSPITAL`, by network name and then by hospital name.
 
     Raises:
         InvalidInputError: There are fewer than two networks, a file is missing, or a name is invalid.
@@ -35,7 +35,11 @@ def find_hospitals(folder: Path) -> dict[str, dict[str, Path]]:
 
 
 def check_records(networks: Mapping[str, Mapping[str, Path]], data: Data) -> None:
-    """Validate all records in the result of `find_hospitals`, and check that every network can vote.
+    """Check that all records fit the task, and that each network has enough held-out records to vote.
+
+    Args:
+        networks: The hospitals' data folders, by network name and then by hospital name.
+        data: The `data` section of the task spec.
 
     Raises:
         InvalidInputError: A record does not fit the task, or a network has too few held-out records.

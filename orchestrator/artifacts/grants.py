@@ -39,7 +39,9 @@ class Grants:
     tokens: TokenService
 
     def create(self, task: int, round_number: int, node: str, by: Principal) -> GrantResponse:
-        """Create a node's grant for an open round, revoking its previous grant for the task.
+        """Create a grant: an API token with which a proposer or voter transfers an open round's artifacts.
+
+        The node's previous grant for the task is revoked.
 
         A node that was dismissed after the draw gets a grant too, so that the coordinator carries on. Like
         all of that node's tokens, it does not authenticate.
@@ -81,7 +83,9 @@ class Grants:
         return GrantResponse(secret=token.secret)
 
     def authorize_upload(self, principal: Principal, digest: str, size_bytes: int | None) -> None:
-        """Count an upload against a node's grant, before any of it is stored.
+        """Check and count an upload against the limits of a node's per-round API token (its grant).
+
+        Call this before any of the upload is stored.
 
         Args:
             principal: The uploading node.

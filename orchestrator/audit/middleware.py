@@ -91,7 +91,7 @@ class _Request:
         return message
 
     def is_refused(self, status: int) -> bool:
-        """Return whether a response with this status must be recorded as a refusal."""
+        """Return whether this status is a client error (4xx) that the audit log must record."""
         if not HTTPStatus.BAD_REQUEST <= status < HTTPStatus.INTERNAL_SERVER_ERROR:
             return False
         if disconnected_while_queued(self._scope):

@@ -34,7 +34,13 @@ class SignedMessage(Protocol):
     """EIP-712 typed data."""
 
     def require_signer(self, domain: Domain, signature: str, signer: str) -> None:
-        """Raise an error unless the key of ``signer`` made ``signature`` for this EIP-712 ``domain``."""
+        """Raise ``InvalidMessageError`` unless the key of ``signer`` signed this message.
+
+        Args:
+            domain: The EIP-712 domain.
+            signature: The signature as a hex string.
+            signer: The expected signer's address.
+        """
 
     def digest(self, domain: Domain) -> bytes:
         """Return the EIP-712 digest that is signed."""
@@ -51,8 +57,9 @@ def require_signed(
 ) -> None:
     """Check that ``account`` signed a message, with its key or through its contract wallet.
 
-    This does not query the chain. For a contract wallet (ERC-1271), the caller verifies the error's claim on
-    chain and calls again with it as ``accepted``.
+    A key's signature (ECDSA) is checked locally. A contract wallet's (ERC-1271) can only be checked on chain,
+    so this raises ``UnprovenSignatureError``, whose ``claim`` holds the account, digest and signature.
+    Verify those on chain, then call again with ``accepted=error.claim``.
 
     Args:
         message: The signed message.

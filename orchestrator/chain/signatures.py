@@ -42,7 +42,10 @@ class SignatureService:
     _trusted: OrderedDict[str, None] = field(default_factory=OrderedDict)
 
     def run_verified(self, attempt: Callable[[SignatureClaim | None], Result]) -> Result:
-        """Run an operation that checks a signature, asking the account's wallet if necessary.
+        """Return the result of ``attempt``, an operation that checks a signature, with ERC-1271 fallback.
+
+        If the account's key did not sign, the chain is asked whether the account is a contract wallet that
+        accepts the signature.
 
         Args:
             attempt: Called with None first. If it raises ``UnprovenSignatureError`` and the wallet accepts

@@ -109,12 +109,13 @@ def require_not_dismissed(unit: UnitOfWork, node: str | None) -> None:
 
 
 def collect_issuers(unit: UnitOfWork, caller: Principal, now_unix_s: int) -> list[str]:
-    """Return the labels of the credentials from which a new credential of `caller` is derived.
+    """Return the `kind:id` labels of the caller's user and credentials, and of those that issued them.
+
+    Store them as the `issuers` of a credential that the caller creates: revoking any of them then revokes it
+    too.
 
     The caller is checked again, so a request that was authenticated just before a revocation cannot leave a
     credential behind.
-
-    They are stored as its `issuers`: revoking any of them also revokes the new credential.
 
     Args:
         unit: The write transaction that stores the new credential.

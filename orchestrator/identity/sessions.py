@@ -134,7 +134,7 @@ class SessionService:
 
 
 def add_link(unit: UnitOfWork, holder: Principal, now_unix_s: int, issuers: Sequence[str]) -> TicketResponse:
-    """Store a ticket that opens one session within 15 minutes, and return the link that carries it.
+    """Create a single-use dashboard sign-in link, valid for 15 minutes, whose secret is called a ticket.
 
     Args:
         unit: Write transaction.

@@ -33,7 +33,10 @@ class SpecRepository(Repository):
     """Reads and writes the metadata of task specs."""
 
     def summaries(self, spec_digests: Collection[str]) -> dict[str, TaskSummary]:
-        """Return the summary for each spec digest. A task that was created without the hub has no name."""
+        """Return each task's name, purpose, requested nodes and early stopping rule, keyed by spec digest.
+
+        A task that was created without the hub has no name.
+        """
         known = union(
             select(NameRow.subject.label("digest")).where(NameRow.subject.in_(spec_digests)),
             select(SpecMetadata.spec_digest).where(SpecMetadata.spec_digest.in_(spec_digests)),

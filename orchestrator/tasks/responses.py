@@ -35,7 +35,7 @@ def build_task_response(unit: UnitOfWork, task: TaskState) -> TaskResponse:
 
 
 def build_improvement_responses(task: TaskState) -> list[ImprovementResponse]:
-    """Build a task's learning curve: one point per played round, in order."""
+    """Return the loss improvement and its running total for each final or rejected round, in order."""
     totals = accumulate(each.improvement_micronats for each in task.improvements)
     return [
         ImprovementResponse.from_source(

@@ -247,7 +247,12 @@ def rotate(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Replace the node's signing key. The node's own account signs the change."""
+    """Replace the key with which the node signs proposals, votes and task approvals.
+
+    The change is recorded on chain. It must be signed with the key of the account under which the node was
+    admitted: --owner-key-file, or by default the current signing key. Afterwards, set key_file in node.toml
+    to the new file and restart the node.
+    """
     from tier_global.keys import create_key, read_key
 
     with handle_errors(as_json):
@@ -271,7 +276,7 @@ def submit(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Send the node's recorded message for the current phase directly to the chain, bypassing the hub."""
+    """Send the node's stored proposal, vote or attestation directly to the chain, bypassing the hub."""
     with handle_errors(as_json):
         from tier_global.cli.settings import open_settings
         from tier_global.cli.submit import submit_recorded_message

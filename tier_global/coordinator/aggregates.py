@@ -38,7 +38,10 @@ class AggregatePublisher:
         self._unstored: list[str] = []
 
     def recheck_parent(self) -> None:
-        """Make the next ``store`` check for the parent again; the hub may have restored a backup."""
+        """Make the next ``store`` call check again that the hub has the round's parent adapter.
+
+        The hub may have lost the file by restoring a backup.
+        """
         self._parent_digest = ""
 
     def store(self, view: RoundResponse) -> bool:

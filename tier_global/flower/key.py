@@ -12,7 +12,7 @@ from tier_global.keys import require_private
 
 
 def create_flower_key(file: Path) -> None:
-    """Generate a private key and write it to a file that only its owner can read."""
+    """Generate the key with which a node authenticates to Flower's server; save it in an owner-only file."""
     key = ec.generate_private_key(ec.SECP384R1())
     atomic_write(
         file, key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()), is_private=True

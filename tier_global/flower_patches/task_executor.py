@@ -58,7 +58,7 @@ class FlowerApi:
     secret: bytes
 
     def executor_client(self) -> RuntimeHttpClient:
-        """Return a client that claims Flower tasks (runs or messages to process) with the secret.
+        """Return a client for claiming Flower tasks (runs or messages), authenticated by ``self.secret``.
 
         Also sets the environment so that this process and its forks bypass HTTP proxies for the API.
         """

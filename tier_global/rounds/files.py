@@ -109,6 +109,11 @@ class RoundFiles:
     def proposal(self, spec: TaskSpec, parent: Parent, digest: str) -> Tensors:
         """Return the adapter in the proposal file with this digest, downloading the file if needed.
 
+        Args:
+            spec: The task spec, which gives the format of proposals.
+            parent: The adapter that the round starts from; a compressed proposal is relative to it.
+            digest: The proposal file's SHA-256.
+
         Raises:
             InvalidAdapterError: The file is not a valid proposal for the task.
         """
@@ -119,6 +124,11 @@ class RoundFiles:
 
     def write_proposal(self, spec: TaskSpec, parent: Parent, adapter: Tensors) -> str:
         """Write a trained adapter's proposal file durably, named by its SHA-256, and return that digest.
+
+        Args:
+            spec: The task spec, which gives the format of proposals.
+            parent: The adapter that the round starts from; a compressed proposal is relative to it.
+            adapter: The trained tensors.
 
         Raises:
             InvalidAdapterError: The adapter does not fit the task, or cannot be compressed.

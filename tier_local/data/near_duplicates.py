@@ -53,7 +53,7 @@ def group_near_duplicates(texts: Sequence[str]) -> NDArray[np.int64]:
 
 
 def group_including_prefix(texts: Sequence[str]) -> NDArray[np.int64] | None:
-    """Cluster near-duplicate texts like `group_near_duplicates`, but without ignoring a shared prefix.
+    """Cluster near-duplicate texts with MinHash, also comparing the prefix that nearly all of them share.
 
     A long shared prefix may be an instruction, or a form letter that makes the records duplicates. Only the
     user can tell which, so this result is used for a warning.

@@ -120,7 +120,7 @@ class Assignment(_StrictModel):
 
     @classmethod
     def from_job(cls, job: JobFile, spec: TaskSpec) -> Self:
-        """Build the assignment for a job's first inner round, without adapters."""
+        """Build the server's work request to the sites for a job's first inner round; `adapters` is empty."""
         return cls(
             kind=job.kind,
             spec=spec.canonical_bytes().decode(),
@@ -278,7 +278,7 @@ def load_site_file(site: str) -> SiteFile:
 
 
 def encode_assignment(assignment: Assignment) -> Meta:
-    """Encode an assignment as NVFlare message metadata."""
+    """Encode the server's work request to the sites as NVFlare message metadata."""
     return {_ASSIGNMENT: assignment.model_dump(mode="json")}
 
 

@@ -11,7 +11,9 @@ from contracts.task.training import Training
 
 
 def compute_site_weights(training: Training, examples: Sequence[int]) -> list[int]:
-    """Return each site's weight in the average: its number of examples up to the task's cap, or 1.
+    """Return each site's FedAvg weight: its number of examples, capped at `training.max_site_weight`.
+
+    All weights are 1 if the task asks for equal weights, or if no site reported a count.
 
     Args:
         training: The task's training settings.

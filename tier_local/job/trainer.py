@@ -95,15 +95,19 @@ class SiteCache:
     """For each site's data folder, the parent digest, round and inner round of its last assignment."""
 
     def select_task(self, digest: str) -> None:
-        """Drop everything unless it belongs to the task with this spec digest."""
+        """Clear the cached model, records and round progress, unless they are for this task spec digest."""
         if digest != self.task_digest:
             self.task_digest, self.datasets, self.positions = digest, {}, {}
             self.model_folder = self.encoder = self.learner = None
 
     def advance(self, site: SiteFile, assignment: Assignment) -> None:
-        """Raise `InvalidInputError` unless the assignment starts a round or follows the site's last one.
+        """Record the inner round that the server requests from a site, and check that it comes in order.
 
-        Only the first inner round proves the parent's digest, by which withdrawals are traced.
+        A site can verify the parent adapter's digest only in inner round 1, so it must not join later:
+        withdrawals of consent are traced to models by that digest.
+
+        Raises:
+            InvalidInputError: It is neither inner round 1 nor the site's next one in the same round.
         """
         outer, inner = (assignment.parent_digest, assignment.round_number), assignment.inner_round
         if inner > 1 and self.positions.get(site.data_folder) != (*outer, inner - 1):

@@ -42,7 +42,7 @@ class SiteRequest:
     adapters: Iterable[tuple[str, Tensors]]
 
     def publish(self, transport: FileTransport, manifest: Manifest, folder: Path) -> Assignment:
-        """Offer the adapters for download, and return the assignment with their addresses.
+        """Offer this request's adapters for download; return the message that tells sites where they are.
 
         Args:
             transport: Serves the files.

@@ -18,7 +18,7 @@ from tier_local.provisioning.kit import Kit, Role
 
 
 def load_kit_from_arguments() -> Kit:
-    """Load the kit from the workspace folder given on NVFlare's command line (`-m`)."""
+    """Load the NVFlare startup kit (certificates and settings) from the command line's `-m` folder."""
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("-m", required=True, type=Path)
     folder: Path = parser.parse_known_args()[0].m

@@ -200,7 +200,10 @@ class AllowAllEnforcer:
         """Do nothing; a site without a policy has no egress log in which to record a dry run."""
 
     def select_for_vote(self, records: Sequence[Record], data: Data) -> Mapping[int, bool]:
-        """Select held-out records up to the task's limit; map each index to False (not pooled)."""
+        """Choose the held-out records to evaluate, and return their indices, each mapped to False.
+
+        False means that the record's loss is reported under its own stratum, not in a sum across strata.
+        """
         return vote_groups.select_ungrouped(records, data)
 
     def min_group_records(self) -> int:
@@ -219,7 +222,7 @@ class AllowAllEnforcer:
         """Let the job start; a site without a policy has no limits on records or training steps."""
 
     def select_device(self, setting: DeviceSetting) -> "torch.device":
-        """Return the device that the setting stands for, with GPU memory unlimited."""
+        """Resolve a `device` setting, such as `auto`, to a torch device, without limiting GPU memory."""
         return select_device(setting)
 
     def check_still_permitted(self) -> None:
@@ -707,7 +710,10 @@ def create_enforcer(
 
 
 def round_down_count(records: int, min_group_records: int) -> int:
-    """Round a number of records down to whole groups. Whatever the server can observe must use this count."""
+    """Round a record count down to a multiple of `min_group_records`, to hide the exact number.
+
+    Anything that the network's server can observe must be derived from the rounded count.
+    """
     return records - records % min_group_records
 
 

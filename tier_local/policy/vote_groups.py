@@ -55,7 +55,14 @@ def select_records(
 
 
 def select_ungrouped(records: Sequence[Record], data: ChatData | ChoicesData) -> dict[int, bool]:
-    """Like `select_records`, for a site that may report the loss of a single record."""
+    """Choose the held-out records to evaluate at a site that may report the loss of a single record.
+
+    Samples evenly from all strata, with a fixed seed, until `data.max_vote_examples` is reached. Each stratum
+    contributes `data.min_stratum_records` records if it has them, even beyond that limit.
+
+    Returns:
+        The chosen indices in `records`, each mapped to False: its loss is reported under its own stratum.
+    """
     # Shuffled, because files are often sorted. The seed is fixed so that all votes use the same records.
     order = random.Random(0).sample(range(len(records)), len(records))
     return _select_groups([[index] for index in order], records, data)

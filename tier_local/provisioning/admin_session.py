@@ -70,7 +70,13 @@ def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterato
 
 
 def list_connected_sites(kit: Kit) -> tuple[str, ...]:
-    """Return the sorted names of the sites connected to the server. Raises as `admin_session` does."""
+    """Log in to the network's NVFlare server, and return the sorted names of the connected sites.
+
+    Raises:
+        InvalidInputError: `kit` is not an admin's startup kit.
+        ServerUnavailableError: The server does not respond.
+        JobFailedError: The server rejects the login or the request.
+    """
     # NVFlare prints while it connects.
     with contextlib.redirect_stdout(io.StringIO()), admin_session(kit) as session:
         return tuple(sorted(str(client.name) for client in session.get_connected_client_list()))

@@ -55,13 +55,17 @@ class InProcessNetwork:
     progress: Callable[[JobKind, int, int], None] = lambda *_: None
 
     def train(self, parent: Parent, round_number: int) -> Tensors:
-        """Run a round's inner rounds, and return the network's adapter."""
+        """Train from the `parent` adapter at the simulated hospitals for one round; return their average."""
         with tempfile.TemporaryDirectory() as folder:
             self._run("train", parent, {}, round_number, Path(folder))
             return self.spec.manifest.decode(mmap_copy(Path(folder, RESULT_FILE)))
 
     def evaluate(self, parent: Parent, candidates: Mapping[str, Tensors]) -> Mapping[str, Loss]:
-        """Return the held-out loss of each candidate by its name, and the parent's as `parent`."""
+        """Evaluate the parent and the candidate adapters on the simulated hospitals' held-out records.
+
+        Returns:
+            The loss in nats, under "parent" and under each candidate's name.
+        """
         with tempfile.TemporaryDirectory() as folder:
             return self._run("evaluate", parent, candidates, 1, Path(folder)).losses_nats
 

@@ -137,7 +137,7 @@ class _CertificateWatch:
 
 
 def get_running_pid(kit: Kit) -> int | None:
-    """Return the id of the process that serves the kit, or None if it is not running."""
+    """Return the id of the process that runs a startup kit's NVFlare server or site, or None if stopped."""
     try:
         with (kit.folder / _LOCK_FILE).open("rb") as lock:
             if not try_lock(lock, shared=True):

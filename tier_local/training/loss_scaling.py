@@ -35,7 +35,9 @@ class LossScaler:
         self._scale, self._successes = self._max_scale, 0
 
     def compute_gradients(self, backward: Callable[[float], NDArray[np.float64]]) -> NDArray[np.float64]:
-        """Replace the parameters' gradients with the unscaled ones of `backward`, and return its losses.
+        """Run `backward` with loss scaling, leave the unscaled gradients in `.grad`, and return its losses.
+
+        Earlier gradients are discarded. If the new ones overflow, the pass is repeated at a lower scale.
 
         Gradients that are not finite at any scale are left for the caller to detect, and do not change the
         scale: one diverging example must not cost the others their precision.

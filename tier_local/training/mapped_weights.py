@@ -22,7 +22,7 @@ def count_mapped_bytes() -> int:
 
 
 def set_data_limit(limit_bytes: int) -> None:
-    """Set the soft `RLIMIT_DATA`, to at most the hard limit that this process inherited."""
+    """Limit this process's writable memory (soft `RLIMIT_DATA`) to `limit_bytes`, within the hard limit."""
     _, hard = resource.getrlimit(resource.RLIMIT_DATA)
     # Linux treats a soft limit of 0 as none.
     soft = max(1, limit_bytes if hard == resource.RLIM_INFINITY else min(limit_bytes, hard))
@@ -31,9 +31,10 @@ def set_data_limit(limit_bytes: int) -> None:
 
 @contextmanager
 def exempt_from_memory_limit(folder: Path) -> Iterator[None]:
-    """Let the block map the weights in `folder` in addition to the memory limit, if there is one.
+    """Raise this process's memory limit, if any, by the size of the weights in `folder` while they load.
 
-    Afterwards only the files that are still mapped are exempt. Weights that were converted count in full.
+    After the `with` block, the limit stays raised only by the size of the files that remain memory-mapped.
+    Weights that were copied, for example to another dtype, count against it in full.
     """
     limit_bytes, _ = resource.getrlimit(resource.RLIMIT_DATA)
     if limit_bytes == resource.RLIM_INFINITY:

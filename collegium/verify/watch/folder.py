@@ -76,7 +76,10 @@ class WatchFolder:
         atomic_write(self._path / "metrics.prom", self.status.metrics().encode())
 
     def signed_before(self, verdict: SignedVerdict) -> SignedVerdict | None:
-        """Return the verdict signed earlier for the same round and block, even if withdrawn, or None."""
+        """Return this validator's stored verdict for the same round and block as ``verdict``, or None.
+
+        Verdicts that were withdrawn after a chain reorganisation count too.
+        """
         files = (self._file(name, verdict) for name in ("verdicts", "withdrawn"))
         return next((SignedVerdict.read(file) for file in files if file.exists()), None)
 
@@ -88,7 +91,10 @@ class WatchFolder:
         self._file("withdrawn", verdict).unlink(missing_ok=True)
 
     def require_room(self) -> None:
-        """Raise ``InvalidInputError`` if chain reorganisations invalidated ``MAX_WITHDRAWN`` verdicts."""
+        """Raise ``InvalidInputError`` if the ``withdrawn/`` subfolder is full (``MAX_WITHDRAWN`` files).
+
+        It holds the signed verdicts whose blocks were lost in chain reorganisations.
+        """
         withdrawn = self._path / "withdrawn"
         if len(list(withdrawn.iterdir())) >= MAX_WITHDRAWN:
             raise InvalidInputError(f"{withdrawn} is full; use another endpoint, and move these files away")

@@ -47,7 +47,7 @@ class OutboxRepository(Repository):
         now_unix_s: int,
         correlation_id: str | None = None,
     ) -> Intent:
-        """Insert a new queued intent and return it.
+        """Queue a contract call and return its new outbox entry.
 
         Args:
             key: The idempotency key, which must be unused.
@@ -64,27 +64,27 @@ class OutboxRepository(Repository):
             return replace(intent, id=self._session.execute(_ADD, values).scalar_one())
 
     def by_key(self, key: str) -> Intent | None:
-        """Return the intent with this idempotency key, or None."""
+        """Return the outbox call with this idempotency key, or None."""
         row = self._session.scalar(select(IntentRow).where(IntentRow.key == key))
         return None if row is None else _intent(row)
 
     def by_keys(self, keys: Sequence[str]) -> dict[str, Intent]:
-        """Return the intents that exist for these idempotency keys, by key."""
+        """Return the outbox calls that exist for these idempotency keys, by key."""
         rows = self._session.scalars(select(IntentRow).where(IntentRow.key.in_(keys)))
         return {row.key: _intent(row) for row in rows}
 
     def by_id(self, intent_id: int) -> Intent | None:
-        """Return the intent with this ID, or None."""
+        """Return the outbox call with this ID, or None."""
         row = self._session.get(IntentRow, intent_id)
         return None if row is None else _intent(row)
 
     def queued(self) -> list[Intent]:
-        """Return the intents that have no transaction yet, oldest first."""
+        """Return the contract calls that have no signed transaction yet, oldest first."""
         query = select(IntentRow).where(IntentRow.status == IntentStatus.QUEUED.value).order_by(IntentRow.id)
         return [_intent(row) for row in self._session.scalars(query)]
 
     def has_queued(self) -> bool:
-        """Return whether any intent has no transaction yet."""
+        """Return whether any contract call in the outbox has no signed transaction yet."""
         query = select(IntentRow.id).where(IntentRow.status == IntentStatus.QUEUED.value).limit(1)
         return self._session.scalar(query) is not None
 
@@ -106,14 +106,14 @@ class OutboxRepository(Repository):
         ]
 
     def settled_from_block(self, block_number: int) -> list[Intent]:
-        """Return the intents mined in this block or later, ordered by ID."""
+        """Return the outbox calls mined in this block or later, ordered by ID."""
         query = select(IntentRow).where(IntentRow.block_number >= block_number).order_by(IntentRow.id)
         return [_intent(row) for row in self._session.scalars(query)]
 
     def newest_before(
         self, intent_id: int, limit: int, *, status: IntentStatus | None, task: int | None
     ) -> list[Intent]:
-        """Return a page of intents, newest first.
+        """Return a page of the outbox's contract calls (intents), newest first.
 
         Args:
             intent_id: Return only intents with a lower ID.
@@ -129,7 +129,7 @@ class OutboxRepository(Repository):
         return [_intent(row) for row in self._session.scalars(query)]
 
     def list_unfinalised(self, block_number: int, limit: int) -> list[Intent]:
-        """Return up to ``limit`` non-final intents mined in this block or earlier, oldest first."""
+        """Return up to ``limit`` calls mined by this block but not yet marked as confirmed, oldest first."""
         query = (
             select(IntentRow)
             .where(IntentRow.block_number <= block_number, IntentRow.is_final.is_(False))
@@ -159,7 +159,7 @@ class OutboxRepository(Repository):
         return gas
 
     def references_digest(self, digest: str) -> bool:
-        """Return whether the digest occurs in the call of any intent, whatever its status."""
+        """Return whether an artifact's digest occurs in any outbox call, whatever the call's status."""
         query = select(IntentRow.id).where(
             as_type(IntentRow.payload, String).contains(digest, autoescape=True)
         )
@@ -171,11 +171,11 @@ class OutboxRepository(Repository):
         return {kind: int(gas) for kind, gas in self._session.execute(query)}
 
     def charge(self, intent: Intent) -> None:
-        """Mark an intent so that its gas, over all attempts, counts against its node's daily allowance."""
+        """Mark a contract call so that its gas, over all attempts, counts against its node's daily quota."""
         self._session.execute(update(IntentRow).filter_by(id=intent.id).values(is_charged=True))
 
     def charged_gas(self, node: str, since_unix_s: int) -> int:
-        """Return the gas used by a node's charged intents that changed at or after the given time."""
+        """Return the gas counted against a node's quota, for calls updated at or after ``since_unix_s``."""
         query = select(func.sum(IntentRow.gas_used)).where(
             IntentRow.node == node, IntentRow.changed_unix_s >= since_unix_s, IntentRow.is_charged
         )
@@ -244,7 +244,7 @@ class OutboxRepository(Repository):
     def requeue(
         self, intent: Intent, call: Call, now_unix_s: int, correlation_id: str | None = None
     ) -> Intent:
-        """Reset an intent to queued, count another attempt, and return its new state.
+        """Queue an outbox call (intent) again, count another attempt, and return its new state.
 
         Used when the chain rejected the call, or when it performed another step after a reorganisation.
 
@@ -268,7 +268,7 @@ class OutboxRepository(Repository):
         return again
 
     def save(self, intent: Intent, expected: IntentStatus) -> None:
-        """Update an intent, provided that its stored status is still ``expected``.
+        """Update an outbox call (intent), provided that its stored status is still ``expected``.
 
         Raises:
             ConflictError: The stored status differs, or another intent has the same position in the same
@@ -277,7 +277,7 @@ class OutboxRepository(Repository):
         self.save_all([intent], expected)
 
     def save_all(self, intents: Sequence[Intent], expected: IntentStatus) -> None:
-        """Update several intents at once, provided that each still has the stored status ``expected``.
+        """Update several outbox calls (intents), provided that each stored status is still ``expected``.
 
         Raises:
             ConflictError: A stored status differs, or two intents have the same position in a transaction.

@@ -119,7 +119,7 @@ class Slot:
 
 
 def reset_to_queued(intent: Intent, now_unix_s: int) -> Intent:
-    """Return a copy of an intent in status QUEUED, with its nonce and transaction cleared.
+    """Return a copy of an outbox call in status QUEUED, with its nonce and transaction cleared.
 
     Its total gas and number of attempts are kept.
     """
@@ -128,7 +128,7 @@ def reset_to_queued(intent: Intent, now_unix_s: int) -> Intent:
 
 
 def mark_reorganised(intent: Intent, now_unix_s: int) -> Intent:
-    """Return a mined intent in status REORGED, so that its transaction is broadcast again.
+    """Return a copy of an outbox call whose block left the chain, marked REORGED for rebroadcast.
 
     Its gas is reset, because it is counted again when the transaction is mined.
     """
@@ -228,7 +228,7 @@ def message_key(call: NodeMessageCall | RoundMessageCall) -> str:
 
 
 def is_retry_due(intent: Intent, now_unix_s: int) -> bool:
-    """Return whether the intent was refused and its exponential backoff has elapsed."""
+    """Return whether the chain rejected this outbox call and its exponential backoff has elapsed."""
     max_delay_s = (
         MAX_PAYMENT_RETRY_DELAY_S if isinstance(intent.call, chain.TreasuryCall) else MAX_RETRY_DELAY_S
     )

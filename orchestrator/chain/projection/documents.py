@@ -60,7 +60,7 @@ class DocumentStore:
         self._in_memory: dict[type, dict[str, Any]] = {}
 
     def preload(self, *kinds: type) -> None:
-        """Preload all documents of these kinds in one query. Use only in a read-only session."""
+        """Cache all current state objects of these types in one query. Use only in a read-only session."""
         query = select(DOCUMENTS.c.kind, DOCUMENTS.c.key, DOCUMENTS.c.body).order_by(DOCUMENTS.c.key)
         current = DOCUMENTS.c.kind.in_([KINDS[kind] for kind in kinds]) & DOCUMENTS.c.replaced_block.is_(None)
         rows = self._session.execute(query.where(current)).all()
@@ -69,11 +69,11 @@ class DocumentStore:
             self._in_memory[kind] = dict(zip(bodies, _parse(kind, bodies.values()), strict=True))
 
     def get(self, kind: type[Body], key: str) -> Body | None:
-        """Return the current version of a document, or None."""
+        """Return the current state object of type `kind`, such as a task or round, under `key`; else None."""
         return next(iter(self.get_many(kind, [key])), None)
 
     def get_many(self, kind: type[Body], keys: Iterable[str]) -> list[Body]:
-        """Return the current versions of those keys that exist, ordered by key."""
+        """Return the current state objects of type `kind` for those keys that exist, ordered by key."""
         if (cached := self._in_memory.get(kind)) is not None:
             return [cached[key] for key in sorted(cached.keys() & set(keys))]
         return _parse(kind, self._session.scalars(_OF_KEYS, {"of_kind": KINDS[kind], "keys": list(keys)}))
@@ -87,7 +87,7 @@ class DocumentStore:
         after: str = "",
         limit: int | None = None,
     ) -> list[Body]:
-        """Return the current versions of matching documents, ordered by key.
+        """Return the matching documents (current states of tasks, rounds and so on), ordered by key.
 
         Args:
             kind: The documents' type.
@@ -116,7 +116,7 @@ class DocumentStore:
         return self._session.scalar(query) is not None
 
     def newest(self, kind: type[Body], label: Label, value: str, under: str | None, limit: int) -> list[Body]:
-        """Return the documents that got a label most recently, newest first.
+        """Return the state objects (documents) indexed under `label` = `value`, latest indexed first.
 
         Args:
             kind: The documents' type.
@@ -132,7 +132,7 @@ class DocumentStore:
     def find_newest_page(
         self, kind: type[Body], label: Label, value: str, *, under: str | None, after: str | None, limit: int
     ) -> list[Body]:
-        """Return one page of the documents with a label, the most recently labelled first.
+        """Return a page of the state objects (documents) with `label` = `value`, latest indexed first.
 
         Args:
             kind: The documents' type.

@@ -60,7 +60,7 @@ class ProjectionRepository(Repository):
         return self._cursor[0]
 
     def final_block(self) -> int | None:
-        """Return the number of the last final block, or None if nothing is indexed."""
+        """Return the number of the last block with enough confirmations, or None if nothing is indexed."""
         return self._cursor[1]
 
     def is_final(self, state: Projected) -> bool:
@@ -143,7 +143,7 @@ class ProjectionRepository(Repository):
         return {state.node: state for state in self._documents.get_many(NodeState, map(build_key, addresses))}
 
     def group(self, group: int) -> GroupState | None:
-        """Return a group, or None if no node was ever admitted to it."""
+        """Return the state of a group (the nodes of one owner), or None if it never had a node."""
         return self._documents.get(GroupState, build_key(group))
 
     def consent(self, owner: str, member: str) -> ConsentState | None:
@@ -180,7 +180,7 @@ class ProjectionRepository(Repository):
         return self._documents.get(RoundState, build_key(task, round_number))
 
     def final_rounds(self, task: int) -> list[RoundState]:
-        """Return a task's final rounds in order. The task's terms limit how many there can be."""
+        """Return all of a task's rounds that produced an accepted model, in order."""
         return self._documents.find(RoundState, _FINAL, under=build_key(task))
 
     def rounds_after(self, task: int, round_number: int, limit: int) -> list[RoundState]:

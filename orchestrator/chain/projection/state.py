@@ -69,7 +69,10 @@ class ConsentState:
     changed_block: int = 0
 
     def allows(self, signer: str, now_unix_s: int) -> bool:
-        """Return whether the owner's consent to a group member is unused, unexpired and for ``signer``."""
+        """Return whether this permission for a node to join an owner's group of nodes can be used now.
+
+        It must be unused, unexpired, and issued for the signing key ``signer``.
+        """
         return not self.is_used and signer == self.signer and now_unix_s <= self.expiry_unix_s
 
 

@@ -36,7 +36,7 @@ class LeaseLostError(OrchestratorError):
 def claim_lease(
     known: Lease | None, holder: str, fence: int | None, now_unix_s: int, duration_s: int
 ) -> Lease | None:
-    """Decide whether a worker may take or renew the lease.
+    """Decide whether a worker may take or renew the lease, the expiring lock of the only active worker.
 
     The holder can renew even after expiry, if nobody took over. A newly started worker takes over a lease
     with its own name at once: its predecessor is dead, or is locked out by the new fencing token.
@@ -116,7 +116,7 @@ class WorkerLease:
 
     @contextmanager
     def seized(self) -> Iterator[None]:
-        """Take the lease by force for the duration of the block.
+        """Take the lease (the lock of the only active worker) by force for the duration of the block.
 
         The previous holder notices at its next write, and can take the lease again afterwards.
         """

@@ -21,7 +21,10 @@ class GovernanceActionRepository(Repository):
         return next(iter(self._newest(GovernanceActionRow.digest == digest)), None)
 
     def latest_by_topic(self, topic: str) -> GovernanceActionRecord | None:
-        """Return the newest action with this topic (see `derive_topic`), if any."""
+        """Return the newest governance action with the deduplication key `topic`, or None.
+
+        The key identifies the node for an admission, the spec for a new task, and otherwise the calldata.
+        """
         return next(iter(self._newest(GovernanceActionRow.topic == topic, limit=1)), None)
 
     def before(self, number: int, limit: int, *, valid_unix_s: int = 0) -> list[GovernanceActionRecord]:

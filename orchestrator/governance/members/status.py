@@ -77,7 +77,7 @@ class StatusService:
     def report_egress(
         self, caller: Principal, node: str, name: str, summary: EgressSummary
     ) -> SiteEgressResponse:
-        """Replace a site's egress summary.
+        """Replace and return the summary of the data that has left one hospital site.
 
         Args:
             caller: Must be the network's operator.
@@ -112,7 +112,7 @@ def load_statuses(unit: UnitOfWork, node: str | None = None) -> dict[str, Networ
 
 
 def load_egress(unit: UnitOfWork, node: str) -> list[SiteEgressResponse]:
-    """Return the egress summaries that a network's sites share, sorted by site name."""
+    """Return the summaries of outgoing data that a network's hospitals share, sorted by site name."""
     query = select(Site.name, Site.summary_unix_s, Site.summary).filter_by(node=node)
     return [
         SiteEgressResponse.from_source(

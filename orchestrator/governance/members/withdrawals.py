@@ -121,7 +121,7 @@ def load_withdrawal(unit: UnitOfWork, number: int, node: str | None = None) -> W
 
 
 def list_node_withdrawals(unit: UnitOfWork, node: str) -> list[WithdrawalResponse]:
-    """Return a network's latest withdrawals, newest first."""
+    """Return the latest withdrawals of patient consent that a network reported, newest first."""
     query = select(Withdrawal).filter_by(node=node).order_by(Withdrawal.id.desc()).limit(MAX_OPEN)
     return build_withdrawal_responses(unit, unit.scalars(query).all())
 

@@ -77,14 +77,17 @@ class Consortium:
         ]
 
     def is_in_notice_period(self, task: TaskResponse, node: NodeResponse) -> bool:
-        """Return whether a node must still wait for a seat because it was admitted after the task's creation.
+        """Return whether a node admitted after a task's creation must still wait to join its rounds.
 
         The wait lasts the task's `notice_s`, counted from the admission.
         """
         return node.admitted_unix_s > max(task.created_unix_s, self.now_unix_s - task.terms.notice_s)
 
     def missing_seats(self, task: TaskResponse) -> int:
-        """Return how many more groups must approve before a round can start. Ignores collateral."""
+        """Return how many more node owners (groups) must approve a task before a round can start.
+
+        Whether they have deposited collateral is not checked.
+        """
         approving = (self.nodes[node] for node in task.approved)
         groups = {
             each.group for each in approving if each.admitted and not self.is_in_notice_period(task, each)

@@ -52,7 +52,15 @@ def load_progress(unit: UnitOfWork, rounds: Sequence[RoundState], now_unix_s: in
 def _estimate(
     node: str, elapsed_s: int, report: tuple[JobProgress, int] | None, previous_s: int | None
 ) -> ProgressResponse:
-    """Extrapolate a report, or else expect the previous duration. Times count from the start of the phase."""
+    """Estimate a node's remaining time from its reported progress, or else from its previous duration.
+
+    Args:
+        node: The node's address.
+        elapsed_s: Seconds from the start of the phase until now.
+        report: The job's progress, and the seconds from the start of the phase until the hub received that
+            report (the node's last contact). None if there is no recent report.
+        previous_s: Seconds that the node took for this phase in an earlier round, if known.
+    """
     job, reported_s = report or (None, 0)
     known = ProgressResponse(
         node=node, state=job.state if job else "pending", percent=job.percent if job else None

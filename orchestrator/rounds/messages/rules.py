@@ -176,7 +176,7 @@ def check_rotation(rotation: Rotation, node: NodeState) -> None:
 def check_approval(
     message: Approval | Revocation, node: NodeState, task: TaskState, last_policy: str | None
 ) -> None:
-    """Check that an approval or revocation would change the task's state.
+    """Check that a node's approval of a task, or its revocation, is allowed and would change something.
 
     Args:
         message: The approval or revocation.

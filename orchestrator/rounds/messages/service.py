@@ -69,7 +69,7 @@ class MessageService:
         self._last_round: dict[tuple[Block | None, int, int], RoundState] = {}
 
     def relay(self, task: int, round_number: int, call: RoundMessageCall) -> Intent:
-        """Validate a round message and queue it for the chain. Idempotent.
+        """Validate a node's message in a round, such as a vote, and queue it for the chain. Idempotent.
 
         The phase, deadline, sender's role and signature are checked as the contract would check them. Nothing
         is queued if a check fails.

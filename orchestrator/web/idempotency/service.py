@@ -87,7 +87,7 @@ class IdempotencyService:
     def finish(
         self, claimed: IdempotencyRecord, status: int, headers: dict[str, str], body: bytes | None
     ) -> None:
-        """Store a response, unless the claim has expired and been taken over.
+        """Store a response for replay, unless another request has since taken over its idempotency key.
 
         Args:
             claimed: The record that `begin` returned.

@@ -24,7 +24,7 @@ class PlannedCall:
 def may_request_round(task: TaskState, now_unix_s: int) -> bool:
     """Return whether a task is active, has no open round, has reached its start, and has enough approvals.
 
-    The caller must still check on chain that enough of the approving nodes have a seat.
+    The caller must still check on chain that enough of the approving nodes are eligible for the round.
     """
     is_time = task.may_open_rounds and not task.has_open_round and now_unix_s >= task.terms.not_before_unix_s
     return is_time and len(task.approved) >= task.terms.min_seats
@@ -55,7 +55,7 @@ def was_misapplied(intent: Intent, indexed: chain.Block | None) -> bool:
 
 
 def plan_openings(state: RoundState, held: Iterable[chain.Call]) -> Iterator[PlannedCall]:
-    """Yield a call that opens (reveals) each held proposal whose hash is already sealed on chain.
+    """Yield a call that reveals the digests of each proposal in `held` whose hash is already on chain.
 
     Args:
         state: A round in the Opening phase.
