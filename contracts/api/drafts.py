@@ -6,8 +6,8 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from contracts.api.base import AddressText, ResponseModel, StrictInteger
 from contracts.digests import Digest
+from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.protocol.terms import DEFAULT_TERMS, Terms
-from contracts.task.early_stopping import DRAFT_EARLY_STOPPING
 
 SimpleRule = Literal["mean", "coordinate_median", "trimmed_mean"]
 """Aggregation rules that need no parameters. The trimmed mean drops one value at each end."""

@@ -16,12 +16,12 @@ from contracts.aggregation.factors import validate_lora_shapes
 from contracts.aggregation.spec import AggregationRule, NoOuterOptimiser, OuterOptimiser
 from contracts.digests import Digest, sha256_digest
 from contracts.errors import InvalidTaskSpecError
+from contracts.protocol.early_stopping import EarlyStopping
 from contracts.sanitize import sanitize_excerpt
 from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter, FullFineTuning, PrefixTuning
 from contracts.task.base_model import BaseModelSpec
 from contracts.task.data import ChoicesData, Data
-from contracts.task.early_stopping import EarlyStopping
 from contracts.task.example import ExampleRecord
 from contracts.task.training import Training
 

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from sqlalchemy import func, select, union
 
 from contracts.api.drafts import TaskTemplateResponse
+from contracts.protocol.early_stopping import EarlyStopping
 from contracts.task import TaskSpec
-from contracts.task.early_stopping import EarlyStopping
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.chain.projection.tables import NameRow
 from orchestrator.database import Repository

@@ -1,7 +1,7 @@
 """Pure rules that derive a task's status, including early stopping (ADR 0079)."""
 
 from contracts.api.tasks import EarlyStopResponse, TaskStatus
-from contracts.task.early_stopping import EarlyStopping
+from contracts.protocol.early_stopping import EarlyStopping
 from orchestrator.chain.projection.state import TaskState
 
 

@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING, Literal
 
 import numpy as np
 
+from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.task.base_model import Source
 from contracts.task.data import ChatData, ChoicesData
-from contracts.task.early_stopping import DRAFT_EARLY_STOPPING
 from tier_local.data.check import UNLIMITED_TOKENS, DataChecker
 from tier_local.data.layouts import Conversation, Layout, normalize_label
 from tier_local.data.model_size import (

@@ -2,8 +2,8 @@
 
 import pytest
 
+from contracts.protocol.early_stopping import EarlyStopping
 from contracts.protocol.improvement import RoundImprovement, compute_improvement
-from contracts.task.early_stopping import EarlyStopping
 
 
 def test_an_outlier_and_a_score_of_another_aggregate_do_not_move_the_improvement() -> None:

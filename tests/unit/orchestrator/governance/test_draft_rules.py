@@ -6,9 +6,9 @@ import pytest
 
 from contracts.adapter.manifest import Manifest
 from contracts.api.drafts import TaskDraft
+from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
-from contracts.task.early_stopping import DRAFT_EARLY_STOPPING
 from orchestrator.governance.drafts.rules import (
     InvalidDraftError,
     build_draft,

@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 from safetensors.numpy import load_file, save_file
 
+from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.task.base_model import FolderSource
 from contracts.task.data import ChatData, ChoicesData
-from contracts.task.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.task.spec import TaskSpec
 from deploy.demo import random_llama
 from tests.support.chat_tokenizer import COMPLETION_DEPENDENT_PREFIX, make_tokenizer
