@@ -96,7 +96,7 @@ def ensure_system_user(name: str, home: Path = Path("/nonexistent")) -> bool:
 
 @contextmanager
 def lock_setup_folder(folder: Path) -> Iterator[None]:
-    """Lock a machine's folder against concurrent setup commands.
+    """Lock ``folder`` for the block, so that only one setup command works in it at a time.
 
     Raises:
         SystemSetupError: Another command holds the lock.

@@ -172,7 +172,7 @@ class Settings(BaseSettings):
 
     @property
     def proxy_address(self) -> tuple[str, int]:
-        """Host and port of the proxy for clients on this machine."""
+        """Host and port at which clients on this machine reach the hub's reverse proxy."""
         return _connect_host(self.proxy_host), self.proxy_port or urlsplit(self.public_url or "").port or 443
 
     def proxies(self) -> tuple[IPv4Network | IPv6Network, ...]:
@@ -246,7 +246,7 @@ class Settings(BaseSettings):
             ) from error
 
     def outbox_rules(self) -> OutboxRules:
-        """Return the outbox's confirmation, fee and batching limits."""
+        """Return the confirmation, fee and batching limits for the transactions that the hub sends."""
         max_fee_wei = self.max_fee_gwei * _WEI_PER_GWEI
         return OutboxRules(self.confirmations, self.stuck_after_s, max_fee_wei, self.max_batch_gas)
 

@@ -49,7 +49,7 @@ class ContractReader:
         return self.read(TaskView, "Lens", "taskOf", task)
 
     def round(self, task: int, round_number: int) -> RoundView:
-        """Return a round. Its phase is ``NONE`` if it was never requested."""
+        """Read a round's on-chain state. Its phase is ``NONE`` if the round does not exist yet."""
         return self.read(RoundView, "Lens", "roundOf", task, round_number)
 
     def node(self, node: str) -> NodeView:

@@ -76,7 +76,10 @@ class Capability(Generic[Value]):
         return self._found if time.monotonic() < self._until_s else self._default
 
     def record(self, found: Value) -> None:
-        """Use a detected capability of an RPC endpoint instead of the default for ``CAPABILITY_TTL_S``."""
+        """Cache a detected RPC endpoint capability, such as its batch size limit, for ``CAPABILITY_TTL_S``.
+
+        Does nothing if ``found`` equals the current value.
+        """
         if found != self.value:
             self._found, self._until_s = found, time.monotonic() + CAPABILITY_TTL_S
 

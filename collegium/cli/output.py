@@ -61,7 +61,7 @@ class CommandResult:
 
 
 def print_json(envelope: Mapping[str, object]) -> None:
-    """Print a JSON envelope on stdout, as one line."""
+    """Print a command's `--json` output on stdout, as one line."""
     typer.echo(json.dumps(envelope))
 
 

@@ -31,7 +31,7 @@ class RootGroup(TyperGroup):
     """The `collegium` command group. It imports a subcommand only when that subcommand is invoked."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Return the subcommand names: those in the catalog first, then third-party ones."""
+        """Return the names of the installed subcommands: Collegium's own first, then third-party ones."""
         installed = _find_entry_points().keys()
         return [*(name for name in CATALOG if name in installed), *sorted(installed - CATALOG.keys())]
 

@@ -199,17 +199,17 @@ class Client(Session):
     # The ledger
 
     def points(self, *, task: int | None = None, node: str | None = None) -> Iterator[PointsResponse]:
-        """List the points awarded per task, round and node, in integer units, optionally filtered."""
+        """List the reward points that nodes earned per round, in integer on-chain units."""
         return self._list(PointsResponse, "/v1/points", task=task, node=node)
 
     def faults(self, *, task: int | None = None, node: str | None = None) -> Iterator[FaultResponse]:
-        """List the faults recorded per task, round and node, optionally filtered."""
+        """List nodes' recorded failures in rounds, such as a missed reply, optionally by task or node."""
         return self._list(FaultResponse, "/v1/faults", task=task, node=node)
 
     # Models and artifacts
 
     def models(self, task: int | None = None) -> Iterator[ModelResponse]:
-        """List the models of final rounds, newest first, optionally of one task only."""
+        """List the models produced by finalized rounds, newest first, optionally of one task only."""
         return self._list(ModelResponse, "/v1/models", task=task)
 
     def compare_models(self, a: str, b: str) -> ComparisonResponse:

@@ -34,7 +34,7 @@ class Cache:
         return self._entries.get(_key(inputs))
 
     def put(self, inputs: Sequence[object], digest: str) -> None:
-        """Store the digest computed from ``inputs``, and append it to the cache's file if there is one.
+        """Cache the digest computed from ``inputs`` for later verifications, also on disk if a file is set.
 
         Does nothing if ``inputs`` already has an entry, or the cache holds ``MAX_ENTRIES``.
         """

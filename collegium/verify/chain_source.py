@@ -89,7 +89,7 @@ class ChainSource:
 
     @property
     def block_time_unix_s(self) -> int:
-        """The timestamp of the block that is being read."""
+        """The timestamp of the block as of which this source reads the chain's state."""
         return self._head.time_unix_s
 
     def codes(self, addresses: Iterable[str]) -> list[bytes]:

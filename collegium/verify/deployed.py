@@ -37,12 +37,12 @@ _TAKE_SIGNATURES = ("Council", "Registry", "Tasks", "Rounds")
 
 
 def check_contracts(chain: ChainSource, deployment: Deployment, compare: Comparison) -> None:
-    """Check every contract's code, its references to the others, and its immutables.
+    """Verify each deployed contract's bytecode, references to the others, and immutable variables.
 
     Args:
         chain: The chain at the block to check.
         deployment: The expected addresses and parameters.
-        compare: Collects the compared facts.
+        compare: Compares expected with actual values, and counts the comparisons.
 
     Raises:
         MismatchError: The first difference.

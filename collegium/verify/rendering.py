@@ -15,7 +15,10 @@ from contracts.sanitize import sanitize_line
 
 
 def print_verdict(verdict: Verdict, as_json: bool) -> None:
-    """Print a verdict. With ``as_json``, the JSON goes to stdout and the summary to stderr."""
+    """Print the result of verifying a task.
+
+    With ``as_json``, the JSON goes to stdout and the summary to stderr.
+    """
     if as_json:
         print_json(_envelope(verdict))
     else:

@@ -102,10 +102,10 @@ class RoundChecks:
 
     @property
     def confirms_parent(self) -> bool:
-        """Whether a majority of the drawn voters provably agree on the adapter that this round started from.
+        """Whether a majority of the round's voters provably agree on the adapter that it started from.
 
-        The proof is a verified signature on a message of this round, whose context includes that adapter's
-        digest.
+        The proof is a verified signature on a message of this round, because the signed data covers that
+        adapter's digest.
         """
         voters = {node for nodes in self._proven.values() for node in nodes} & {*self.view.voters}
         return settlement.is_majority(len(voters), len(self.view.voters))

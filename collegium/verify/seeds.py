@@ -10,7 +10,7 @@ _SEED_WINDOW_BLOCKS = 256
 
 
 def report_seed_limits(facts: TaskFacts, compare: Comparison) -> None:
-    """Add a "not checked" note to ``compare`` for each reason why the draws' seeds cannot be fully verified.
+    """Note in ``compare`` each reason why the seeds that select a round's nodes cannot be fully verified.
 
     The reasons are a custom randomness contract, and a chain whose contracts see other block hashes than its
     RPC reports, such as Arbitrum.
@@ -35,9 +35,10 @@ def expected_seed_block(facts: TaskFacts, request_block: int, event: Event | Non
     """Return the number of the block that must supply a round's random seed: the one after its request.
 
     Args:
-        facts: What the endpoint reported.
-        request_block: The block of the request.
-        event: The request's event. Its value is used on chains whose ``block.number`` differs from the RPC's.
+        facts: The chain data read from the RPC endpoint.
+        request_block: The block in which the round was started.
+        event: The request's event. Its ``seed_block`` is returned on chains whose ``block.number`` differs
+            from the RPC's.
     """
     if not facts.block_semantics.numbers_match and isinstance(event, RoundRequested):
         return event.seed_block
@@ -47,13 +48,13 @@ def expected_seed_block(facts: TaskFacts, request_block: int, event: Event | Non
 def is_seed_missed(
     facts: TaskFacts, seed_block: int, block: int, event: Event | None, *, is_late: bool
 ) -> bool:
-    """Return whether a round must abort before its draw, because its random seed is not available.
+    """Return whether a round must abort because the random seed for selecting its nodes is unavailable.
 
     That is so if the seed block is over 256 blocks old, or its hash is still unknown after the deadline. With
     a custom randomness contract or nonstandard block numbers, it only tests that ``event`` is not a draw.
 
     Args:
-        facts: What the endpoint reported.
+        facts: The chain data read from the RPC endpoint.
         seed_block: The seed block in the round's request.
         block: The block in which the phase ends.
         event: The event that ends it.
@@ -68,13 +69,13 @@ def is_seed_missed(
 def expected_seed(
     facts: TaskFacts, compare: Comparison, round_number: int, seed_block: int, block: int, event: Event | None
 ) -> str:
-    """Return the random seed that a round's draw must have used: normally the hash of ``seed_block``.
+    """Return the seed that must have selected a round's nodes: normally the hash of ``seed_block``.
 
     With a custom randomness contract or nonstandard block hashes, it returns the event's own seed after
     comparing it with that contract's, or noting it as unchecked if the contract no longer reports it.
 
     Args:
-        facts: What the endpoint reported.
+        facts: The chain data read from the RPC endpoint.
         compare: Collects the facts that agree, and those that cannot be checked.
         round_number: The round that is drawn.
         seed_block: The seed block in the round's request.

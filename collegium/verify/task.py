@@ -76,7 +76,7 @@ class TaskChecks:
 
     @property
     def earned(self) -> int:
-        """The sum of all groups' positive point balances in the task, in thousandths of a point."""
+        """The sum of the node owners' positive reward balances in the task, in thousandths of a point."""
         return sum(max(0, balance) for balance in self.points.values())
 
     # Messages from nodes

@@ -60,7 +60,7 @@ class WrongFact(_Part):
 
     @property
     def message(self) -> str:
-        """The mismatch as one sentence."""
+        """A sentence that names the value that failed verification, what was expected and what was found."""
         return (
             f"{format_fact(self.fact, self.round, self.node)} should be {self.expected}, but is {self.found}"
         )
@@ -145,7 +145,7 @@ class Verdict(_Part):
 
     @property
     def condition(self) -> str:
-        """What the verdict assumes, such as "no attestation of round 3 is hidden"; empty if nothing."""
+        """The assumptions that verification could not confirm, as one phrase; empty if there are none."""
         rounds = ", ".join(map(str, self.unconfirmed_rounds))
         of_rounds = [f"no attestation of round {rounds} is hidden"] if rounds else []
         return " and ".join([*of_rounds, *self.audit_conditions])

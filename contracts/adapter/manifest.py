@@ -118,7 +118,7 @@ class Manifest(SpecModel):
 
     @property
     def file_bytes(self) -> int:
-        """Exact size of an adapter's canonical file."""
+        """Size of a safetensors file with this manifest's tensors, including the header."""
         return len(self.file_header()) + self._values_bytes
 
     @property
@@ -157,10 +157,10 @@ class Manifest(SpecModel):
         return b"".join(self.iter_chunks(tensors))
 
     def iter_chunks(self, tensors: Tensors) -> Iterator[Buffer]:
-        """Yield the canonical file of ``tensors`` in chunks: the header, then one chunk per tensor.
+        """Serialize ``tensors`` as a safetensors file, yielding the header and then one chunk per tensor.
 
         Raises:
-            InvalidAdapterError: The tensors fail ``check``. Raised before the first chunk.
+            InvalidAdapterError: A tensor differs from the manifest or is not finite. Raised before any chunk.
         """
         self.check(tensors)
         yield self.file_header()
@@ -168,7 +168,7 @@ class Manifest(SpecModel):
             yield _values(tensors[spec.name])
 
     def iter_chunks_lazily(self, make_tensor: Callable[[str], FloatArray]) -> Iterator[Buffer]:
-        """Yield a canonical file in chunks, creating each tensor only when it is needed.
+        """Yield an adapter's safetensors file in chunks, creating each tensor only when it is needed.
 
         Args:
             make_tensor: Returns the tensor with a given name. Called once per tensor, in manifest order.
@@ -183,7 +183,7 @@ class Manifest(SpecModel):
             yield _values(tensor)
 
     def decode(self, data: Buffer, *, digest: str | None = None) -> dict[str, FloatArray]:
-        """Parse and validate a canonical adapter file.
+        """Parse and validate an adapter's safetensors file, which must be exactly as ``encode`` writes it.
 
         Args:
             data: The file's contents; may be a memory map.
@@ -208,7 +208,7 @@ class Manifest(SpecModel):
         return tensors
 
     def views(self, data: Buffer) -> dict[str, FloatArray]:
-        """Return read-only views of the tensors in an already validated file, without reading them."""
+        """Return a validated adapter file's tensors by name, as read-only arrays backed by ``data``."""
         return {spec.name: _view(data, start, spec) for spec, start in self.offsets()}
 
     def offsets(self) -> Iterator[tuple[TensorSpec, int]]:

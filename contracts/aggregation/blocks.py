@@ -35,10 +35,10 @@ def blocks(adapters_N: Sequence[Tensors], block: int) -> Iterator[list[FloatArra
 
 
 def map_blocks(adapters_N: Sequence[Tensors], kernel: Kernel, block: int = BLOCK) -> dict[str, FloatArray]:
-    """Apply an elementwise kernel to N adapters, block by block.
+    """Combine N adapters into one with an elementwise function, one tensor slice (block) at a time.
 
-    Each result block is cast once. −0 becomes +0, because ``np.minimum`` and ``np.maximum`` leave the sign of
-    a zero unspecified.
+    Each result block is cast once, to the output dtype. −0 becomes +0, because ``np.minimum`` and
+    ``np.maximum`` leave the sign of a zero unspecified.
 
     Args:
         adapters_N: Adapters with identical names and shapes.

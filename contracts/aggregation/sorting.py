@@ -46,9 +46,10 @@ class Sorter:
         self._rows_NB = [np.empty(SORTING_BLOCK, dtype=np.float32) for _ in range(count + 1)]
 
     def sort(self, rows_N: Sequence[FloatArray]) -> list[Row]:
-        """Return N rows in which each coordinate is sorted in ascending order across the rows.
+        """Sort N equally long vectors element-wise, as ``np.sort(rows_N, axis=0)`` does.
 
-        The order of −0 and +0 is unspecified, so callers must not distinguish them.
+        The next call overwrites the returned arrays. The order of −0 and +0 is unspecified, so callers must
+        not distinguish them.
 
         Raises:
             NonFiniteError: A row contains NaN or infinity.

@@ -46,8 +46,9 @@ class ComparisonResponse(ResponseModel):
     def between(cls, results_a: Sequence[ResultsResponse], results_b: Sequence[ResultsResponse]) -> Self:
         """Compare two models on the first test set in `results_a` that is also in `results_b`.
 
-        Differences are b minus a: accuracy overall and per stratum, with confidence intervals, and loss.
-        Without a shared test set, the response holds only each model's first result, and `basis` says why.
+        Differences are b minus a: accuracy overall and per subset of the data (stratum, such as a specialty),
+        with confidence intervals, and loss. Without a shared test set, the response holds only each model's
+        first result, and `basis` says why.
         """
         pair = next(((a, b) for a in results_a for b in results_b if _have_one_test_set(a, b)), None)
         if pair is None:

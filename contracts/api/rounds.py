@@ -31,7 +31,7 @@ class ProposalResponse(ResponseModel):
 
     @property
     def accepted(self) -> bool:
-        """Whether the proposal is part of the aggregate."""
+        """Whether this proposed adapter was accepted for aggregation into the round's result."""
         return self.standing == "accepted"
 
 

@@ -72,7 +72,7 @@ class TaskEgress(_StatusModel):
     privacy: Privacy | None
 
     def count(self, *kinds: EgressKind) -> int:
-        """Return the number of egress events of the given kinds."""
+        """Return how many events of the given kinds a hospital's data egress log holds for this task."""
         return sum(each.count for each in self.totals if each.kind in kinds)
 
 

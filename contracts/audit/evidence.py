@@ -68,7 +68,7 @@ class Index(_BundleModel):
 
 
 def artifact_name(digest: str) -> str:
-    """Return an artifact's path in the bundle, in the folder layout that the verifier reads."""
+    """Return the path at which a task's evidence bundle stores the artifact with this digest."""
     return f"artifacts/{digest[2:4]}/{digest[2:]}"
 
 

@@ -52,20 +52,20 @@ class Tampering:
 
 
 def next_number(previous: ChainedRow | None) -> int:
-    """Return the number of the row that follows ``previous`` (None for an empty chain)."""
+    """Return the number of the log row after ``previous``, or 1 if ``previous`` is None."""
     return 1 if previous is None else previous.number + 1
 
 
 def next_previous_hash(previous: ChainedRow | None) -> str:
-    """Return ``previous_hash`` for the row that follows ``previous`` (None for an empty chain)."""
+    """Return the hash that links a new log row to ``previous``: that row's hash, or zeros if it is None."""
     return ZERO_DIGEST if previous is None else previous.hash
 
 
 def check_chain(rows: Sequence[ChainedRow], last_number: int = 0) -> tuple[Tampering, ...]:
-    """Find edited, dropped, inserted, reordered and replaced rows.
+    """Find edited, dropped, inserted, reordered and replaced rows in a hash-chained log.
 
     Args:
-        rows: The entire chain, in stored order.
+        rows: The entire log, in stored order.
         last_number: A row number known from another source to exist; detects truncation.
 
     Returns:

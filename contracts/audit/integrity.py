@@ -36,7 +36,7 @@ class Gap:
 
     @property
     def reason(self) -> str:
-        """The exact text with which a backup restore must declare these audit log rows lost."""
+        """The `reason` field that a backup restore's audit log entry must have to declare these rows lost."""
         return f"{describe_rows(self.first, self.last)} lost"
 
     @property
@@ -64,11 +64,11 @@ def recorded_gaps(rows: Sequence[AuditRow], epochs: Sequence[AnchoredEpoch]) -> 
 
 
 def check_log(rows: Sequence[AuditRow], epochs: Sequence[AnchoredEpoch]) -> tuple[Tampering, ...]:
-    """Check an audit log against its hash chain and its anchors.
+    """Check an audit log for tampering, using its hash chain and the Merkle roots stored on chain.
 
     Args:
         rows: The entire log, in stored order. Gaps from ``recorded_gaps`` are not reported.
-        epochs: The anchors read from the chain.
+        epochs: The row ranges and their Merkle roots, read from the chain.
 
     Returns:
         The findings, sorted by row; empty if the log is intact.

@@ -95,7 +95,7 @@ class Admit(_Call):
     group: Annotated[int, Field(ge=1, lt=1 << 64)]
 
     def describe(self) -> tuple[str, ...]:
-        """Return sentences that tell council members which node they would admit, and to which group."""
+        """Return sentences that tell council members which node they would admit, and under which owner."""
         return (
             f"Admit the node {self.node} to group {self.group}, with the signing key {self.signer}.",
             "A group's nodes share one seat. Its first node owns it; any other needs the owner's consent.",
@@ -210,7 +210,7 @@ class VoidRound(_Call):
     round: RoundNumber
 
     def describe(self) -> tuple[str, ...]:
-        """Return sentences that tell council members which round's points they would annul."""
+        """Return sentences that tell council members which round's reward points they would annul."""
         return (
             f"Void the points of round {self.round} of task {self.task}.",
             "Its model and its faults stay. This cannot be undone.",

@@ -290,7 +290,7 @@ class Opening(_Message):
         return format_digest(keccak(abi_encode(["address", "bytes32", "bytes32", "bytes32"], values)))
 
     def proposal(self, parent_digest: str) -> Proposal:
-        """Build the unsigned message that a proposer sends first, with only a hash of these digests.
+        """Build the unsigned message that commits a proposer to its adapter and report by a hash alone.
 
         Args:
             parent_digest: The adapter that the round started from, which the hash includes.
@@ -328,10 +328,11 @@ class Reveal(_Message):
 
     @property
     def commitment(self) -> str:
-        """The hash that a voter publishes in its `Commit`, and that this reveal must later match.
+        """The salted hash of these scores, which a voter publishes in a `Commit` before disclosing them.
 
         It is keccak256(abi.encode(task, round, context, node, EIP-712 hash of scores, salt)).
         EIP-712 hashes an array as the keccak256 of its elements, each encoded to 32 bytes.
+        `context` is the hash that ties a message to one round, to prevent replay.
         """
         scores = keccak(abi_encode(["int32"] * len(self.scores_micronats), self.scores_micronats))
         types = ["uint64", "uint32", "bytes16", "address", "bytes32", "bytes32"]

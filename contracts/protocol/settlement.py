@@ -494,7 +494,7 @@ def find_faults(
     revealed: Collection[str],
     tallies: Iterable[ProposalTally],
 ) -> dict[str, Fault]:
-    """Return the most serious fault of each node that has one.
+    """Return each offending node's worst fault in a round: a missing message or a broken adapter.
 
     A missing message is a fault only if a majority of the expected messages arrived; otherwise the hub or the
     chain is assumed to have failed. Do not call this for a round aborted by a pause or an expiry, which has
@@ -504,11 +504,11 @@ def find_faults(
         last_phase: The phase at whose end the round closed.
         proposers: All drawn proposers.
         voters: All drawn voters.
-        sealed: The proposers that submitted a seal.
-        opened: The proposers that opened their proposal.
-        committed: The voters that committed.
-        revealed: The voters that revealed.
-        tallies: The tallies, if the round got that far.
+        sealed: The proposers that submitted the hash of their proposal.
+        opened: The proposers that then disclosed their proposal.
+        committed: The voters that submitted the hash of their scores.
+        revealed: The voters that then disclosed their scores.
+        tallies: The vote's result for each proposal, if the round got that far.
     """
     found: dict[str, Fault] = {}
     for phase, expected, responded, fault in (
@@ -543,10 +543,10 @@ def compute_fine(fault: Fault, collateral: int, held: int) -> int:
 
 
 def compute_payout(funded: int, rounds: int, balance: int) -> int:
-    """Return the payment for a group's points in a task, rounded down.
+    """Return the part of a task's funds that a group (the nodes of one owner) has earned, rounded down.
 
     Args:
-        funded: The task's total pool.
+        funded: The total that funders paid in for the task.
         rounds: The number of rounds in the task's terms.
         balance: The group's balance, in thousandths of a point. A negative balance pays nothing.
     """
@@ -554,10 +554,10 @@ def compute_payout(funded: int, rounds: int, balance: int) -> int:
 
 
 def compute_refund(funded: int, rounds: int, earned: int, part: int) -> int:
-    """Return a funder's share of the unearned pool, rounded down.
+    """Return a funder's share of the task's funds that no node has earned, rounded down.
 
     Args:
-        funded: The task's total pool.
+        funded: The total that funders paid in for the task.
         rounds: The number of rounds in the task's terms.
         earned: The sum of all positive balances, in thousandths of a point.
         part: The amount that this funder contributed.

@@ -73,7 +73,7 @@ class SignIn:
 
     @property
     def digest(self) -> bytes:
-        """The EIP-191 digest of ``text``, which a key signs or a contract wallet validates."""
+        """The EIP-191 hash of the sign-in message, which a key signs or a contract wallet validates."""
         return personal_digest(self.text)
 
     def recover_signer(self, signature: str) -> str:

@@ -106,7 +106,7 @@ class Terms(BaseModel):
 
     @classmethod
     def parse(cls, fields: object) -> Self:
-        """Validate terms from a JSON-like object.
+        """Validate and return a task's on-chain parameters, given as a JSON-like object.
 
         Raises:
             InvalidTermsError: A field is invalid. The message names it and its limit.
@@ -156,10 +156,10 @@ class Terms(BaseModel):
         return 2 * self.training_s + self.committing_s + 2 * self.revealing_s + self.attesting_s
 
     def describe(self, collateral: str | None = None) -> tuple[str, ...]:
-        """Describe all terms in ten sentences, for a user to review before signing.
+        """Describe the task's on-chain parameters in ten sentences, for a user to review before signing.
 
         Args:
-            collateral: The treasury's collateral with its unit, such as ``500 EURC``, if known.
+            collateral: The deposit required of each network, with its unit, such as ``500 EURC``, if known.
         """
         start = (
             f", and not before {format_unix_time(self.not_before_unix_s)}" if self.not_before_unix_s else ""

@@ -57,7 +57,10 @@ class ChoicesData(_Data):
 
     @property
     def completions(self) -> tuple[str, ...]:
-        """The completion for each label, in the order of ``labels``."""
+        """The text that the model should output for each label: its ``label_words`` entry, else the label.
+
+        The order is that of ``labels``.
+        """
         label_words = self.label_words or {}
         return tuple(label_words.get(label, label) for label in self.labels)
 
@@ -93,5 +96,8 @@ Data = Annotated[ChatData | ChoicesData, Field(discriminator="kind")]
 
 
 def get_strata(data: ChatData | ChoicesData) -> tuple[str, ...]:
-    """Return the stratum names, in the order in which per-stratum metrics are reported."""
+    """Return the names of the subsets of records (strata) that are evaluated separately, in reporting order.
+
+    These are the labels for ``ChoicesData``, and otherwise ``data.strata``, or ``("all",)`` if it has none.
+    """
     return data.labels if isinstance(data, ChoicesData) else data.strata or ("all",)

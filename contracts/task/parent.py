@@ -119,10 +119,10 @@ def next_tensors(
 
 
 def extract_adapter(spec: TaskSpec, data: Buffer) -> Tensors:
-    """Return the adapter tensors of an adapter or parent file, without any momentum.
+    """Parse an adapter file and return its tensors, without any server-side optimiser momentum.
 
     Raises:
-        InvalidAdapterError: ``data`` is neither an adapter nor a parent of this task.
+        InvalidAdapterError: ``data`` is not an adapter of this task, with or without momentum.
     """
     has_momentum = len(data) == spec.parent_manifest.file_bytes
     manifest = spec.parent_manifest if has_momentum else spec.manifest

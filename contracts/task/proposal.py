@@ -38,7 +38,9 @@ def get_proposal_format(spec: TaskSpec) -> FileFormat:
 
 
 def encode_proposal(spec: TaskSpec, parent: Tensors, adapter: Tensors) -> bytes:
-    """Return the proposal file for a trained adapter. On one machine, equal inputs give equal bytes.
+    """Serialize a trained adapter into the file that a node submits for a round.
+
+    On one machine, equal inputs give equal bytes.
 
     Args:
         spec: The task.
@@ -46,8 +48,8 @@ def encode_proposal(spec: TaskSpec, parent: Tensors, adapter: Tensors) -> bytes:
         adapter: The trained adapter.
 
     Raises:
-        InvalidAdapterError: ``adapter`` does not match the manifest, is not finite, or is too far from
-            ``parent`` to be compressed.
+        InvalidAdapterError: ``adapter`` does not match the task's tensor names and shapes, is not finite, or
+            is too far from ``parent`` to be compressed.
     """
     return b"".join(iter_proposal_chunks(spec, parent, adapter))
 

@@ -129,5 +129,5 @@ class TaskSpec(SpecModel):
 
     @property
     def digest(self) -> str:
-        """SHA-256 of the canonical bytes."""
+        """The hash that identifies this task spec: the SHA-256 of its canonical JSON."""
         return sha256_digest(self.canonical_bytes())

@@ -22,7 +22,7 @@ _TIMEOUT_S = 6 * 3600.0
 
 
 def dump_file_name(settings: Settings) -> str:
-    """Return the dump's file name, which depends on the kind of database."""
+    """Return the file name of the database dump in a backup, which differs for PostgreSQL and SQLite."""
     return "database.pgdump" if sqlite_file(settings) is None else "database.sqlite3"
 
 

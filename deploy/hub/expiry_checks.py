@@ -94,10 +94,10 @@ def count_affordable_rounds(chain: Rpc, account: str) -> int:
 
 
 def check_gas_balance(rounds: int, relayer: str, tasks: Iterable[TaskState]) -> str | None:
-    """Return a warning unless the relayer can pay for all planned rounds, and for at least 30.
+    """Return a warning if the hub lacks the gas for all planned rounds or for 30 rounds, else None.
 
     Args:
-        rounds: How many rounds the relayer can pay for.
+        rounds: How many rounds the relayer (the hub's account on chain) can pay for.
         relayer: Its address, for the message.
         tasks: The tasks whose remaining rounds count as planned.
     """

@@ -18,7 +18,11 @@ _CAPABILITIES = {
 
 
 def unit_folder(config: Path) -> Path:
-    """Return systemd's unit folder if ``config`` is the default file, otherwise one next to ``config``."""
+    """Return the folder for the hub's systemd unit files.
+
+    This is the system-wide folder if ``config`` is the default settings file, and otherwise ``systemd/`` next
+    to ``config``.
+    """
     return SYSTEM_UNIT_FOLDER if config == DEFAULT_FILE else config.parent / "systemd"
 
 

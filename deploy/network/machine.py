@@ -39,7 +39,7 @@ class MachineCommandError(Exception):
 
 @contextmanager
 def translate_errors() -> Iterator[None]:
-    """Re-raise expected errors in the block as ``MachineCommandError``."""
+    """Re-raise job, protocol, hub and OS errors in the ``with`` block as ``MachineCommandError``."""
     try:
         yield
     except InnerRoundError as error:
@@ -58,7 +58,7 @@ def translate_errors() -> Iterator[None]:
 
 @contextmanager
 def exit_on_error(as_json: bool) -> Iterator[None]:
-    """Print an expected error in the block, as text or JSON, and exit with its exit code."""
+    """Catch command, job, protocol, hub and OS errors, print them as text or JSON, and exit non-zero."""
     try:
         with translate_errors():
             yield

@@ -43,7 +43,10 @@ def init(
     owner_key_file: OwnerKeyOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Set up a node and enrol it: keys, federation, node.toml and units. Existing files are kept."""
+    """Set up a network's node and enrol it with the hub.
+
+    Creates its keys, NVFlare configuration, node.toml and systemd units. Existing keys and settings are kept.
+    """
     from collegium.http.ca_bundle import CA_VARIABLE
     from collegium.system.privileges import resolve_folder
     from collegium.system.settings_file import CONFIG_VARIABLE, default_folder

@@ -87,7 +87,7 @@ def render_hospital_units(settings_file: Path, hospital: HospitalSettings) -> di
 
 
 def write_units(units: Mapping[str, str], folder: Path) -> None:
-    """Write the units into ``folder``, leaving existing files unchanged."""
+    """Write systemd units, given as text by file name, into ``folder``. Existing files are kept."""
     create_folders(folder)
     for name, text in units.items():
         if not os.path.lexists(folder / name):

@@ -61,6 +61,9 @@ def partition_records(
 ) -> None:
     """Divide one pair of training and held-out files evenly among simulated hospitals.
 
+    Writes both files to each `target/network-N/hospital-M`. A stratum is a named subset of the records, such
+    as a specialty.
+
     Args:
         source: The folder with the two files.
         target: Receives the tree for `find_hospitals`.

@@ -10,7 +10,7 @@ from orchestrator.common.errors import NotFoundError, UnprocessableError
 
 
 def check_stored_task(artifacts: ArtifactStore, terms: Terms) -> None:
-    """Check that a task's spec and initial adapter are stored, valid, and consistent with its terms.
+    """Check that a task's spec and initial adapter are stored, valid, and fit its on-chain parameters.
 
     Raises:
         UnprocessableError: An artifact is missing, or the terms contradict the spec.

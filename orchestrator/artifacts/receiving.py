@@ -78,7 +78,7 @@ def require_valid_digest(digest: str) -> str:
 
 
 def require_digest(sha256: "hashlib._Hash", digest: str) -> None:
-    """Raise `DigestMismatchError` unless the hash equals the digest."""
+    """Raise `DigestMismatchError` unless the SHA-256 of the received bytes equals the expected `digest`."""
     if "0x" + sha256.hexdigest() != digest:
         raise DigestMismatchError(f"the bytes have the SHA-256 0x{sha256.hexdigest()}, not {digest}")
 

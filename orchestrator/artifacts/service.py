@@ -33,7 +33,9 @@ class ArtifactService:
     def put(
         self, digest: str, principal: Principal, chunks: Iterable[bytes], length_bytes: int | None = None
     ) -> bool:
-        """Check the caller's quota and grant, store an artifact, and return whether it is new.
+        """Store an uploaded artifact, if the caller is permitted to, and return whether it is new.
+
+        A node needs a proposer's grant: an API token for transferring one round's artifacts.
 
         The upload is written to the audit log and counted against the daily quota.
 
@@ -58,7 +60,9 @@ class ArtifactService:
     def append(
         self, digest: str, principal: Principal, upload_range: UploadRange, chunks: Iterable[bytes]
     ) -> UploadProgress:
-        """Check the caller's quota and grant, add a chunk to its resumable upload, and return the progress.
+        """Add a chunk to the caller's resumable artifact upload, if permitted, and return the progress.
+
+        A node needs a proposer's grant: an API token for transferring one round's artifacts.
 
         The last chunk verifies and stores the artifact, which is then audited and counted against the quota.
 

@@ -34,11 +34,11 @@ class AuditAnchoring:
     def run_once(self) -> Intent | None:
         """Queue a transaction that stores the Merkle root of the new audit rows on chain, if one is due.
 
-        While the previous anchor is not on chain, no new one is made, and a rejected one is retried. Also
-        appends the pending summary rows for repeated refusals to the audit log.
+        No new root is queued until the previous one is on chain; a rejected one is retried. Also appends the
+        pending summaries of repeatedly refused requests to the audit log.
 
         Returns:
-            The outbox intent that was queued, or None.
+            The new entry in the hub's queue of outgoing transactions, or None if nothing was queued.
         """
         now_unix_s = self.clock.now_unix_s()
         write_repeat_summaries(self.database, now_unix_s)
@@ -92,7 +92,7 @@ def _is_anchored(unit: UnitOfWork, epoch: AuditEpoch) -> bool:
 
 
 def anchor_key(epoch: AuditEpoch) -> str:
-    """Return the idempotency key of the outbox call that anchors a range of audit rows (an epoch)."""
+    """Return the idempotency key for the transaction that puts these audit rows' Merkle root on chain."""
     return f"anchor:{epoch.first}"
 
 

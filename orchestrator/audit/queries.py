@@ -105,7 +105,7 @@ class AuditRepository(Repository):
         return or_(*parts, AuditLogRow.correlation_id == text, *named)
 
     def has_entry(self, operation: str, body_digest: str) -> bool:
-        """Return whether the log records a successful operation with this body digest."""
+        """Return whether the audit log has a successful `operation` whose request body had this digest."""
         query = select(AuditLogRow.number).where(
             AuditLogRow.body_digest == body_digest,
             AuditLogRow.operation == operation,

@@ -62,13 +62,16 @@ def list_audit_rows(
 
 @router.get("/state")
 def get_audit_state(services: ServicesDep, _: Caller) -> AuditStateResponse:
-    """Get the result of the hub's own integrity check. `collegium audit verify` checks against the chain."""
+    """Get the result of the hub's own check of its audit log for tampering.
+
+    For an independent check against the chain, run `collegium audit verify`.
+    """
     return services[AuditSelfCheck].state()
 
 
 @router.post("/checks", status_code=HTTPStatus.ACCEPTED)
 def verify_audit_log(services: ServicesDep, _: Caller) -> AuditStateResponse:
-    """Restart the hub's integrity check from the first row."""
+    """Restart the hub's check of its audit log for tampering, from the first row."""
     return services[AuditSelfCheck].restart()
 
 

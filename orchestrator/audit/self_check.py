@@ -54,14 +54,17 @@ class AuditSelfCheck:
                     _store(unit, replace(check, checked_unix_s=now_unix_s))
 
     def restart(self) -> AuditStateResponse:
-        """Make the worker verify the log again from the first row."""
+        """Restart the background integrity check of the audit log at row one, and return its state."""
         with self.database.write() as unit:
             _store(unit, _restarted(_stored(unit), self.clock.now_unix_s()))
             unit.note_change()
         return self.state()
 
     def state(self) -> AuditStateResponse:
-        """Return the log's length, how much of it is anchored, and the check's progress and findings."""
+        """Return the progress and findings of the audit log's integrity check.
+
+        Also gives the number of rows in the log, and how many are covered by a Merkle root on chain.
+        """
         with self.database.read() as unit:
             check = _stored(unit)
             newest, epoch = unit[AuditRepository].last(), unit[AuditRepository].last_epoch()

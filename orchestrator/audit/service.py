@@ -25,9 +25,12 @@ MAX_SEARCHED = 100_000
 
 
 def record_change(unit: UnitOfWork, now_unix_s: int) -> None:
-    """Append an audit row for the current request if the transaction has changed state, and charge its quota.
+    """Append an audit row for the current request if the transaction has changed the database.
 
-    A transaction that serves several requests calls this after each one, in that request's context.
+    The change counts against the caller's daily quota, if their role has one.
+
+    A transaction that serves several requests calls this after each one, with `current_audit_context` set to
+    that request.
 
     Raises:
         TooManyRequestsError: The caller's daily quota of changes is exceeded. Revocations are exempt.
@@ -114,6 +117,6 @@ def search_log(unit: UnitOfWork, after: Key | None, limit: int, filters: AuditFi
 def mask_digest(digest: str) -> str:
     """Return the SHA-256 of an artifact's digest, to be logged in its place.
 
-    The digest of a sealed proposal must stay secret until the proposal is opened.
+    The digest of a proposed adapter must stay secret until its node reveals it, after training ends.
     """
     return sha256_digest(digest.encode())

@@ -57,7 +57,7 @@ def require_within_quota(used: int, limit: int | None, what: str, now_unix_s: in
 
 
 def require_change_quota(changes: int, role: str, now_unix_s: int) -> None:
-    """Raise `TooManyRequestsError` if a role's daily quota of changes is exceeded.
+    """Raise `TooManyRequestsError` if a caller made more changes on the hub today than its role allows.
 
     Args:
         changes: Today's changes, including the current one.

@@ -31,7 +31,7 @@ def open_lane(
     rules: OutboxRules | None = None,
     timeout_s: float = TIMEOUT_S,
 ) -> TransactionLane:
-    """Return the relayer's transaction sender for the outbox. Does no network I/O.
+    """Build the client that signs and sends the hub's queued contract calls. Does no network I/O.
 
     Args:
         rpc: An endpoint's URL, or a pool of endpoints.

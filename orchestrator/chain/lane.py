@@ -46,7 +46,7 @@ class RpcTransactionLane(TransactionSender):
         self._decoder = LogDecoder(deployment.addresses)
 
     def sign(self, call: Call, nonce: int) -> SignedTransaction:
-        """Estimate, price and sign a call.
+        """Estimate gas and fees for a contract call, and return it as a signed, unsent transaction.
 
         Raises:
             ContractRevertError: The call would revert, or its arguments do not fit the function's types.

@@ -156,7 +156,7 @@ class RelayProposal(_Relay):
 
     @property
     def opening(self) -> Opening:
-        """The message that reveals this sealed proposal's adapter and report digests."""
+        """The message that discloses the adapter and report digests, first submitted only as one hash."""
         header = self.message.model_dump(exclude={"seal"})
         return Opening(**header, adapter_digest=self.adapter_digest, report_digest=self.report_digest)
 
@@ -250,7 +250,7 @@ class ChainReader(Protocol):
         """Return whether a task's open round can move to its next phase in the next block."""
 
     def seats(self, task: int) -> tuple[str, ...]:
-        """Return the addresses of the nodes that would be in the draw if the task requested a round now."""
+        """Return the addresses of the nodes that could be picked to train or vote if a round began now."""
 
 
 class TransactionLane(Protocol):
@@ -274,10 +274,10 @@ class TransactionLane(Protocol):
         """
 
     def sign_batch(self, calls: Sequence[RoundMessageCall], nonce: int) -> SignedBatch:
-        """Estimate, price and sign one transaction with as many of the calls as fit.
+        """Bundle as many of the contract calls as fit into one transaction, set gas and fees, and sign it.
 
         A call that would revert now is left out with its reason. One that reverts when mined is skipped, and
-        the receipt reports it. At least one call is taken or refused.
+        the receipt reports it. At least one call is included or reported as reverting.
         """
 
     def estimate_fees(self) -> FeeEstimate:

@@ -42,14 +42,14 @@ class SignatureService:
     _trusted: OrderedDict[str, None] = field(default_factory=OrderedDict)
 
     def run_verified(self, attempt: Callable[[SignatureClaim | None], Result]) -> Result:
-        """Return the result of ``attempt``, an operation that checks a signature, with ERC-1271 fallback.
+        """Run an operation that checks a signature, also accepting ERC-1271 wallets; return its result.
 
         If the account's key did not sign, the chain is asked whether the account is a contract wallet that
         accepts the signature.
 
         Args:
             attempt: Called with None first. If it raises ``UnprovenSignatureError`` and the wallet accepts
-                the signature, it is called again with the accepted claim.
+                the signature, it is called again with the confirmed account, digest and signature.
 
         Raises:
             BadSignatureError: The account is not a wallet that accepts the signature.

@@ -31,7 +31,10 @@ class RpcContractSigners:
         self._deployment = deployment
 
     def have_signed(self, claim: SignatureClaim) -> bool:
-        """Check on chain whether a signature is valid for an account, by its key or its ERC-1271 wallet."""
+        """Ask the chain whether the signature in `claim` is valid for the account that `claim` names.
+
+        Supports both ordinary keys and ERC-1271 contract wallets.
+        """
         data = calldata("Lens", "isSignedBy", *astuple(claim))
         return int.from_bytes(self._rpc.call(self._deployment.lens, data, gas=hex(_CALL_GAS))) == 1
 

@@ -42,7 +42,10 @@ OutOption = Annotated[Path, typer.Option(help="The file to write.")]
 
 @app.result_command("key")
 def key(out: OutOption) -> CommandResult:
-    """Create a member's key and print its address; an existing file is kept. Never run this on the hub."""
+    """Create a council member's signing key file, unless it exists, and print the key's address.
+
+    Never run this on the hub.
+    """
     from contracts.protocol.signatures import derive_address, new_private_key
 
     if not out.exists():

@@ -84,7 +84,10 @@ def refuse(
 
 @app.result_command("end")
 def end(number: NumberArgument, api: Hub, wait_s: Wait = None) -> CommandResult:
-    """End an approved enrolment, free its name, and draft the action that dismisses its node."""
+    """End a network's approved enrolment, so that its name can be used again.
+
+    If its node is admitted, also drafts the governance action that removes it from the consortium.
+    """
     if (action := api.end_enrolment(number).action) is None:
         return CommandResult({"action": None}, f"ended enrolment {number}; its node is not admitted")
     return action_result(api, api.action(action), wait_s)

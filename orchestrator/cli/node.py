@@ -34,7 +34,7 @@ def admit(
 
 @app.result_command("list")
 def list_nodes(api: Hub) -> CommandResult:
-    """List the nodes with their groups."""
+    """List the nodes and their groups. A group is the nodes of one owner."""
     return list_result(
         api.nodes(),
         lambda each: (

@@ -54,7 +54,7 @@ def rebuild(
         ),
     ] = Path("."),
 ) -> CommandResult:
-    """Rebuild the projection from the chain.
+    """Rebuild the hub's database copy of the chain's state (the projection) from the chain's events.
 
     The worker may keep running; it waits while the tables are replaced. An interrupted rebuild leaves the
     tables unchanged and resumes when you run it again.

@@ -23,7 +23,7 @@ _ENDED_STATUSES = ("finished", "cancelled", "stopped_early")
 
 @app.result_command("points")
 def points(api: Hub, task: TaskFilter = None) -> CommandResult:
-    """List the points that each node gained or lost in each round."""
+    """List the reward points that each node gained or lost in each round."""
     return list_result(api.points(task=task), _format_points, "no points found")
 
 
@@ -36,7 +36,7 @@ def _format_points(each: "PointsResponse") -> str:
 
 @app.result_command("faults")
 def faults(api: Hub, task: TaskFilter = None) -> CommandResult:
-    """List the nodes' faults and any fines."""
+    """List the nodes' recorded failures in rounds, such as an unrevealed vote, and any fines."""
     return list_result(api.faults(task=task), _format_fault, "no faults found")
 
 

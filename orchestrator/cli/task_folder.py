@@ -17,7 +17,7 @@ _INITIAL_ADAPTER = "adapter.safetensors"
 
 
 def build_task_folder(*arguments: str | Path) -> None:
-    """Run `python -m tier_local` with `arguments` to write a task folder.
+    """Write a task's spec and initial adapter to a folder by running `python -m tier_local *arguments`.
 
     A subprocess is used because the orchestrator must not import `tier_local` or torch.
 

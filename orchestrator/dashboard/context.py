@@ -56,7 +56,7 @@ class PageContext:
 
     @contextmanager
     def read_consortium(self) -> Iterator[Consortium]:
-        """Open a read transaction and yield a consistent snapshot of the consortium."""
+        """Open a read transaction and yield a consistent snapshot of the council, nodes and tasks."""
         with self.services.database.read() as unit:
             yield Consortium(unit, self.services.clock)
 

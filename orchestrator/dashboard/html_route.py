@@ -73,7 +73,7 @@ class Problem:
 
     @classmethod
     def from_error(cls, error: OrchestratorError | ProtocolError | ValidationError) -> Self:
-        """Build a problem from an exception. Of several validation errors, only the first is used."""
+        """Convert an exception to an error to show on a page; of several validation errors, use the first."""
         if isinstance(error, ValidationError):
             first = error.errors()[0]
             return cls("invalid_field", first["msg"], str(first["loc"][0]) if first["loc"] else None)

@@ -70,7 +70,7 @@ class Translator:
         return Markup(formatted)
 
     def has(self, message_id: str) -> bool:
-        """Return whether a message with this id exists."""
+        """Return whether the translation catalog has a message with this id."""
         return self._bundle.has_message(message_id)
 
     def number(self, number: float, digits: int = 0) -> str:
@@ -87,7 +87,7 @@ class Translator:
         return self.signed(micronats / 1_000_000, 3)
 
     def points(self, units: int) -> str:
-        """Format on-chain point units as points: `268.9`."""
+        """Convert integer on-chain reward units to points, and format them with one decimal: `268.9`."""
         return self.number(round(units / UNITS_PER_POINT, 1) or 0.0, 1)
 
     def money(self, amount: int) -> str:

@@ -20,11 +20,11 @@ class BaseUnits(TypeDecorator[int]):
     cache_ok = True
 
     def process_bind_param(self, value: int | None, dialect: Dialect) -> str | None:
-        """Convert an amount to text for the database."""
+        """Convert an integer token amount to a decimal string for the database; None stays None."""
         return None if value is None else str(value)
 
     def process_result_value(self, value: str | None, dialect: Dialect) -> int | None:
-        """Convert stored text back to an amount."""
+        """Convert a decimal string from the database to an integer token amount; None stays None."""
         return None if value is None else int(value)
 
 
@@ -60,7 +60,7 @@ def all_tables() -> MetaData:
 def collate_binary(
     session: Session, column: ColumnElement[Any] | InstrumentedAttribute[Any]
 ) -> ColumnElement[Any]:
-    """Return a text column with binary collation, so that both databases sort it the same way."""
+    """Return a text column with binary collation, so that SQLite and PostgreSQL sort it the same way."""
     if session.get_bind().dialect.name == "postgresql":
         return collate(column, "C")
     return column.expression if isinstance(column, InstrumentedAttribute) else column

@@ -71,7 +71,7 @@ class EventFeed:
 
     @property
     def subscribers(self) -> int:
-        """Number of open streams."""
+        """The number of event streams that clients have open."""
         return self._subscribers
 
     def events_after(self, event_id: int, limit: int) -> tuple[StreamEvent, ...]:

@@ -15,7 +15,7 @@ class StreamRepository(Repository):
     """Appends and reads events."""
 
     def append(self, announcement: Announcement, now_unix_s: int) -> None:
-        """Append an event to the stream."""
+        """Store an event in the hub's event stream, which API clients and webhooks follow."""
         self._session.add(
             StreamRow(created_unix_s=now_unix_s, **vars(announcement) | {"facts": dict(announcement.facts)})
         )

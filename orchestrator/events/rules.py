@@ -36,7 +36,9 @@ PUBLIC_PREFIXES = ("task.", "round.", "evaluation.", "chain.")
 
 
 def is_visible(event: Announcement, reader: Principal) -> bool:
-    """Check whether a reader may see an event. ``StreamRepository.newest`` applies the same rule in SQL.
+    """Return whether a caller may see an event in the hub's event stream.
+
+    ``StreamRepository.newest`` applies the same rule in SQL.
 
     An operator sees the events about its own network, and the progress of tasks and rounds. A new family of
     events is hidden until it is added to ``PUBLIC_PREFIXES``.

@@ -51,7 +51,10 @@ def new_nonce(key: str, challenge: Challenge) -> str:
 
 
 def read_nonce(key: str, nonce: str) -> Challenge | None:
-    """Decode a nonce. Return None if it was not created with `key`. Does not check the expiry."""
+    """Return the node address and expiry in a sign-in nonce, or None if it was not created with `key`.
+
+    Does not check the expiry.
+    """
     number = int(nonce, len(_DIGITS))
     if len(nonce) != _LENGTH or number.bit_length() > 8 * (_PAYLOAD_BYTES + _MAC_BYTES):
         return None

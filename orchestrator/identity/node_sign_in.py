@@ -38,7 +38,7 @@ class NodeSignInService:
     signatures: SignatureService
 
     def challenge(self, node: str) -> SignIn:
-        """Create the message that a node's signing key must sign within five minutes.
+        """Create a sign-in challenge that a node must sign within five minutes to get an API token.
 
         Raises:
             NotFoundError: The node was never admitted.

@@ -93,7 +93,7 @@ class PasskeyService:
         """Verify and store a new passkey.
 
         Args:
-            session: The signed-in user, whose session must be fresh.
+            session: The user, who must have signed in recently.
             response: The browser's registration response, as JSON.
             name: The user's name for the passkey.
 

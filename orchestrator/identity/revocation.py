@@ -179,7 +179,7 @@ def revoke(unit: UnitOfWork, record: Issuer, *, keep: Collection[Issuer] = ()) -
 
 
 def revoke_derived(unit: UnitOfWork, record: Issuer, *, keep: Collection[Issuer] = ()) -> None:
-    """Delete every credential that was derived from ``record``, directly or not, but not ``record`` itself.
+    """Delete every credential issued with ``record``, directly or indirectly, but not ``record`` itself.
 
     Args:
         unit: A writing transaction.

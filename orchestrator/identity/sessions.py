@@ -128,7 +128,7 @@ class SessionService:
             revocation.revoke(unit, record)
 
     def close(self, secret: str) -> None:
-        """Sign out. Credentials that were created in the session stay valid."""
+        """Delete the session with this cookie value. Credentials that were created in it stay valid."""
         with self.database.write() as unit:
             unit.execute(delete(SessionRecord).filter_by(secret_hash=_hash("session", secret)))
 
@@ -191,7 +191,7 @@ def store_session(
 
 
 def find_session(unit: UnitOfWork, kind: SessionKind, secret: str) -> SessionRecord | None:
-    """Look up the row for a secret, whether or not it has expired.
+    """Return the stored session, sign-in link or used challenge for a secret, even if expired, or None.
 
     Args:
         unit: Database transaction.

@@ -15,13 +15,13 @@ class UnknownSchemaError(Exception):
 
 
 def revisions() -> list[str]:
-    """Return the revisions in `versions`, oldest first."""
+    """Return the revision IDs of the hub's Alembic migration scripts, oldest first."""
     names = (script.name for script in (files("orchestrator.migrations") / "versions").iterdir())
     return sorted(found[1] for name in names if (found := _MIGRATION.fullmatch(name)))
 
 
 def read_revision(connection: Connection) -> str | None:
-    """Return a database's revision, or None if it has no schema yet.
+    """Return a database's Alembic schema revision, or None if it has no schema yet.
 
     Raises:
         UnknownSchemaError: The revision is too old, or newer than this version.

@@ -71,7 +71,7 @@ def record_evaluation(
     services: ServicesDep,
     _: Caller,
 ) -> ResultsResponse:
-    """Record an evaluation, replacing an earlier one with the same name."""
+    """Store evaluation results for a round's model, replacing earlier ones with the same name."""
     record = services[EvaluationService].record(
         EvaluationRecord(task, round_number, **request.model_dump(mode="json"))
     )
@@ -82,7 +82,10 @@ def record_evaluation(
 def list_task_evaluations(
     task: TaskInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[EvaluationResponse]:
-    """List a task's evaluations by round and name. Results per stratum are in the model card."""
+    """List the evaluations of a task's models, by round and name.
+
+    Results for subsets of the records, such as a specialty, are in the model card.
+    """
     listing = Listing(f"evaluations of {task}", (int, str))
     with services.database.read() as unit:
         found = unit[EvaluationRepository].list_for_task(task, paging.after(listing), paging.limit + 1)

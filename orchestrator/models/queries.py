@@ -87,7 +87,7 @@ class EvaluationRepository(Repository):
         }
 
     def list_results(self, digest: str) -> tuple[ResultsResponse, ...]:
-        """Return an adapter's evaluations with their strata, largest test set first."""
+        """Return an adapter's evaluations, including metrics per data subset, largest test set first."""
         query = self._largest_first([digest]).options(undefer(EvaluationRecord.strata)).limit(MAX_RESULTS)
         return tuple(map(ResultsResponse.model_validate, self._session.scalars(query)))
 

@@ -35,7 +35,7 @@ def list_models(
 
 @router.get("/compare")
 def get_model_comparison(a: Compared, b: Compared, services: ServicesDep, _: Caller) -> ComparisonResponse:
-    """Compare model b with model a, overall and per stratum, with confidence intervals."""
+    """Compare model b's metrics with model a's, overall and per data subset, with confidence intervals."""
     with services.database.read() as unit:
         return compare_models(unit, a, b)
 

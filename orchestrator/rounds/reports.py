@@ -13,12 +13,12 @@ _MAX_REPORT_BYTES = 1 << 16
 def load_reports(
     state: RoundState, names: dict[str, str], artifacts: ArtifactStore
 ) -> tuple[ReportResponse, ...]:
-    """Return the training report of each opened proposal in a round.
+    """Return the training report of each adapter that a node has proposed and revealed in a round.
 
     An entry's `report` is None if the file is missing, too large or invalid.
 
     Args:
-        state: The round's projected state.
+        state: The round's on-chain state, from the hub's database.
         names: Display names, keyed by node address.
         artifacts: Store that holds the reports.
     """

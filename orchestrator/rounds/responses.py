@@ -31,7 +31,7 @@ def build_round_responses(
 
 
 def build_fault_response(unit: UnitOfWork, result: ResultState) -> FaultResponse:
-    """Build the response for a node's round result that has a fault."""
+    """Build the API response for a fault: a protocol violation recorded against a node in a round."""
     return FaultResponse.from_source(
         result, final=unit[ProjectionRepository].is_final(result), fault=result.fault.name.lower()
     )

@@ -26,7 +26,7 @@ def list_points(
     task: TaskInQuery = None,
     node: NodeInQuery = None,
 ) -> ListPage[PointsResponse]:
-    """List points by task, round and node, in chain units (1,000 per point)."""
+    """List the reward points for training and voting by task, round and node, in thousandths of a point."""
     listing = Listing(f"points of {task or 'all'}, {node or 'all'}", (int, int, str))
     with services.database.read() as unit:
         found = unit[ProjectionRepository].results(
@@ -43,7 +43,10 @@ def list_faults(
     task: TaskInQuery = None,
     node: NodeInQuery = None,
 ) -> ListPage[FaultResponse]:
-    """List faults and their fines by task, round and node."""
+    """List faults and their fines by task, round and node.
+
+    A fault is a node's failure in a round: a missing message, an unrevealed vote or a broken file.
+    """
     listing = Listing(f"faults of {task or 'all'}, {node or 'all'}", (int, int, str))
     with services.database.read() as unit:
         found = unit[ProjectionRepository].results(

@@ -56,7 +56,7 @@ def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesDep
 def list_reports(
     task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[ReportResponse]:
-    """List the training reports of a round's opened proposals, by node."""
+    """List the training reports of the proposals that have been revealed in a round, by node address."""
     listing = Listing(f"reports of {task}/{round_number}", (str,))
     with services.database.read() as unit:
         state, names = require_round(unit, task, round_number), unit[NameRepository].names()
@@ -84,5 +84,8 @@ def create_grant(
     services: ServicesDep,
     caller: Caller,
 ) -> GrantResponse:
-    """Create a token with which a drawn node transfers the round's artifacts, and revoke its previous one."""
+    """Create an API token with which a round's proposer or voter transfers that round's artifacts.
+
+    Any such token that the node already has for this task is revoked.
+    """
     return services[ArtifactService].grants.create(task, round_number, request.node, caller)

@@ -72,19 +72,22 @@ class SpecRepository(Repository):
         return {row.subject: row.name for row in self._session.scalars(select(NameRow).where(_OF_A_TASK))}
 
     def unindexed(self, limit: int) -> list[str]:
-        """Return up to `limit` digests of drafted task specs whose metadata has not been extracted yet."""
+        """Return up to `limit` digests of drafted specs whose purpose and stopping rule are not stored."""
         query = select(NameRow.subject).outerjoin(SpecMetadata, _SAME_SPEC)
         return list(
             self._session.scalars(query.where(_OF_A_TASK, SpecMetadata.spec_digest.is_(None)).limit(limit))
         )
 
     def filter_unindexed(self, spec_digests: set[str]) -> list[str]:
-        """Return those of the digests whose metadata has not been extracted yet, sorted."""
+        """Return, sorted, the given digests of specs whose purpose and stopping rule are not stored yet."""
         query = select(SpecMetadata.spec_digest).where(SpecMetadata.spec_digest.in_(spec_digests))
         return sorted(spec_digests.difference(self._session.scalars(query)))
 
     def upsert(self, spec_digest: str, spec: TaskSpec | None) -> SpecMetadata:
-        """Store a spec's purpose and early stopping rule, and return its row. `spec` is None if unusable."""
+        """Store a task spec's purpose and early stopping rule, and return the database row.
+
+        Pass None for a spec that cannot be loaded; both values are then stored as None.
+        """
         note = self._session.get(SpecMetadata, spec_digest) or SpecMetadata(spec_digest)
         note.purpose = spec.purpose if spec else None
         note.early_stopping = spec.early_stopping.model_dump() if spec and spec.early_stopping else None

@@ -12,7 +12,7 @@ from orchestrator.tasks.rules import derive_task_status, find_early_stop
 
 
 def build_task_responses(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[TaskResponse]:
-    """Build the responses for several tasks, with a constant number of queries."""
+    """Build the API response that describes each task, with a constant number of database queries."""
     summaries = unit[SpecRepository].summaries({task.terms.spec_digest for task in tasks})
     return [
         TaskResponse.from_source(
@@ -30,7 +30,7 @@ def build_task_responses(unit: UnitOfWork, tasks: Sequence[TaskState]) -> list[T
 
 
 def build_task_response(unit: UnitOfWork, task: TaskState) -> TaskResponse:
-    """Build the response for one task."""
+    """Build a task's API response from its on-chain state and its stored name, purpose and stopping rule."""
     return build_task_responses(unit, [task])[0]
 
 

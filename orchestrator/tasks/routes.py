@@ -54,7 +54,7 @@ def get_task(task: TaskInPath, services: ServicesDep, _: Caller, response: Respo
 def list_improvements(
     task: TaskInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[ImprovementResponse]:
-    """List how much each played round lowered the validation loss, according to the voters' attestations."""
+    """List how much each finalized or rejected round lowered the validation loss, as reported by voters."""
     listing = Listing(f"improvements of {task}", (int,))
     with services.database.read() as unit:
         found = build_improvement_responses(require_task(unit, task))

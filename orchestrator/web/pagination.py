@@ -72,7 +72,10 @@ class Paging:
     cursor: str | None
 
     def after(self, listing: Listing) -> Key | None:
-        """Return the sort key to start after, or None for the first page. Raises `UnprocessableError`."""
+        """Decode the request's cursor into the previous page's last sort key; None for the first page.
+
+        Raises `UnprocessableError` if the cursor is not valid for `listing`.
+        """
         return None if self.cursor is None else listing.key(self.cursor)
 
     def number(self, listing: Listing, beginning: int = 0) -> int:

@@ -136,7 +136,11 @@ class WebhookService:
         return Page.from_rows(found, limit, lambda delivery: (delivery.id,))
 
     def replay(self, subscription: int, delivery: int) -> Delivery:
-        """Queue a delivery again with the same message id, whatever its status. Raises `NotFoundError`."""
+        """Schedule a webhook delivery to be sent again with the same message id, whatever its status.
+
+        Raises:
+            NotFoundError: The subscription has no such delivery.
+        """
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:
             found = unit.get(Delivery, delivery)

@@ -58,5 +58,5 @@ class Delivery(Record):
 
     @property
     def message_id(self) -> str:
-        """A unique id that stays the same across attempts and replays."""
+        """The webhook message's ID: unique per event and subscription, and the same when it is resent."""
         return f"event-{self.event}-{self.subscription}"

@@ -64,14 +64,15 @@ class Indexer:
     _lower_since_unix_s: int | None = field(default=None, init=False)
 
     def run_once(self) -> bool:
-        """Index new blocks into the projection, undoing reorganised ones; return whether anything changed.
+        """Apply new blocks to the hub's copy of on-chain state, and return whether anything changed.
 
-        Also publishes the events to the hub's stream, revokes the credentials of dismissed nodes and replaced
-        signing keys, and marks intents in removed blocks for rebroadcast.
+        Blocks that a reorganisation removed are undone. Also publishes to the hub's event stream, revokes the
+        credentials of dismissed nodes and replaced signing keys, and marks the hub's contract calls in
+        removed blocks for rebroadcast.
 
         Raises:
             ChainError: The endpoint is unavailable, or the chain was reorganised during the read. The
-                projection stays consistent.
+                copy stays consistent.
         """
         head = self.until or self.reader.head()
         with self.database.read() as unit:
@@ -98,12 +99,12 @@ class Indexer:
         return True
 
     def rebuild(self) -> None:
-        """Replace the projection by reindexing from the deployment block, in one transaction.
+        """Rebuild the hub's copy of on-chain state from all contract events, in one database transaction.
 
-        The resulting tables are identical unless the projection was wrong.
+        The resulting tables are identical unless the copy was wrong.
 
-        Also revokes the credentials of dismissed nodes and replaced signing keys, marks intents in removed
-        blocks for rebroadcast, and publishes a ``chain.reorganised`` event.
+        Also revokes the credentials of dismissed nodes and replaced signing keys, marks the hub's contract
+        calls in removed blocks for rebroadcast, and publishes a ``chain.reorganised`` event.
 
         Raises:
             ChainError: The endpoint is unavailable, or the chain was reorganised during the read.

@@ -93,9 +93,10 @@ class Worker:
     _sweep_again_s: float = 0.0
 
     def run(self, stop: threading.Event) -> None:
-        """Call ``run_once`` until ``stop`` is set. Errors are logged and retried with backoff, not raised.
+        """Repeat the hub's background work (``run_once``) until ``stop`` is set.
 
-        On exit, closes the coordinator and webhook threads and releases the lease.
+        Errors are logged and retried with backoff, not raised. On exit, closes the coordinator and webhook
+        threads and releases the lease, so that a standby worker can take over.
         """
         failures, interval_s = 0, self.poll_s
         while not stop.is_set():
@@ -127,17 +128,17 @@ class Worker:
                 self.lease.release()
 
     def run_once(self) -> bool:
-        """Run one iteration, or do nothing while another worker holds the lease.
+        """Run one iteration of the hub's background work, unless another worker is the active one.
 
         An iteration indexes the chain, queues and sends the contract calls that are due, starts round
         coordinators and delivers webhooks. Periodically it also checks the RPC endpoints and the audit log,
         and deletes expired rows and unreferenced artifacts.
 
         Returns:
-            Whether the reconciler queued a call, in which case the next iteration should follow soon.
+            Whether a contract call was queued, in which case the next iteration should follow soon.
 
         Raises:
-            LeaseLostError: Another worker took the lease meanwhile; nothing was written after that.
+            LeaseLostError: Another worker took over meanwhile; nothing was written after that.
         """
         is_standby = self.lease is not None and not self.lease.hold()
         if is_standby:

@@ -21,7 +21,7 @@ class Replica(Indexer):
     """An indexer that builds a fresh projection in a separate database."""
 
     def follow(self, until: Block) -> None:
-        """Index the chain into the replica's own database, up to the block `until`.
+        """Update this separate copy of the projection to the chain's state at the block `until`.
 
         Raises:
             ChainError: The chain is unavailable, or was reorganised meanwhile. Progress so far is kept.
@@ -80,12 +80,12 @@ class ProjectionRepair:
     def rebuild(self, database: Database, lease: WorkerLease) -> Block:
         """Replace the projection with one freshly read from the chain, and return its last block.
 
-        The worker keeps running while the chain is read. Only the final swap takes the lease, and it is one
-        transaction.
+        The worker keeps running while the chain is read. It is locked out only for the final swap, which is
+        one transaction.
 
         Args:
             database: The hub's database, opened for writing.
-            lease: The worker lease, which is seized for the swap.
+            lease: The expiring lock that the active worker holds. It is taken over for the swap.
 
         Raises:
             ChainError: The endpoint is unavailable, or the chain was reorganised during the read.

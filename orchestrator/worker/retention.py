@@ -52,7 +52,7 @@ class RetentionService:
         """Delete old unreferenced artifacts and stale partial uploads; return the deleted digests.
 
         Interrupted removals are undone first. Nothing is deleted unless a block from the last 24 hours is
-        indexed, because a stale projection could miss references.
+        indexed, because an outdated copy of the chain's state could miss references.
         """
         now_unix_s = self.clock.now_unix_s()
         # The write lock excludes other sweeps.
@@ -100,7 +100,7 @@ def is_referenced(unit: UnitOfWork, digest: str) -> bool:
 
 
 def open_retention(settings: Settings, database: Database, clock: Clock) -> RetentionService | None:
-    """Create the retention service, or return None if artifacts are kept forever.
+    """Create the service that deletes old unreferenced artifacts, or return None if they are kept forever.
 
     Args:
         settings: The hub's settings; ``artifact_retention_days = 0`` disables deletion.

@@ -75,7 +75,10 @@ class Group:
 
 @app.result_command("show")
 def show(config: ConfigOption = None) -> CommandResult:
-    """Show the owner and the payee of this node's group, and whether its pay is held."""
+    """Show who owns this node's group, who receives its payouts, and whether they are frozen.
+
+    A group consists of the nodes with the same owner.
+    """
     with translate_errors():
         from tier_global.cli.settings import open_settings
         from tier_global.node.factory import read_deployment
@@ -95,9 +98,10 @@ def consent(
         int, typer.Option(min=60, help="Seconds until the consent expires.")
     ] = _CONSENT_TTL_S,
 ) -> CommandResult:
-    """Allow the council to admit another node to your group.
+    """Allow the council to admit another node to your group, the set of nodes that you own.
 
-    The node then shares the group's one seat in each round, and its faults cost the group points.
+    A group counts as one candidate when a round's proposers and voters are drawn. Its nodes share their
+    reward points, so the new node's failures cost the whole group.
     """
     from contracts.protocol.messages import GroupConsent
 
@@ -111,7 +115,7 @@ def set_payee(
     payee: Annotated[str, typer.Option(help="The account that receives all pay not yet claimed.")],
     files: OwnerFiles,
 ) -> CommandResult:
-    """Direct your group's pay to another account."""
+    """Set the account that receives the payouts for your group of nodes, including unclaimed ones."""
     from contracts.protocol.messages import PayeeChange
 
     fields = {"payee": payee}
@@ -124,7 +128,10 @@ def transfer(
     to: Annotated[str, typer.Option(help="The account of an admitted node of your group.")],
     files: OwnerFiles,
 ) -> CommandResult:
-    """Make another node of your group its owner and payee. Only the new owner can undo this."""
+    """Hand ownership of your group of nodes, and its payouts, to another of its nodes.
+
+    Only the new owner can undo this.
+    """
     from contracts.protocol.messages import OwnerChange
 
     fields = {"owner": to}

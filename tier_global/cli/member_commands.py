@@ -149,7 +149,7 @@ def leave(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Revoke the approvals of all unfinished tasks. Fails while the node has a seat in an open round."""
+    """Revoke the node's approvals of all unfinished tasks. Fails while it is selected for an open round."""
     from tier_global.cli.membership import load_signing_key
 
     with _open_member(config, token_file, payer_key_file, as_json) as (member, settings):

@@ -211,10 +211,10 @@ class Member:
         return revocation
 
     def leave(self, key: SigningKey, expiry_unix_s: int) -> list[int]:
-        """Revoke the approvals of all unfinished tasks, and return their IDs.
+        """Withdraw the node from all unfinished tasks by revoking its approvals, and return the task IDs.
 
         Raises:
-            NodeRefusalError: The node has a seat in an open round; nothing was revoked.
+            NodeRefusalError: The node is a proposer or voter in an open round; nothing was revoked.
         """
         numbers = range(1, self.chain.read(int, "Tasks", "taskCount") + 1)
         tasks = {number: self.chain.task(number) for number in numbers}

@@ -158,7 +158,7 @@ def merge_heartbeats(
 
 
 def query_status_in_sandbox(config: NodeConfig) -> NetworkStatus:
-    """Return which of the network's sites are connected, by running the inner tier in a sandboxed subprocess.
+    """Return which sites are connected to the network's NVFlare server, using a sandboxed subprocess.
 
     Raises:
         InnerJobError: The subprocess failed or returned no valid status.

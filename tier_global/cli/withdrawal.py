@@ -43,7 +43,7 @@ def resolve_round(hub: Client, task: str, first_round: str) -> tuple[int, int]:
 
 
 def format_withdrawal(withdrawal: WithdrawalResponse) -> str:
-    """Format a recorded withdrawal and the models that it affects for the terminal."""
+    """Format a withdrawal of consent for training records, and the affected models, for the terminal."""
     scope = f"{withdrawal.records} records, task {withdrawal.task}, from round {withdrawal.first_round}"
     lines = [f"withdrawal {withdrawal.id}: {scope}"]
     if (before := withdrawal.last_model_before) is None:

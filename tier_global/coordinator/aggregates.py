@@ -38,7 +38,7 @@ class AggregatePublisher:
         self._unstored: list[str] = []
 
     def recheck_parent(self) -> None:
-        """Make the next ``store`` call check again that the hub has the round's parent adapter.
+        """Make the next ``store`` call recheck that the hub has the adapter that the round started from.
 
         The hub may have lost the file by restoring a backup.
         """

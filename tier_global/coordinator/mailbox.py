@@ -24,7 +24,7 @@ class Mailbox(Protocol):
     """
 
     def connected(self) -> Mapping[int, str]:
-        """Return the address that each connected node is registered under, by Flower node ID.
+        """Return the chain address that each connected node is registered under, by Flower node ID.
 
         Includes nodes that disconnected very recently. The address is "" if none is registered.
         """

@@ -18,9 +18,9 @@ class WrongContextError(InvalidMessageError):
 
 
 def check_reply(reply: Reply, node: str, view: RoundResponse, domain: Domain) -> tuple[bytes, str] | None:
-    """Check a reply's sender, role, round and content against the round, and return what must be signed.
+    """Validate a node's reply to the round coordinator, and return the digest and signature to verify.
 
-    The caller must still verify the signature.
+    Checks the sender, role, round and content, but not the signature.
 
     Args:
         reply: The reply to validate.
@@ -29,8 +29,8 @@ def check_reply(reply: Reply, node: str, view: RoundResponse, domain: Domain) ->
         domain: EIP-712 domain of the Rounds contract.
 
     Returns:
-        The digest that the node must have signed, and the signature. None for an opening or a reveal, which
-        the earlier seal or commitment authenticates.
+        The digest that the node must have signed, and the signature. None if the reply discloses a proposal
+        or scores, which the hash that the node signed earlier authenticates.
 
     Raises:
         ProtocolError: The contracts would reject the message.

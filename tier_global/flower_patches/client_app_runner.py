@@ -38,8 +38,8 @@ def run_client_app(api: FlowerApi, handle: Callable[[Message, Context, bytes], M
 
     Args:
         api: The SuperNode's runtime API.
-        handle: Returns the reply, given the message, its context and the bytes of the run's app bundle.
-        token: The token of the claimed task.
+        handle: Returns the reply, given the message, its Flower ``Context`` and the packaged Flower app.
+        token: Authenticates this process to the SuperNode for the Flower task that holds the message.
     """
     with api.task_client(token, "flwr-clientapp") as client:
         try:

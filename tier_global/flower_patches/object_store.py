@@ -117,7 +117,7 @@ class HardenedObjectStore(InMemoryObjectStore):
                 self._quotas.pop(object_id, None)
 
     def is_hub_owned(self, name: str) -> bool:
-        """Return whether the Flower message chunk with ID ``name`` is known and is not a node's reply."""
+        """Return whether the Flower message chunk with ID ``name`` is registered and is not from a node."""
         with self.lock_store:
             return name in self.store and name not in self._quotas
 

@@ -73,7 +73,7 @@ class ReplyFetcher:
 
     @classmethod
     def from_grid(cls, grid: Grid) -> Self:
-        """Create a fetcher for the replies to messages sent through ``grid``.
+        """Create a fetcher for nodes' replies to messages sent through ``grid``, Flower's messaging API.
 
         Raises:
             SetupError: The grid is not connected to a SuperLink.
@@ -114,7 +114,7 @@ class ReplyFetcher:
         return done
 
     def is_in_transit(self, request_id: str) -> bool:
-        """Return whether the reply to this request is announced but not fully downloaded."""
+        """Return whether a node has started to reply to this request, but the download is incomplete."""
         return request_id in self._partial
 
     def _release(self, reply: _PartialReply) -> None:

@@ -58,7 +58,7 @@ class FlowerApi:
     secret: bytes
 
     def executor_client(self) -> RuntimeHttpClient:
-        """Return a client for claiming Flower tasks (runs or messages), authenticated by ``self.secret``.
+        """Return a client that acquires pending runs or messages from Flower, using ``self.secret``.
 
         Also sets the environment so that this process and its forks bypass HTTP proxies for the API.
         """
@@ -75,7 +75,9 @@ class FlowerApi:
 
     @contextmanager
     def task_client(self, token: str, component: str) -> Iterator[RuntimeHttpClient]:
-        """Yield a client for one claimed Flower task, and send heartbeats meanwhile to keep the claim.
+        """Yield an API client for a Flower task (a run or message) that was assigned to this process.
+
+        Sends heartbeats during the block, so that the assignment does not expire.
 
         Args:
             token: The token of the claimed task.

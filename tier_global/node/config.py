@@ -100,7 +100,7 @@ class NodeConfig(BaseModel):
 
     @property
     def effective_superlink_url(self) -> str:
-        """The SuperLink's URL: ``superlink_url`` if set, else ``hub_url``."""
+        """The URL of the hub's Flower server (SuperLink): ``superlink_url`` if set, else ``hub_url``."""
         return self.superlink_url or self.hub_url
 
     @model_validator(mode="after")

@@ -186,7 +186,10 @@ class NodeDatabase:
         return losses_nats
 
     def list_replies(self) -> list[tuple[int, int, Kind, str]]:
-        """Return (task, round, kind, ISO 8601 time) of every stored reply, oldest first."""
+        """List the node's stored proposals, votes and attestations, oldest first.
+
+        Each entry is (task, round, kind, ISO 8601 time at which it was stored).
+        """
         rows = self._connection.execute("SELECT task, round, kind, stored_at FROM replies ORDER BY stored_at")
         return [(task, round_number, kind, stored_at) for task, round_number, kind, stored_at in rows]
 
@@ -227,7 +230,7 @@ class NodeDatabase:
         )
 
     def failures(self) -> list[Failure]:
-        """Return the stored failures, oldest first."""
+        """Return the steps of rounds at which this node failed, with the reasons, oldest first."""
         rows = self._connection.execute(
             "SELECT task, round, stage, code, reason, failed_at FROM failures ORDER BY failed_at, round"
         )
@@ -252,7 +255,10 @@ class NodeDatabase:
             )
 
     def refused_bundles(self) -> list[tuple[str, int, str]]:
-        """Return (digest, message count, time of the last message) per refused bundle, oldest first."""
+        """List the Flower app bundles that the node refused to run, least recently refused first.
+
+        Each entry holds the bundle's digest, the number of refused messages, and the time of the last one.
+        """
         rows = self._connection.execute(
             "SELECT digest, messages, refused_at FROM refused_bundles ORDER BY refused_at, digest"
         )

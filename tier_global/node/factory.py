@@ -98,7 +98,7 @@ def open_signer(config: NodeConfig) -> Iterator[ValidatingSigner]:
 
 
 def build_inner_process(config: NodeConfig) -> InnerProcess:
-    """Return the runner for the network's training and evaluation jobs."""
+    """Return the object that runs the network's NVFlare training and evaluation jobs as subprocesses."""
     log_file = config.state_folder / _INNER_LOG_FILE
     command = config.inner_command or INNER_COMMAND
     return InnerProcess(command, config.file, log_file, SystemClock(), config.state_folder / HEARTBEAT_FOLDER)

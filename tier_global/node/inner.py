@@ -130,7 +130,7 @@ class InnerProcess:
         return _parse_losses(_read_report(job.out), {"parent", *candidates})
 
     def network_policy(self) -> NetworkPolicy:
-        """Run the inner tier in a subprocess, and return the digest of each hospital's current policy.
+        """Return the digest of each hospital's current policy, as read by a subprocess.
 
         Raises:
             SetupError: The network's settings or a hospital's policy cannot be read.

@@ -30,7 +30,10 @@ class ChainView(Protocol):
         """Return a task's state; raise NodeRefusalError if the task does not exist."""
 
     def approved_policy_digest(self, task: int, node: str) -> str:
-        """Return the policy digest in the node's latest approval; raise NodeRefusalError if none."""
+        """Return the digest of the hospitals' policies under which a node last approved a task.
+
+        Raises NodeRefusalError if the node has never approved it.
+        """
 
     def node(self, address: str) -> NodeView:
         """Return a node's entry in the Registry contract."""

@@ -159,7 +159,7 @@ Reply = Annotated[
 
 
 def get_sender(reply: Reply) -> str | None:
-    """Return the node address that a reply claims to be from, or None for a refusal."""
+    """Return the unverified node address in a reply to the round coordinator; None if the node refused."""
     match reply:
         case IdentifyReply(node=node):
             return node

@@ -81,7 +81,9 @@ class Hub(Store, Protocol):
         """Return whether the hub stores the artifact with this SHA-256 digest."""
 
     def grant(self, task: int, round_number: int, node: str) -> str:
-        """Issue a token for a round's files to a drawn node, revoking the node's previous one.
+        """Issue an access token for a round's artifacts, for a node that was selected for that round.
+
+        Revokes the node's previous token.
 
         Args:
             task: The task's number.
@@ -99,7 +101,10 @@ class Hub(Store, Protocol):
         """
 
     def open(self, opening: Opening) -> None:
-        """Submit the adapter and report digests of a sealed proposal, for the hub to relay to the chain."""
+        """Disclose a proposal's adapter and report digests, for the hub to relay to the chain.
+
+        Until then, the chain holds only a hash of them (the seal).
+        """
 
     def commit(self, commit: Commit, signature: str) -> None:
         """Submit a voter's signed hash of its scores, for the hub to relay to the chain."""
@@ -108,7 +113,7 @@ class Hub(Store, Protocol):
         """Submit the scores that a voter committed to earlier, for the hub to relay to the chain."""
 
     def attest(self, attestation: Attestation, signature: str) -> None:
-        """Submit a voter's signed attestation of the round's aggregate, for the hub to relay to the chain."""
+        """Submit a voter's signed digest and score of the aggregated adapter, for relay to the chain."""
 
     def report_absences(
         self, task: int, round_number: int, phase: Phase, notes: Sequence[NodeAbsence]
@@ -226,7 +231,9 @@ class HttpHub(HttpStore):
         return True
 
     def grant(self, task: int, round_number: int, node: str) -> str:
-        """Obtain a token for a round's files for a drawn node, revoking the node's previous one.
+        """Obtain an access token for a round's artifacts, for a node that was selected for that round.
+
+        Revokes the node's previous token.
 
         Args:
             task: The task's number.
@@ -255,7 +262,10 @@ class HttpHub(HttpStore):
         )
 
     def open(self, opening: Opening) -> None:
-        """Post the adapter and report digests of a sealed proposal, for the hub to relay to the chain."""
+        """Disclose a proposal's adapter and report digests, for the hub to relay to the chain.
+
+        Until then, the chain holds only a hash of them (the seal).
+        """
         self._submit_round_message("openings", opening)
 
     def commit(self, commit: Commit, signature: str) -> None:
@@ -267,7 +277,7 @@ class HttpHub(HttpStore):
         self._submit_round_message("reveals", reveal)
 
     def attest(self, attestation: Attestation, signature: str) -> None:
-        """Post a voter's signed attestation of the round's aggregate, for the hub to relay to the chain."""
+        """Post a voter's signed digest and score of the aggregated adapter, for relay to the chain."""
         self._submit_round_message("attestations", attestation, signature=signature)
 
     def report_absences(
@@ -285,7 +295,7 @@ class HttpHub(HttpStore):
         self._api.send("PUT", path, json={"items": [note.model_dump(mode="json") for note in notes]})
 
     def submit(self, message: NodeMessage, signature: str) -> None:
-        """Submit a signed approval, revocation or key rotation for the hub to relay."""
+        """Post a node's signed task approval, revocation of one, or key rotation, for relay to the chain."""
         body = {"message": message.model_dump(mode="json"), "signature": signature}
         if isinstance(message, Approval | Revocation):
             path = f"/v1/tasks/{message.task}/{type(message).__name__.lower()}s"

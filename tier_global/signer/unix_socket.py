@@ -187,7 +187,7 @@ class SocketSigner:
 
     @property
     def node(self) -> str:
-        """The node's address, under which it was admitted."""
+        """The address that identifies the node on chain, which may differ from that of its signing key."""
         return self._node
 
     def address(self) -> str:

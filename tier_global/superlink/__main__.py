@@ -75,8 +75,8 @@ class SuperLinkSettings:
 def main() -> int:
     """Run Flower's server (SuperLink) in a sandbox, and each round coordinator in a sandboxed fork.
 
-    Writes a new secret for claiming runs, and stops the SuperLink on SIGTERM, SIGINT or SIGHUP. Returns its
-    exit code. Exits at once if sandboxing is required and unavailable.
+    Writes a new secret with which it authenticates to the SuperLink, and stops the SuperLink on SIGTERM,
+    SIGINT or SIGHUP. Returns its exit code. Exits at once if sandboxing is required and unavailable.
     """
     settings = SuperLinkSettings.from_options(sys.argv[1:])
     configure_logging()

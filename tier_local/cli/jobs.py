@@ -127,7 +127,7 @@ def init_adapter(
     model_cache: CacheOption,
     out: OutOption,
 ) -> None:
-    """Write task.json and the initial adapter for a task draft."""
+    """Create a task's initial adapter from a draft spec, and write it with the complete spec (task.json)."""
     from tier_local.runners import commands
 
     commands.init_adapter(draft, model_cache, out)
@@ -141,7 +141,7 @@ def template(
     out: OutOption,
     max_tokens: Annotated[int | None, typer.Option(help="Maximum tokens per example.")] = None,
 ) -> None:
-    """Write task.json and the initial adapter of a task template for a base model."""
+    """Write a reusable task spec (task.json), its draft and an initial LoRA adapter for a base model."""
     from tier_local.data.task_templates import build_template_draft
     from tier_local.files import make_output_folder
     from tier_local.runners import commands

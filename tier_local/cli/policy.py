@@ -53,7 +53,7 @@ def explain(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption =
 
 @egress_app.command()
 def show(folder: StateArgument, as_json: JsonOption = False) -> None:
-    """List egress and training events, oldest first, and print the log's head hash for your records."""
+    """Print a hospital's log of data egress and training, oldest first, and its last row's hash."""
     rows = _load_rows(folder, as_json)
     head = rows[-1].hash if rows else None
     lines = [*(_format_row(row) for row in rows), f"{len(rows)} rows, head hash {head}"]
@@ -63,7 +63,10 @@ def show(folder: StateArgument, as_json: JsonOption = False) -> None:
 
 @egress_app.command()
 def verify(folder: StateArgument, as_json: JsonOption = False) -> None:
-    """Check the log for edited, deleted, inserted or reordered rows. Exits with 1 if there are any."""
+    """Check a hospital's egress log for edited, deleted, inserted or reordered rows.
+
+    Exits with 1 if there are any.
+    """
     from tier_local.policy.egress import verify_log
 
     rows = _load_rows(folder, as_json)

@@ -44,7 +44,7 @@ def split_records(texts: Sequence[str], strata_N: NDArray[np.int64]) -> Split:
 
     Args:
         texts: The text of each record.
-        strata_N: The stratum index of each record.
+        strata_N: The index of each record's stratum, a subset that is evaluated separately, such as a label.
     """
     # Ignore case and whitespace.
     texts = [" ".join(text.casefold().split()) for text in texts]

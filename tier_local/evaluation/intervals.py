@@ -50,14 +50,14 @@ def paired_difference_interval(delta_B: NDArray[np.float64]) -> Interval:
 
 
 def bootstrap_mean(values_B: NDArray[np.float64], strata_B: NDArray[np.int64] | None = None) -> Interval:
-    """Return the mean with a percentile bootstrap interval (Efron 1979), using a fixed seed.
+    """Return the mean with a 95% percentile bootstrap interval (Efron 1979), using a fixed seed.
 
     The bounds are None if there are too few values or they do not vary.
 
     Args:
         values_B: The value of each example.
-        strata_B: Stratum indices. If given, the estimate is the mean of the strata's means, and resampling is
-            done within each stratum.
+        strata_B: The index of the subset (stratum) that each example belongs to. If given, the estimate is
+            the mean of the subsets' means, and resampling is done within each subset.
     """
     parts = [values_B] if strata_B is None else [values_B[strata_B == each] for each in np.unique(strata_B)]
     value = float(np.mean([part.mean() for part in parts]))

@@ -120,7 +120,7 @@ class Assignment(_StrictModel):
 
     @classmethod
     def from_job(cls, job: JobFile, spec: TaskSpec) -> Self:
-        """Build the server's work request to the sites for a job's first inner round; `adapters` is empty."""
+        """Build the server's first training or evaluation request to the sites, with `adapters` empty."""
         return cls(
             kind=job.kind,
             spec=spec.canonical_bytes().decode(),
@@ -143,7 +143,7 @@ class LossSums(_StrictModel):
 
     @classmethod
     def from_stratum_sums(cls, sums: StratumSums) -> Self:
-        """Convert per-stratum loss sums and record counts from NumPy arrays to this JSON-ready model."""
+        """Convert each data subset's loss sum and record count from NumPy arrays to this JSON-ready model."""
         return cls(
             loss_sums_nats=tuple(sums.loss_sums.tolist()),
             records=tuple(sums.record_counts.tolist()),
@@ -153,6 +153,8 @@ class LossSums(_StrictModel):
 
     def to_stratum_sums(self, strata: int) -> StratumSums:
         """Convert a site's reported loss sums and record counts back to NumPy arrays.
+
+        Each array has one entry per stratum, a subset of the records that is evaluated separately.
 
         Raises:
             JobFailedError: There are not exactly `strata` sums and counts, one for each of the task's strata.
@@ -297,7 +299,7 @@ def decode_assignment(meta: Mapping[str, Any]) -> Assignment:
 
 
 def encode_reply(reply: Reply) -> Meta:
-    """Encode a reply as NVFlare message metadata."""
+    """Encode a site's training or evaluation result as NVFlare message metadata."""
     return {_REPLY: reply.model_dump(mode="json")}
 
 
@@ -345,7 +347,7 @@ def decode_failure(meta: Mapping[str, Any]) -> tuple[ExitCode, str] | None:
 
 
 def decode_refusal_rule(meta: Mapping[str, Any]) -> Rule | None:
-    """Return the policy rule of the refusal in message metadata, or None if it is not a refusal.
+    """Return the hospital policy rule that a site's reply cites for refusing work, or None if it cites none.
 
     Raises:
         JobFailedError: The rule is unknown to this version.
@@ -358,7 +360,7 @@ def decode_refusal_rule(meta: Mapping[str, Any]) -> Rule | None:
 
 
 def encode_heartbeat(heartbeat: SiteHeartbeat) -> Meta:
-    """Encode a site's heartbeat as message metadata, to be merged into its reply."""
+    """Encode a site's status report as NVFlare message metadata, to be merged into its reply."""
     return {_HEARTBEAT: heartbeat.model_dump_json(exclude_defaults=True)}
 
 

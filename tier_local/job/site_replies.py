@@ -80,14 +80,14 @@ class FetchedReply:
 def fetch_reply(
     meta: Mapping[str, Any], job: JobFile, spec: TaskSpec, work: Path, transport: FileTransport
 ) -> FetchedReply:
-    """Validate a site's reply and download its adapter, if it has one.
+    """Validate a hospital's reply to a training or evaluation job, and download its adapter, if any.
 
     An invalid reply or a failed download is returned as a failure of that site.
 
     Args:
         meta: The metadata of the site's message.
         job: The job that it replies to.
-        spec: The task, which defines the expected tensors and strata.
+        spec: The task, which defines the expected tensors and the record categories to report losses for.
         work: The folder for the adapter's unnamed temporary file.
         transport: Downloads the adapter.
 

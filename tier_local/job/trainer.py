@@ -103,6 +103,8 @@ class SiteCache:
     def advance(self, site: SiteFile, assignment: Assignment) -> None:
         """Record the inner round that the server requests from a site, and check that it comes in order.
 
+        An inner round is one cycle of training and aggregation among a network's hospitals.
+
         A site can verify the parent adapter's digest only in inner round 1, so it must not join later:
         withdrawals of consent are traced to models by that digest.
 

@@ -60,9 +60,9 @@ Send = Callable[[SiteRequest], Mapping[str, FetchedReply]]
 def run_workflow(
     job: JobFile, spec: TaskSpec, load_adapter: Callable[[str], Tensors], send: Send, result_file: Path
 ) -> Outcome:
-    """Have the sites train or evaluate, and aggregate their replies.
+    """Have a network's hospitals (sites) train or evaluate adapters, and aggregate their replies.
 
-    A site that fails or misses an inner round gets no further work in this job.
+    A site that fails or does not reply to a request gets no further work in this job.
 
     Args:
         job: The kind of work, the sites and how many of them are required.

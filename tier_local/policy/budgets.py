@@ -24,7 +24,7 @@ def count_task_steps(rows: Sequence[EgressRow], task_digest: str) -> int:
 
 
 def count_replies_in_day(rows: Sequence[EgressRow], now_unix_s: int) -> int:
-    """Count the egress log's replies of the last 24 hours for which the site read patient records."""
+    """Count the replies derived from patient records in the last 24 hours of a hospital's egress log."""
     return sum(
         isinstance(row.entry, EgressEvent)
         and row.entry.depends_on_records
@@ -48,7 +48,7 @@ def sum_mu_squared_in_year(rows: Sequence[EgressRow], now_unix_s: int) -> float:
 
 
 def has_charged_update(rows: Sequence[EgressRow], task_digest: str, parent_digest: str) -> bool:
-    """Return whether the egress log has a differentially private update for this task and parent.
+    """Return whether a hospital has logged a differentially private update for a task and starting adapter.
 
     If so, its privacy cost is already counted, and a retry may be able to resend the stored bytes for free.
 

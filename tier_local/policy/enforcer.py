@@ -116,16 +116,18 @@ class Enforcer(Protocol):
     def check_record_count(self, records: int) -> None:
         """Raise `PolicyRefusalError` if the hospital's policy forbids running the job on this many records.
 
-        Unlike `begin_work`, this spends no budget.
+        Nothing is counted against the policy's limits on training steps.
         """
 
     def log_dry_run(self) -> None:
         """Write to the egress log that the site is telling the server that it would accept the job."""
 
     def select_for_vote(self, records: Sequence[Record], data: Data) -> Mapping[int, bool]:
-        """Return the indices of the records to evaluate, each mapped to whether its loss is pooled.
+        """Choose the held-out records on which the hospital evaluates proposed adapters.
 
-        A pooled loss is reported in one sum across strata, because its own stratum has too few records.
+        Losses are normally reported per subset of the data (stratum, such as a specialty). The result maps
+        each chosen index in `records` to True if its subset has too few records for that, so that its loss
+        goes into one sum across subsets.
         """
 
     def min_group_records(self) -> int:
@@ -153,7 +155,7 @@ class Enforcer(Protocol):
         """
 
     def log_record_use(self, records: Sequence[Record], round_number: int) -> None:
-        """Store which records a round used, so that a later withdrawal can be traced to it.
+        """Store which records a round used, so that a later withdrawal of consent can be traced to it.
 
         Call before `release_result`.
         """
@@ -202,7 +204,8 @@ class AllowAllEnforcer:
     def select_for_vote(self, records: Sequence[Record], data: Data) -> Mapping[int, bool]:
         """Choose the held-out records to evaluate, and return their indices, each mapped to False.
 
-        False means that the record's loss is reported under its own stratum, not in a sum across strata.
+        False means that the record's loss is reported under its own subset of the data (stratum, such as a
+        specialty), not in a sum across subsets.
         """
         return vote_groups.select_ungrouped(records, data)
 
@@ -357,8 +360,8 @@ class PolicyEnforcer:
         whose members are all present are used. New groups are stored in the hospital's consent database.
 
         Returns:
-            For each chosen index in `records`, whether its group mixes strata. Such losses are reported in
-                one pooled sum instead of under their stratum.
+            For each chosen index in `records`, whether its group mixes subsets of the data (strata, such as
+                specialties). Such losses are reported in one pooled sum instead of per subset.
 
         Raises:
             PolicyRefusalError: The policy now forbids the job, or the database is unusable.
@@ -389,9 +392,9 @@ class PolicyEnforcer:
         return [limit is None or tokens <= limit for tokens in completion_lengths]
 
     def begin_work(self, records: int) -> None:
-        """Re-check the policy for this number of records and, for training, spend the step budgets.
+        """Re-check the policy for this many records, and count a training job's steps against its limits.
 
-        The inner round's steps are written to the egress log first, so they count even if training fails.
+        The steps about to run are written to the egress log first, so they count even if training fails.
 
         Raises:
             PolicyRefusalError: The policy now forbids the job, there are too few records, or an epoch or step

@@ -81,7 +81,7 @@ def _free_bytes() -> Iterator[int]:
 
 
 def select_permitted_device(setting: DeviceSetting, limits: ResourceLimits) -> "torch.device":
-    """Return a site's device, with a GPU limited to the policy's fraction of its memory. Imports torch.
+    """Select a hospital's torch device, and apply its policy's GPU memory limit. Imports torch.
 
     Raises:
         PolicyRefusalError: The GPU does not work, or the setting names one and the policy permits none.

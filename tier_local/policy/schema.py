@@ -245,7 +245,7 @@ class Refusal:
 
 
 def find_refusals(policy: Policy, request: WorkRequest, now_unix_s: float) -> Iterator[Refusal]:
-    """Yield every stateless policy rule that the request violates.
+    """Yield the rule and reason for each way in which a job would violate the hospital's policy.
 
     Budgets and the kill switch depend on stored state and are checked by the enforcer.
 

@@ -37,8 +37,9 @@ def select_records(
         min_records: Minimum group size. With 1 there is nothing to hide, and no groups are stored.
 
     Returns:
-        For each chosen index in `records`, whether its group mixes strata. Such losses are reported in one
-            pooled sum instead of under their stratum. Of identical records only the first is used.
+        For each chosen index in `records`, whether its group mixes strata (named subsets of records, such as
+            specialties). Such losses are reported in one pooled sum instead of under their stratum.
+            Of identical records only the first is used.
     """
     if min_records == 1:
         return select_ungrouped(records, data)
@@ -55,13 +56,15 @@ def select_records(
 
 
 def select_ungrouped(records: Sequence[Record], data: ChatData | ChoicesData) -> dict[int, bool]:
-    """Choose the held-out records to evaluate at a site that may report the loss of a single record.
+    """Sample the held-out records on which a hospital scores adapters, without privacy grouping.
 
-    Samples evenly from all strata, with a fixed seed, until `data.max_vote_examples` is reached. Each stratum
-    contributes `data.min_stratum_records` records if it has them, even beyond that limit.
+    Used where the loss of a single record may be reported. Samples evenly, with a fixed seed, from each
+    stratum (a named subset of records, such as a specialty) up to `data.max_vote_examples` in total. Each
+    stratum contributes `data.min_stratum_records` records if it has them, even beyond that limit.
 
     Returns:
-        The chosen indices in `records`, each mapped to False: its loss is reported under its own stratum.
+        A mapping from each chosen index in `records` to whether its loss is pooled across strata. This is
+            always False here; the shape matches the result of `select_records`.
     """
     # Shuffled, because files are often sorted. The seed is fixed so that all votes use the same records.
     order = random.Random(0).sample(range(len(records)), len(records))

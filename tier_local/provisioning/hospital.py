@@ -138,7 +138,7 @@ def build_default_policy(site: str, data_folder: Path) -> dict[str, object]:
 
 
 def write_policy(file: Path, policy: dict[str, object]) -> None:
-    """Write a policy with owner-only permissions, whatever the umask; `read_policy` needs them."""
+    """Write a hospital's policy as a JSON file that only its owner can access, as `read_policy` requires."""
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     atomic_write(file, (json.dumps(policy, indent=2, ensure_ascii=False) + "\n").encode(), is_private=True)
 

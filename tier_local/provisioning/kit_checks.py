@@ -13,9 +13,10 @@ _CONNECT_SECONDS = 10.0
 
 
 def check_certificate(kit: Kit, now: datetime) -> Check:
-    """Check that the kit's certificate matches its key, and that it and the CA's are valid at `now`.
+    """Check the TLS certificate in an NVFlare startup kit.
 
-    Problems are returned in the `Check`, not raised.
+    It must match its key, and both it and the CA's certificate must be valid at `now`. Problems are returned
+    in the `Check`, not raised.
     """
     name, renewal = "certificate", RENEWAL_HINTS[kit.role]
     try:

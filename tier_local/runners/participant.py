@@ -106,7 +106,7 @@ def _run(
 
 
 def rotate_log(kit: Kit) -> None:
-    """Copy the kit's log to `collegium.log.1` and truncate it, if it exceeds `MAX_LOG_BYTES`.
+    """Copy an NVFlare server's or site's log to `collegium.log.1` and empty it, if over `MAX_LOG_BYTES`.
 
     Other hospitals can make NVFlare log without limit. Truncating in place lets writers keep the file open.
     """

@@ -72,7 +72,10 @@ class EncodedDataset:
     too_long: int
 
     def filter(self, permitted: Sequence[bool]) -> EncodedDataset:
-        """Return a copy with only the examples flagged in `permitted`; count the others as too long."""
+        """Return a copy with only the examples whose flag in `permitted` is true.
+
+        The number of dropped examples is added to the copy's `too_long` count.
+        """
         kept = [index for index, is_permitted in enumerate(permitted) if is_permitted]
         return EncodedDataset(
             examples=[self.examples[index] for index in kept],

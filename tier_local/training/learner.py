@@ -205,7 +205,7 @@ class Learner:
         progress: ProgressCallback,
         is_pooled: Sequence[bool] | None = None,
     ) -> dict[str, StratumSums]:
-        """Evaluate adapters, and return each one's loss sums and record counts per stratum.
+        """Evaluate adapters, and return each one's summed loss and record count per data subset (stratum).
 
         Each example's loss is clipped to `MAX_LOSS_NATS`, which limits its influence on a sum. A loss that is
         not finite is recomputed with the example alone, and counts as that maximum if it stays so.

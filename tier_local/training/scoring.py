@@ -53,6 +53,8 @@ class StratumSums:
     ) -> Self:
         """Clip per-record losses to `MAX_LOSS_NATS`, and sum and count them per stratum.
 
+        A stratum is a named subset of the records, such as a specialty.
+
         Args:
             losses_B: Loss of each record, in nats. One that is not finite counts as the maximum.
             strata_B: Stratum index of each record.
@@ -67,7 +69,7 @@ class StratumSums:
 
     @classmethod
     def zeros(cls, strata: int) -> "StratumSums":
-        """Return loss sums and record counts of zero for the given number of strata."""
+        """Return zero loss sums and record counts for `strata` record subsets, such as specialties."""
         return cls(np.zeros(strata, dtype=np.float64), np.zeros(strata, dtype=np.int64))
 
     @classmethod
@@ -93,7 +95,7 @@ class StratumSums:
 
     @property
     def records(self) -> int:
-        """The total number of records, including those that are reported without a stratum."""
+        """The total number of records whose losses were summed."""
         return int(self.record_counts.sum()) + self.pooled_records
 
     def has_group_below(self, min_records: int) -> bool:
@@ -101,11 +103,11 @@ class StratumSums:
         return any(0 < count < min_records for count in (*self.record_counts, self.pooled_records))
 
     def count_strata(self, min_records: int) -> int:
-        """Count the strata that hold at least `min_records` records."""
+        """Count the strata (record subsets, such as specialties) with at least `min_records` records."""
         return int((self.record_counts >= min_records).sum())
 
     def loss_nats(self, min_records: int) -> float:
-        """Return the macro-averaged loss: the mean of the strata's mean losses, in nats.
+        """Return the loss in nats, macro-averaged over strata (record subsets, such as specialties).
 
         Strata with fewer than `min_records` records are left out. The pooled records, which are reported
         without a stratum, weigh as one stratum per `POOLED_RECORDS_PER_STRATUM` records. Returns NaN if

@@ -28,7 +28,7 @@ def run_watch_loop(
         watcher: Performs the checks.
         interval_s: The time between checks. It backs off to eight times this while checks fail.
         once: Stop after one check.
-        exit_on_wrong: Stop at a wrong fact.
+        exit_on_wrong: Stop when verification finds a mismatch.
         wait: The function that sleeps.
 
     Returns:

@@ -44,7 +44,9 @@ class Status(BaseModel):
         return self.wrong is None and self.outage is None
 
     def change_to(self, wrong: WrongFact | None, outage: str | None) -> list[Alert]:
-        """Record a check's outcome, and queue and return alerts for a new mismatch or outage, or a recovery.
+        """Record the outcome of verifying the task, and return alerts for what changed.
+
+        A new mismatch, a new outage and a recovery each create an alert, which is also added to ``unsent``.
 
         Args:
             wrong: The mismatch that verification found, or None.
@@ -61,7 +63,10 @@ class Status(BaseModel):
         return alerts
 
     def alert(self, kind: AlertKind, text: str) -> Alert:
-        """Queue an alert. Only the newest of each kind is kept, so a flood cannot displace other kinds."""
+        """Create an alert, add it to ``unsent`` for webhook delivery, and return it.
+
+        It replaces any unsent alert of the same kind, so a flood cannot displace other kinds.
+        """
         # Chat programs turn text between < and > into links and mentions, and an endpoint may supply text.
         text = sanitize_line(truncate_middle(text)).replace("<", "‹")
         alert = Alert(kind=kind, time_unix_s=self.checked_unix_s, text=f"task {self.task}, {kind}: {text}")

@@ -29,13 +29,13 @@ class GasAllowance:
     def enqueue(
         self, unit: UnitOfWork, known: Intent | None, key: str, call: CallForNode, now_unix_s: int
     ) -> Intent:
-        """Queue a node's call in the outbox, and charge it to the node's daily gas allowance.
+        """Add a node's contract call to the outbox, charge its daily gas allowance, and return the entry.
 
         Round messages and a node's first approval of a task are free, unless an earlier attempt used gas.
 
         Args:
-            unit: A writing unit of work.
-            known: The intent that already has this key, read in the same unit of work, or None.
+            unit: A database transaction opened for writing.
+            known: The outbox entry that already has this key, read in the same transaction, or None.
             key: The idempotency key.
             call: The call to send.
             now_unix_s: The current time.

@@ -10,7 +10,7 @@ from orchestrator.chain.outbox.rules import Intent, call_kind
 
 @contextmanager
 def log_context(*intents: Intent) -> Iterator[None]:
-    """Add the intents' IDs and correlation IDs to every log entry written in the block."""
+    """Add these outbox entries' IDs and correlation IDs to everything logged in the `with` block."""
     facts: dict[str, object] = {}
     if len(intents) == 1:
         (intent,) = intents
@@ -23,6 +23,6 @@ def log_context(*intents: Intent) -> Iterator[None]:
 
 
 def describe_intents(intents: Sequence[Intent]) -> str:
-    """Return a short label: the first intent's ID and key, and the number of further intents."""
+    """Describe outbox entries for a log: the first one's ID and idempotency key, and how many follow."""
     more = f" and {len(intents) - 1} more" if len(intents) > 1 else ""
     return f"intent {intents[0].id} ({intents[0].key}){more}"

@@ -91,7 +91,7 @@ class OutboxRepository(Repository):
     def open_slots(self) -> list[Slot]:
         """Return the signed but unmined transactions, grouped and ordered by sender and nonce.
 
-        Each `Slot` holds the intents of one nonce and every transaction that was signed for it.
+        Each `Slot` holds the contract calls of one nonce and every transaction that was signed for it.
         """
         query = (
             select(IntentRow)
@@ -129,7 +129,10 @@ class OutboxRepository(Repository):
         return [_intent(row) for row in self._session.scalars(query)]
 
     def list_unfinalised(self, block_number: int, limit: int) -> list[Intent]:
-        """Return up to ``limit`` calls mined by this block but not yet marked as confirmed, oldest first."""
+        """Return up to ``limit`` outbox calls that are mined but not yet marked as final, oldest first.
+
+        Only calls mined at or before ``block_number`` are included.
+        """
         query = (
             select(IntentRow)
             .where(IntentRow.block_number <= block_number, IntentRow.is_final.is_(False))
@@ -175,23 +178,27 @@ class OutboxRepository(Repository):
         self._session.execute(update(IntentRow).filter_by(id=intent.id).values(is_charged=True))
 
     def charged_gas(self, node: str, since_unix_s: int) -> int:
-        """Return the gas counted against a node's quota, for calls updated at or after ``since_unix_s``."""
+        """Return how much of a node's gas quota the hub has spent on relaying its contract calls.
+
+        Counts the calls that were marked with `charge` and last updated at or after ``since_unix_s``.
+        """
         query = select(func.sum(IntentRow.gas_used)).where(
             IntentRow.node == node, IntentRow.changed_unix_s >= since_unix_s, IntentRow.is_charged
         )
         return int(self._session.scalar(query) or 0)
 
     def has_approval(self, node: str, task: int) -> bool:
-        """Return whether the node's approval of the task was ever queued, whatever its outcome."""
+        """Return whether the outbox has a call, of any status, that relays a node's approval of a task."""
         query = select(IntentRow.id).where(
             IntentRow.node == node, IntentRow.task == task, IntentRow.kind == _APPROVAL
         )
         return self._session.scalar(query.limit(1)) is not None
 
     def backlog(self) -> Sequence[Row[str, int, int]]:
-        """Return one row per intent status: `status`, the count `intents`, and `oldest_unix_s`.
+        """Count the outbox's contract calls by status.
 
-        `oldest_unix_s` is when the oldest intent with that status was created.
+        Each row has the `status`, the number of calls (`intents`), and the creation time of the oldest one
+        (`oldest_unix_s`).
         """
         oldest = func.min(IntentRow.created_unix_s).label("oldest_unix_s")
         query = select(IntentRow.status, func.count().label("intents"), oldest).group_by(IntentRow.status)
@@ -244,12 +251,12 @@ class OutboxRepository(Repository):
     def requeue(
         self, intent: Intent, call: Call, now_unix_s: int, correlation_id: str | None = None
     ) -> Intent:
-        """Queue an outbox call (intent) again, count another attempt, and return its new state.
+        """Queue a contract call in the outbox again, count another attempt, and return the updated entry.
 
-        Used when the chain rejected the call, or when it performed another step after a reorganisation.
+        Used when the chain rejected the call, or when a chain reorganisation changed its effect.
 
         Args:
-            intent: The intent as it was read.
+            intent: The call's outbox entry, as it was read.
             call: The call to send, which replaces the previous one.
             now_unix_s: The current time.
             correlation_id: The ID of the request or decision that caused this attempt.

@@ -78,7 +78,7 @@ class Intent:
 
     @property
     def can_requeue(self) -> bool:
-        """Whether the call was rejected, so that it may be queued again.
+        """Whether the chain rejected this contract call, so that the hub may queue it to be sent again.
 
         Requeueing is harmless even if a chain reorganisation revives the first attempt.
         """
@@ -108,7 +108,7 @@ class Slot:
 
     @property
     def status(self) -> IntentStatus:
-        """The status that all intents at this nonce share until their transaction is mined."""
+        """The status that all contract calls sent with this nonce share until their transaction is mined."""
         return self.intents[0].status
 
     @property
@@ -119,7 +119,7 @@ class Slot:
 
 
 def reset_to_queued(intent: Intent, now_unix_s: int) -> Intent:
-    """Return a copy of an outbox call in status QUEUED, with its nonce and transaction cleared.
+    """Return a copy of a contract call that waits to be sent again: QUEUED, without nonce or transaction.
 
     Its total gas and number of attempts are kept.
     """
@@ -128,7 +128,7 @@ def reset_to_queued(intent: Intent, now_unix_s: int) -> Intent:
 
 
 def mark_reorganised(intent: Intent, now_unix_s: int) -> Intent:
-    """Return a copy of an outbox call whose block left the chain, marked REORGED for rebroadcast.
+    """Return a copy of a contract call whose block left the chain, marked REORGED for rebroadcast.
 
     Its gas is reset, because it is counted again when the transaction is mined.
     """
@@ -186,18 +186,18 @@ _ADAPTERS: dict[str, TypeAdapter[Any]] = {kind: TypeAdapter(call) for call, (kin
 
 
 def call_kind(call: Call) -> str:
-    """Return the name of a call's kind, as used in the outbox table and in gas reports."""
+    """Return the name of a contract call's type, as stored in the database and shown in gas reports."""
     return CALLS[type(call)][0]
 
 
 def encode_call(call: Call) -> dict[str, Any]:
-    """Serialize a call's fields to a JSON object."""
+    """Serialize a contract call's fields to a JSON-compatible dict."""
     fields: dict[str, Any] = _ADAPTERS[call_kind(call)].dump_python(call, mode="json")
     return fields
 
 
 def decode_call(kind: str, fields: dict[str, Any]) -> Call:
-    """Rebuild a call from its kind and the output of ``encode_call``."""
+    """Rebuild a contract call from its type's name (``call_kind``) and its fields (``encode_call``)."""
     call: Call = _ADAPTERS[kind].validate_python(fields)
     return call
 
@@ -215,10 +215,10 @@ def get_call_subject(call: Call, open_round: int | None = None) -> CallSubject:
 
 
 def message_key(call: NodeMessageCall | RoundMessageCall) -> str:
-    """Return the idempotency key of a node's message.
+    """Return the key by which the hub detects duplicates of a node's message that it relays to the chain.
 
     Outside rounds there is one message per contract, node and nonce. In a round there is one per kind, node
-    and context; the round's context hash is included because the node signs again after a reorganisation.
+    and hash of the round's state (`context`), because the node signs again if a reorganisation changes it.
     """
     if isinstance(call, NodeMessageCall):
         _, contract, _ = CALLS[type(call)]
@@ -228,7 +228,7 @@ def message_key(call: NodeMessageCall | RoundMessageCall) -> str:
 
 
 def is_retry_due(intent: Intent, now_unix_s: int) -> bool:
-    """Return whether the chain rejected this outbox call and its exponential backoff has elapsed."""
+    """Return whether the chain rejected this contract call and its exponential backoff has elapsed."""
     max_delay_s = (
         MAX_PAYMENT_RETRY_DELAY_S if isinstance(intent.call, chain.TreasuryCall) else MAX_RETRY_DELAY_S
     )
@@ -242,7 +242,7 @@ def retry_delay_s(attempts: int, max_delay_s: int = MAX_RETRY_DELAY_S) -> int:
 
 
 def build_intent_response(intent: Intent) -> IntentResponse:
-    """Convert an intent to its API response, which omits the call's payload."""
+    """Build the API response that describes one of the hub's contract calls, without the call's payload."""
     return IntentResponse.from_source(
         intent, intent=intent.id, final=intent.is_final, **vars(get_call_subject(intent.call))
     )

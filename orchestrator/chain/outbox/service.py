@@ -53,13 +53,13 @@ logger = logging.getLogger(__name__)
 
 
 def enqueue(unit: UnitOfWork, key: str, call: Call, now_unix_s: int) -> Intent:
-    """Queue a call idempotently and return its intent.
+    """Queue a contract call for the hub to send to the chain, and return its outbox entry. Idempotent.
 
-    If the same call already has this key, its intent is returned. A refused intent had no effect, so it is
+    If the same call already has this key, its entry is returned. A rejected entry had no effect, so it is
     queued again with the new call.
 
     Args:
-        unit: A writing unit of work.
+        unit: A database write transaction.
         key: The idempotency key.
         call: The contract call.
         now_unix_s: The current time.
@@ -73,14 +73,16 @@ def enqueue(unit: UnitOfWork, key: str, call: Call, now_unix_s: int) -> Intent:
 def enqueue_with_existing(
     unit: UnitOfWork, known: Intent | None, key: str, call: Call, now_unix_s: int
 ) -> Intent:
-    """Queue a call idempotently and return its intent, for a caller that has already looked up the key.
+    """Queue a contract call for the hub to send to the chain, and return its outbox entry. Idempotent.
+
+    For callers that have already looked up the key.
 
     If ``known`` has the same call, it is returned unchanged. If the chain rejected it, it is queued again
     with the new call.
 
     Args:
-        unit: A writing unit of work.
-        known: The intent that has this key, read in the same unit of work, or None.
+        unit: A database write transaction.
+        known: The outbox entry that has this key, read in the same transaction, or None.
         key: The idempotency key.
         call: The contract call.
         now_unix_s: The current time.
@@ -132,13 +134,13 @@ class OutboxProcessor:
     _sent_unix_s: dict[str, int] = field(default_factory=dict, init=False)
 
     def run_once(self, *, finalises: bool = True) -> bool:
-        """Sign and broadcast queued calls, follow up pending transactions, and return whether any progressed.
+        """Send the outbox's contract calls, follow up pending transactions; return whether any progressed.
 
         This spends the relayer's gas. Receipts are stored, and stuck transactions are replaced with higher
         fees.
 
         Args:
-            finalises: Also mark intents with enough confirmations as final.
+            finalises: Also mark outbox entries with enough confirmations as final.
 
         Raises:
             ChainError: The RPC endpoint is unavailable. The next pass continues where this one stopped.

@@ -91,8 +91,8 @@ class DocumentStore:
 
         Args:
             kind: The documents' type.
-            labels: Label values that must all match. Entries whose value is None are ignored.
-            under: A key prefix of whole parts, such as a task's key for its rounds.
+            labels: The required value in each secondary index. Entries whose value is None are ignored.
+            under: Search only below this parent key, such as a task's key for its rounds.
             after: Return only keys greater than this.
             limit: Maximum number of documents.
         """
@@ -122,7 +122,7 @@ class DocumentStore:
             kind: The documents' type.
             label: The secondary index to search.
             value: The label's value.
-            under: A key prefix of whole parts, or None.
+            under: Search only below this parent key, such as a task's key for its rounds; None searches all.
             limit: Maximum number of documents.
         """
         keys = _keys(kind, label, value).where(_within(LABELS.c.key, under))
@@ -138,7 +138,7 @@ class DocumentStore:
             kind: The documents' type.
             label: The secondary index to search.
             value: The label's value.
-            under: A key prefix of whole parts, or None.
+            under: Search only below this parent key, such as a task's key for its rounds; None searches all.
             after: The key of the previous page's last document, or None for the first page.
             limit: The page size.
         """
@@ -153,7 +153,7 @@ class DocumentStore:
         return _parse(kind, self._session.scalars(query, {"of_kind": KINDS[kind]}))
 
     def label_values(self, label: Label, *, under: str) -> frozenset[str]:
-        """Return the distinct values in the secondary index `label`, for document keys below `under`."""
+        """Return the distinct values in the secondary index `label`, among keys with the prefix `under`."""
         query = select(LABELS.c.value).where(LABELS.c.label == label, _within(LABELS.c.key, under))
         return frozenset(self._session.scalars(query))
 
@@ -169,7 +169,7 @@ class DocumentStore:
         return [(label, key, value) for label, key, value in self._session.execute(query)]
 
     def count(self, label: Label) -> dict[str, int]:
-        """Return the number of documents for each value in the secondary index `label`."""
+        """Count the stored state objects, such as rounds, for each value in the secondary index `label`."""
         query = select(LABELS.c.value, func.count()).where(LABELS.c.label == label).group_by(LABELS.c.value)
         return {value: int(count) for value, count in self._session.execute(query)}
 
@@ -216,7 +216,10 @@ class DocumentStore:
         )
 
     def prune(self, block: int) -> None:
-        """Delete document versions replaced in `block` or earlier, which only a deeper rewind would need."""
+        """Delete old versions of tasks, rounds and other states that were replaced in `block` or earlier.
+
+        Afterwards, `rewind` can go back no further than `block`.
+        """
         self._session.execute(delete(DOCUMENTS).where(DOCUMENTS.c.replaced_block <= block))
 
 

@@ -8,7 +8,7 @@ from orchestrator.database import UnitOfWork
 
 
 def require_task(unit: UnitOfWork, task: int) -> TaskState:
-    """Return a task from the projection, or raise NotFoundError."""
+    """Return a task from the hub's database copy of the chain state, or raise `NotFoundError`."""
     state = unit[ProjectionRepository].task(task)
     if state is None:
         raise NotFoundError(f"the chain has no task {task}")
@@ -16,10 +16,10 @@ def require_task(unit: UnitOfWork, task: int) -> TaskState:
 
 
 def require_round(unit: UnitOfWork, task: int, round_number: int) -> RoundState:
-    """Return a round from the projection.
+    """Return a round from the hub's database copy of the chain state.
 
     Args:
-        unit: The unit of work.
+        unit: The database session.
         task: The task's number.
         round_number: The round's number within the task.
 
@@ -33,7 +33,7 @@ def require_round(unit: UnitOfWork, task: int, round_number: int) -> RoundState:
 
 
 def require_node(unit: UnitOfWork, node: str) -> NodeState:
-    """Return a node from the projection, or raise NotFoundError if it was never admitted."""
+    """Return a node from the hub's copy of the chain state, or raise `NotFoundError` if never admitted."""
     state = unit[ProjectionRepository].node(node)
     if state is None:
         raise NotFoundError(f"node {node} was never admitted", code="unknown_node")

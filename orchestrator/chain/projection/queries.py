@@ -69,7 +69,7 @@ class ProjectionRepository(Repository):
         return final is not None and state.changed_block <= final
 
     def set_last_block(self, block: Block, final_block: int) -> None:
-        """Store the last indexed block and the number of the last final block."""
+        """Store the last indexed block, and the number of the last block with enough confirmations."""
         row = {"id": 1, **asdict(block), "final_number": final_block}
         self._session.execute(insert(CURSOR) if self.last_block() is None else update(CURSOR), row)
         self._cursor = block, final_block
@@ -119,7 +119,7 @@ class ProjectionRepository(Repository):
         self._documents.rewind(block_number)
 
     def ledger(self) -> Ledger:
-        """Return a ``Ledger`` that applies new events on top of the stored state."""
+        """Return a ``Ledger``, which applies contract events in memory on top of the stored projection."""
         return Ledger(self._documents.get_many)
 
     def council(self) -> CouncilState | None:
@@ -147,14 +147,17 @@ class ProjectionRepository(Repository):
         return self._documents.get(GroupState, build_key(group))
 
     def consent(self, owner: str, member: str) -> ConsentState | None:
-        """Return a group owner's latest consent to the node ``member`` joining its group, or None.
+        """Return ``owner``'s latest consent to count ``member`` among its nodes (its group), or None.
 
         The consent may already be used or expired.
         """
         return self._documents.get(ConsentState, build_key(owner, member))
 
     def is_pay_held(self, group: int) -> bool:
-        """Return whether a group's rewards are frozen because its owner or payee node was dismissed."""
+        """Return whether the rewards of a group (the nodes of one owner) are frozen.
+
+        They are if the group's owner node, or the node that receives its payments, is no longer admitted.
+        """
         state = self.group(group)
         nodes = self.get_nodes({state.owner, state.payee}) if state else {}
         return any(not node.admitted for node in nodes.values())
@@ -196,7 +199,7 @@ class ProjectionRepository(Repository):
         )
 
     def newest_final_rounds(self, task: int | None, after: Key | None, limit: int) -> list[RoundState]:
-        """Return one page of final rounds, newest first.
+        """Return one page of the rounds that produced an accepted model, newest first.
 
         Args:
             task: Filter by task, or None.
@@ -209,11 +212,11 @@ class ProjectionRepository(Repository):
         )
 
     def find_final_round(self, aggregate_digest: str) -> RoundState | None:
-        """Return the first final round that produced this aggregate, or None."""
+        """Return the first round whose accepted model has this adapter digest, or None."""
         return next(iter(self._documents.find(RoundState, {Label.MODEL: aggregate_digest}, limit=1)), None)
 
     def result(self, task: int, round_number: int, node: str) -> ResultState | None:
-        """Return a node's points and fault in a round, or None if it has neither.
+        """Return a node's reward points and failure (fault) in a round, or None if it has neither.
 
         Args:
             task: The task's number.
@@ -225,7 +228,7 @@ class ProjectionRepository(Repository):
     def results(
         self, having: Literal["points", "fault"], after: Key, limit: int, task: int | None, node: str | None
     ) -> list[ResultState]:
-        """Return one page of round results, ordered by (task, round, node).
+        """Return one page of nodes' reward points or failures (faults), ordered by (task, round, node).
 
         Args:
             having: Return only results with points, or only those with a fault.
@@ -238,12 +241,12 @@ class ProjectionRepository(Repository):
         return self._documents.find(ResultState, labels, under=under, after=build_key(*after), limit=limit)
 
     def newest_faults(self, limit: int, task: int | None = None) -> list[ResultState]:
-        """Return the newest results that have a fault, optionally of one task only."""
+        """Return nodes' latest failures in rounds, such as an unrevealed vote, optionally for one task."""
         under = None if task is None else build_key(task)
         return self._documents.newest(ResultState, Label.HAS, "fault", under, limit)
 
     def newest_results(self, node: str, limit: int) -> list[ResultState]:
-        """Return a node's newest round results, newest first."""
+        """Return a node's reward points and recorded failures per round, newest first, up to ``limit``."""
         return self._documents.newest(ResultState, Label.NODE, node, None, limit)
 
     def open_rounds(self) -> list[RoundState]:
@@ -252,13 +255,15 @@ class ProjectionRepository(Repository):
         return self._documents.get_many(RoundState, keys) if keys else []
 
     def final_digests(self) -> dict[tuple[int, int], str]:
-        """Return the aggregate digest of every final round, by (task, round)."""
+        """Return the adapter digest of every round that produced an accepted model, by (task, round)."""
         return {_task_and_round(key): digest for _, key, digest in self._documents.list_labels(Label.MODEL)}
 
     def proposal_rounds(self, nodes: Collection[str]) -> dict[tuple[str, int], dict[int, bool]]:
-        """Return, by node and task, the rounds in which a node's proposal was opened.
+        """Return the rounds in which each of these nodes disclosed a proposal on chain.
 
-        Each round maps to whether it is final and its aggregate includes that proposal.
+        Returns:
+            ``{(node, task): {round: is_included}}``, where ``is_included`` says whether the round
+            produced an accepted model that includes the proposal.
         """
         found: dict[tuple[str, int], dict[int, bool]] = {}
         for label, key, node in self._documents.list_labels(Label.PROPOSED, Label.ACCEPTED, values=nodes):
@@ -285,7 +290,10 @@ class ProjectionRepository(Repository):
         return self._documents.label_values(Label.POLICY, under=build_key(node))
 
     def references_digest(self, digest: str) -> bool:
-        """Return whether an artifact's digest is published on chain. Sealed proposals do not count."""
+        """Return whether a task or round on chain refers to the artifact with this digest.
+
+        A proposal's adapter and report count only once their digests have been disclosed.
+        """
         return self._documents.has(Label.ARTIFACT, digest)
 
 

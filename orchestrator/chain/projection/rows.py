@@ -31,7 +31,7 @@ class ProjectionRow:
 
 
 def read_rows(session: Session) -> Iterator[ProjectionRow]:
-    """Iterate over all rows of the projection, ordered by table and key."""
+    """Yield all rows of the tables that mirror on-chain state, ordered by table and key."""
     for table_index, table in enumerate(PROJECTION_TABLES):
         keys = list(table.primary_key)
         query = select(table).order_by(*(_in_order(session, key) for key in keys))
@@ -43,7 +43,7 @@ def read_rows(session: Session) -> Iterator[ProjectionRow]:
 
 
 def insert_rows(session: Session, rows: Iterable[ProjectionRow]) -> None:
-    """Insert rows, ordered as by ``read_rows``, into the empty projection tables."""
+    """Fill the empty tables that mirror on-chain state with rows, ordered by table and key."""
     for table_index, of_table in groupby(rows, key=lambda row: row.table_index):
         while some := [dict(row.values) for row in islice(of_table, _ROWS_PER_BATCH)]:
             session.execute(insert(PROJECTION_TABLES[table_index]), some)
@@ -54,10 +54,10 @@ def _in_order(session: Session, column: Column[Any]) -> ColumnElement[Any]:
 
 
 def first_difference(stored: Iterator[ProjectionRow], chain: Iterator[ProjectionRow]) -> str | None:
-    """Describe the first difference between two projections, or return None if they are equal.
+    """Describe the first row in which the hub's copy of on-chain state is wrong; return None if none is.
 
     Args:
-        stored: The hub's rows, ordered as by ``read_rows``.
+        stored: The hub's rows, ordered by table and key.
         chain: The rows freshly derived from the chain, in the same order.
     """
     for ours, theirs in zip_longest(stored, chain):

@@ -69,12 +69,15 @@ class Ledger:
         self._block, self._log_index = -1, -1
 
     def find(self, kind: type[State], *key: int | str) -> State | None:
-        """Return the current projected state of a type and key, or None: ``find(TaskState, 1)``."""
+        """Return an on-chain object's state after the events applied so far, or None if it does not exist.
+
+        For example, ``find(TaskState, 1)`` looks up task 1.
+        """
         self._load(kind, [build_key(*key)])
         return self._current.get((kind, build_key(*key)))
 
     def get(self, kind: type[State], *key: int | str) -> State:
-        """Return the current projected state of a type and key: ``get(TaskState, 1)``.
+        """Return an on-chain object's state after the events applied so far: ``get(TaskState, 1)``.
 
         Raises:
             ImpossibleEventError: No event has created it.
@@ -85,7 +88,7 @@ class Ledger:
         return state
 
     def apply(self, indexed: IndexedEvent, now_unix_s: int) -> None:
-        """Update the projected state with one contract event. An event that was already applied is ignored.
+        """Update the hub's copy of on-chain state with one contract event, unless it was already applied.
 
         Args:
             indexed: The event and its position on the chain.

@@ -234,7 +234,7 @@ class RoundState:
 
     @property
     def drawn(self) -> tuple[str, ...]:
-        """All proposers and voters, without duplicates."""
+        """The addresses of the nodes picked to train or vote in this round, without duplicates."""
         return tuple(dict.fromkeys((*self.proposers, *self.voters)))
 
     @property
@@ -248,7 +248,7 @@ class RoundState:
         return self.phases[-1].started_unix_s if self.phase.closed else None
 
     def get_vote(self, node: str) -> VoteState | None:
-        """Return the node's vote, or None if it has not committed."""
+        """Return the node's vote in this round, or None if it has not submitted the vote's hash."""
         return next((vote for vote in self.votes if vote.node == node), None)
 
     def submitters(self, phase: Phase) -> set[str]:
@@ -266,7 +266,7 @@ class RoundState:
                 return {attestation.node for attestation in self.attestations}
 
     def missing(self, phase: Phase) -> tuple[str, ...]:
-        """Return the nodes that owe a message in the given phase, in draw order."""
+        """Return the nodes whose expected message for a phase is not on chain, in order of selection."""
         drawn = self.proposers if phase <= Phase.OPENING else self.voters
         # Only a node that sealed can open, and only one that committed can reveal.
         asked = self.submitters(Phase(phase - 1)) if phase in (Phase.OPENING, Phase.REVEALING) else set(drawn)
@@ -303,7 +303,7 @@ def build_key(*parts: int | str) -> str:
 
 
 def build_state_key(state: Projected) -> str:
-    """Return the storage key of a task, round or other projected state. It is unique within its type."""
+    """Return the database key of an on-chain object, such as a task or round; unique within its type."""
     match state:
         case CouncilState():
             return build_key()

@@ -24,10 +24,10 @@ class EndpointProbe:
 def assess_endpoints(
     probes: Sequence[EndpointProbe], chain_id: int, now_unix_s: int
 ) -> tuple[EndpointHealth, ...]:
-    """Compare the probes and return each endpoint's health, in the same order.
+    """Return each RPC endpoint's health, in order, by checking and comparing the endpoints' responses.
 
     Args:
-        probes: One probe per endpoint.
+        probes: Each endpoint's chain ID, latest block number and block digests, or its error.
         chain_id: The chain that the endpoints must serve.
         now_unix_s: The time of the check.
     """

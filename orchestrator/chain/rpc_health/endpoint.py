@@ -48,7 +48,7 @@ class MonitoredEndpoint:
 def open_monitored_endpoints(
     endpoints: EndpointPool, deployment: Deployment, *, timeout_s: float
 ) -> list[MonitoredEndpoint]:
-    """Create a separate client for each endpoint, without any network I/O.
+    """Create a separate health check client for each of the chain's RPC endpoints, without network I/O.
 
     Args:
         endpoints: The configured RPC endpoints.

@@ -25,5 +25,5 @@ class EndpointHealth(Record):
 
 
 def load_endpoint_health(unit: Session) -> tuple[EndpointHealth, ...]:
-    """Return the latest result of every endpoint, in configuration order."""
+    """Return the latest health check of each of the chain's RPC endpoints, in configuration order."""
     return tuple(unit.scalars(select(EndpointHealth).order_by(EndpointHealth.position)))

@@ -75,7 +75,10 @@ def invite(ctx: PageContextDep) -> Response:
 
 @router.get("/networks/{node}", name="get_node")
 def show_network(node: NodeInPath, ctx: PageContextDep) -> Response:
-    """Show a network. Its sites, egress and withdrawals are hidden from other networks' operators."""
+    """Show a network.
+
+    Its hospitals, data egress and consent withdrawals are hidden from other networks' operators.
+    """
     can_see_details = ctx.session.node in (None, node)
     with ctx.read_consortium() as consortium:
         unit = consortium.unit
@@ -101,7 +104,7 @@ def show_network(node: NodeInPath, ctx: PageContextDep) -> Response:
 
 @form_route(router, "/networks/{node}/dismiss", "end_enrolment")
 def dismiss(node: NodeInPath, ctx: PageContextDep) -> Response:
-    """Draft a network's dismissal, and end its enrolment if it has one."""
+    """Draft a governance action that removes a network from the consortium; end its enrolment, if any."""
     with ctx.read_consortium() as consortium:
         require_node(consortium.unit, node)
         enrolment = consortium.unit.scalar(select(EnrolmentRecord.id).filter_by(node=node, status="approved"))
@@ -119,7 +122,10 @@ def dismiss(node: NodeInPath, ctx: PageContextDep) -> Response:
 
 @router.get("/enrolments/{enrolment}", name="get_enrolment")
 def show_enrolment(enrolment: EnrolmentInPath, ctx: PageContextDep) -> Response:
-    """Show an enrolment. The check number is never displayed: the admin must get it by phone."""
+    """Show a network's request to join the consortium.
+
+    The check number, a fingerprint of the network's keys, is never displayed: the admin must get it by phone.
+    """
     return ctx.render("networks/enrolment", enrolment=ctx.services[EnrolmentService].get(enrolment))
 
 
@@ -141,7 +147,7 @@ def approve(enrolment: EnrolmentInPath, ctx: PageContextDep) -> Response:
 
 @form_route(router, "/enrolments/{enrolment}/refusal", "refuse_enrolment")
 def refuse(enrolment: EnrolmentInPath, ctx: PageContextDep) -> Response:
-    """Refuse an enrolment, with a reason."""
+    """Refuse a network's request to join the consortium, with a reason."""
     service, back = ctx.services[EnrolmentService], f"/enrolments/{enrolment}"
 
     def perform() -> str:

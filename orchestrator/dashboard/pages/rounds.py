@@ -56,7 +56,7 @@ def show_round(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep)
 
 @form_route(router, "/void", "draft_action")
 def void(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep) -> Response:
-    """Draft a governance action that voids a round's points."""
+    """Draft a governance action that cancels the reward points of a round."""
     return _draft_action(ctx, "void", VoidRound(task=task, round=round_number), round=round_number)
 
 
@@ -64,7 +64,7 @@ def void(task: TaskInPath, round_number: RoundInPath, ctx: PageContextDep) -> Re
 def show_fault(
     task: TaskInPath, round_number: RoundInPath, node: NodeInPath, ctx: PageContextDep
 ) -> Response:
-    """Show a network's fault in a round, with its fine, explanation and ruling."""
+    """Show a network's failure in a round, such as a missed vote, with its fine, explanation and ruling."""
     with ctx.read_consortium() as consortium:
         unit = consortium.unit
         state = require_round(unit, task, round_number)
@@ -89,19 +89,19 @@ def show_fault(
 
 @form_route(router, "/faults/{node}/waiver", "draft_action")
 def waive(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, ctx: PageContextDep) -> Response:
-    """Draft a governance action that waives a fine."""
+    """Draft a governance action that waives a network's fine for its failure in a round."""
     return _draft_action(ctx, "waive", Waive(task=task, round=round_number, node=node), name=_name(ctx, node))
 
 
 @form_route(router, "/faults/{node}/ruling", "uphold_fault")
 def uphold(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, ctx: PageContextDep) -> Response:
-    """Record the admin's reason for upholding a fault."""
+    """Record why the admin does not excuse a network's failure in a round, such as a missed vote."""
     return _comment(ctx, "upheld", (task, round_number, node))
 
 
 @form_route(router, "/faults/{node}/explanation", "explain_fault")
 def explain(task: TaskInPath, round_number: RoundInPath, node: NodeInPath, ctx: PageContextDep) -> Response:
-    """Record a network's explanation of its fault."""
+    """Record a network's explanation of its failure in a round, such as a missed vote."""
     return _comment(ctx, "explained", (task, round_number, node))
 
 

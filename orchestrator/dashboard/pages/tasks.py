@@ -151,7 +151,7 @@ def export_evidence(task: TaskInPath, ctx: PageContextDep) -> Response:
 
 
 def load_spec_context(ctx: PageContext, task: TaskResponse) -> dict[str, Any]:
-    """Return the template variables `spec` and `example` for a task.
+    """Load a task's spec and its example record, as the template variables `spec` and `example`.
 
     `spec` is None if the hub lacks a valid spec, as for a task that was created directly on chain.
     """
@@ -164,7 +164,7 @@ def load_spec_context(ctx: PageContext, task: TaskResponse) -> dict[str, Any]:
 
 
 def load_accuracy_curve(consortium: Consortium, task: TaskResponse) -> dict[int, EvaluationResponse]:
-    """Return a task's evaluations by round, limited to those comparable with the latest one."""
+    """Return a task's evaluations by round, limited to those on the same test set as the latest one."""
     return consortium.unit[EvaluationRepository].curves([task])[task.task]
 
 

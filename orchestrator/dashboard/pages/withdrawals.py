@@ -17,7 +17,7 @@ Number = Annotated[int, Path(ge=1, lt=1 << 63)]
 
 @form_route(router, "/new", "report_withdrawal")
 def report_withdrawal(ctx: PageContextDep) -> Response:
-    """Report a withdrawal with the values that `collegium hospital withdraw` printed."""
+    """Report a patient's withdrawal of consent, with the values from `collegium hospital withdraw`."""
     node = ctx.session.node
     assert node is not None, "this operation is restricted to operators"
 
@@ -33,7 +33,7 @@ def report_withdrawal(ctx: PageContextDep) -> Response:
 
 @router.get("/{number}", name="get_withdrawal")
 def show_withdrawal(number: Number, ctx: PageContextDep) -> Response:
-    """Show the models that a withdrawal affects, and its remedy."""
+    """Show the models that a patient's withdrawal of consent affects, and how the consortium responded."""
     with ctx.read_consortium() as consortium:
         found = load_withdrawal(consortium.unit, number, ctx.session.node)
         return ctx.render("withdrawals/withdrawal", consortium=consortium, withdrawal=found)
@@ -41,7 +41,7 @@ def show_withdrawal(number: Number, ctx: PageContextDep) -> Response:
 
 @form_route(router, "/{number}/remedy", "record_remedy")
 def record_remedy(number: Number, ctx: PageContextDep) -> Response:
-    """Record how the consortium responded to a withdrawal."""
+    """Record how the consortium responded to a patient's withdrawal of consent."""
 
     def perform() -> str:
         ctx.services[WithdrawalService].record_remedy(number, **ctx.parse_form(RemedyRequest).model_dump())

@@ -132,7 +132,7 @@ class WorkerLease:
             self.release()
 
     def require(self, unit: UnitOfWork) -> None:
-        """Check, within a transaction, that this worker still holds the lease, by comparing fencing tokens.
+        """Check, within a transaction, that this worker holds the lease, the lock of the only active worker.
 
         Raises:
             LeaseLostError: Another worker has taken the lease, or this one never held it.
@@ -146,9 +146,9 @@ class WorkerLease:
             raise LeaseLostError("another worker has taken the lease")
 
     def with_check(self, port: Port, *methods: str) -> Port:
-        """Return a proxy of `port` whose named methods first check that this worker holds the lease.
+        """Wrap an object so that the named methods first check that this is still the only active worker.
 
-        The wrapped methods raise `LeaseLostError` if it does not.
+        The wrapped methods raise `LeaseLostError` if it is not.
         """
 
         def require() -> None:
@@ -158,7 +158,7 @@ class WorkerLease:
         return cast(Port, _Checked(port, methods, require))
 
     def with_renewal(self, port: Port, *methods: str) -> Port:
-        """Return a proxy of `port` whose named methods first renew the worker's lease, for long-running work.
+        """Wrap an object so that the named methods first renew the lease, the active worker's expiring lock.
 
         The wrapped methods raise `LeaseLostError` if another worker has taken the lease.
         """
@@ -170,7 +170,7 @@ class WorkerLease:
         return cast(Port, _Checked(port, methods, renew))
 
     def release(self) -> None:
-        """Release the lease, so that another worker can take over at once."""
+        """Give up the lock of the only active worker, so that another worker can take over at once."""
         if self._lease is None:
             return
         with self.database.write() as unit:

@@ -82,7 +82,10 @@ def _check_admission(projection: ProjectionRepository, call: Admit, now_unix_s: 
 
 
 def is_in_effect(unit: UnitOfWork, call: GovernanceCall) -> bool:
-    """Return whether the node or task that a call would create already exists in exactly that form."""
+    """Return whether the exact node or task that a governance call would add is already on chain.
+
+    Always False for calls that neither admit a node nor create a task.
+    """
     if isinstance(call, Admit) and (node := unit[ProjectionRepository].node(call.node)) is not None:
         return node.admitted and (node.signer, node.group) == (call.signer, call.group)
     if isinstance(call, CreateTask):

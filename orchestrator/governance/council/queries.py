@@ -28,7 +28,7 @@ class GovernanceActionRepository(Repository):
         return next(iter(self._newest(GovernanceActionRow.topic == topic, limit=1)), None)
 
     def before(self, number: int, limit: int, *, valid_unix_s: int = 0) -> list[GovernanceActionRecord]:
-        """Return one page of actions.
+        """Return one page of governance actions, newest first.
 
         Args:
             number: Return only actions with a smaller row id.
@@ -40,7 +40,10 @@ class GovernanceActionRepository(Repository):
         )
 
     def unsent(self, signatures: int, now_unix_s: int) -> list[GovernanceActionRecord]:
-        """Return unexpired actions with at least `signatures` signatures that are not queued or sent."""
+        """Return unexpired governance actions with at least `signatures` signatures, yet to be sent.
+
+        These have no entry in the outbox (the hub's queue of chain transactions), or only a refused one.
+        """
         sent = select(IntentRow.id).where(
             IntentRow.key == INTENT_PREFIX + GovernanceActionRow.digest,
             IntentRow.status != IntentStatus.REFUSED.value,

@@ -41,7 +41,7 @@ def filter_member_signatures(file: GovernanceActionFile, council: CouncilState) 
 
 
 def with_quorum(file: GovernanceActionFile, council: CouncilState) -> GovernanceActionFile | None:
-    """Return the action with exactly the required number of signatures, or None if it has too few.
+    """Return a governance action with exactly the required number of signatures; None if it has too few.
 
     One invalid signature fails the whole call, and a contract wallet can revoke its signature. ECDSA
     signatures are therefore preferred, then the newest.
@@ -58,7 +58,9 @@ def with_quorum(file: GovernanceActionFile, council: CouncilState) -> Governance
 def derive_status(
     file: GovernanceActionFile, council: CouncilState, intent: Intent | None, now_unix_s: int
 ) -> GovernanceActionStatus:
-    """Return the status of an action that has not been executed.
+    """Return an unexecuted governance action's status: expired, waiting, sending or refused.
+
+    It is "waiting" while it has too few signatures, and "refused" if the chain rejected it.
 
     Args:
         file: The action and its signatures.

@@ -87,7 +87,7 @@ class GovernanceActionService:
             return CouncilResponse.from_source(_council(unit))
 
     def get(self, digest: str) -> GovernanceActionResponse:
-        """Return one action, or raise `NotFoundError`."""
+        """Return the governance action with this digest, or raise `NotFoundError`."""
         with self.database.read() as unit:
             return self._response(unit, digest)
 
@@ -98,7 +98,10 @@ class GovernanceActionService:
             return self.draft(unit, call)
 
     def create_task(self, name: str, terms: Terms) -> GovernanceActionResponse:
-        """Draft the creation of a task and set its name. Its spec and initial adapter must be stored."""
+        """Draft the governance action that creates a task, and save the task's display name.
+
+        The task's spec and initial adapter must already be in the artifact store.
+        """
         check_stored_task(self.artifacts, terms)
         with self.database.write() as unit:
             unit[NameRepository].set_name(terms.spec_digest, name)
@@ -134,10 +137,10 @@ class GovernanceActionService:
             return self.draft(unit, call)
 
     def draft(self, unit: UnitOfWork, call: GovernanceCall) -> GovernanceActionResponse:
-        """Store an unsigned action for a call, or return an identical one that is pending or in effect.
+        """Store a contract call as a governance action for the council to sign, and return the action.
 
-        A new action is first checked against the chain's projected state, and is announced on the event
-        stream.
+        An identical action that is pending or in effect is returned instead. A new action is first checked
+        against the hub's copy of the chain state, and is announced on the event stream.
 
         Raises:
             ConflictError: A different action on the same node or spec is pending, the chain's state does not
@@ -335,7 +338,11 @@ def load_actions(
 
 
 def queue_executable_actions(database: Database, clock: Clock) -> None:
-    """Queue signed governance actions that became executable after a council change or a reorganisation."""
+    """Queue a chain transaction for each unsent governance action that has enough council signatures.
+
+    Actions are normally queued when they are signed. This catches those that became executable later, after a
+    council change or a chain reorganisation. The hub's worker sends the queued transactions.
+    """
     now_unix_s = clock.now_unix_s()
     with database.read() as unit:
         council = unit[ProjectionRepository].council() or CouncilState()

@@ -35,7 +35,10 @@ def create_task(request: TaskRequest, services: ServicesDep, _: Caller) -> Gover
 def pause_task(
     task: TaskInPath, services: ServicesDep, _: Caller, expected: ExpectedVersions
 ) -> GovernanceActionResponse:
-    """Draft the action that pauses a task. Its open round is aborted without faults."""
+    """Draft the governance action that pauses a task.
+
+    Pausing aborts the task's open round, without recording a failure against any node.
+    """
     return services[GovernanceActionService].change_task(Pause(task=task), expected)
 
 

@@ -51,7 +51,7 @@ def delete_task_template(digest: TaskTemplateInPath, services: ServicesDep, _: C
 
 @router.post("/drafts/preview")
 def preview_draft(draft: TaskDraft, services: ServicesDep, _: Caller) -> DraftPreview:
-    """Preview the spec and terms of a draft, and its first invalid field. Nothing is stored."""
+    """Preview a task draft's spec and on-chain parameters, and its first invalid field. Stores nothing."""
     return services[DraftService].preview(draft)
 
 
@@ -63,5 +63,8 @@ def draft_task(draft: TaskDraft, services: ServicesDep, _: Caller) -> Governance
 
 @router.get("/tasks/{task}/draft")
 def get_task_draft(task: TaskInPath, services: ServicesDep, _: Caller) -> TaskDraft:
-    """Get a draft that repeats a task. To continue from one of its models, set `start_from`."""
+    """Get a draft for a new task, prefilled with the settings of an existing one.
+
+    To continue from one of that task's models, set `start_from` in the draft.
+    """
     return services[DraftService].draft_from_task(task)

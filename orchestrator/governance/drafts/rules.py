@@ -76,7 +76,7 @@ def parse_draft_form(fields: Mapping[str, object]) -> TaskDraft:
 
 
 def describe_template(template: TaskSpec) -> TaskTemplateResponse:
-    """Summarise a template's spec for the API."""
+    """Summarise the model, adapter and training settings of a spec that is a template for new tasks."""
     return TaskTemplateResponse.from_source(
         template.training,
         task_template=template.digest,
@@ -146,7 +146,7 @@ def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str
 
 
 def build_terms(draft: TaskDraft, spec: TaskSpec, deployment: Deployment, now_unix_s: int) -> Terms:
-    """Build a task's on-chain terms from a draft.
+    """Build a task's on-chain parameters, such as its number of rounds, from an admin's draft.
 
     Args:
         draft: The admin's input.
@@ -170,11 +170,12 @@ def build_terms(draft: TaskDraft, spec: TaskSpec, deployment: Deployment, now_un
 
 
 def resolve_requested_nodes(draft: TaskDraft, groups: Mapping[str, int]) -> tuple[str, ...]:
-    """Validate a draft's requested nodes, and return their checksummed addresses.
+    """Validate the nodes that a task draft asks to take part; return their sorted, checksummed addresses.
 
     Args:
         draft: The admin's input.
-        groups: The group number of each admitted node, keyed by address.
+        groups: The group number of each admitted node, keyed by address. Nodes with the same owner form a
+            group.
 
     Raises:
         InvalidDraftError: A node is not admitted, or the nodes form too few groups for a round.

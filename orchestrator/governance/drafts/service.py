@@ -68,7 +68,7 @@ class DraftService:
     actions: GovernanceActionService
 
     def add_template(self, spec_digest: str) -> TaskTemplateResponse:
-        """Make a stored spec a task template.
+        """Offer a task spec from the artifact store as a template for new tasks, and return the template.
 
         Raises:
             UnprocessableError: The spec or its initial adapter is missing or invalid.
@@ -94,7 +94,7 @@ class DraftService:
             note.task_template = None
 
     def preview(self, draft: TaskDraft) -> DraftPreview:
-        """Return the task spec, terms and rendered example that a draft would produce. Nothing is stored.
+        """Return a draft's task spec, on-chain parameters and rendered example, without storing them.
 
         An invalid draft does not raise: its first error is returned in `problem`.
         """

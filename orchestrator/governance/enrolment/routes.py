@@ -103,5 +103,5 @@ def end_enrolment(enrolment: EnrolmentInPath, services: ServicesDep, _: Caller) 
 def refuse_enrolment(
     enrolment: EnrolmentInPath, request: RefusalRequest, services: ServicesDep, _: Caller
 ) -> EnrolmentResponse:
-    """Refuse an enrolment. Its statement is kept."""
+    """Refuse a network's request to join the consortium. The signed request is kept."""
     return services[EnrolmentService].refuse(enrolment, request.reason)

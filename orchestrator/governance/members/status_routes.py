@@ -41,7 +41,10 @@ def list_sites(node: NodeInPath, services: ServicesDep, caller: Caller) -> Netwo
 def report_sites(
     node: NodeInPath, request: NetworkStatus, services: ServicesDep, caller: Caller
 ) -> NetworkStatusResponse:
-    """Replace the site status of the operator's own network. A running node does this automatically."""
+    """Report the status of the sites in the operator's own network, replacing the previous report.
+
+    A running node does this automatically.
+    """
     return services[StatusService].report(caller, node, request)
 
 
@@ -49,7 +52,10 @@ def report_sites(
 def list_egress(
     node: NodeInPath, services: ServicesDep, caller: Caller, paging: PagingDep
 ) -> ListPage[SiteEgressResponse]:
-    """List the egress summaries that a network's sites share. Operators can read only their own network."""
+    """List the summaries in which a network's hospitals report what data has left them.
+
+    Operators can read only their own network.
+    """
     permissions.require_node(caller, node)
     listing = Listing(f"egress of {node}", (str,))
     with services.database.read() as unit:
@@ -68,7 +74,7 @@ def report_egress(
     services: ServicesDep,
     caller: Caller,
 ) -> SiteEgressResponse:
-    """Replace the egress summary of one site in the operator's own network."""
+    """Replace the summary of what data has left one hospital in the operator's own network."""
     return services[StatusService].report_egress(caller, node, site, request)
 
 

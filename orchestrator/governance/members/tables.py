@@ -68,5 +68,5 @@ class PolicyVersion(Record):
 
     @property
     def document(self) -> Any:
-        """The parsed policy."""
+        """The content of this policy version, parsed from its stored JSON."""
         return json.loads(self.canonical)

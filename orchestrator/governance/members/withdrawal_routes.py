@@ -59,7 +59,7 @@ class RemedyRequest(Body):
 def report_withdrawal(
     node: NodeInPath, request: WithdrawalRequest, services: ServicesDep, caller: Caller
 ) -> WithdrawalResponse:
-    """Report withdrawn records of the operator's own network. The response lists the affected models."""
+    """Report that patients of the operator's network withdrew consent. The response lists affected models."""
     return services[WithdrawalService].report(caller, node, **request.model_dump())
 
 
@@ -67,7 +67,7 @@ def report_withdrawal(
 def list_withdrawals(
     services: ServicesDep, caller: Caller, paging: PagingDep
 ) -> ListPage[WithdrawalResponse]:
-    """List withdrawals, oldest first. Operators see only their own network's."""
+    """List reports that patients withdrew consent, oldest first. Operators see only their own network's."""
     query = select(Withdrawal).filter_by(**({} if caller.node is None else {"node": caller.node}))
     with services.database.read() as unit:
         rows = unit.page(query, Withdrawal.id, paging.after(_WITHDRAWALS), paging.limit)
@@ -78,7 +78,7 @@ def list_withdrawals(
 
 @router.get("/withdrawals/{withdrawal}")
 def get_withdrawal(withdrawal: _InPath, services: ServicesDep, caller: Caller) -> WithdrawalResponse:
-    """Get a withdrawal, with the models that it currently affects."""
+    """Get a report that patients withdrew consent, with the models that it currently affects."""
     with services.database.read() as unit:
         return load_withdrawal(unit, withdrawal, caller.node)
 
@@ -87,7 +87,7 @@ def get_withdrawal(withdrawal: _InPath, services: ServicesDep, caller: Caller) -
 def record_remedy(
     withdrawal: _InPath, request: RemedyRequest, services: ServicesDep, _: Caller
 ) -> WithdrawalResponse:
-    """Record how a withdrawal was remedied."""
+    """Record what was done about the models affected by a withdrawal of patient consent."""
     return services[WithdrawalService].record_remedy(withdrawal, **request.model_dump())
 
 

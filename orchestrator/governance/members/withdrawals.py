@@ -104,7 +104,7 @@ class WithdrawalService:
 
 
 def load_withdrawal(unit: UnitOfWork, number: int, node: str | None = None) -> WithdrawalResponse:
-    """Return one withdrawal with its affected models.
+    """Return one reported withdrawal of patient consent, with the models that it affects.
 
     Args:
         unit: Database transaction.
@@ -129,7 +129,7 @@ def list_node_withdrawals(unit: UnitOfWork, node: str) -> list[WithdrawalRespons
 def list_related_withdrawals(
     unit: UnitOfWork, *, digest: str | None = None, task: int | None = None
 ) -> list[WithdrawalResponse]:
-    """Return the withdrawals related to a model or a task, oldest first; all of them without a filter.
+    """Return the withdrawals of patient consent, oldest first, optionally filtered by model or task.
 
     Args:
         unit: Database transaction.

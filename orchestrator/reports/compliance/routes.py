@@ -43,7 +43,7 @@ def export_audit_log(request: Request, services: ServicesDep, caller: Caller) ->
 
 @router.get("/tasks/{task}/processing-record")
 def get_processing_record(task: TaskInPath, services: ServicesDep, _: Caller) -> ProcessingRecordResponse:
-    """Get the task's record of processing activities, with the fields that the controller must add."""
+    """Get the task's GDPR record of processing activities, and what the data controller must fill in."""
     with services.database.read() as unit:
         return build_processing_record(unit, services[ArtifactService].store, services[AppOptions], task)
 

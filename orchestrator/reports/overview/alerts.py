@@ -70,7 +70,7 @@ def build_overview(consortium: Consortium, reader: Principal) -> OverviewRespons
 def find_network_problems(
     node: str, status: NetworkStatusResponse, now_unix_s: int, *, is_own: bool = False
 ) -> list[Alert]:
-    """Return the alerts for one network, most severe first.
+    """Return a network's alerts (lost contact, site problems, certificate expiry), most severe first.
 
     If the network has stopped reporting, its site status is stale and only that alert is returned.
 
@@ -78,7 +78,7 @@ def find_network_problems(
         node: The network's node address.
         status: Its last reported status.
         now_unix_s: Current time.
-        is_own: Whether the caller operates this network, which turns a certificate warning into a decision.
+        is_own: Whether the caller operates this network, and so must act on a certificate alert.
     """
     if status.last_contact_unix_s is not None and now_unix_s > status.last_contact_unix_s + SILENT_NETWORK_S:
         return [Alert(kind="silent", node=node, since_unix_s=status.last_contact_unix_s)]

@@ -19,7 +19,10 @@ _WORK_PHASES = (Phase.TRAINING, Phase.COMMITTING, Phase.ATTESTING)
 
 
 def load_progress(unit: UnitOfWork, rounds: Sequence[RoundState], now_unix_s: int) -> list[ProgressResponse]:
-    """Return the progress of the networks that train, score or attest, in draw order; none in other phases.
+    """Estimate how far each network is with its work in a round's current phase.
+
+    Networks are listed in order of selection. The list is empty unless they are training, scoring adapters,
+    or attesting (signing) the aggregated adapter.
 
     Args:
         unit: Database transaction.

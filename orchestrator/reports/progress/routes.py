@@ -20,7 +20,7 @@ router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_clas
 def list_progress(
     task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[ProgressResponse]:
-    """List the progress and estimated time left of the networks that now train, score or attest, by node."""
+    """List the progress and estimated time left of each network that is currently working on a round."""
     listing = Listing(f"progress of {task}/{round_number}", (str,))
     with services.database.read() as unit:
         require_round(unit, task, round_number)

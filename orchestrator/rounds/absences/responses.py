@@ -64,7 +64,7 @@ _UNKNOWN = ("nothing arrived, and the cause is unknown", _CHECK_STATUS)
 
 
 def load_absence_notes(unit: UnitOfWork, task: int, first: int, last: int) -> Sequence[AbsenceNote]:
-    """Return the absence causes that the coordinator reported for a range of rounds.
+    """Return the round coordinator's reports of why nodes failed to take part in a range of rounds.
 
     Args:
         unit: Database transaction.
@@ -77,7 +77,7 @@ def load_absence_notes(unit: UnitOfWork, task: int, first: int, last: int) -> Se
 
 
 def build_absences(state: RoundState, notes: Sequence[AbsenceNote]) -> tuple[AbsenceResponse, ...]:
-    """Return an entry for each node and phase in which a round lacks the node's message, with the cause.
+    """List the nodes that did not submit their expected message in each phase of a round, and why.
 
     In a phase that is still running, a node is listed only if the coordinator reported a cause other than a
     missing reply.

@@ -66,7 +66,10 @@ def report_absences(
     services: ServicesDep,
     _: Caller,
 ) -> AbsenceList:
-    """Replace the absences that the round coordinator reported for a phase."""
+    """Report which nodes have not completed a phase of a round, and why.
+
+    The round coordinator sends this. It replaces the earlier report for that phase.
+    """
     number = Phase[phase.upper()].value
     notes = [
         AbsenceNote(task, round_number, number, **note.model_dump(mode="json")) for note in request.items

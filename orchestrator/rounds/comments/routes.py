@@ -43,7 +43,7 @@ def explain_fault(
     services: ServicesDep,
     caller: Caller,
 ) -> CommentResponse:
-    """Explain a fault of the operator's own network."""
+    """Add a comment that explains a fault of the operator's own network, such as a missed deadline."""
     return services[CommentService].comment_on_fault(caller, "explained", (task, round_number, node), request)
 
 
@@ -56,5 +56,8 @@ def uphold_fault(
     services: ServicesDep,
     caller: Caller,
 ) -> CommentResponse:
-    """Record why a fault is upheld. Waiving its fine instead takes a governance action."""
+    """Record why a node's fault in a round, such as a missed deadline, is not excused.
+
+    Waiving its fine instead takes a governance action.
+    """
     return services[CommentService].comment_on_fault(caller, "upheld", (task, round_number, node), request)

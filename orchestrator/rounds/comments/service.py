@@ -61,7 +61,9 @@ class CommentService:
     def comment_on_fault(
         self, caller: Principal, kind: CommentKind, subject: tuple[int, int, str], request: CommentRequest
     ) -> CommentResponse:
-        """Record a network's explanation of a fault, or an admin's decision to uphold it.
+        """Store a comment on a node's recorded failure in a round (a fault), such as a missed reply.
+
+        The comment is either the network's explanation or an admin's decision that the fault stands.
 
         Args:
             caller: The comment's author.

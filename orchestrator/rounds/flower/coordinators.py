@@ -129,7 +129,10 @@ class CoordinatorRuns:
 def needs_coordinator(
     state: RoundState, runs: Sequence[FlowerRunRecord], is_due: bool, now_unix_s: int
 ) -> bool:
-    """Return whether a new coordinator should be started for an open round.
+    """Return whether the hub should start a Flower run to coordinate an open round.
+
+    True if the round has had no run, or its last run has ended and the retry backoff has elapsed. Always
+    False once the round is past its deadline and `is_due`.
 
     Args:
         state: The round.

@@ -18,7 +18,12 @@ class FlowerRuns(Protocol):
     """Submission and status of Flower runs. Each run coordinates one round."""
 
     def submit(self, task: int, round_number: int) -> str:
-        """Start a round's coordinator and return the run's ID; raise FlowerError on failure."""
+        """Start a round's coordinator as a Flower run and return its ID; raise FlowerError on failure."""
 
     def status(self, run_id: str) -> RunStatus:
-        """Return a run's status; raise FlowerRunNotFoundError or another FlowerError on failure."""
+        """Fetch the status of the Flower run that coordinates a round.
+
+        Raises:
+            FlowerRunNotFoundError: The Flower server does not know the run.
+            FlowerError: The status could not be read.
+        """

@@ -34,7 +34,7 @@ class FlowerCommandRuns:
     timeout_s: float = TIMEOUT_S
 
     def submit(self, task: int, round_number: int) -> str:
-        """Start a round's coordinator and return the run's ID; raise FlowerError on failure."""
+        """Start a round's coordinator as a Flower run and return its ID; raise FlowerError on failure."""
         run_config = f"task={task} round={round_number}"
         result = self._flwr("run", str(self.app_folder), self.connection, "--run-config", run_config)
         run_id = result.get("run-id")
@@ -43,7 +43,12 @@ class FlowerCommandRuns:
         return run_id
 
     def status(self, run_id: str) -> RunStatus:
-        """Return a run's status; raise FlowerRunNotFoundError or another FlowerError on failure."""
+        """Fetch the status of the Flower run that coordinates a round.
+
+        Raises:
+            FlowerRunNotFoundError: The Flower server does not know the run.
+            FlowerError: The status could not be read.
+        """
         try:
             result = self._flwr("list", self.connection, "--run-id", run_id)
         except FlowerError as error:

@@ -30,7 +30,10 @@ _post_message = partial(router.post, status_code=HTTPStatus.ACCEPTED, response_m
 def propose(
     task: TaskInPath, round_number: RoundInPath, call: RelayProposal, services: ServicesDep, _: Caller
 ) -> Response:
-    """Relay a sealed proposal. The hub checks the adapter, and opens the seal once training ends."""
+    """Relay a node's sealed proposal, a hash that commits it to its trained adapter, to the chain.
+
+    The hub checks the adapter, and discloses its digest on chain once training ends.
+    """
     return _relay(services, task, round_number, call)
 
 
@@ -38,7 +41,10 @@ def propose(
 def open_proposal(
     task: TaskInPath, round_number: RoundInPath, call: RelayOpening, services: ServicesDep, _: Caller
 ) -> Response:
-    """Relay a proposer's adapter and report digests, to open a sealed proposal that the hub cannot open."""
+    """Relay the adapter and report digests behind a sealed (hashed) proposal to the chain.
+
+    This is needed only if the hub cannot disclose them itself.
+    """
     return _relay(services, task, round_number, call)
 
 
@@ -54,7 +60,7 @@ def commit(
 def reveal(
     task: TaskInPath, round_number: RoundInPath, call: RelayReveal, services: ServicesDep, _: Caller
 ) -> Response:
-    """Relay a voter's revealed scores."""
+    """Relay a voter's scores to the chain, after the voter has committed to their hash."""
     return _relay(services, task, round_number, call)
 
 
@@ -62,7 +68,7 @@ def reveal(
 def attest(
     task: TaskInPath, round_number: RoundInPath, call: RelayAttestation, services: ServicesDep, _: Caller
 ) -> Response:
-    """Relay a voter's attestation of the aggregate."""
+    """Relay a voter's signed digest and score of the round's aggregated adapter to the chain."""
     return _relay(services, task, round_number, call)
 
 

@@ -43,7 +43,7 @@ def check_round_message(
     now_unix_s: int,
     accepted: SignatureClaim | None,
 ) -> None:
-    """Check that the Rounds contract would accept a message now.
+    """Check that the Rounds contract would now accept a node's proposal, vote or attestation.
 
     Args:
         call: The message and its signature.
@@ -159,7 +159,7 @@ def check_node_message(
 
 
 def check_rotation(rotation: Rotation, node: NodeState) -> None:
-    """Check that a rotation names a new, non-zero signing key.
+    """Check that a node's request to change its signing key names a different, non-zero address.
 
     Raises:
         UnprocessableError: The key is the zero address.

@@ -166,7 +166,9 @@ class MessageService:
         return intent
 
     def relay_approval(self, task: int, call: RelayApproval | RelayRevocation) -> Intent:
-        """Validate a node's approval or revocation of a task and queue it for the chain. Idempotent.
+        """Validate a node's agreement to join a task, or its revocation, and queue it for the chain.
+
+        Returns the message's outbox entry. Idempotent.
 
         Raises:
             NotFoundError: The task does not exist.

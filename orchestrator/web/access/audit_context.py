@@ -67,7 +67,10 @@ class AuditContext:
 
 
 def build_local_context(operation: str) -> AuditContext:
-    """Return the audit context for a command that runs on the hub's own machine."""
+    """Build the caller and operation to record in the audit log for a command on the hub's own machine.
+
+    The caller is the current Unix user, with the role `host`.
+    """
     action = AuditAction(operation, new_correlation_id())
     return AuditContext(lambda: action, f"uid {os.geteuid()}", "host")
 
@@ -77,7 +80,7 @@ current_audit_context: ContextVar[AuditContext | None] = ContextVar("audited_att
 
 @contextmanager
 def audit_as(attempt: AuditContext) -> Iterator[AuditContext]:
-    """Attribute all changes within the block to the given context."""
+    """Attribute the block's changes, in the audit log, to the caller and operation in `attempt`."""
     token = current_audit_context.set(attempt)
     try:
         yield attempt
@@ -86,12 +89,12 @@ def audit_as(attempt: AuditContext) -> Iterator[AuditContext]:
 
 
 def set_audit_caller(principal: str, role: str, account: str | None = None) -> None:
-    """Record the authenticated caller in the current audit context, if there is one.
+    """Record the current request's authenticated caller for the audit log; do nothing outside a request.
 
     Args:
         principal: The caller's name.
         role: The caller's role.
-        account: Key for quotas; defaults to `role:principal`.
+        account: The name under which its usage limits are counted; defaults to `role:principal`.
     """
     attempt = current_audit_context.get()
     if attempt is not None:
@@ -99,13 +102,17 @@ def set_audit_caller(principal: str, role: str, account: str | None = None) -> N
 
 
 def get_quota_account() -> tuple[str, bool]:
-    """Return the current caller's quota key, and whether the caller is authenticated."""
+    """Return the name under which the current caller's usage limits are counted, and if it is authenticated.
+
+    For an unauthenticated client, the name is its IP address. Outside a request or command, the result is
+    `("here", True)`.
+    """
     attempt = current_audit_context.get()
     return ("here", True) if attempt is None else (attempt.account, not attempt.is_anonymous)
 
 
 def set_refusal_reason(reason: str) -> None:
-    """Record why the current request was refused, if there is an audit context."""
+    """Record for the audit log why the current request was refused; do nothing outside a request."""
     attempt = current_audit_context.get()
     if attempt is not None:
         attempt.reason = reason

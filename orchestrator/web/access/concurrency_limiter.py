@@ -64,7 +64,11 @@ class ConcurrencyLimiter:
 
     @asynccontextmanager
     async def slot(self, principal: str, max_per_key: int) -> AsyncIterator[None]:
-        """Hold a concurrency slot for the block, waiting if none is free or `principal` has `max_per_key`."""
+        """Wait until a request may run, and count it as running for the duration of the block.
+
+        Waits while the overall limit is reached, or while the caller `principal` already has `max_per_key`
+        requests running.
+        """
         await self._begin(principal, max_per_key)
         try:
             yield

@@ -50,14 +50,15 @@ class Principal:
 
     @property
     def key(self) -> str:
-        """A key that is unique to this credential."""
+        """A string that identifies the caller by role, name, node and API token id."""
         return f"{self.role}:{self.name}:{self.node}:{self.token}"
 
     @property
     def account(self) -> str:
-        """The key for rate limits and quotas. All operator tokens of a network share one.
+        """The identifier under which the caller's requests count against rate limits and quotas.
 
-        Round grants have a separate key, so a stolen operator token cannot lock a network out of its rounds.
+        All operator tokens of a network share one. Its per-round tokens for transferring artifacts share
+        another, so a stolen operator token cannot lock the network out of its rounds.
         """
         if self.name == GRANT:
             return f"grant:{self.node}"

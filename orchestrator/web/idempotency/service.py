@@ -28,7 +28,7 @@ class IdempotencyService:
     clock: Clock
 
     def begin(self, *, owner: str, operation: str, key: str, request: bytes) -> IdempotencyRecord:
-        """Claim a key, or return the stored response if the request has already been handled.
+        """Reserve an idempotency key for a request, or return the response that is already stored for it.
 
         Args:
             owner: Identifies the caller's credential.
@@ -102,6 +102,6 @@ class IdempotencyService:
                 known.claimed_unix_s = self.clock.now_unix_s()
 
     def release(self, claimed: IdempotencyRecord) -> None:
-        """Release a claimed key without a response, so that the request can be retried."""
+        """Free an idempotency key that `begin` reserved, so that the request can be retried."""
         with self.database.write() as unit:
             unit.execute(delete(IdempotencyRecord).filter_by(scope=claimed.scope, claim=claimed.claim))

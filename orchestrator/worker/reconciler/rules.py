@@ -31,7 +31,7 @@ def may_request_round(task: TaskState, now_unix_s: int) -> bool:
 
 
 def plan_next_step(task: TaskState, open_round: RoundState | None) -> PlannedCall:
-    """Return the call that advances the open round, or that requests a new round if none is open."""
+    """Return the contract call that ends the open round's phase, or requests a round if none is open."""
     if open_round is None:
         number = task.rounds_requested + 1
         return PlannedCall(f"request:{task.task}:{number}", chain.RequestRound(task.task), number)
@@ -46,7 +46,7 @@ def was_misapplied(intent: Intent, indexed: chain.Block | None) -> bool:
     chain reorganisation, it may act on an earlier round or phase.
 
     Args:
-        intent: The outbox entry of a call whose planned effect is still missing from the projection.
+        intent: A contract call whose planned effect is still missing from the hub's copy of the chain state.
         indexed: The last indexed block, or None.
     """
     if not isinstance(intent.call, chain.RequestRound | chain.Advance | chain.BookRound) or indexed is None:
@@ -55,11 +55,11 @@ def was_misapplied(intent: Intent, indexed: chain.Block | None) -> bool:
 
 
 def plan_openings(state: RoundState, held: Iterable[chain.Call]) -> Iterator[PlannedCall]:
-    """Yield a call that reveals the digests of each proposal in `held` whose hash is already on chain.
+    """Yield a contract call that discloses each proposal in `held` whose hash is already on chain.
 
     Args:
         state: A round in the Opening phase.
-        held: Proposal calls from the outbox, which include their openings.
+        held: The hub's stored calls that submit a proposal's hash. Each also holds the values to disclose.
     """
     for call in held:
         if isinstance(call, chain.RelayProposal) and state.seals.get(call.message.node) == call.message.seal:
@@ -68,14 +68,14 @@ def plan_openings(state: RoundState, held: Iterable[chain.Call]) -> Iterator[Pla
 
 
 def plan_payments(task: TaskState, open_round: RoundState | None, now_unix_s: int) -> Iterator[PlannedCall]:
-    """Yield the treasury calls that are due for a task.
+    """Yield the calls to the Treasury contract that are due to settle a task's payments.
 
     If a closed round is not yet accounted for, that is only its `BookRound` call. Otherwise it is the
     collateral withdrawals and, once the appeal period after the task has passed, reward claims and refunds.
 
     Args:
         task: The task.
-        open_round: Its open round, or None. Nodes with a seat in it keep their collateral locked.
+        open_round: Its open round, or None. The collateral of the nodes eligible for its draw stays locked.
         now_unix_s: The estimated time of the next block.
     """
     number, money = task.task, task.treasury

@@ -49,7 +49,10 @@ class Reconciler:
     can_run_round: Callable[[TaskState], bool] | None = None
 
     def run_once(self) -> ReconcileResult:
-        """Queue the contract calls that the tasks need next, and store the coordinator runs that are due.
+        """Schedule the contract calls and round coordinators that the tasks need to make progress.
+
+        The calls are queued in the database, to be sent to the chain later. A Flower run is recorded for each
+        round that needs a coordinator.
 
         Returns:
             The new runs, which the caller must start, and whether any call was queued.
