@@ -22,7 +22,7 @@ def sanitize_text(text: str) -> str:
 
 
 def sanitize_excerpt(text: str) -> str:
-    """Return the first ``MAX_EXCERPT_CHARACTERS`` of ``text`` as one sanitized line."""
+    """Truncate text to ``MAX_EXCERPT_CHARACTERS``, and replace line breaks and unprintable characters."""
     return sanitize_line(text[:MAX_EXCERPT_CHARACTERS])
 
 

@@ -108,7 +108,15 @@ class Member:
 
     @classmethod
     def from_config(cls, config: NodeConfig, relayer: HttpHub | SigningKey) -> Self:
-        """Create a `Member` from the node's settings; raise `SetupError` for a bad deployment file."""
+        """Build the client that signs and submits a node's messages, such as task approvals.
+
+        Args:
+            config: The node's settings.
+            relayer: The hub, or the key of an account that pays to send the messages to the chain directly.
+
+        Raises:
+            SetupError: The deployment file is invalid.
+        """
         deployment = read_deployment(config)
         return cls(
             address=config.address,

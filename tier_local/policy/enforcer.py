@@ -202,10 +202,9 @@ class AllowAllEnforcer:
         """Do nothing; a site without a policy has no egress log in which to record a dry run."""
 
     def select_for_vote(self, records: Sequence[Record], data: Data) -> Mapping[int, bool]:
-        """Choose the held-out records to evaluate, and return their indices, each mapped to False.
+        """Sample held-out records for scoring proposed adapters, up to the task's `max_vote_examples`.
 
-        False means that the record's loss is reported under its own subset of the data (stratum, such as a
-        specialty), not in a sum across subsets.
+        Returns `{index: is_pooled}`. No record is pooled: each loss is reported under its label or stratum.
         """
         return vote_groups.select_ungrouped(records, data)
 

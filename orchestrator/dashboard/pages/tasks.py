@@ -112,7 +112,7 @@ def cancel(task: TaskInPath, ctx: PageContextDep) -> Response:
 
 @form_route(router, "/tasks/{task}/approval", "decline_task")
 def review_task(task: TaskInPath, ctx: PageContextDep) -> Response:
-    """Let an operator review or decline a task. Approving needs the node's key and is done in the CLI."""
+    """Show a network's operator a task, with a form to decline it. Approving is done in the CLI."""
     node = ctx.session.node
     assert node is not None, "this operation is restricted to operators"
 

@@ -46,10 +46,11 @@ def test_conversations_are_partitioned_evaluated_and_shown(tmp_path: Path) -> No
     summary = prepare(layout, tmp_path / "questions.json")
     assert "150 records" in summary
     assert "questions.json" in summary
-    assert "warning:" in summary
     spec = init_adapter(layout.folder / "draft.json", layout.folder / "models", layout.task)
     files = sorted(layout.data.rglob("*.jsonl"))
     assert len(files) == 17
+    # A hospital with fewer records than a batch must not repeat them ten times.
+    assert spec.training.count_steps(examples=12) == 2
     assert sum(len(read_records(file, spec.data)) for file in files) == 150
 
     evaluator = evaluation.Evaluator(
