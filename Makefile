@@ -73,10 +73,10 @@ s3-server: ## install MinIO into var/s3 with micromamba; the S3 tests are skippe
 	test -x var/s3/bin/minio || micromamba create --quiet --yes --prefix $(CURDIR)/var/s3 --channel conda-forge minio-server
 
 .PHONY: demo
-demo: setup ## run a whole consortium on this machine; DATA=file, MODEL=folder-or-name, INNER=deployed, POISON=1, MONEY=1, BASELINES=1, PROXY=1, KEEP=1, SEED=n, FOLDER=dir
+demo: setup ## run a whole consortium on this machine; DATA=file, MODEL=folder-or-name, POISON=1, MONEY=1, BASELINES=1, PROXY=1, KEEP=1, SEED=n, FOLDER=dir
 	$(BIN)/collegium demo --folder $(FOLDER) --seed $(SEED) \
 	  $(if $(DATA),--data '$(DATA)') $(if $(MODEL),--model '$(MODEL)') $(foreach column,$(COLUMN),--column '$(column)') \
-	  $(if $(INNER),--inner $(INNER)) $(if $(PROXY),--proxy) \
+	  $(if $(PROXY),--proxy) \
 	  $(if $(POISON),--poison) $(if $(MONEY),--money) $(if $(BASELINES),--baselines) $(if $(KEEP),--keep)
 
 .PHONY: test

@@ -3,7 +3,15 @@
 from pathlib import Path
 from typing import Annotated, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError, model_validator
+from pydantic import (
+    BaseModel,
+    ConfigDict,
+    Field,
+    StringConstraints,
+    ValidationError,
+    field_validator,
+    model_validator,
+)
 
 from collegium.system.settings_file import (
     InvalidSettingsError,
@@ -60,9 +68,9 @@ class Network(BaseModel):
     """The hospitals. Each has a `name` and optionally a `policy_digest`, the policy that the network
     approves on its behalf.
     """
-    environment: Literal["simulator", "poc", "production"] = "simulator"
-    """Where rounds run: `production` at the hospitals, or `simulator` or `poc` on this machine. The last
-    two need a `data_folder` for each site.
+    environment: Literal["simulator", "production"] = "simulator"
+    """Where rounds run: `production` at the hospitals, or `simulator` in one process on this machine,
+    without NVFlare. The simulator needs a `data_folder` for each site.
     """
     admin_kit: Annotated[Path | None, Field(examples=["federation/admin"])] = None
     """The NVFlare admin kit, with which the node submits jobs to the network's server."""
@@ -70,7 +78,8 @@ class Network(BaseModel):
     """Minimum number of hospitals that must reply in a round. Defaults to all of them."""
     reply_timeout_seconds: Annotated[float | None, Field(gt=0, examples=[3600])] = None
     """How long to wait for a hospital's reply, counted from the job request, before continuing without it.
-    The inner rounds of a job share this time. Required if `min_sites` is less than the number of sites.
+    The inner rounds of a job share this time. Required if `min_sites` is less than the number of sites. The
+    simulator waits for every site.
     """
     tracking: Annotated[
         str | None,
@@ -78,13 +87,20 @@ class Network(BaseModel):
     ] = None
     """Where to log the network's metrics: `mlflow:http://HOST:PORT` or `tensorboard:FOLDER`."""
     model_cache: Annotated[Path | None, Field(examples=["models"])] = None
-    """The model cache folder, for `simulator` and `poc`."""
+    """The model cache folder, for `simulator`."""
     threads_per_site: Annotated[int, Field(ge=1, le=256)] = 1
-    """CPU threads for each site, for `simulator` and `poc`."""
+    """CPU threads for each site, for `simulator`."""
     device: DeviceSetting = "auto"
-    """The device of all sites, for `simulator` and `poc`: `auto`, `cpu`, `cuda` or `cuda:N`."""
+    """The device of all sites, for `simulator`: `auto`, `cpu`, `cuda` or `cuda:N`."""
     attn_implementation: Annotated[AttnImplementation | None, Field(examples=["sdpa"])] = None
-    """The attention implementation, for `simulator` and `poc`: `eager`, `sdpa` or `flash_attention_2`."""
+    """The attention implementation, for `simulator`: `eager`, `sdpa` or `flash_attention_2`."""
+
+    @field_validator("environment", mode="before")
+    @classmethod
+    def _reject_poc(cls, environment: object) -> object:
+        if environment == "poc":
+            raise ValueError('"poc" is not supported: use "simulator" on this machine, or "production"')
+        return environment
 
     @model_validator(mode="after")
     def _site_names_are_unique_and_free(self) -> Self:

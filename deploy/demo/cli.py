@@ -18,7 +18,7 @@ from collegium.cli.output import CommandError, bad_input, exit_on_error, print_s
 from collegium.client.errors import HubError
 from collegium.system.files import try_lock
 from deploy.demo.layout import ANVIL, RunLayout
-from deploy.demo.profile import PROFILES, InnerMode, Profile
+from deploy.demo.profile import PROFILES, Profile
 
 if TYPE_CHECKING:
     from deploy.demo.report import RunReport
@@ -70,12 +70,6 @@ def demo(
             help="Base model for --data: a folder, package:NAME or hub:NAME.", rich_help_panel=_DATA
         ),
     ] = None,
-    inner: Annotated[
-        InnerMode,
-        typer.Option(
-            help="Train in NVFlare's simulator, or in provisioned federations.", rich_help_panel=_VARIATIONS
-        ),
-    ] = InnerMode.SIMULATOR,
     poison: Annotated[
         bool,
         typer.Option(
@@ -149,7 +143,6 @@ def demo(
         chosen = chosen.with_terms(proposers=seats, voters=seats, notice_s=chosen.terms["appeal_s"])
     options = DemoOptions(
         seed=seed,
-        inner=inner,
         baselines=baselines,
         model_cache=model_cache.resolve(),
         custom_data=None if data is None else CustomData(data, tuple(column or ()), model or DEMO_MODEL),

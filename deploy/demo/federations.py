@@ -1,4 +1,4 @@
-"""The hospitals' NVFlare sites for ``--inner deployed``.
+"""The NVFlare sites of the demo's hospitals.
 
 Each network's NVFlare server is started by its node (``collegium node start``). Servers and sites stay up
 between rounds.

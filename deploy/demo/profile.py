@@ -23,7 +23,7 @@ class InnerMode(StrEnum):
     """Where the networks' inner rounds run."""
 
     SIMULATOR = "simulator"
-    """In NVFlare's simulator, which is restarted for every job."""
+    """At the node, without NVFlare. Only for tests that are not about the inner tier."""
     DEPLOYED = "deployed"
     """In a provisioned NVFlare federation per network, which stays up between rounds."""
 

@@ -15,7 +15,7 @@ from contracts.api.ledger import FaultName
 from contracts.api.rounds import RoundResponse, StandingName
 from contracts.sanitize import sanitize_excerpt
 from deploy.demo.evaluation import TRAINED, Evaluation, Metric
-from deploy.demo.profile import TOKEN, InnerMode
+from deploy.demo.profile import TOKEN
 
 PHASES = ("requested", "training", "opening", "committing", "revealing", "attesting")
 
@@ -87,8 +87,6 @@ class RunReport(_Model):
 
     profile: str
     seed: int
-    inner: InnerMode
-    """Where the inner rounds ran."""
     poisoned_network: str | None
     test_set: TestSetReport
     rounds: tuple[RoundReport, ...]
@@ -230,7 +228,7 @@ def _test_set_table(report: TestSetReport) -> Table:
 
 
 def _round_table(report: RunReport) -> Table:
-    table = Table(title=f"Rounds (inner rounds: {report.inner})")
+    table = Table(title="Rounds")
     for column in ("round", "phase", "proposals (effect, nats)", "gas", "MB moved", "seconds"):
         table.add_column(column, justify="left" if column.startswith(("ph", "prop")) else "right")
     for entry in report.rounds:

@@ -89,12 +89,12 @@ class DemoOptions:
     """The user's choices for a run; see ``collegium demo --help``."""
 
     seed: int
-    inner: InnerMode
     baselines: bool
     model_cache: Path
     custom_data: CustomData | None = None
     money: bool = False
     proxy: bool = False
+    inner: InnerMode = InnerMode.DEPLOYED
     inner_commands: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """Commands that replace the inner tier of misbehaving networks, by network name."""
 
@@ -472,7 +472,6 @@ class DemoRun:
         return RunReport(
             profile=self._profile.name,
             seed=self._options.seed,
-            inner=self._options.inner,
             poisoned_network=poisoned.name if poisoned else None,
             test_set=test_set,
             rounds=tuple(

@@ -83,7 +83,6 @@ class RoundWatch(_Watch):
         self._jobs_before = set(self._job_folders())
         for site in self._sites:
             site.progress_file.unlink(missing_ok=True)
-            site.process_file.unlink(missing_ok=True)
         self._began_s = time.monotonic()
         self._moments_s: dict[str, float] = {}
 
@@ -94,7 +93,6 @@ class RoundWatch(_Watch):
         steps_done = [each for each in at_steps if each["done"] == each["total"]]
         job = sorted(set(self._job_folders()) - self._jobs_before)
         self._note("deployed", bool(job))
-        self._note("sites started", all(site.process_file.exists() for site in self._sites))
         self._note("task received", all(progress))
         self._note("first step done", len(at_steps) == len(self._sites))
         self._note("last step done", len(steps_done) == len(self._sites))
@@ -118,8 +116,7 @@ class RoundWatch(_Watch):
         """Return the duration of each stage, in order."""
         names = {
             "deployed": "command, login, submission, schedule, deployment",
-            "sites started": "job processes",
-            "task received": "task",
+            "task received": "job processes, task",
             "first step done": "imports, model, first step",
             "last step done": "other steps",
             "aggregated": "replies, aggregation",

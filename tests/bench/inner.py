@@ -170,12 +170,12 @@ def _frozen_site(folder: Path) -> list[Row]:
         )
 
         def measure(what: str, site: str, act: Callable[[], object] | None) -> None:
-            process_file = federation.site_file(site).process_file
-            process_file.unlink(missing_ok=True)
+            progress_file = federation.site_file(site).progress_file
+            progress_file.unlink(missing_ok=True)
             start_s = time.monotonic()
             command = _start_round(federation, what.replace(" ", "-"), network)
             if act is not None:
-                _wait_for(process_file.exists, f"{site} works")
+                _wait_for(progress_file.exists, f"{site} works")
                 act()
             _require(command.wait() == 0, command)
             over_s[what] = time.monotonic() - start_s - REPLY_TIMEOUT_S

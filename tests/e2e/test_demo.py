@@ -81,9 +81,8 @@ def test_a_round_without_money_is_final_and_verified(
 ) -> None:
     random_llama.write(tmp_path / "model")
     write_letters(tmp_path / "letters.csv")
-    # In deployed federations: the simulator's path is the shorter part of this one, and has its own tests.
     process = launch(
-        *("--inner", "deployed", "--data", str(tmp_path / "letters.csv"), "--model", str(tmp_path / "model")),
+        *("--data", str(tmp_path / "letters.csv"), "--model", str(tmp_path / "model")),
         "--keep",
     )
     assert process.stdout is not None
@@ -99,7 +98,6 @@ def test_a_round_without_money_is_final_and_verified(
     assert "final model" in output
 
     report = json.loads((tmp_path / "run" / "report.json").read_text())
-    assert report["inner"] == "deployed"
     rounds = report["rounds"]
     assert [entry["phase"] for entry in rounds] == ["final"]
     assert [len(entry["proposals"]) for entry in rounds] == [PROPOSERS]
@@ -188,13 +186,6 @@ def test_a_daemon_that_dies_is_named_with_the_end_of_its_log(
     assert process.returncode == 1
     assert re.search(r"worker .* code -9; .*worker\.log", output)
     wait_until(lambda: processes_below(tmp_path / "run") == [], "every process of the run to be gone")
-
-
-def test_an_unknown_inner_environment_is_refused(launch: Callable[..., "subprocess.Popen[bytes]"]) -> None:
-    process = launch("--inner", "cloud")
-    output = process.communicate(timeout=60)[0].decode()
-    assert process.returncode == 2
-    assert "'cloud'" in output
 
 
 def test_a_second_demo_in_the_same_folder_is_refused(

@@ -1,4 +1,4 @@
-"""Networks that poison, are late or send a broken file, through the real tiers: NVFlare, Flower, hub, chain.
+"""Networks that poison, are late or send a broken file, through real training, Flower, hub and chain.
 
 Deadlines pass in real time here. So ``make test-faults`` runs this file with nothing beside it.
 """

@@ -23,7 +23,7 @@ MAX_MEMORY_MB, MAX_ROWS, MAX_GAS = 100, 2_000, 3_000_000
 
 @pytest.fixture
 def demo(tmp_path: Path) -> Iterator["subprocess.Popen[bytes]"]:
-    with running_demo(tmp_path, "--inner", "deployed", "--proxy") as process:
+    with running_demo(tmp_path, "--proxy") as process:
         yield process
 
 

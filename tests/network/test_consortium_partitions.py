@@ -24,7 +24,7 @@ from contracts.protocol.settlement import ROUND_POINTS
 from deploy.demo.hospitals import HOSPITALS
 from deploy.demo.hosts import Host, Hosts
 from deploy.demo.layout import RunLayout
-from deploy.demo.profile import NETWORK_NAMES, TINY, InnerMode
+from deploy.demo.profile import NETWORK_NAMES, TINY
 from deploy.demo.report import RunReport
 from deploy.demo.run import DemoOptions, DemoRun
 from deploy.demo.services import BIN, common_environment, hub_environment
@@ -155,7 +155,6 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
         )
         options = DemoOptions(
             seed=1,
-            inner=InnerMode.DEPLOYED,
             baselines=False,
             proxy=True,
             model_cache=tmp_path / "models",
@@ -175,7 +174,7 @@ def test_task_completes_despite_network_partitions(run: Run) -> None:
     network, hospital = run.network_that_proposes_and_votes(), HOSPITALS[-1]
     host = host_name(network, hospital)
 
-    run.until(run.site_file(network, hospital, "process").exists, f"{host} to be at work")
+    run.until(run.site_file(network, hospital, "progress.json").exists, f"{host} to be at work")
     hosts.cut(host)
     run.until(lambda: run.find_proposal(network) is not None, f"{network} to propose without {host}")
     report = json.loads(run.artifact(run.find_proposal(network)["report_digest"]).read_bytes())

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import psutil
 from nvflare.fuel.flare_api.flare_api import new_secure_session
 
 from tests.support.flower_rig import free_port
@@ -125,6 +126,12 @@ class Federation:
         """Return the progress of a hospital's latest job, or None before its first."""
         file = self.site_file(site).progress_file
         return Progress.model_validate_json(file.read_bytes()) if file.exists() else None
+
+    def find_job_process(self, name: str) -> int:
+        """Return the process in which a kit runs its newest job."""
+        processes = map(psutil.Process, self.find_processes(name))
+        jobs = [each for each in processes if "tier_local.nvflare_patches.job_process" in each.cmdline()]
+        return max(jobs, key=psutil.Process.create_time).pid
 
     def find_processes(self, name: str) -> list[int]:
         """All processes that serve a kit, the job's own included."""

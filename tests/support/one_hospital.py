@@ -57,7 +57,6 @@ def make_site(folder: Path, trainer: str) -> SiteFile:
         model_cache=folder / "models",
         threads=1,
         progress_file=folder / "progress.json",
-        process_file=folder / "process",
         policy_file=folder / "policy.json",
         state_folder=folder / "state",
     )

@@ -39,7 +39,7 @@ def build_node_sandbox(config: NodeConfig, scratch_folder: Path) -> Sandbox:
     return Sandbox(
         read=(*own, *command, *(path for path, written in named.items() if not written)),
         write=(config.state_folder, scratch_folder, *(path for path, written in named.items() if written)),
-        # Needed by the signer and by NVFlare's simulator.
+        # Needed by the signer.
         unix_sockets=True,
         gpus=True,
     )

@@ -168,7 +168,7 @@ def train(
     from tier_local.runners import commands
 
     options = _build_job_options(
-        spec, network, parent, out, round_number, deadline_unix_s, policy_digest, purpose, exit_with_parent
+        spec, network, parent, out, round_number, deadline_unix_s, policy_digest, purpose
     )
     with _show_progress(out):
         report = commands.train(options)
@@ -199,7 +199,7 @@ def evaluate(
 
     candidates = parse_named_files(candidate, "--candidate", reserved=[PARENT])
     options = _build_job_options(
-        spec, network, parent, out, round_number, deadline_unix_s, policy_digest, purpose, exit_with_parent
+        spec, network, parent, out, round_number, deadline_unix_s, policy_digest, purpose
     )
     with _show_progress(out):
         commands.evaluate(options, candidates)
@@ -235,7 +235,7 @@ def check(
     task_spec = None if spec is None else commands.read_spec(spec)
     out = out.resolve()
     make_output_folder(out)
-    checks = network_checks(settings, task_spec, out, exit_with_parent, must_run=must_run)
+    checks = network_checks(settings, task_spec, out, must_run=must_run)
     atomic_write(out / "checks.json", json.dumps([each.model_dump() for each in checks]).encode())
 
 
@@ -306,7 +306,6 @@ def _build_job_options(
     deadline_unix_s: float | None,
     policy_digest: str | None,
     purpose: str | None,
-    exit_with_parent: int | None,
 ) -> "JobOptions":
     from contracts.protocol.terms import MAX_ROUNDS
     from tier_local.runners.commands import JobOptions
@@ -327,7 +326,6 @@ def _build_job_options(
         out_folder=out.resolve(),
         requested_unix_s=now_unix_s,
         deadline_unix_s=now_unix_s + DEFAULT_JOB_SECONDS if deadline_unix_s is None else deadline_unix_s,
-        exit_with_parent=exit_with_parent,
         policy_digest=policy_digest,
         purpose=purpose,
     )

@@ -19,6 +19,7 @@ from collegium.cli.exit_codes import ExitCode
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.api.status import SiteHeartbeat, SiteProblem
 from contracts.digests import Digest
+from contracts.errors import ProtocolError
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.sanitize import describe_validation_error
 from contracts.task import TaskSpec
@@ -29,6 +30,7 @@ from tier_local.errors import (
     JobFailedError,
     ModelNotFoundError,
     PolicyRefusalError,
+    SiteRefusalError,
 )
 from tier_local.network import SiteName
 from tier_local.report import ExclusionReason
@@ -194,8 +196,6 @@ class SiteFile(_JsonFile):
     device: DeviceSetting = "auto"
     attn_implementation: AttnImplementation | None = None
     progress_file: Path
-    process_file: Path
-    """The site's job process writes its pid here, so that its death can be detected."""
     recipient: str = "the network's server"
     """Who receives the replies, as written to the egress log."""
     is_simulated: bool = False
@@ -265,6 +265,14 @@ class Outcome(_JsonFile):
     """Set only in a dry run."""
     heartbeats: tuple[SiteHeartbeat, ...] = ()
     """The status of every site that replied, even if the job failed."""
+
+    @classmethod
+    def from_error(cls, error: InnerRoundError | ProtocolError) -> Self:
+        """Build the outcome of a job that failed with `error`; for a refusal, with the site and the rule."""
+        code = error.exit_code if isinstance(error, InnerRoundError) else JobFailedError.exit_code
+        if isinstance(error, SiteRefusalError):
+            return cls(failure=str(error), exit_code=code, refused_by=error.site, rule=error.rule.value)
+        return cls(failure=str(error), exit_code=code)
 
 
 def load_site_file(site: str) -> SiteFile:

@@ -3,7 +3,6 @@
 The site's kit allow-lists this class. A job refers to it by name and brings no code.
 """
 
-import os
 from typing import Any
 
 from nvflare.apis.event_type import EventType
@@ -30,15 +29,8 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
         self._cache = trainer.SiteCache()
 
     def handle_event(self, event_type: str, fl_ctx: Any) -> None:
-        """Handle NVFlare's start and end of a job.
-
-        At the start, writes this process's pid to the site's `process_file`, so that its death can be
-        detected. At the end, closes the adapter files that it offered for download.
-        """
-        if event_type == EventType.START_RUN:
-            site = load_site_file(fl_ctx.get_identity_name())
-            site.process_file.write_text(str(os.getpid()))
-        elif event_type == EventType.END_RUN:
+        """At the end of NVFlare's job, close the adapter files that this site offered for download."""
+        if event_type == EventType.END_RUN:
             self._close_transport()
 
     def execute(self, task_name: str, shareable: Any, fl_ctx: Any, abort_signal: Any) -> Any:

@@ -36,7 +36,6 @@ class JobRequest:
     requested_unix_s: float
     """When the round was requested. The network's reply timeout counts from this time."""
     deadline_unix_s: float
-    exit_with_parent: int | None
     purpose: str
     """The caller's idempotency key: a request with the same purpose gets the same job."""
     is_dry_run: bool = False

@@ -67,8 +67,14 @@ class _ProgressFile:
     """Progress callback that re-checks the policy and rewrites the progress file, rate-limited."""
 
     def __init__(
-        self, path: Path, stage: Stage, unit: Literal["steps", "records"], enforcer: Enforcer
+        self,
+        path: Path,
+        stage: Stage,
+        unit: Literal["steps", "records"],
+        enforcer: Enforcer,
+        on_progress: Callable[[Progress], None],
     ) -> None:
+        self._on_progress = on_progress
         self._path, self._stage, self._unit, self._enforcer = path, stage, unit, enforcer
         self._next_unix_s = 0.0
 
@@ -77,7 +83,9 @@ class _ProgressFile:
         if done < total and time.monotonic() < self._next_unix_s:
             return
         self._next_unix_s = time.monotonic() + _SECONDS_BETWEEN_PROGRESS
-        Progress(stage=self._stage, done=done, total=total, unit=self._unit).write(self._path)
+        progress = Progress(stage=self._stage, done=done, total=total, unit=self._unit)
+        progress.write(self._path)
+        self._on_progress(progress)
 
 
 @dataclass
@@ -127,7 +135,9 @@ class _SiteJob:
         enforcer: Enforcer,
         transport: FileTransport,
         cache: SiteCache,
+        on_progress: Callable[[Progress], None],
     ) -> None:
+        self._on_progress = on_progress
         self._site, self._assignment, self._enforcer, self._transport = site, assignment, enforcer, transport
         self._spec = _admit_task(assignment, enforcer)
         self._work_folder = site.progress_file.parent
@@ -221,7 +231,9 @@ class _SiteJob:
         trainer, min_records = training.trainer, self._enforcer.min_group_records()
         seed = batch_seed(training.seed, self._site.site, assignment.parent_digest, assignment.round_number)
         steps = training.select_steps(round_down_count(records, min_records), assignment.inner_round)
-        progress = _ProgressFile(self._site.progress_file, Stage.TRAINING, "steps", self._enforcer)
+        progress = _ProgressFile(
+            self._site.progress_file, Stage.TRAINING, "steps", self._enforcer, self._on_progress
+        )
         examples, trained = encoded.examples, None
         if self._learner is None:
             adapter = self._train_with_plugin(trainer, parent, encoded, seed, steps, progress)
@@ -301,7 +313,9 @@ class _SiteJob:
             # Report empty sums instead of refusing, so that the network can vote with its other hospitals.
             empty = StratumSums.zeros(len(get_strata(self._spec.data)))
             return SiteResult(sums=dict.fromkeys(self._adapters, empty))
-        progress = _ProgressFile(self._site.progress_file, Stage.EVALUATING, "records", self._enforcer)
+        progress = _ProgressFile(
+            self._site.progress_file, Stage.EVALUATING, "records", self._enforcer, self._on_progress
+        )
         examples = [encoded.examples[index] for index in selected]
         sums = self._learner.evaluate(self._adapters, examples, progress, list(selected.values()))
         return SiteResult(sums={name: each.rounded() for name, each in sums.items()})
@@ -445,7 +459,11 @@ def _dry_run(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> None
 
 
 def handle_assignment(
-    site: SiteFile, task: Mapping[str, Any], transport: FileTransport, cache: SiteCache | None = None
+    site: SiteFile,
+    task: Mapping[str, Any],
+    transport: FileTransport,
+    cache: SiteCache | None = None,
+    on_progress: Callable[[Progress], None] = lambda _: None,
 ) -> Meta:
     """Train, evaluate or do a dry run at a site, as the server requests, and return the reply.
 
@@ -458,6 +476,7 @@ def handle_assignment(
         task: Message metadata that holds the `Assignment`.
         transport: Fetches the input adapters and publishes the trained one.
         cache: Keeps the model loaded for the next assignment. Default: keep nothing.
+        on_progress: Called between steps with what was just written to the site's progress file.
 
     Returns:
         Message metadata with a `Reply` or a failure, and the site's status (`SiteHeartbeat`).
@@ -473,7 +492,7 @@ def handle_assignment(
         site.state_folder,
         is_simulated=site.is_simulated,
     )
-    meta = _run_assignment(site, assignment, enforcer, transport, cache or SiteCache())
+    meta = _run_assignment(site, assignment, enforcer, transport, cache or SiteCache(), on_progress)
     heartbeat = SiteHeartbeat(name=site.site, certificate_expires_unix_s=site.certificate_expires_unix_s)
     # Dry runs are not counted in the summary, so a successful one needs no new summary.
     if is_failure(meta) or not (assignment.is_precheck or assignment.is_dry_run):
@@ -487,7 +506,12 @@ def handle_assignment(
 
 
 def _run_assignment(
-    site: SiteFile, assignment: Assignment, enforcer: Enforcer, transport: FileTransport, cache: SiteCache
+    site: SiteFile,
+    assignment: Assignment,
+    enforcer: Enforcer,
+    transport: FileTransport,
+    cache: SiteCache,
+    on_progress: Callable[[Progress], None],
 ) -> Meta:
     try:
         if site.state_folder is not None:
@@ -498,7 +522,7 @@ def _run_assignment(
         unit: Literal["steps", "records"] = "steps" if assignment.kind == "train" else "records"
         if assignment.inner_round == 1:
             Progress(stage=Stage.LOADING, done=0, total=1, unit=unit).write(site.progress_file)
-        return encode_reply(_SiteJob(site, assignment, enforcer, transport, cache).run())
+        return encode_reply(_SiteJob(site, assignment, enforcer, transport, cache, on_progress).run())
     except ProtocolError as error:
         return encode_failure(enforcer.redact_error(InvalidInputError(str(error))))
     except InnerRoundError as error:

@@ -1,8 +1,9 @@
 """Memory and GPU limits for a site's process, enforced by the kernel and torch's allocator."""
 
 import os
+import resource
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -60,6 +61,18 @@ def limit_to_free_memory() -> None:
     if _policy_limit_bytes is not None:
         limit = min(limit, _policy_limit_bytes + count_mapped_bytes())
     set_data_limit(limit)
+
+
+@contextmanager
+def restore_memory_limit() -> Iterator[None]:
+    """Undo the memory limits that are applied in the block, for a process that runs more than one site."""
+    global _policy_limit_bytes
+    limits, policy_limit_bytes = resource.getrlimit(resource.RLIMIT_DATA), _policy_limit_bytes
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_DATA, limits)
+        _policy_limit_bytes = policy_limit_bytes
 
 
 def _free_bytes() -> Iterator[int]:

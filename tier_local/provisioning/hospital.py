@@ -96,7 +96,6 @@ class HospitalSettings(BaseModel):
             device=self.device,
             attn_implementation=self.attn_implementation,
             progress_file=workspace / "progress.json",
-            process_file=workspace / "process",
             recipient=f"the server of {self.network}",
             # Not resolved: `read_policy` must see a symlink in order to refuse it.
             policy_file=self.policy_file.absolute(),

@@ -1,1 +1,1 @@
-"""Runners for inner jobs (`simulator`, `poc`, `production`), NVFlare processes and health checks."""
+"""Runners for inner jobs (`simulator`, `production`), NVFlare processes and health checks."""

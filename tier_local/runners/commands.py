@@ -33,9 +33,8 @@ from tier_local.report import (
     TrainReport,
 )
 from tier_local.rules import Rule
-from tier_local.runners.poc import run_poc
+from tier_local.runners.in_process import run_in_process
 from tier_local.runners.production import run_deployed
-from tier_local.runners.simulator import run_simulated
 from tier_local.training import model_cache as models
 
 
@@ -51,7 +50,6 @@ class JobOptions:
         round_number: The round, from 1.
         requested_unix_s: When the job was requested; the reply timeout counts from here.
         deadline_unix_s: When the job is aborted.
-        exit_with_parent: Id of a process whose exit stops the job, or None.
         purpose: Idempotency key: in production, a repeated request resumes the same job.
         policy_digest: Digest of the network policy under which the task was approved, if known.
     """
@@ -63,7 +61,6 @@ class JobOptions:
     round_number: int
     requested_unix_s: float
     deadline_unix_s: float
-    exit_with_parent: int | None
     purpose: str
     policy_digest: str | None = None
 
@@ -247,7 +244,6 @@ def _run(
             round_number=options.round_number,
             requested_unix_s=options.requested_unix_s,
             deadline_unix_s=options.deadline_unix_s,
-            exit_with_parent=options.exit_with_parent,
             purpose=options.purpose,
         )
     )
@@ -256,9 +252,8 @@ def _run(
 def run_job(request: JobRequest) -> JobResult:
     """Run a training or evaluation job at the network's sites, wait for it, and return its result.
 
-    The network's `environment` selects NVFlare's simulator, temporary local processes (`poc`) or the deployed
-    server. The job's log, its progress and the sites' status are written to `request.out_folder`, replacing
-    those of an earlier job.
+    The network's `environment` selects this process (`simulator`) or the deployed NVFlare server. The job's
+    progress and the sites' status are written to `request.out_folder`, replacing those of an earlier job.
 
     Raises:
         InvalidInputError: A site rejected its input, or the sites run locally and torch is not installed.
@@ -269,15 +264,14 @@ def run_job(request: JobRequest) -> JobResult:
     # Look for torch without importing it.
     if request.network.environment != "production" and PathFinder.find_spec("torch") is None:
         raise InvalidInputError(
-            f"the {request.network.environment} environment runs the sites on this machine: install "
-            "collegium[hospital] here"
+            "the simulator runs the sites on this machine: install collegium[hospital] here"
         )
     started = time.monotonic()
     request.check_deadline()
     for name in (LOG_FILE, HEARTBEATS_FILE):
         request.out_folder.joinpath(name).unlink(missing_ok=True)
-    run_by = {"simulator": run_simulated, "poc": run_poc, "production": run_deployed}
-    outcome, adapter = run_by[request.network.environment](request)
+    run = run_deployed if request.network.environment == "production" else run_in_process
+    outcome, adapter = run(request)
     names = {site.name for site in request.network.sites}
     if heartbeats := tuple(each for each in outcome.heartbeats if each.name in names):
         # Only the node's status uses this file, so a write error must not fail the job.

@@ -1,35 +1,96 @@
 """Running inner jobs in the calling process, one site after the other, without NVFlare.
 
-The server's and the sites' code is the same as in a deployed network, so the results are the same.
+`run_in_process` serves a network's `simulator` environment, and `InProcessNetwork` serves `collegium
+simulate`. The server's and the sites' code is the same as in a deployed network, so the results are the same.
 """
 
 import shutil
 import tempfile
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Literal
 
 from contracts.adapter.manifest import Tensors
+from contracts.api.status import SiteHeartbeat
+from contracts.errors import ProtocolError
+from contracts.sanitize import sanitize_excerpt
 from contracts.task import TaskSpec
-from contracts.task.parent import Parent
+from contracts.task.parent import Parent, extract_adapter
+from tier_local.errors import DeadlineExceededError, InnerRoundError
 from tier_local.files import mmap_copy
 from tier_local.job.exchange import (
+    JOB_KIND_LABELS,
     PARENT,
     RESULT_FILE,
+    Assignment,
+    DryRunFailure,
     FileReference,
     JobFile,
     JobKind,
+    Meta,
     Outcome,
     SiteFile,
+    decode_failure,
+    decode_heartbeat,
+    decode_refusal_rule,
     encode_assignment,
+    is_failure,
 )
+from tier_local.job.request import JobRequest
 from tier_local.job.site_replies import FetchedReply, fetch_reply
 from tier_local.job.trainer import SiteCache, handle_assignment
 from tier_local.job.workflow import SiteRequest, run_workflow
-from tier_local.report import Loss
+from tier_local.network import Network, Site
+from tier_local.policy.resources import restore_memory_limit
+from tier_local.report import PROGRESS_FILE, Loss, Progress, Stage
+
+_WORK_FOLDER = ".simulator"
+"""Subfolder of a job's output folder. The name is fixed, so that a job removes what a killed one left."""
+
+
+def run_in_process(request: JobRequest) -> tuple[Outcome, memoryview | None]:
+    """Run a job's server and sites in this process, each site under its policy if it has one.
+
+    The sites share one copy of the base model. Their total progress is written to `request.out_folder`.
+
+    Returns:
+        The job's outcome, which may report a failure, and the averaged adapter's file if there is one.
+
+    Raises:
+        DeadlineExceededError: The deadline passed. It is checked between steps.
+    """
+    network, spec = request.network, TaskSpec.parse(request.spec)
+    job = JobFile(
+        kind=request.kind,
+        spec_file="",
+        parent_digest=request.parent_digest,
+        round_number=request.round_number,
+        sites=tuple(sorted(site.name for site in network.sites)),
+        min_sites=network.required_sites,
+        reply_deadline_unix_s=None,
+        adapters=dict.fromkeys(request.adapters, ()),
+        approved_policy_digests=network.approved_policy_digests,
+        is_dry_run=request.is_dry_run,
+    )
+    work, monitor = request.out_folder / _WORK_FOLDER, _JobMonitor(request)
+    work.mkdir(mode=0o700, exist_ok=True)
+    files = {site.name: _build_site_file(network, site, work) for site in network.sites}
+    sites, adapter = _LocalSites(job, spec, files, work, SiteCache(), monitor.update), None
+    try:
+        outcome = sites.run(lambda name: extract_adapter(spec, request.adapters[name]))
+        if job.kind == "train" and not job.is_dry_run:
+            adapter = mmap_copy(work / RESULT_FILE)
+        monitor.finish()
+    except _Cancelled as cancelled:
+        raise DeadlineExceededError(str(cancelled)) from None
+    except (InnerRoundError, ProtocolError) as error:
+        outcome = Outcome.from_error(error)
+    finally:
+        shutil.rmtree(work, ignore_errors=True)
+    return outcome.model_copy(update={"heartbeats": tuple(sites.heartbeats.values())}), adapter
 
 
 @dataclass(frozen=True)
@@ -44,7 +105,7 @@ class InProcessNetwork:
         model_cache: The folder of cached base models.
         threads: CPU threads for PyTorch.
         cache: Holds the loaded model. Networks can share one.
-        progress: Called with the kind of job, and the numbers of finished and of all assignments.
+        progress: Called with the kind of job, and the numbers of finished and of all steps or records.
     """
 
     spec: TaskSpec
@@ -83,30 +144,144 @@ class InProcessNetwork:
             reply_deadline_unix_s=None,
             adapters=dict.fromkeys(adapters, ()),
         )
-        send = partial(self._send, job, work)
-        return run_workflow(job, self.spec, adapters.__getitem__, send, work / RESULT_FILE)
+        files = {
+            name: SiteFile(
+                site=name,
+                data_folder=folder,
+                model_cache=self.model_cache,
+                threads=self.threads,
+                progress_file=work / PROGRESS_FILE,
+                is_simulated=True,
+            )
+            for name, folder in self.data_folders.items()
+        }
+        total = _TotalProgress(len(files))
 
-    def _send(self, job: JobFile, work: Path, request: SiteRequest) -> dict[str, FetchedReply]:
-        inner_rounds = self.spec.training.inner_rounds if job.kind == "train" else 1
-        done, total = (request.assignment.inner_round - 1) * len(job.sites), inner_rounds * len(job.sites)
+        def on_progress(site: str, progress: Progress) -> None:
+            now = total.add(site, progress)
+            self.progress(kind, now.done, now.total)
+
+        return _LocalSites(job, self.spec, files, work, self.cache, on_progress).run(adapters.__getitem__)
+
+
+def _build_site_file(network: Network, site: Site, work: Path) -> SiteFile:
+    # `Network` requires both in this environment.
+    assert site.data_folder is not None
+    assert network.model_cache is not None
+    return SiteFile(
+        site=site.name,
+        data_folder=site.data_folder,
+        model_cache=network.model_cache,
+        threads=network.threads_per_site,
+        device=network.device,
+        attn_implementation=network.attn_implementation,
+        progress_file=work / PROGRESS_FILE,
+        recipient=f"the server of {network.name}",
+        is_simulated=True,
+        policy_file=site.policy_file,
+        state_folder=site.state_folder,
+    )
+
+
+@dataclass(frozen=True)
+class _LocalSites:
+    """The sites of one job. Takes the place of NVFlare's controller, and delivers assignments by a call."""
+
+    job: JobFile
+    spec: TaskSpec
+    files: Mapping[str, SiteFile]
+    work: Path
+    cache: SiteCache
+    on_progress: Callable[[str, Progress], None]
+    heartbeats: dict[str, SiteHeartbeat] = field(default_factory=dict)
+
+    def run(self, load_adapter: Callable[[str], Tensors]) -> Outcome:
+        """Run the job, leaving a trained adapter in the work folder. Raises `InnerRoundError`."""
+        if self.job.is_dry_run:
+            return Outcome(dry_run_failures=tuple(self._dry_run()))
+        return run_workflow(self.job, self.spec, load_adapter, self._send, self.work / RESULT_FILE)
+
+    def _dry_run(self) -> Iterator[DryRunFailure]:
+        for kind in JOB_KIND_LABELS:
+            assignment = Assignment.from_job(self.job, self.spec).model_copy(update={"kind": kind})
+            for site in self.job.sites:
+                meta = self._precheck(site, assignment)
+                if (failure := decode_failure(meta)) is not None:
+                    message, rule = sanitize_excerpt(failure[1]), decode_refusal_rule(meta)
+                    yield DryRunFailure(site=site, kind=kind, message=message, rule=rule)
+
+    def _send(self, request: SiteRequest) -> dict[str, FetchedReply]:
         replies: dict[str, FetchedReply] = {}
-        self.progress(job.kind, done, total)
+        if not self.heartbeats:
+            # Ask all sites before the first request, so that none spends its budget on a job that fails.
+            metas = {site: self._precheck(site, request.assignment) for site in request.sites}
+            replies = {site: FetchedReply(meta) for site, meta in metas.items() if is_failure(meta)}
+        spare_sites = len(request.sites) - self.job.min_sites
         with closing(_LocalTransport()) as transport:
-            task = encode_assignment(request.publish(transport, self.spec.manifest, work))
-            for name in request.sites:
-                site = SiteFile(
-                    site=name,
-                    data_folder=self.data_folders[name],
-                    model_cache=self.model_cache,
-                    threads=self.threads,
-                    progress_file=work / "progress.json",
-                    process_file=work / "process",
-                    is_simulated=True,
-                )
-                meta = handle_assignment(site, task, transport, self.cache)
-                replies[name] = fetch_reply(meta, job, self.spec, work, transport)
-                self.progress(job.kind, done + len(replies), total)
+            assignment = request.publish(transport, self.spec.manifest, self.work)
+            for site in sorted(set(request.sites) - replies.keys()):
+                if sum(is_failure(reply.meta) for reply in replies.values()) > spare_sites:
+                    break
+                meta = self._deliver(site, assignment, transport)
+                replies[site] = fetch_reply(meta, self.job, self.spec, self.work, transport)
         return replies
+
+    def _precheck(self, site: str, assignment: Assignment) -> Meta:
+        return self._deliver(site, assignment.model_copy(update={"is_precheck": True}), _LocalTransport())
+
+    def _deliver(self, site: str, assignment: Assignment, transport: "_LocalTransport") -> Meta:
+        task, on_progress = encode_assignment(assignment), partial(self.on_progress, site)
+        with restore_memory_limit():
+            meta = handle_assignment(self.files[site], task, transport, self.cache, on_progress)
+        earlier = self.heartbeats.get(site)
+        heartbeat = decode_heartbeat(site, meta).merge(earlier)
+        # In a dry run, accepting the vote must not clear an earlier refusal to train.
+        self.heartbeats[site] = heartbeat.model_copy(
+            update={"problem": heartbeat.problem or (earlier and earlier.problem)}
+        )
+        return meta
+
+
+class _TotalProgress:
+    """Sum of the progress of sites that take turns."""
+
+    def __init__(self, sites: int) -> None:
+        self._sites = sites
+        self._latest: dict[str, Progress] = {}
+
+    def add(self, site: str, progress: Progress) -> Progress:
+        """Record a site's progress and return the job's. A site that has not begun counts as average."""
+        self._latest[site] = progress
+        known = self._latest.values()
+        total = sum(each.total for each in known) * self._sites // len(known)
+        return progress.model_copy(update={"done": sum(each.done for each in known), "total": total})
+
+
+class _Cancelled(BaseException):
+    """The job's deadline passed. Not an `Exception`, which a site would turn into a reply and charge for."""
+
+
+class _JobMonitor:
+    """Writes a job's progress file, and cancels the job at its deadline."""
+
+    def __init__(self, request: JobRequest) -> None:
+        self._request, self._total = request, _TotalProgress(len(request.network.sites))
+        unit: Literal["steps", "records"] = "steps" if request.kind == "train" else "records"
+        self._write(Progress(stage=Stage.LOADING, done=0, total=1, unit=unit))
+
+    def update(self, site: str, progress: Progress) -> None:
+        try:
+            self._request.check_deadline()
+        except DeadlineExceededError as error:
+            raise _Cancelled(str(error)) from None
+        self._write(self._total.add(site, progress))
+
+    def finish(self) -> None:
+        self._write(self._last.model_copy(update={"stage": Stage.DONE, "done": self._last.total}))
+
+    def _write(self, progress: Progress) -> None:
+        self._last = progress
+        progress.write(self._request.out_folder / PROGRESS_FILE)
 
 
 class _LocalTransport:

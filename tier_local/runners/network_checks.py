@@ -24,7 +24,7 @@ _TRANSIENT_RULES = (Rule.HOURS, Rule.STEPS_PER_DAY)
 
 
 def network_checks(
-    network: Network, spec: TaskSpec | None, out_folder: Path, exit_with_parent: int | None, *, must_run: bool
+    network: Network, spec: TaskSpec | None, out_folder: Path, *, must_run: bool
 ) -> list[Check]:
     """Check the network's certificates, server and site connections, and return the results.
 
@@ -35,7 +35,6 @@ def network_checks(
         network: The network's configuration.
         spec: A task that the sites check in a dry run, or None to skip this.
         out_folder: Receives the dry run's log.
-        exit_with_parent: Id of a process whose exit stops the dry run, or None.
         must_run: Whether an unreachable server counts as a failure.
     """
     found: list[Check] = []
@@ -50,7 +49,7 @@ def network_checks(
             connected = sorted(set(list_connected_sites(kit)).intersection(names))
             found.append(_check_connected(network, connected, is_needed=spec is not None))
         if spec is not None and all_pass(found):
-            found += _check_dry_run(network, connected, spec, out_folder, exit_with_parent)
+            found += _check_dry_run(network, connected, spec, out_folder)
     except InnerRoundError as error:
         found.append(failed("hospitals", str(error)))
     return found
@@ -69,7 +68,7 @@ def _check_connected(network: Network, connected: Sequence[str], *, is_needed: b
 
 
 def _check_dry_run(
-    network: Network, connected: Sequence[str], spec: TaskSpec, out_folder: Path, exit_with_parent: int | None
+    network: Network, connected: Sequence[str], spec: TaskSpec, out_folder: Path
 ) -> Iterator[Check]:
     sites = tuple(site for site in network.sites if site.name in connected)
     now_unix_s = time.time()
@@ -86,7 +85,6 @@ def _check_dry_run(
             out_folder=out_folder,
             requested_unix_s=now_unix_s,
             deadline_unix_s=now_unix_s + DRY_RUN_TIMEOUT_S,
-            exit_with_parent=exit_with_parent,
             purpose=f"rehearsal-{secrets.token_hex(8)}",
             is_dry_run=True,
         )

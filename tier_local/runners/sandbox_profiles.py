@@ -16,7 +16,7 @@ from tier_local.provisioning.kit import SITE_FILES_FOLDER, Kit, Role
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
 
 _READ_BY_NVFLARE = ("startup", "local", SITE_FILES_FOLDER)
-_LINKED_INTO_KIT = ("progress.json", "process", "log.txt", "error_log.txt")
+_LINKED_INTO_KIT = ("progress.json", "log.txt", "error_log.txt")
 """Files that are written in the workspace and symlinked into the kit's folder."""
 
 

@@ -50,7 +50,7 @@ def record_calls(monkeypatch: pytest.MonkeyPatch, owner: type, method: str) -> l
     return calls
 
 
-def test_nvflare_and_one_process_give_the_same_bytes(world: LocalWorld, tmp_path: Path) -> None:
+def test_a_train_job_and_a_simulation_give_the_same_bytes(world: LocalWorld, tmp_path: Path) -> None:
     write_records(world.hospital(1) / "train.jsonl", 80, random.Random(1))
     spec = with_training(world, steps=100, epochs=1, inner_rounds=3, min_inner_steps=1)
     world.spec_file.write_bytes(spec.canonical_bytes())
@@ -113,7 +113,6 @@ def test_site_accepts_only_the_next_inner_round_with_true_digests(world: LocalWo
         model_cache=world.model_cache,
         threads=1,
         progress_file=tmp_path / "progress",
-        process_file=tmp_path / "process",
         is_simulated=True,
     )
 

@@ -107,7 +107,6 @@ def make_site(folder: Path, task: Task, *more_lines: str, **policy: Any) -> Site
         model_cache=task.cache,
         threads=1,
         progress_file=folder / "progress.json",
-        process_file=folder / "process",
         policy_file=folder / "policy.json",
         state_folder=folder / "state",
     )

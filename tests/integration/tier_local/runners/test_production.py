@@ -1,7 +1,6 @@
 """Inner rounds in a provisioned federation: reproducibility, code refusal, recovery, stragglers.
 
-All tests except the POC ones share one federation, whose server and two sites keep running across rounds, as
-they do in hospitals.
+All tests share one federation, whose server and two sites keep running across rounds, as in hospitals.
 """
 
 import json
@@ -11,7 +10,6 @@ import signal
 import subprocess
 import sys
 import time
-import uuid
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -138,49 +136,6 @@ def test_deployed_sites_log_one_update_for_each_inner_round(federation: Federati
     assert (first[0], len(set(first))) == (spec.initial_adapter_digest, 3)
 
 
-def test_poc_round_leaves_nothing_and_gives_the_same_bytes(
-    world: LocalWorld, simulated: Path, tmp_path: Path
-) -> None:
-    """The round is killed midway and requested again."""
-    network, temporary = tmp_path / "poc.json", tmp_path / "tmp"
-    network.write_text(json.dumps(json.loads(world.network_file.read_bytes()) | {"environment": "poc"}))
-    temporary.mkdir()
-    command = world.job("train", tmp_path / "out")
-    command[command.index("--network") + 1] = str(network)
-    mark = f"POC-{uuid.uuid4().hex}"
-    killed = start(command, TMPDIR=str(temporary), TEST_POC=mark)
-    wait_until(lambda: _stage(tmp_path / "out") == "training", "the federation works")
-    assert len(_marked(mark)) >= 1 + 2 * 3  # this command, and a server and two sites with a job each
-    killed.kill()
-    killed.wait()
-    wait_until(lambda: not _marked(mark), "no process is left")
-    wait_until(lambda: not list(temporary.iterdir()), "no file is left")
-
-    done = start(command, TMPDIR=str(temporary), TEST_POC=mark)
-    assert done.wait(DEADLINE_SECONDS) == 0, done.stderr and done.stderr.read()
-    assert (_marked(mark), list(temporary.iterdir())) == ([], [])
-    here = tmp_path / "out"
-    assert (here / "adapter.safetensors").read_bytes() == (simulated / "adapter.safetensors").read_bytes()
-    assert report_in(here) | {"seconds": 0} == report_in(simulated) | {"seconds": 0}
-
-
-def _stage(out: Path) -> str | None:
-    progress = out / "progress.json"
-    return str(json.loads(progress.read_bytes())["stage"]) if progress.exists() else None
-
-
-def _marked(mark: str) -> list[int]:
-    """Return all processes of a command that was started with this marker."""
-    found = []
-    for folder in Path("/proc").iterdir():
-        try:
-            if f"TEST_POC={mark}".encode() in (folder / "environ").read_bytes().split(b"\0"):
-                found.append(int(folder.name))
-        except (OSError, ValueError):
-            continue
-    return found
-
-
 @pytest.mark.fault
 def test_a_round_is_picked_up_after_a_crash_and_not_run_twice(
     federation: Federation, simulated: Path, tmp_path: Path
@@ -224,9 +179,9 @@ def test_round_survives_the_death_of_a_site_and_of_the_server(federation: Federa
 
 def kill_during_job(federation: Federation, name: str) -> None:
     """Kill a kit's NVFlare processes while hospital-2 runs a job; ``serve`` restarts them."""
-    process_file = federation.site_file("hospital-2").process_file
-    process_file.unlink(missing_ok=True)
-    wait_until(lambda: process_file.exists() and process_file.read_text(), "hospital-2 works")
+    progress_file = federation.site_file("hospital-2").progress_file
+    progress_file.unlink(missing_ok=True)
+    wait_until(progress_file.exists, "hospital-2 works")
     federation.freeze(name, signal.SIGKILL)
 
 
@@ -242,10 +197,10 @@ def test_a_job_that_brings_code_is_refused_by_the_sites(federation: Federation, 
 @pytest.mark.fault
 def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: Path) -> None:
     network = federation.network_file("patient.json", min_sites=1, reply_timeout_seconds=90)
-    process_file = federation.site_file("hospital-2").process_file
-    process_file.unlink(missing_ok=True)
+    progress_file = federation.site_file("hospital-2").progress_file
+    progress_file.unlink(missing_ok=True)
     job = start(arguments(federation, tmp_path / "without", "round-3", network))
-    wait_until(process_file.exists, "hospital-2 works")
+    wait_until(progress_file.exists, "hospital-2 works")
     frozen = federation.find_processes("hospital-2")
     try:
         for process in frozen:
@@ -269,11 +224,11 @@ def test_site_whose_job_process_dies_is_left_out_of_that_job(federation: Federat
     network = federation.network_file("patient.json", min_sites=1, reply_timeout_seconds=90)
     with federation.session() as session:
         jobs_before = len(session.list_jobs())
-    process_file = federation.site_file("hospital-2").process_file
-    process_file.unlink(missing_ok=True)
+    progress_file = federation.site_file("hospital-2").progress_file
+    progress_file.unlink(missing_ok=True)
     job = start(arguments(federation, tmp_path, "round-7", network))
-    wait_until(lambda: process_file.exists() and process_file.read_text(), "hospital-2 works")
-    os.kill(int(process_file.read_text()), signal.SIGKILL)
+    wait_until(progress_file.exists, "hospital-2 works")
+    os.kill(federation.find_job_process("hospital-2"), signal.SIGKILL)
     assert job.wait(DEADLINE_SECONDS) == 0, job.stderr and job.stderr.read()
     report = report_in(tmp_path)
     assert (report["sites"], report["sites_left_out"]) == (1, {"hospital-2": "no reply"})
@@ -446,14 +401,14 @@ def test_hostile_hospital_is_refused_and_cannot_abort_a_round(
         stderr=subprocess.DEVNULL,
         text=True,
     )
-    working = {site: federation.site_file(site).process_file for site in SITES}
+    working = {site: federation.site_file(site).progress_file for site in SITES}
     for file in working.values():
         file.unlink(missing_ok=True)
     try:
         wait_until(lambda: federation.connection_count(kit.name), "it has signed in")
         job = start(arguments(federation, tmp_path, "round-8", network))
-        wait_until(lambda: all(file.exists() and file.read_text() for file in working.values()), "both work")
-        held_up = int(working["hospital-1"].read_text())
+        wait_until(lambda: all(file.exists() for file in working.values()), "both work")
+        held_up = federation.find_job_process("hospital-1")
         os.kill(held_up, signal.SIGSTOP)
         try:
             with federation.session() as session:

@@ -6,7 +6,6 @@ import pytest
 from rich.console import Console
 
 from deploy.demo.evaluation import Evaluation
-from deploy.demo.profile import InnerMode
 from deploy.demo.report import RunReport, build_test_set_report, print_report
 from tier_local.evaluation.intervals import Interval
 
@@ -41,7 +40,6 @@ def test_test_set_metrics_are_shown(
     report = RunReport(
         profile="tiny",
         seed=1,
-        inner=InnerMode.SIMULATOR,
         poisoned_network=None,
         test_set=build_test_set_report(base, {2: after}, None),
         rounds=(),

@@ -56,7 +56,6 @@ def test_server_returns_freed_memory_to_the_os_and_a_site_keeps_it(tmp_path: Pat
         model_cache=tmp_path,
         threads=2,
         progress_file=tmp_path / "progress",
-        process_file=tmp_path / "process",
     ).write(site.site_files_folder / f"{site.name}.json")
     assert build_environment(server).items() >= SERVER_ENVIRONMENT.items()
     assert build_environment(site).items() >= SITE_ENVIRONMENT.items()

@@ -35,7 +35,7 @@ def test_a_missing_nvflare_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         require_supported_nvflare()
 
 
-@pytest.mark.parametrize("entry_point", ["filtered_process", "job_process", "simulator_process"])
+@pytest.mark.parametrize("entry_point", ["filtered_process", "job_process"])
 def test_every_patched_process_refuses_another_version(entry_point: str, tmp_path: Path) -> None:
     # `python -m` puts the working directory first on the path, so this shadows the real metadata.
     (tmp_path / "nvflare-99.0.0.dist-info").mkdir()

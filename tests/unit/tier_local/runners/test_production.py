@@ -59,7 +59,6 @@ def options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> commands.JobOpti
         round_number=1,
         requested_unix_s=time.time(),
         deadline_unix_s=time.time() + 60,
-        exit_with_parent=None,
         purpose="test",
     )
 

@@ -1,29 +1,23 @@
-"""Inner rounds in NVFlare's simulator: their results, and that no process is left behind.
-
-Each job starts a server and two sites as processes; their imports take most of the time.
-"""
+"""Jobs in the `simulator` environment: results, failing sites, the deadline and stop signals."""
 
 import json
-import os
-import re
+import resource
 import signal
-import subprocess
-import sys
 import time
-import uuid
 from collections.abc import Callable
 from pathlib import Path
-from tempfile import gettempdir
 
 import pytest
 from safetensors.numpy import load_file, save_file
 
+from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE
 from contracts.digests import sha256_digest
+from tests.support.job_commands import run_job_command
 from tests.support.local_world import LocalWorld, draft, make_world, run, start
+from tier_local.network import Network
+from tier_local.runners.network_checks import network_checks
 
 DEADLINE_SECONDS = 300.0
-SERVER_AND_SITES = 4
-"""Minimum number of marked processes during a job: NVFlare's main process, server and two sites."""
 
 
 @pytest.fixture(scope="module")
@@ -59,50 +53,6 @@ def wait_until(condition: Callable[[], bool], what: str) -> None:
         time.sleep(0.05)
 
 
-class RunningJob:
-    """A job that runs until stopped. Its processes are identified by an environment variable."""
-
-    def __init__(self, world: LocalWorld, out: Path, *more: str) -> None:
-        self.out = out
-        self._mark = f"TEST_JOB={uuid.uuid4().hex}"
-        name, _, value = self._mark.partition("=")
-        self.process = start(world.job("train", out, *more), **{name: value})
-
-    def members(self) -> list[int]:
-        """All living processes of the job, its supervisor and watchdog included."""
-        return [pid for pid in map(int, filter(str.isdigit, os.listdir("/proc"))) if self._is_member(pid)]
-
-    def sites(self) -> list[int]:
-        """Return the hospitals' processes."""
-        working = {file.read_text() for file in Path(gettempdir()).glob("collegium-inner-*/process-*")}
-        return [pid for pid in self.members() if str(pid) in working]
-
-    def wait_until_training(self) -> None:
-        def training() -> bool:
-            assert self.process.poll() is None, self.process.stderr and self.process.stderr.read()
-            progress = self.out / "progress.json"
-            return progress.exists() and json.loads(progress.read_bytes())["stage"] == "training"
-
-        wait_until(training, "the hospitals train")
-        assert len(self.members()) >= SERVER_AND_SITES
-        assert len(self.sites()) == 2
-
-    def wait_until_gone(self) -> None:
-        wait_until(lambda: not self.members(), "no process of the job is left")
-        left = sorted(path.name for path in self.out.iterdir())
-        assert set(left) <= {"failure.json", "job.log", "progress.json", "sites.json"}
-
-    def _is_member(self, pid: int) -> bool:
-        return self._mark.encode() in _read(pid, "environ").split(b"\0")
-
-
-def _read(pid: int, name: str) -> bytes:
-    try:
-        return Path(f"/proc/{pid}/{name}").read_bytes()
-    except OSError:
-        return b""
-
-
 def test_a_train_job_leaves_the_networks_adapter_and_report(world: LocalWorld, trained: Path) -> None:
     adapter = (trained / "adapter.safetensors").read_bytes()
     world.spec.manifest.decode(adapter)
@@ -124,7 +74,7 @@ def test_a_train_job_leaves_the_networks_adapter_and_report(world: LocalWorld, t
 
 
 def test_the_same_inputs_give_the_same_adapter(world: LocalWorld, trained: Path, tmp_path: Path) -> None:
-    assert run(*world.job("train", tmp_path)).returncode == 0
+    assert run_job_command(world.job("train", tmp_path)) == 0
     again = (tmp_path / "adapter.safetensors").read_bytes()
     assert again == (trained / "adapter.safetensors").read_bytes()
 
@@ -161,56 +111,41 @@ def test_invalid_record_is_bad_input_and_is_not_quoted(tmp_path: Path) -> None:
     assert not (out / "adapter.safetensors").exists()
 
 
+def test_a_failing_site_is_left_out_if_the_others_suffice(tmp_path: Path) -> None:
+    world = make_world(tmp_path)
+    (world.hospital(1) / "train.jsonl").write_text("not a record")
+    settings = json.loads(world.network_file.read_bytes()) | {"min_sites": 1, "reply_timeout_seconds": 600}
+    world.network_file.write_text(json.dumps(settings))
+    limits = resource.getrlimit(resource.RLIMIT_DATA)
+    assert run_job_command(world.job("train", tmp_path / "out")) == 0
+    assert report_in(tmp_path / "out")["sites_left_out"] == {"hospital-1": "failed"}
+    heartbeats = HEARTBEATS.validate_json((tmp_path / "out" / HEARTBEATS_FILE).read_bytes())
+    assert {each.name: each.problem for each in heartbeats} == {"hospital-1": "failed", "hospital-2": None}
+    assert resource.getrlimit(resource.RLIMIT_DATA) == limits
+
+
+def test_a_dry_run_names_the_site_that_cannot_vote(tmp_path: Path) -> None:
+    world = make_world(tmp_path)
+    (world.hospital(2) / "heldout.jsonl").unlink()
+    checks = network_checks(Network.read(world.network_file), world.spec, tmp_path, must_run=True)
+    assert [check.state for check in checks] == ["ok", "failed"]
+
+
 def test_a_deadline_ends_the_job(endless: LocalWorld, tmp_path: Path) -> None:
-    job = RunningJob(endless, tmp_path, "--deadline-unix-s", str(time.time() + 12))
-    assert job.process.wait(DEADLINE_SECONDS) == 4
-    assert job.process.stderr is not None
-    assert re.fullmatch("error: .*deadline.*\n", job.process.stderr.read())
-    job.wait_until_gone()
+    assert run_job_command(endless.job("train", tmp_path, "--deadline-unix-s", str(time.time() + 2))) == 4
+    assert not (tmp_path / "adapter.safetensors").exists()
 
 
-@pytest.mark.parametrize(
-    "signal_number",
-    [
-        signal.SIGKILL,
-        *(pytest.param(each, marks=pytest.mark.fault) for each in (signal.SIGTERM, signal.SIGINT)),
-    ],
-)
-def test_no_process_is_left_however_the_supervisor_ends(
-    endless: LocalWorld, tmp_path: Path, signal_number: signal.Signals
-) -> None:
-    job = RunningJob(endless, tmp_path)
-    job.wait_until_training()
-    job.process.send_signal(signal_number)
-    assert job.process.wait(DEADLINE_SECONDS) == -signal_number
-    job.wait_until_gone()
-
-
-@pytest.mark.fault
-def test_when_a_hospitals_process_is_killed_the_job_fails(endless: LocalWorld, tmp_path: Path) -> None:
-    job = RunningJob(endless, tmp_path)
-    job.wait_until_training()
-    os.kill(job.sites()[0], signal.SIGKILL)
-    assert job.process.wait(DEADLINE_SECONDS) == 1
-    job.wait_until_gone()
-
-
-def test_job_optionally_exits_with_its_parent(endless: LocalWorld, tmp_path: Path) -> None:
-    mark = f"TEST_PARENT={uuid.uuid4().hex}"
-    name, _, value = mark.partition("=")
-    out = tmp_path / "out"
-    command = ["-m", "tier_local", *endless.job("train", out, "--exit-with-parent")]
-    script = f"import os, subprocess, sys; subprocess.run([sys.executable, *{command!r}, str(os.getpid())])"
-    parent = subprocess.Popen([sys.executable, "-c", script], env=os.environ | {name: value})
-
-    def members() -> list[int]:
-        everyone = map(int, filter(str.isdigit, os.listdir("/proc")))
-        return [pid for pid in everyone if mark.encode() in _read(pid, "environ").split(b"\0")]
-
-    wait_until(lambda: len(members()) >= 2 + SERVER_AND_SITES, "the job's processes run")
-    parent.kill()
-    parent.wait()
-    wait_until(lambda: not members(), "no process of the job is left")
+def test_a_stop_signal_ends_the_job(endless: LocalWorld, tmp_path: Path) -> None:
+    progress = tmp_path / "progress.json"
+    with start(endless.job("train", tmp_path)) as job:
+        try:
+            wait_until(lambda: progress.exists() and json.loads(progress.read_bytes())["done"], "a step")
+            job.terminate()
+            assert job.wait(DEADLINE_SECONDS) == -signal.SIGTERM
+        finally:
+            job.kill()
+    assert not (tmp_path / "adapter.safetensors").exists()
 
 
 def test_a_parent_with_another_manifest_is_bad_input(world: LocalWorld, tmp_path: Path) -> None:
