@@ -24,7 +24,7 @@ from tier_local.job.exchange import (
     decode_reply,
     encode_assignment,
 )
-from tier_local.job.trainer import handle_assignment
+from tier_local.job.trainer import SiteCache, handle_assignment
 from tier_local.job.transfers import publish_adapter
 from tier_local.runners import commands
 from tier_local.training.model_cache import add
@@ -63,7 +63,12 @@ def make_site(folder: Path, trainer: str) -> SiteFile:
 
 
 def run_assignment(
-    site: SiteFile, spec: TaskSpec, kind: JobKind, parent: bytes, parent_digest: str | None = None
+    site: SiteFile,
+    spec: TaskSpec,
+    kind: JobKind,
+    parent: bytes,
+    parent_digest: str | None = None,
+    cache: SiteCache | None = None,
 ) -> Meta:
     """Have the hospital train or evaluate the adapter ``parent``, and return its reply."""
     transport = TransportDouble()
@@ -75,7 +80,7 @@ def run_assignment(
         round_number=1,
         adapters={PARENT: offered},
     )
-    return handle_assignment(site, encode_assignment(assignment), transport)
+    return handle_assignment(site, encode_assignment(assignment), transport, cache)
 
 
 def main(folder: Path, trainer: str) -> None:

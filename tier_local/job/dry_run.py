@@ -19,6 +19,7 @@ from contracts.task.training import BUILTIN_TRAINER
 from tier_local.devices import describe_device, require_attention
 from tier_local.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError
 from tier_local.job.exchange import JOB_KIND_LABELS, Assignment, JobKind, SiteFile
+from tier_local.job.idle import evict_idle_models
 from tier_local.job.trainer import build_job_context, check_records
 from tier_local.policy.enforcer import PolicyEnforcer
 from tier_local.policy.resources import limit_to_free_memory, select_permitted_device, to_memory_refusal
@@ -110,6 +111,7 @@ def _run_trial_round(
     one_step = training.model_copy(update={"steps": 1, "batch_size": batch_size})
     folder = model_cache.find(spec.base_model, site.model_cache)
     encoder = Encoder(load_tokenizer(folder), spec.data)
+    evict_idle_models(site.state_folder)
     limit_to_free_memory()
     learner = Learner(
         folder,

@@ -195,6 +195,8 @@ class SiteFile(_JsonFile):
     threads: int
     device: DeviceSetting = "auto"
     attn_implementation: AttnImplementation | None = None
+    idle_timeout_seconds: float | None = None
+    """How long the model stays loaded without work. None keeps it until the cache is closed."""
     progress_file: Path
     recipient: str = "the network's server"
     """Who receives the replies, as written to the egress log."""

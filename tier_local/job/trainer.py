@@ -11,10 +11,11 @@ logged locally.
 import hashlib
 import logging
 import shutil
+import threading
 import time
 import traceback
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
@@ -40,10 +41,12 @@ from tier_local.job.exchange import (
     encode_reply,
     is_failure,
 )
+from tier_local.job.idle import IdleTimer, evict_idle_models, return_freed_memory
 from tier_local.job.transfers import FileTransport, fetch_adapter, publish_adapter
 from tier_local.policy.approval import store_offered_task
 from tier_local.policy.enforcer import Enforcer, JobContext, SiteResult, create_enforcer, round_down_count
-from tier_local.policy.resources import limit_to_free_memory, to_memory_refusal
+from tier_local.policy.resources import limit_to_free_memory, restore_memory_limit, to_memory_refusal
+from tier_local.policy.schema import ResourceLimits
 from tier_local.report import Progress, Stage
 from tier_local.rules import Rule
 from tier_local.training import model_cache
@@ -57,6 +60,8 @@ if TYPE_CHECKING:
 
 _SECONDS_BETWEEN_PROGRESS = 0.5
 _MAX_LOGGED_REASONS = 3
+_MID_ROUND_GRACE_SECONDS = 60.0
+"""How long a model is safe from eviction within a round, or two tasks would reload theirs at every turn."""
 _DEVICE_TYPES: Mapping[float | None, DeviceType] = {0: "cpu", 1: "cuda"}
 """The device by the value of the metric `on_gpu`, which a policy may withhold."""
 _RECORD_DEPENDENT_RULES = (Rule.MIN_RECORDS, Rule.EPOCHS_PER_ROUND, Rule.MEMORY, Rule.GPU)
@@ -90,7 +95,11 @@ class _ProgressFile:
 
 @dataclass
 class SiteCache:
-    """The model and tokenized records of the latest task, kept in memory between assignments."""
+    """The model and tokenized records of the latest task, kept in memory between assignments.
+
+    They are freed after the site's idle timeout, when another task's process starts to work, and when an
+    assignment fails. Call `close` at the end.
+    """
 
     task_digest: str | None = None
     model_folder: Path | None = None
@@ -101,12 +110,69 @@ class SiteCache:
     """For each file, the records that were last tokenized and the result."""
     positions: dict[Path, tuple[str, int, int]] = field(default_factory=dict)
     """For each site's data folder, the parent digest, round and inner round of its last assignment."""
+    limits: ResourceLimits | None = None
+    """The policy's limits under which the model was loaded."""
+    is_mid_round: bool = False
+    """Whether the last assignment will be followed by another of the same round."""
+    _in_use: threading.Lock = field(default_factory=threading.Lock)
+    _timer: IdleTimer | None = None
+    _is_closed: bool = False
+
+    @contextmanager
+    def use(self, site: SiteFile) -> Iterator[None]:
+        """Keep the model and records in memory during the block, and start the site's idle timer after it."""
+        try:
+            with self._in_use:
+                self._cancel_timer()
+                try:
+                    # A limit must not outlast its assignment: the policy may be relaxed before the next.
+                    with restore_memory_limit():
+                        yield
+                finally:
+                    self._start_timer(site)
+        finally:
+            if self._is_closed:
+                self.close()
+
+    def free(self) -> None:
+        """Return the memory of the model and the tokenized records. The progress of rounds is kept."""
+        was_loaded = self.encoder is not None
+        self.datasets = {}
+        self.model_folder = self.encoder = self.learner = None
+        if was_loaded:
+            return_freed_memory()
+
+    def close(self) -> None:
+        """Free the model and records now, or when a running assignment ends. Any thread may call this."""
+        self._is_closed = True
+        if self._in_use.acquire(blocking=False):
+            try:
+                self._cancel_timer()
+                self.free()
+            finally:
+                self._in_use.release()
+
+    def _start_timer(self, site: SiteFile) -> None:
+        if self.encoder is not None and site.idle_timeout_seconds is not None and not self._is_closed:
+            grace_s = _MID_ROUND_GRACE_SECONDS if self.is_mid_round else 0.0
+            self._timer = IdleTimer(self.free, site.idle_timeout_seconds, site.state_folder, grace_s)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def select_limits(self, limits: ResourceLimits | None) -> None:
+        """Free the model if the policy's memory or GPU limits changed; they bind only new allocations."""
+        if limits != self.limits:
+            self.free()
+            self.limits = limits
 
     def select_task(self, digest: str) -> None:
         """Clear the cached model, records and round progress, unless they are for this task spec digest."""
         if digest != self.task_digest:
-            self.task_digest, self.datasets, self.positions = digest, {}, {}
-            self.model_folder = self.encoder = self.learner = None
+            self.free()
+            self.task_digest, self.positions = digest, {}
 
     def advance(self, site: SiteFile, assignment: Assignment) -> None:
         """Record the inner round that the server requests from a site, and check that it comes in order.
@@ -154,13 +220,15 @@ class _SiteJob:
         self._cache = cache
         cache.select_task(self._spec.digest)
         cache.advance(site, assignment)
+        cache.select_limits(enforcer.resource_limits())
+        cache.is_mid_round = (
+            assignment.kind == "train" and assignment.inner_round < self._spec.training.inner_rounds
+        )
+        evict_idle_models(site.state_folder)
         cache.model_folder = cache.model_folder or model_cache.find(self._spec.base_model, site.model_cache)
         self._model_folder = cache.model_folder
         self._encoder = cache.encoder = cache.encoder or _load_encoder(self._spec, self._model_folder)
         self._device = enforcer.select_device(site.device)
-        if cache.learner is not None and cache.learner.device != self._device:
-            # The policy has stopped permitting the GPU.
-            cache.learner = None
         limit_to_free_memory()
         is_builtin = assignment.kind == "evaluate" or self._spec.training.trainer == BUILTIN_TRAINER
         self._learner = cache.learner = (cache.learner or self._load_learner()) if is_builtin else None
@@ -475,7 +543,7 @@ def handle_assignment(
         site: The site's local settings.
         task: Message metadata that holds the `Assignment`.
         transport: Fetches the input adapters and publishes the trained one.
-        cache: Keeps the model loaded for the next assignment. Default: keep nothing.
+        cache: Keeps the model loaded until the site's idle timeout. Default: keep nothing.
         on_progress: Called between steps with what was just written to the site's progress file.
 
     Returns:
@@ -492,7 +560,11 @@ def handle_assignment(
         site.state_folder,
         is_simulated=site.is_simulated,
     )
-    meta = _run_assignment(site, assignment, enforcer, transport, cache or SiteCache(), on_progress)
+    cache = cache or SiteCache(_is_closed=True)
+    with cache.use(site):
+        meta = _run_assignment(site, assignment, enforcer, transport, cache, on_progress)
+        if is_failure(meta):
+            cache.free()
     heartbeat = SiteHeartbeat(name=site.site, certificate_expires_unix_s=site.certificate_expires_unix_s)
     # Dry runs are not counted in the summary, so a successful one needs no new summary.
     if is_failure(meta) or not (assignment.is_precheck or assignment.is_dry_run):

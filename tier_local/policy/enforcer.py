@@ -46,6 +46,7 @@ from tier_local.policy.schema import (
     DataUse,
     Policy,
     PrivacySettings,
+    ResourceLimits,
     WorkRequest,
     find_refusals,
     read_policy,
@@ -148,6 +149,9 @@ class Enforcer(Protocol):
     def select_device(self, setting: DeviceSetting) -> "torch.device":
         """Return the device to work on, within the hospital policy's GPU limits. Imports torch."""
 
+    def resource_limits(self) -> ResourceLimits | None:
+        """Return the hospital policy's limits on memory and GPU memory, or None if there is no policy."""
+
     def check_still_permitted(self) -> None:
         """Raise `PolicyRefusalError` if the hospital's policy or kill switch now forbids the running job.
 
@@ -226,6 +230,10 @@ class AllowAllEnforcer:
     def select_device(self, setting: DeviceSetting) -> "torch.device":
         """Resolve a `device` setting, such as `auto`, to a torch device, without limiting GPU memory."""
         return select_device(setting)
+
+    def resource_limits(self) -> ResourceLimits | None:
+        """Return None; a site without a policy has no limits on memory or GPU memory."""
+        return None
 
     def check_still_permitted(self) -> None:
         """Let the running job continue; there is no policy or kill switch that could stop it."""
@@ -421,7 +429,11 @@ class PolicyEnforcer:
 
     def select_device(self, setting: DeviceSetting) -> "torch.device":
         """Return the device to work on, and limit a GPU to the policy's fraction of its memory."""
-        return resources.select_permitted_device(setting, read_policy(self._policy_file).resources)
+        return resources.select_permitted_device(setting, self.resource_limits())
+
+    def resource_limits(self) -> ResourceLimits:
+        """Read the hospital's policy, and return its limits on memory and GPU memory."""
+        return read_policy(self._policy_file).resources
 
     def check_still_permitted(self) -> None:
         """Raise `PolicyRefusalError` if the policy or kill switch now forbids the job.

@@ -23,15 +23,35 @@ _FREE_MEMORY_FRACTION = 0.95
 _UNRECLAIMABLE_FIELDS = ("AnonPages", "Shmem", "SUnreclaim", "KernelStack", "PageTables", "Hugetlb")
 """Fields of /proc/meminfo that count memory the kernel cannot reclaim."""
 _CGROUP_ROOT = Path("/sys/fs/cgroup")
+_VISIBLE_GPUS = "CUDA_VISIBLE_DEVICES"
 
 _policy_limit_bytes: int | None = None
 """The memory limit of the policy that was last applied to this process."""
+_before_hiding: dict[str, str] | None = None
+"""While the GPUs are hidden: the variable that selected them before, if it was set."""
+_were_gpus_hidden = False
 
 
 def hide_gpus(limits: ResourceLimits) -> None:
-    """Hide all GPUs from this process if the policy permits none. Call before torch initializes CUDA."""
+    """Hide all GPUs from this process if the policy permits none, and undo that once it permits them.
+
+    CUDA reads the setting only once in a process, so call this before torch initializes it.
+    """
+    global _before_hiding, _were_gpus_hidden
     if limits.gpu_memory_fraction is None:
-        os.environ["CUDA_VISIBLE_DEVICES"] = ""
+        if _before_hiding is None:
+            _before_hiding = {name: value for name, value in os.environ.items() if name == _VISIBLE_GPUS}
+        os.environ[_VISIBLE_GPUS], _were_gpus_hidden = "", True
+    elif _before_hiding is not None:
+        if os.environ.get(_VISIBLE_GPUS) == "":
+            del os.environ[_VISIBLE_GPUS]
+            os.environ.update(_before_hiding)
+        _before_hiding = None
+
+
+def has_lost_gpus() -> bool:
+    """Return whether GPUs are permitted now but were hidden earlier, so that only a new process sees them."""
+    return _were_gpus_hidden and _before_hiding is None
 
 
 def limit_memory(limits: ResourceLimits) -> None:
@@ -65,7 +85,7 @@ def limit_to_free_memory() -> None:
 
 @contextmanager
 def restore_memory_limit() -> Iterator[None]:
-    """Undo the memory limits that are applied in the block, for a process that runs more than one site."""
+    """Undo the memory limits that are applied in the block, for a process that runs more than one job."""
     global _policy_limit_bytes
     limits, policy_limit_bytes = resource.getrlimit(resource.RLIMIT_DATA), _policy_limit_bytes
     try:
@@ -93,6 +113,16 @@ def _free_bytes() -> Iterator[int]:
             yield limit - int((folder / "memory.stat").read_text().split()[1])
 
 
+def require_gpu_permission(setting: DeviceSetting, limits: ResourceLimits) -> None:
+    """Raise `PolicyRefusalError` if a hospital's `device` setting names a GPU and its policy permits none."""
+    if limits.gpu_memory_fraction is None and requires_gpu(setting):
+        raise PolicyRefusalError(
+            Rule.DEVICE,
+            f"the device is {setting}, but the policy permits no GPU: set its "
+            'resources.gpu_memory_fraction, or set device = "cpu"',
+        )
+
+
 def select_permitted_device(setting: DeviceSetting, limits: ResourceLimits) -> "torch.device":
     """Select a hospital's torch device, and apply its policy's GPU memory limit. Imports torch.
 
@@ -101,13 +131,8 @@ def select_permitted_device(setting: DeviceSetting, limits: ResourceLimits) -> "
     """
     import torch
 
+    require_gpu_permission(setting, limits)
     if limits.gpu_memory_fraction is None:
-        if requires_gpu(setting):
-            raise PolicyRefusalError(
-                Rule.DEVICE,
-                f"the device is {setting}, but the policy permits no GPU: set its "
-                'resources.gpu_memory_fraction, or set device = "cpu"',
-            )
         return torch.device("cpu")
     try:
         device = select_device(setting)

@@ -62,6 +62,10 @@ class HospitalSettings(BaseModel):
     """The attention implementation: `eager`, `sdpa` or `flash_attention_2`. If unset, `sdpa` for models
     that support it, and `eager` for others.
     """
+    idle_timeout_seconds: Annotated[int, Field(ge=0, le=604_800)] = 600
+    """How long the model and the tokenized records stay in memory after the last work. They are freed
+    earlier if another task starts to work.
+    """
 
     @classmethod
     def read(cls, path: Path) -> Self:
@@ -95,6 +99,7 @@ class HospitalSettings(BaseModel):
             threads=self.threads,
             device=self.device,
             attn_implementation=self.attn_implementation,
+            idle_timeout_seconds=self.idle_timeout_seconds,
             progress_file=workspace / "progress.json",
             recipient=f"the server of {self.network}",
             # Not resolved: `read_policy` must see a symlink in order to refuse it.

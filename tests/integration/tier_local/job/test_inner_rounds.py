@@ -131,3 +131,5 @@ def test_site_accepts_only_the_next_inner_round_with_true_digests(world: LocalWo
     assert [is_accepted(number) for number in (2, 1, 2, 2, 3, 1)] == [False, True, True, False, False, True]
     assert not is_accepted(2, parent_digest=ZERO_DIGEST)
     assert not is_accepted(2, average_digest=ZERO_DIGEST)
+    cache.free()
+    assert is_accepted(2)
