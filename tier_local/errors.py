@@ -25,6 +25,10 @@ class JobFailedError(InnerRoundError):
     """A federated job ended without a result."""
 
 
+class WorkerError(JobFailedError):
+    """One of a site's worker processes failed, was killed or did not respond."""
+
+
 class InvalidInputError(InnerRoundError):
     """An input is missing, malformed or incompatible with the task."""
 

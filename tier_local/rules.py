@@ -34,6 +34,7 @@ class Rule(Enum):
     MEMORY = "memory"
     GPU = "gpu"
     DEVICE = "device"
+    WORKERS = "workers"
     METRICS = "metrics"
     PRIVACY_BUDGET = "privacy_budget"
     EGRESS_LOG = "egress_log"
@@ -66,6 +67,8 @@ _PUBLIC_MESSAGES = {
     Rule.MEMORY: f"the job needs more memory than the hospital provides; {REDUCE_MEMORY_HINT}",
     Rule.GPU: f"the job needs more GPU memory than the hospital provides; {REDUCE_MEMORY_HINT}",
     Rule.DEVICE: "the site cannot use its GPU; the hospital's staff can run `collegium hospital doctor`",
+    Rule.WORKERS: "the site's workers did not start, or do not support this task; the hospital's staff can "
+    "run `collegium hospital doctor`",
     Rule.METRICS: "the policy withholds metrics, so the hospital cannot evaluate adapters",
     Rule.PRIVACY_BUDGET: "the annual privacy budget is used up",
     Rule.EGRESS_LOG: "the hospital cannot read or write its egress log",

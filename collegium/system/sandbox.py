@@ -7,7 +7,8 @@ line with ``Sandbox(read=..., write=...).command([...])``. The restrictions appl
   listed ones. It also blocks tracing, signalling or reading the memory and environment of outside processes.
 * ``no_new_privs`` blocks privilege escalation through programs such as sudo.
 * seccomp blocks Unix sockets (through which container runtimes, systemd and databases take commands) and the
-  kernel's keyrings (which may hold tickets and passwords). A GPU's driver gets one type of Unix socket.
+  kernel's keyrings (which may hold tickets and passwords). A GPU's driver gets one type of Unix socket, and
+  NCCL another; stream sockets stay blocked.
 * A process that stays root loses most capabilities, and a private /proc hides other processes.
 
 This file is run as a script for a fast start, so it imports only the standard library. Existing threads are
@@ -61,6 +62,7 @@ _SYSTEM_READ_PATHS = (
 """Readable in every sandbox: programs, libraries, name resolution and CA certificates, but no keys."""
 _DEVICES = ("/dev/full", "/dev/null", "/dev/random", "/dev/urandom", "/dev/zero")
 _GPU_DEVICES = ("nvidia*", "dri/render*", "kfd")
+_NCCL_READ_PATHS = ("/etc/nccl.conf", "/etc/libibverbs.d")
 
 # From linux/landlock.h. _FILE_RIGHTS pairs each access right with the first ABI version that has it.
 _EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR = (1 << bit for bit in range(4))
@@ -100,6 +102,8 @@ _SOCKET_FAMILIES = (2, 10, 16)
 """IPv4, IPv6 and netlink, which the C library uses to look up the machine's own addresses."""
 _AF_UNIX, _SOCK_SEQPACKET = 1, 5
 """The socket that NVIDIA's driver listens on. It cannot connect to a stream or datagram socket."""
+_SOCK_DGRAM = 2
+"""The Unix socket through which NCCL's processes pass each other handles of GPU memory."""
 _PAIR_TYPES, _TYPE_WITHOUT_FLAGS = (1, _SOCK_SEQPACKET), 0xF
 """SOCK_STREAM and SOCK_SEQPACKET pairs stay connected to each other; a datagram pair can send anywhere."""
 
@@ -124,6 +128,8 @@ class Sandbox:
     """Whether it may use Unix sockets of any type, at any path."""
     gpus: bool = False
     """Whether it may use the machine's GPUs, and create the SOCK_SEQPACKET socket that CUDA needs."""
+    nccl: bool = False
+    """Whether it may use what NCCL needs between GPUs: /dev/shm, Unix datagram sockets and InfiniBand."""
     user: str | None = None
     """The user to switch to; needs root."""
 
@@ -132,7 +138,7 @@ class Sandbox:
         options = [f"--read={path}" for path in self.read] + [f"--write={path}" for path in self.write]
         if self.connect_ports is not None:
             options += ["--no-network", *(f"--connect={port}" for port in self.connect_ports)]
-        options += ["--unix-sockets"] * self.unix_sockets + ["--gpus"] * self.gpus
+        options += ["--unix-sockets"] * self.unix_sockets + ["--gpus"] * self.gpus + ["--nccl"] * self.nccl
         options += [f"--user={self.user}"] if self.user is not None else []
         return [sys.executable, "-I", "-S", __file__, *options, "--", *command]
 
@@ -205,8 +211,8 @@ def enter_sandbox(sandbox: Sandbox) -> None:
 def _create_ruleset(sandbox: Sandbox, version: int) -> int:
     """Build the Landlock ruleset and return its file descriptor."""
     files = sum(rights for since, rights in _FILE_RIGHTS if version >= since)
-    if sandbox.gpus and not sandbox.unix_sockets and version >= _RESOLVE_UNIX_SINCE:
-        # No rule grants this right, so the driver's type of socket reaches no service outside the sandbox.
+    if (sandbox.gpus or sandbox.nccl) and not sandbox.unix_sockets and version >= _RESOLVE_UNIX_SINCE:
+        # No rule grants this right, so these types of socket reach no service outside the sandbox.
         files |= _RESOLVE_UNIX
     restrict_network = sandbox.connect_ports is not None and version >= _NETWORK_SINCE
     handled = [
@@ -239,6 +245,10 @@ def _allowed_paths(sandbox: Sandbox) -> Iterator[tuple[Path, int]]:
         # it could then change kernel settings too.
         if os.geteuid() != 0 or sandbox.user is not None:
             yield Path("/proc"), _WRITE_FILE
+    if sandbox.nccl:
+        yield from _existing(["/dev/shm"], _WRITE)
+        yield from _existing(["/dev/infiniband"], _USE_DEVICE | _READ_DIR)
+        yield from _existing(_NCCL_READ_PATHS, _READ)
     yield from ((path, _READ) for path in sandbox.read)
     yield from ((path, _WRITE) for path in sandbox.write)
 
@@ -307,7 +317,7 @@ def _drop_capabilities() -> None:
 
 
 def _install_seccomp_filters(sandbox: Sandbox) -> None:
-    """Deny the keyring syscalls and, unless allowed, Unix sockets other than connected pairs and CUDA's."""
+    """Deny the keyring syscalls and, unless allowed, Unix sockets other than pairs, CUDA's and NCCL's."""
     if platform.machine() not in _SYSTEM_CALLS:
         raise SandboxError(f"Unix sockets and keyrings cannot be blocked on {platform.machine()}")
     architecture, socket_call, pair_call, key_calls = _SYSTEM_CALLS[platform.machine()]
@@ -319,7 +329,7 @@ def _install_seccomp_filters(sandbox: Sandbox) -> None:
     _deny_syscall(architecture, pair_call, allowed_types=_PAIR_TYPES)
     # Filters add up: the first limits the family, the second the type of a Unix socket.
     _deny_syscall(architecture, socket_call, allowed_families=(*_SOCKET_FAMILIES, _AF_UNIX))
-    unix_types = (_SOCK_SEQPACKET,) if sandbox.gpus else ()
+    unix_types = (_SOCK_SEQPACKET,) * sandbox.gpus + (_SOCK_DGRAM,) * sandbox.nccl
     _deny_syscall(architecture, socket_call, allowed_families=_SOCKET_FAMILIES, allowed_types=unix_types)
 
 
@@ -380,6 +390,7 @@ def _parse_arguments() -> argparse.Namespace:
     )
     parser.add_argument("--unix-sockets", action="store_true")
     parser.add_argument("--gpus", action="store_true")
+    parser.add_argument("--nccl", action="store_true")
     parser.add_argument("--user", metavar="NAME")
     parser.add_argument("command", nargs="+")
     return parser.parse_args()
@@ -397,6 +408,7 @@ def main() -> None:
                 connect_ports=ports,
                 unix_sockets=arguments.unix_sockets,
                 gpus=arguments.gpus,
+                nccl=arguments.nccl,
                 user=arguments.user,
             )
         )

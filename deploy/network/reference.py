@@ -6,6 +6,7 @@ from collegium.system.settings_file import render_reference
 from tier_global.node.config import NodeConfig
 from tier_local.network import Network
 from tier_local.provisioning.hospital import HospitalSettings
+from tier_local.workers.settings import SlurmSettings, WorkerSettings
 
 
 def render_page() -> str:
@@ -24,7 +25,15 @@ Relative paths are resolved against the file's folder.
 {render_reference(Network)}
 ## hospital.toml
 
-{render_reference(HospitalSettings)}"""
+{render_reference(HospitalSettings)}
+### The `[workers]` table
+
+Without this table, a site works in its own process. See [Use several GPUs or Slurm](../how-to/clusters.md).
+
+{render_reference(WorkerSettings)}
+### The `[workers.slurm]` table
+
+{render_reference(SlurmSettings)}"""
 
 
 if __name__ == "__main__":

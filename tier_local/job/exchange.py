@@ -36,6 +36,8 @@ from tier_local.network import SiteName
 from tier_local.report import ExclusionReason
 from tier_local.rules import Rule
 from tier_local.training.scoring import StratumSums
+from tier_local.workers.agent import WorkerPlan
+from tier_local.workers.settings import WorkerSettings
 
 JobKind = Literal["train", "evaluate"]
 JOB_KIND_LABELS: Mapping[JobKind, str] = {"train": "training", "evaluate": "voting"}
@@ -195,6 +197,8 @@ class SiteFile(_JsonFile):
     threads: int
     device: DeviceSetting = "auto"
     attn_implementation: AttnImplementation | None = None
+    workers: WorkerSettings | None = None
+    """None works in the site's own process."""
     idle_timeout_seconds: float | None = None
     """How long the model stays loaded without work. None keeps it until the cache is closed."""
     progress_file: Path
@@ -208,6 +212,20 @@ class SiteFile(_JsonFile):
     """Holds the egress log. Always set together with `policy_file`."""
     certificate_expires_unix_s: int | None = None
     """Expiry of the site's TLS certificate, if it has one. The server sees it on every connection anyway."""
+
+    @property
+    def worker_plan(self) -> WorkerPlan | None:
+        """The settings from which the site's worker processes are started, or None if it has no workers."""
+        if self.workers is None:
+            return None
+        return WorkerPlan(
+            settings=self.workers, device=self.device, threads=self.threads, model_cache=self.model_cache
+        )
+
+    @property
+    def local_device(self) -> DeviceSetting:
+        """The device that the site uses on its own machine: `cpu` if its workers run elsewhere."""
+        return "cpu" if self.workers is not None and self.workers.is_remote else self.device
 
     @classmethod
     def load(cls, folder: Path, site: str) -> Self:

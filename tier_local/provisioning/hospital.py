@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Annotated, Self
 
-from pydantic import BaseModel, ConfigDict, Field, ValidationError
+from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
 from collegium.system.files import atomic_write
 from collegium.system.settings_file import InvalidSettingsError, read_settings, render_toml
@@ -20,6 +20,7 @@ from tier_local.network import SiteName
 from tier_local.provisioning import provision
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.training import model_cache
+from tier_local.workers.settings import WorkerSettings
 
 SETTINGS_FILE = "hospital.toml"
 _SETTINGS_HEADER = """\
@@ -66,6 +67,13 @@ class HospitalSettings(BaseModel):
     """How long the model and the tokenized records stay in memory after the last work. They are freed
     earlier if another task starts to work.
     """
+    workers: WorkerSettings | None = None
+
+    @model_validator(mode="after")
+    def _check_workers(self) -> Self:
+        if self.workers is not None:
+            self.workers.check_device(self.device, self.attn_implementation)
+        return self
 
     @classmethod
     def read(cls, path: Path) -> Self:
@@ -99,6 +107,7 @@ class HospitalSettings(BaseModel):
             threads=self.threads,
             device=self.device,
             attn_implementation=self.attn_implementation,
+            workers=self.workers,
             idle_timeout_seconds=self.idle_timeout_seconds,
             progress_file=workspace / "progress.json",
             recipient=f"the server of {self.network}",
@@ -232,7 +241,7 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
                 f"{folder} is missing, or the site's user cannot read it; {settings_file} names it. "
                 "To grant access to records, run as root: `collegium hospital init --data-folder FOLDER`"
             )
-    if requires_gpu(hospital.device):
+    if requires_gpu(hospital.site_file().local_device):
         # Likewise, the sandbox allows only the device files that exist now.
         require_device_files()
     expires_unix_s = int(kit.certificate().valid_until.timestamp())

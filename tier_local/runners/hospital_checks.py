@@ -24,6 +24,7 @@ from tier_local.runners.environment import SITE_ENVIRONMENT, build_federation_en
 from tier_local.runners.participant import get_running_pid
 from tier_local.runners.sandbox_profiles import build_site_profile, has_dedicated_folder
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, count_records
+from tier_local.workers.launcher import serve_launches
 
 
 def hospital_checks(
@@ -148,7 +149,7 @@ def _check_device(hospital: HospitalSettings) -> list[Check]:
     on_cpu = [ok("device", "cpu")]
     # Importing torch takes seconds, so it is skipped where the result is certain.
     needs_torch = may_use_gpu(hospital.device) or hospital.attn_implementation is not None
-    found = _check_in_sandbox(hospital, None) if needs_torch else on_cpu
+    found = _check_in_sandbox(hospital, None) if needs_torch or hospital.workers else on_cpu
     if found == on_cpu and hospital.device == "auto" and count_gpus():
         return [note("device", 'cpu, although this machine has a GPU: set device = "cuda" to see why')]
     return found
@@ -157,7 +158,10 @@ def _check_device(hospital: HospitalSettings) -> list[Check]:
 def _check_in_sandbox(hospital: HospitalSettings, spec: TaskSpec | None) -> list[Check]:
     """Run a trial round, or without a task the device check, with exactly the site's access."""
     site = hospital.site_file()
-    with tempfile.TemporaryDirectory(prefix="collegium-doctor-") as name:
+    with (
+        tempfile.TemporaryDirectory(prefix="collegium-doctor-") as name,
+        serve_launches(site.worker_plan) as launcher_environment,
+    ):
         scratch = Path(name)
         site.write(scratch / "site.json")
         if spec is not None:
@@ -169,6 +173,7 @@ def _check_in_sandbox(hospital: HospitalSettings, spec: TaskSpec | None) -> list
             ),
             env=build_federation_environment(site.threads, scratch)
             | SITE_ENVIRONMENT
+            | launcher_environment
             | {"TMPDIR": name, "HOME": name},
             stdin=subprocess.DEVNULL,
             capture_output=True,

@@ -2,7 +2,8 @@
 
 `serve` runs NVFlare in its own process tree and restarts it when it exits. It holds a file lock in the kit's
 folder, which the kernel releases however the process dies, so `get_running_pid` is never stale. NVFlare's
-processes are sandboxed (see `sandbox_profiles`); the supervisor is not.
+processes are sandboxed (see `sandbox_profiles`); the supervisor is not, and therefore also starts a site's
+workers through SSH or Slurm.
 """
 
 import contextlib
@@ -26,6 +27,7 @@ from tier_local.provisioning.kit import Kit, Role
 from tier_local.provisioning.kit_checks import check_certificate
 from tier_local.runners.environment import SERVER_ENVIRONMENT, SITE_ENVIRONMENT, build_federation_environment
 from tier_local.runners.sandbox_profiles import build_kit_profile, make_workspace, scratch_folder
+from tier_local.workers.launcher import serve_launches
 
 LOG_FILE = "collegium.log"
 MAX_LOG_BYTES = 64 << 20
@@ -65,7 +67,8 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
     stop_signals: SimpleQueue[int] = SimpleQueue()
     for signal_number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(signal_number, lambda number, _frame: stop_signals.put(number))
-    with (kit.folder / _LOCK_FILE).open("a+b") as lock:
+    plan = SiteFile.load(kit.site_files_folder, kit.name).worker_plan if kit.role is Role.SITE else None
+    with (kit.folder / _LOCK_FILE).open("a+b") as lock, serve_launches(plan) as launcher_environment:
         _acquire_lock(lock, kit)
         kit.update_storage_paths()
         watch = _CertificateWatch(kit)
@@ -73,7 +76,7 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
         while True:
             started_s = time.monotonic()
             with ProcessTree.create(grace_seconds=_GRACE_SECONDS, exit_with_parent=exit_with_parent) as tree:
-                exit_code = _run(kit, tree, watch, stop_signals)
+                exit_code = _run(kit, tree, watch, stop_signals, launcher_environment)
             if exit_code is None:
                 return
             message = f"NVFlare ended with exit code {exit_code}; the log is {kit.folder / LOG_FILE}"
@@ -90,9 +93,11 @@ def _run(
     tree: ProcessTree,
     watch: "_CertificateWatch",
     stop_signals: "SimpleQueue[int]",
+    launcher_environment: dict[str, str],
 ) -> int | None:
     """Run NVFlare once; return its exit code, or None if a stop signal arrived."""
     command, environment = build_sandboxed_command(kit)
+    environment |= launcher_environment
     with (kit.folder / LOG_FILE).open("ab") as log:
         process = tree.start(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
     while not _wait_for_signal(stop_signals, _POLL_SECONDS):

@@ -1,0 +1,81 @@
+"""Starts a site's workers on one machine, inside a sandbox: `python -m tier_local.workers.agent PLAN`.
+
+Under SSH or Slurm this process is not sandboxed itself. It therefore acts only on its argument, which comes
+from the hospital's settings. The first line of its input comes from the site, and is passed on unparsed. When
+the input closes or a worker exits, it kills all workers.
+"""
+
+import os
+import resource
+import select
+import subprocess
+import sys
+import tempfile
+from contextlib import suppress
+from pathlib import Path
+
+from pydantic import BaseModel
+
+from collegium.system.processes import ProcessTree
+from collegium.system.sandbox import Sandbox
+from tier_local.devices import DeviceSetting, may_use_gpu, requires_gpu
+from tier_local.workers.settings import WorkerSettings
+
+MAX_TICKET_BYTES = 4096
+"""Size limit of the ticket: the line that tells workers the site's port and their credential."""
+_POLL_SECONDS = 0.5
+
+
+class WorkerPlan(BaseModel, frozen=True):
+    """The hospital's settings that determine how its workers are started and sandboxed."""
+
+    settings: WorkerSettings
+    device: DeviceSetting
+    threads: int
+    model_cache: Path
+
+    def build_sandbox(self, *writable: Path) -> Sandbox:
+        """Return the workers' sandbox rules: base models and GPUs, but no records, keys or policy."""
+        return Sandbox(
+            read=(self.model_cache,),
+            write=writable,
+            gpus=may_use_gpu(self.device),
+            nccl=requires_gpu(self.device) and self.settings.world_size > 1,
+        )
+
+    def build_command(self, module: str) -> list[str]:
+        """Return the command line that runs the module `agent` or `rank` with these settings."""
+        return [sys.executable, "-P", "-m", f"tier_local.workers.{module}", self.model_dump_json()]
+
+
+def _main(plan: WorkerPlan) -> int:
+    ticket = sys.stdin.buffer.readline(MAX_TICKET_BYTES)
+    # A core dump would write tokenized records to a disk.
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    with (
+        tempfile.TemporaryDirectory(prefix="collegium-workers-") as scratch,
+        ProcessTree.create(scratch_folder=Path(scratch)) as tree,
+    ):
+        own = {
+            "TMPDIR": scratch,
+            "HOME": scratch,
+            "HF_HUB_OFFLINE": "1",
+            "OMP_NUM_THREADS": str(plan.threads),
+        }
+        # One sandbox for all, because NCCL's ranks open each other's sockets and memory.
+        ranks = tree.start(
+            plan.build_sandbox(Path(scratch)).command(plan.build_command("rank")),
+            env=os.environ | plan.settings.environment | own,
+            stdin=subprocess.PIPE,
+        )
+        assert ranks.stdin is not None
+        with suppress(BrokenPipeError), ranks.stdin:
+            ranks.stdin.write(ticket)
+        while ranks.poll() is None:
+            if select.select([sys.stdin], [], [], _POLL_SECONDS)[0]:
+                return 0
+        return ranks.returncode
+
+
+if __name__ == "__main__":
+    sys.exit(_main(WorkerPlan.model_validate_json(sys.argv[1])))
