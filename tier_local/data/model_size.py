@@ -75,14 +75,18 @@ def estimate_step_cost(spec: TaskSpec, folder: Path) -> tuple[int, float]:
 
 def count_parameters(folder: Path) -> int:
     """Count the parameters of the model in `folder`, reading only its safetensors headers."""
-    count = 0
+    shapes: dict[str, list[int]] = {}
     for name in list_model_files(folder):
         if name.endswith(".safetensors"):
             with safe_open(folder / name, framework="numpy") as weights:
-                shapes = [weights.get_slice(tensor).get_shape() for tensor in weights.keys()]  # noqa: SIM118
-            # 4-D tensors are attention masks, which GPT-2 and Pythia checkpoints store for each block.
-            count += sum(prod(shape) for shape in shapes if len(shape) < 4)
-    return count
+                shapes |= {key: weights.get_slice(key).get_shape() for key in weights.keys()}  # noqa: SIM118
+    # bitsandbytes packs two 4-bit values into a byte of `X.weight`, and stores their scales as `X.weight.*`.
+    # 4-D tensors are attention masks, which GPT-2 and Pythia checkpoints store for each block.
+    return sum(
+        prod(shape) * (2 if f"{key}.absmax" in shapes else 1)
+        for key, shape in shapes.items()
+        if len(shape) < 4 and ".weight." not in key
+    )
 
 
 def get_context_length(folder: Path) -> int | None:

@@ -48,7 +48,7 @@ def load_model(
 
     Args:
         folder: Local folder of the model.
-        precision: Weight format; `nf4` quantizes to 4 bits and computes in bfloat16.
+        precision: Weight format; `nf4` quantizes to 4 bits and keeps activations in bfloat16.
         device: Device for all weights.
         attn_implementation: How to compute attention. Default: `sdpa` if the model supports it, else `eager`.
 
@@ -169,11 +169,18 @@ def _from_pretrained(folder: Path, **options: Any) -> PreTrainedModel:
     model.requires_grad_(False)
     model.eval()
     for layer in model.modules():
-        # On CPUs with AVX-512 BF16, bitsandbytes repacks a layer on its first no-grad call into an
-        # inference-only layout, which does not support every shape.
         if hasattr(layer, "support_avx512bf16_for_cpu"):
-            setattr(layer, "support_avx512bf16_for_cpu", False)  # noqa: B010 (no attribute of a Module)
+            _configure_4bit_layer(layer)
     return model
+
+
+def _configure_4bit_layer(layer: Any) -> None:
+    # On CPUs with AVX-512 BF16, bitsandbytes repacks a layer on its first no-grad call into an
+    # inference-only layout, which does not support every shape.
+    layer.support_avx512bf16_for_cpu = False
+    if layer.weight.device.type == "cpu":
+        # Without bfloat16 instructions, the backward pass of an 8B model would take a minute per token.
+        layer.compute_dtype = torch.float32
 
 
 class LanguageModel:

@@ -18,6 +18,7 @@ from deploy.demo import random_llama
 from tests.integration.tier_local.training.test_architectures import TINY
 from tests.support.chat_tokenizer import make_tokenizer
 from tests.support.task_specs import changed, task_spec
+from tier_local.data.model_size import count_parameters
 from tier_local.errors import InvalidInputError
 from tier_local.training import adapters, model_cache
 from tier_local.training.export import BaseModelName, export_adapter, export_merged
@@ -107,6 +108,7 @@ def test_merge_into_a_4_bit_base_matches_the_trained_model(
     else:
         spec = changed(spec, base_model=spec.base_model.model_dump(mode="json") | {"precision": "nf4"})
     make_tokenizer().save_pretrained(base)
+    assert count_parameters(base) == quantized.num_parameters()
     plain = logits(quantized)
     attached = adapters.attach(quantized, spec.adapter)
     attached.load(trained.tensors)
