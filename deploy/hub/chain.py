@@ -135,7 +135,7 @@ def check_chain(settings: Settings) -> Iterator[Check]:
     if sentence := check_gas_balance(rounds, relayer, ()):
         yield (note if rounds else failed)("gas", sentence)
     else:
-        yield ok("gas", f"{relayer} can pay for {rounds:,} rounds of eight networks at the current gas price")
+        yield ok("gas", f"{relayer} can pay for {rounds:,} rounds of 16 networks at the current gas price")
 
 
 def _randomness_check(chain: Rpc, deployment: Deployment) -> Check:

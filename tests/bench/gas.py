@@ -14,7 +14,7 @@ import time
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from eth_abi.abi import decode, encode
 from eth_utils.abi import function_abi_to_4byte_selector, get_abi_input_types, get_abi_output_types
@@ -25,6 +25,7 @@ from web3.utils.address import get_create_address
 from collegium.chain.safe_web3 import Account
 from contracts.protocol.messages import ZERO_ADDRESS
 from contracts.protocol.phase import Phase
+from contracts.protocol.terms import DEFAULT_TERMS
 from tests.bench._rows import Row
 from tests.chain.anvil import Anvil, running_anvil
 from tests.support.paths import REPOSITORY
@@ -39,7 +40,7 @@ TARGETS = {
     "round8": 4_000_000,
     "round8_money": 5_500_000,
 }
-NODES = 8
+VOTERS = 8
 PROPOSERS = 4
 TOKEN = 10**18
 # Anvil's unlocked accounts. No governance action is measured, so a plain account acts as the council.
@@ -164,17 +165,23 @@ def _gas_costs() -> dict[str, tuple[int, str]]:
     return results
 
 
-def _measure(*, has_money: bool) -> Mapping[str, list[int]]:
+def measure_default_round() -> int:
+    """Return the gas of a first round with a treasury and the default numbers of proposers and voters."""
+    proposers, voters = (cast("int", DEFAULT_TERMS[name]) for name in ("proposers", "voters"))
+    return sum(map(sum, _measure(has_money=True, proposers=proposers, voters=voters).values()))
+
+
+def _measure(*, has_money: bool, proposers: int = PROPOSERS, voters: int = VOTERS) -> Mapping[str, list[int]]:
     """Return the gas of every transaction in one round, by label."""
     with tempfile.TemporaryDirectory() as folder, running_anvil(Path(folder) / "anvil.log") as anvil:
         chain = Chain(anvil)
         _deploy(chain)
-        keys = _admit(chain, chain.addresses["Treasury"] if has_money else ZERO_ADDRESS)
+        keys = _admit(chain, chain.addresses["Treasury"] if has_money else ZERO_ADDRESS, proposers, voters)
         if has_money:
             _pay_in(chain, keys)
         _round(chain, keys)
         if has_money:
-            _pay_out(chain)
+            _pay_out(chain, len(keys))
         return chain.costs
 
 
@@ -189,16 +196,16 @@ def _deploy(chain: Chain) -> None:
     chain.deploy("Treasury", rounds, chain.deploy("TestToken", chain.accounts[COUNCIL]), 100 * TOKEN)
 
 
-def _admit(chain: Chain, gate: str) -> dict[str, str]:
+def _admit(chain: Chain, gate: str, proposers: int, voters: int) -> dict[str, str]:
     """Admit the nodes and have them approve a task of three rounds; return their signing keys."""
     keys: dict[str, str] = {}
-    for number in range(1, NODES + 1):
+    for number in range(1, max(proposers, voters) + 1):
         signer = Account.from_key(number.to_bytes(32, "big"))
         node = Account.from_key((number + 10**9).to_bytes(32, "big")).address.lower()
         keys[node] = signer.key.hex()
         chain.send(COUNCIL, "Registry", "admit", node, signer.address, number)
     terms = (
-        SPEC_DIGEST, INITIAL_ADAPTER_DIGEST, 3, PROPOSERS, NODES, NODES, 250_000,
+        SPEC_DIGEST, INITIAL_ADAPTER_DIGEST, 3, proposers, voters, len(keys), 250_000,
         400, 300, 100, 200, DAY_S, DAY_S, 0, gate,
     )  # fmt: skip
     chain.send(COUNCIL, "Tasks", "createTask", terms)
@@ -215,11 +222,11 @@ def _pay_in(chain: Chain, nodes: Iterable[str]) -> None:
         chain.send(COUNCIL, "Treasury", "deposit", TASK, node)
 
 
-def _pay_out(chain: Chain) -> None:
+def _pay_out(chain: Chain, groups: int) -> None:
     chain.send(RELAYER, "Treasury", "book", TASK, label="booking")
     chain.send(COUNCIL, "Tasks", "cancel", TASK)
     chain.anvil.rpc("evm_increaseTime", 2 * DAY_S)
-    for group in range(1, NODES + 1):
+    for group in range(1, groups + 1):
         chain.send(RELAYER, "Treasury", "claim", TASK, group, label="claim")
 
 
@@ -240,8 +247,10 @@ def _round(chain: Chain, keys: Mapping[str, str]) -> None:
     context = _advance(chain, "to_committing")
     reveals = {}
     for voter, node in enumerate(voters):
-        # All scores are positive, so that all eight groups have something to claim.
-        scores = [250_000 + 1000 * voter - 70_000 * proposal for proposal in range(PROPOSERS)]
+        # All scores are positive, so that all groups have something to claim.
+        scores = [
+            250_000 + 1000 * voter - 210_000 * index // (len(sealed) - 1) for index in range(len(sealed))
+        ]
         salt = keccak(text=f"salt of {node}")
         reveals[node] = (node, TASK, 1, context, scores, salt)
         scores_hash = keccak(b"".join(encode(["int32"], [score]) for score in scores))

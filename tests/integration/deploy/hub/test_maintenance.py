@@ -4,7 +4,6 @@ The SuperLink is a fake here. ``tests/integration/tier_global/test_flower.py`` u
 ``tests/deploy`` covers the whole hub.
 """
 
-import json
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -23,11 +22,11 @@ from orchestrator.common.clock import DAY_S, SystemClock
 from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.flower.ports import FlowerError
 from orchestrator.settings import Settings
+from tests.bench.gas import measure_default_round
 from tests.integration.orchestrator.governance.test_enrolment import ACCOUNT, FLOWER_KEY, invite, statement
 from tests.support.databases import all_rows
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS
-from tests.support.paths import REPOSITORY
 
 RELAYER = "0x" + "c0" * 20
 
@@ -174,8 +173,7 @@ def test_expiry_is_announced_weeks_ahead(
 
 
 def test_round_gas_is_not_underestimated() -> None:
-    measured = json.loads((REPOSITORY / "contracts" / "evm" / "gas.json").read_text())
-    assert max(measured.values()) <= expiry_checks.ROUND_GAS
+    assert measure_default_round() <= expiry_checks.ROUND_GAS
 
 
 def test_a_flower_key_is_registered_once_when_the_council_has_admitted_its_node(
