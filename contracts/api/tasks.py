@@ -64,7 +64,7 @@ class TaskResponse(ResponseModel):
 
 
 class ImprovementResponse(ResponseModel):
-    """How much a played round lowered the validation loss, according to its voters. Positive is better.
+    """The decrease in validation loss in a played round, according to its voters. Positive is better.
 
     Median, minimum and maximum describe the attested scores, and are null if the round was rejected before
     any attestation. `improvement_micronats` is the median, or 0 if the round was rejected and left the model

@@ -26,4 +26,4 @@ class EarlyStopping(SpecModel):
 
 
 DRAFT_EARLY_STOPPING = EarlyStopping(rounds=2, min_improvement_micronats=5_000)
-"""What new drafts propose. A spec without the section never stops early."""
+"""The early stopping rule in new task drafts. A spec without `early_stopping` never stops early."""

@@ -28,7 +28,7 @@ class RoundImprovement:
 
     @property
     def improvement_micronats(self) -> int:
-        """How much the round lowered the validation loss: the voters' median, or 0 if it was rejected."""
+        """The round's decrease in validation loss: the voters' median, or 0 if it was rejected."""
         return 0 if self.is_rejected or self.median_micronats is None else self.median_micronats
 
 

@@ -56,8 +56,8 @@ class HospitalSettings(BaseModel):
     threads: Annotated[int, Field(ge=1, le=256)] = 1
     """The number of CPU threads for training and evaluation."""
     device: DeviceSetting = "auto"
-    """Where to train and evaluate: `cpu`, `cuda`, `cuda:N`, or `auto` for the first GPU if there is one.
-    A site set to `cuda` never falls back to the CPU.
+    """The device for training and evaluation: `cpu`, `cuda`, `cuda:N`, or `auto` for the first GPU if there
+    is one. A site set to `cuda` never falls back to the CPU.
     """
     attn_implementation: Annotated[AttnImplementation | None, Field(examples=["sdpa"])] = None
     """The attention implementation: `eager`, `sdpa` or `flash_attention_2`. If unset, `sdpa` for models

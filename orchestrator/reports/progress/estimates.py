@@ -14,7 +14,7 @@ from orchestrator.governance.members.tables import Contact
 MAX_REPORT_AGE_S = 11 * 60
 """Two missed status reports: a node sends one at least every five minutes."""
 EARLIER_ROUNDS = 5
-"""How far to look back for a round in which a network did the same work."""
+"""Number of earlier rounds to search for one in which a network did the same work."""
 _WORK_PHASES = (Phase.TRAINING, Phase.COMMITTING, Phase.ATTESTING)
 
 
