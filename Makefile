@@ -102,6 +102,10 @@ test-slow: setup ## run the tests marked `slow`: a whole consortium, deployed NV
 test-dashboard: setup ## run user workflows in Chromium against real contracts; check every page with axe-core, by keyboard and at 390 px
 	$(BIN)/pytest --numprocesses 2 --dist loadfile tests/browser --ignore=tests/browser/test_live.py $(PYTEST_ARGS)
 
+.PHONY: test-bench
+test-bench: setup ## run every benchmark once in a tiny form; a crash, a hang or no result fails, a missed target does not
+	$(BIN)/pytest --numprocesses 2 --maxschedchunk 1 tests/bench $(PYTEST_ARGS)
+
 .PHONY: test-faults
 test-faults: setup ## run all fault-injection tests: killed processes, reorganisations, RPC, disk, clock and database faults
 	$(MAKE) --jobs=3 --output-sync=target test-faults-worker test-faults-api test-faults-infra

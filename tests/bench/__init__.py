@@ -1,5 +1,8 @@
-"""Benchmarks. Run all with ``python -m tests.bench``, or some with ``--only gas,aggregation``.
+"""Benchmarks. Run all with ``python -m tests.bench``, or some with ``--only gas,scale.large_model``.
 
 Each public module is one benchmark. Its ``run()`` returns result rows whose names start with the module's
-name. Modules that start with an underscore are helpers. pytest collects nothing here.
+name. A long benchmark also has ``PARTS``, a mapping from names to such functions, which can run separately.
+Modules that start with an underscore are helpers.
+
+Every benchmark has a tiny form (see ``_size``), which ``test_tiny_forms`` runs.
 """

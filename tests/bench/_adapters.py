@@ -3,15 +3,16 @@
 import numpy as np
 
 from contracts.adapter.manifest import FloatArray
+from tests.bench._size import TINY
 
 ADAPTERS = 16
-PAIRS = 64
+PAIRS = 1 if TINY else 64
 RANK = 16
 WIDTH = 4096
 
 
 def adapter(seed: int) -> dict[str, FloatArray]:
-    """Return 64 pairs of standard-normal float32 matrices of shapes 16×4096 and 4096×16."""
+    """Return `PAIRS` pairs of standard-normal float32 matrices of shapes 16×4096 and 4096×16."""
     random = np.random.default_rng(seed)
     tensors: dict[str, FloatArray] = {}
     for pair in range(PAIRS):

@@ -22,6 +22,7 @@ from contracts.task import TaskSpec
 from contracts.task.base_model import parse_source
 from deploy.demo.custom_data import DEMO_MODEL
 from tests.bench._rows import Row
+from tests.bench._size import TINY
 from tests.support.task_specs import changed, task_spec
 from tier_local.training import model_cache
 from tier_local.training.records import Message, Record
@@ -30,8 +31,8 @@ if TYPE_CHECKING:
     from tier_local.training.encoding import Encoder, Example
     from tier_local.training.learner import Learner
 
-STEPS, BATCH_SIZE = 4, 8
-REPETITIONS = 2
+STEPS, BATCH_SIZE = (1, 2) if TINY else (4, 8)
+REPETITIONS = 1 if TINY else 2
 THREADS = 2
 RECORDS = 256
 TRAINING = {"steps": STEPS, "batch_size": BATCH_SIZE, "learning_rate": 2e-4, "seed": 1}
@@ -162,7 +163,7 @@ def _trainer_throughput(model: Path, file: Path) -> float:
             for example in examples
         ],
         args=TrainingArguments(
-            output_dir="var/bench/trainer",
+            output_dir=tempfile.gettempdir(),
             save_strategy="no",
             report_to="none",
             logging_strategy="no",

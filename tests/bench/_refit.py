@@ -4,9 +4,10 @@ from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.spec import Mean
 from tests.bench._adapters import ADAPTERS, adapter
 from tests.bench._rows import Row
+from tests.bench._size import TINY
 from tests.bench._timing import min_times
 
-REPETITIONS = 10
+REPETITIONS = 1 if TINY else 10
 
 
 def rows() -> list[Row]:

@@ -18,10 +18,11 @@ from contracts.aggregation import spec as rules
 from contracts.aggregation.spec import AggregationRule
 from tests.bench._adapters import ADAPTERS, adapter
 from tests.bench._rows import Row
+from tests.bench._size import TINY
 from tests.bench._timing import BestTime, min_times
 
-FAST_REPETITIONS = 15
-SLOW_REPETITIONS = 2
+FAST_REPETITIONS = 1 if TINY else 15
+SLOW_REPETITIONS = 1 if TINY else 2
 BYZANTINE = 1
 TRIM = 3
 CUT_FRACTION = 0.2

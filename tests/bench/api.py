@@ -15,11 +15,12 @@ from tests.bench import _empty_app
 from tests.bench._http_load import LoadResult, generate_load
 from tests.bench._hub import process, served_hub, wait_until_ready
 from tests.bench._rows import Row
+from tests.bench._size import TINY
 from tests.support.orchestrator_double_rig import Rig
 
 CLIENTS = 64
-SLICES = 5
-SLICE_S = 2.0
+SLICES = 1 if TINY else 5
+SLICE_S = 0.2 if TINY else 2.0
 ROUND = "/v1/tasks/1/rounds/1"
 # All clients share one token, and the rate limit is not what is being measured.
 NO_LIMIT = "1000000/second"
@@ -50,7 +51,7 @@ def _measure(folder: Path) -> list[Row]:
     baseline = max(theirs[1:], key=lambda load: load.per_s)
     how = (
         f"{best.per_s:.0f} round reads/s, {baseline.per_s:.0f} empty responses/s; "
-        f"{CLIENTS} clients, fastest of {SLICES} slices of {SLICE_S:.0f} s"
+        f"{CLIENTS} clients, fastest of {SLICES} slices of {SLICE_S:g} s"
     )
     spread = best.p99_s / best.median_s
     latency = f"p99 {1000 * best.p99_s:.1f} ms, median {1000 * best.median_s:.1f} ms in the same slice"

@@ -15,8 +15,9 @@ import httpx
 
 from tests.bench._hub import ServedHub, peak_resident_bytes, resident_bytes, served_hub
 from tests.bench._rows import Row
+from tests.bench._size import TINY
 
-SIZE_BYTES = 4 * 10**9
+SIZE_BYTES = 4 * 10**6 if TINY else 4 * 10**9
 CHUNK_BYTES = 1 << 20
 MEGABYTE = 1_000_000
 TIMEOUT_S = 600.0

@@ -18,6 +18,7 @@ from contracts.protocol import settlement
 from contracts.protocol.phase import Phase
 from contracts.protocol.terms import DEFAULT_TERMS
 from tests.bench._rows import Row
+from tests.bench._size import TINY
 from tests.support.protocol_examples import address
 from tier_global.rounds.scoring import improvement_micronats
 
@@ -25,7 +26,7 @@ NODES = tuple(address(number) for number in range(1, 5))
 DEVIATOR, RIVAL = NODES[:2]
 TOLERANCE_MICRONATS = cast("int", DEFAULT_TERMS["tolerance_micronats"])
 MAX_PAY_RATIO = 1.5
-SEEDS = range(30)
+SEEDS = range(2 if TINY else 30)
 ROUNDS = 3
 FEATURES, CLASSES = 20, 5
 # Sized so that honest effects spread about as widely as those of four networks with random shards of real

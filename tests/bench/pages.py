@@ -23,6 +23,7 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ResultState
 from orchestrator.web.services import Services
 from tests.bench._rows import Row
+from tests.bench._size import TINY
 from tests.support.dashboard_scenario import (
     BIRS,
     NAMES,
@@ -35,9 +36,9 @@ from tests.support.dashboard_scenario import (
 from tests.support.dashboard_showcase import PAGES, ShowcasePage, populate_showcase, report_status
 from tests.support.databases import statements
 
-NETWORKS, ROUNDS, AUDIT_ROWS = 40, 200, 100_000
+NETWORKS, ROUNDS, AUDIT_ROWS = (10, 6, 100) if TINY else (40, 200, 100_000)
 PROPOSERS, VOTERS = 4, 8
-REQUESTS = 9
+REQUESTS = 1 if TINY else 9
 MAX_STATEMENTS, MAX_MS = 15, 100
 AT_SCALE = (
     ShowcasePage("newest model", f"/models/{digest(f'aggregate {ROUNDS}')}"),

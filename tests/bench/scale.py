@@ -1,5 +1,6 @@
-"""Measures the hub's memory and traffic in a round of 4 proposers and 8 voters with 336 MB adapters.
+"""Measures memory, traffic and time with large adapters and models. ``PARTS`` lists the scenarios.
 
+The part ``hub`` measures the hub in a round of 4 proposers and 8 voters with 336 MB adapters.
 ``collegium serve``, the worker, Anvil, the SuperLink with its coordinator, and eight nodes all run as real
 processes. The adapter is float32 LoRA of rank 32 on all linear layers of Mistral 7B. Nothing is trained: each
 network's inner tier is ``_scale_network``. The benchmark needs about 30 GB of disk.
@@ -31,8 +32,10 @@ from contracts.task import TaskSpec
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import connect_database
 from orchestrator.identity.tokens import TokenService
+from tests.bench import _large_model
 from tests.bench._hub import peak_resident_bytes, resident_bytes
 from tests.bench._rows import Row
+from tests.bench._size import TINY
 from tests.bench.chain import Consortium, set_up, submit_task
 from tests.support.flower_rig import START_TIMEOUT_S, SUPERLINK, FlowerRig, until
 from tests.support.node_settings import set_settings
@@ -40,10 +43,10 @@ from tests.support.orchestrator_rig import Network
 from tests.support.task_specs import task_spec
 from tier_global.flower.bundle import installed_bundle
 
-PROPOSERS, VOTERS = 4, 8
+PROPOSERS, VOTERS = (2, 3) if TINY else (4, 8)
 MAX_MEMORY_MB = 300
 DEADLINE_S = 1_800.0
-RANK, BLOCKS = 32, 32
+RANK, BLOCKS = (4, 1) if TINY else (32, 32)
 WIDTHS = {
     "q_proj": (4096, 4096),
     "k_proj": (4096, 1024),
@@ -66,8 +69,13 @@ class CountingProxy:
     out_bytes: int = 0
 
 
-def run() -> list[Row]:
-    """Return the rows of ``scale``."""
+def run() -> Iterator[Row]:
+    """Yield the rows of ``scale``."""
+    for part in PARTS.values():
+        yield from part()
+
+
+def _measure_hub() -> list[Row]:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="collegium-bench-")))
         (folder / "flower").mkdir()
@@ -131,6 +139,9 @@ def run() -> list[Row]:
             f"coordinator (local) {_traffic(coordinator_proxy)}; the round took {elapsed_s:.0f} s",
         ),
     ]
+
+
+PARTS = {"hub": _measure_hub, "large_model": _large_model.rows}
 
 
 def _traffic(*proxies: CountingProxy) -> str:

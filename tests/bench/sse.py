@@ -17,10 +17,11 @@ from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from tests.bench._hub import ServedHub, served_hub
 from tests.bench._rows import Row
+from tests.bench._size import TINY
 
-LISTENERS = 1_000
+LISTENERS = 10 if TINY else 1_000
 RECONNECTIONS = 3
-EVENTS = 300
+EVENTS = 15 if TINY else 300
 EVENTS_PER_S = 15
 MAX_CONCURRENT_CONNECTS = 50
 TIMEOUT_S = 400.0

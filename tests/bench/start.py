@@ -13,9 +13,10 @@ from pathlib import Path
 from deploy.demo.ports import free_ports
 from tests.bench._hub import process, wait_until_ready
 from tests.bench._rows import Row
+from tests.bench._size import TINY
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig
 
-STARTS = 5
+STARTS = 1 if TINY else 5
 MAX_S = 5.0
 BLOCK_IMPORTS = "import sys; sys.modules.update(torch=None, flwr=None); "
 SERVE = BLOCK_IMPORTS + "sys.argv = ['collegium', 'serve']; from collegium.cli.main import main; main()"
