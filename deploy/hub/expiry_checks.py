@@ -19,7 +19,7 @@ from orchestrator.settings import Settings
 
 WARNING_WINDOW_S = 30 * DAY_S
 ROUND_GAS = 10_500_000
-"""Gas for a round of 16 networks with a treasury and the default terms (16 proposers, 7 voters), rounded up."""
+"""Gas for a round of 16 networks with a treasury and the default terms, rounded up."""
 _MIN_ROUNDS = 30
 _TIMEOUT_S = 10.0
 
