@@ -8,6 +8,8 @@ from typing import Annotated
 
 from pydantic import StringConstraints
 
+from contracts.buffers import split_buffer
+
 _DIGEST = re.compile(r"0x[0-9a-f]{64}")
 
 Digest = Annotated[str, StringConstraints(pattern=r"^0x[0-9a-f]{64}$")]
@@ -22,10 +24,10 @@ def format_digest(digest: bytes) -> str:
 
 def sha256_digest(data: bytes | memoryview) -> str:
     """Return the SHA-256 (FIPS 180-4) of ``data`` as a ``0x`` hex string."""
-    return "0x" + hashlib.sha256(data).hexdigest()
+    return digest_chunks(split_buffer(data))
 
 
-def digest_chunks(chunks: Iterable[bytes]) -> str:
+def digest_chunks(chunks: Iterable[bytes | memoryview]) -> str:
     """Return the SHA-256 of the concatenated chunks as a ``0x`` hex string."""
     sha256 = hashlib.sha256()
     for chunk in chunks:

@@ -1,12 +1,12 @@
 """File helpers of the local tier: reading inputs, memory mapping, locking and retention."""
 
-import mmap
 import tempfile
 from collections.abc import Iterable
 from pathlib import Path
 
 from collegium.system.files import PARTIAL_PREFIX, partial_path
 from collegium.system.text_file import MAX_BYTES, read_text
+from contracts.buffers import map_file
 from tier_local.errors import InvalidInputError
 
 _CHUNK_BYTES = 1 << 20
@@ -69,8 +69,7 @@ def mmap_chunks(chunks: Iterable[bytes | memoryview], folder: Path | None = None
     """
     with tempfile.TemporaryFile(dir=folder) as file:
         file.writelines(chunks)
-        file.flush()
-        return memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) if file.tell() else b"")
+        return map_file(file)
 
 
 def mmap_copy(path: Path) -> memoryview:

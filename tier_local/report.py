@@ -13,7 +13,9 @@ from pydantic import BaseModel, ConfigDict, Field
 from collegium.system.files import atomic_write
 from contracts.digests import Digest
 from contracts.task.base_model import Precision
+from contracts.task.recipe import Recipe
 from contracts.task.training import Schedule
+from contracts.traffic import Traffic
 from tier_local.devices import DeviceType
 from tier_local.files import atomic_write_unsynced
 from tier_local.network import SiteName
@@ -80,6 +82,8 @@ class TrainReport(_Report):
     """Mean training loss over the first quarter of the first inner round, equal weight per hospital."""
     last_loss_nats: Loss
     """The same over the last quarter of the last inner round."""
+    traffic: Traffic = Traffic()
+    """Bytes of the files that the network's server sent to its sites and received from them."""
     seconds: float
 
 
@@ -91,6 +95,9 @@ class EvaluateReport(_Report):
     network: str
     parent_digest: Digest
     candidates: dict[str, Digest]
+    """The candidates that were sent as files."""
+    recipes: dict[str, Recipe] = {}
+    """The candidates that the sites computed from a round's proposals."""
     losses_nats: dict[str, Loss]
     """The loss of `parent` and of every candidate."""
     sites: int
@@ -99,6 +106,8 @@ class EvaluateReport(_Report):
     records: int
     strata: int
     """Number of strata with enough records, across the network, to count towards the loss."""
+    traffic: Traffic = Traffic()
+    """Bytes of the files that the network's server sent to its sites and received from them."""
     seconds: float
 
 

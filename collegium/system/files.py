@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import IO, Any, BinaryIO
 
 from collegium.system.text_file import decode_text
+from contracts.buffers import split_buffer
 
 PARTIAL_PREFIX = ".partial-"
 """Name prefix of temporary files; a killed writer may leave one behind."""
@@ -69,7 +70,7 @@ def atomic_write(path: Path, data: bytes | memoryview, *, is_private: bool = Fal
         OSError: The file cannot be written.
     """
     with atomic_writer(path, is_private=is_private) as file:
-        file.write(data)
+        file.writelines(split_buffer(data))
 
 
 def partial_path(path: Path) -> Path:

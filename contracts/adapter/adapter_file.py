@@ -60,20 +60,22 @@ def write_tensors(manifest: Manifest, tensors: Iterable[NamedTensor], path: Path
 
     Args:
         manifest: The tensors that the file must contain.
-        tensors: ``(name, array)`` pairs in any order.
+        tensors: ``(name, array)`` pairs in any order. A tensor may come as consecutive flat slices.
         path: The file to write. It is left incomplete if an error is raised.
 
     Raises:
         InvalidAdapterError: A tensor is missing, does not match the manifest or is not finite.
         OSError: The file cannot be written.
     """
-    remaining = {spec.name: (spec, start) for spec, start in manifest.offsets()}
+    offsets = {spec.name: (spec, start) for spec, start in manifest.offsets()}
+    written_bytes = dict.fromkeys(offsets, 0)
     with path.open("wb") as file:
         file.write(manifest.file_header())
-        for name, tensor in tensors:
-            spec, start = remaining.pop(name)
-            Manifest(tensors=(spec,)).check({name: tensor})
-            file.seek(start)
-            file.write(np.ascontiguousarray(tensor).data)
-    for name in remaining:
-        raise MissingTensorError(f"tensor {name} is missing")
+        for name, values in tensors:
+            spec, start = offsets[name]
+            spec.check_slice(values, written_bytes[name])
+            file.seek(start + written_bytes[name])
+            written_bytes[name] += file.write(np.ascontiguousarray(values).data)
+    for spec in manifest.tensors:
+        if written_bytes[spec.name] < spec.size_bytes:
+            raise MissingTensorError(f"tensor {spec.name} is missing or incomplete")

@@ -4,19 +4,25 @@ The file is ``MAGIC`` followed by one code per tensor, in the manifest's order. 
 offset, so nothing is parsed. ``docs/reference/protocol.md`` specifies the format.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple, cast
 
 import numpy as np
 
 from contracts.adapter.manifest import Buffer, ChunkReader, FloatArray, Manifest, Tensors, TensorSpec
-from contracts.adapter.quantization import MAX_SCALE, MIN_SCALE, SCALE_DTYPE, TensorCodec, select_codec
+from contracts.adapter.quantization import (
+    MAX_SCALE,
+    MIN_SCALE,
+    SCALE_DTYPE,
+    ReadRange,
+    TensorCodec,
+    select_codec,
+)
+from contracts.adapter.slices import Layout, LazyTensors
+from contracts.buffers import release_pages
 from contracts.errors import InvalidScaleError, NonCanonicalFileError
 
 MAGIC = b"CLGDLT01"
-
-ReadRange = Callable[[int, int], Buffer]
-"""Returns a file's bytes, given their offset and their number."""
 
 
 class _Section(NamedTuple):
@@ -44,7 +50,7 @@ class DeltaFormat:
             self._sections[tensor.name] = _Section(tensor, codec, self.file_bytes)
             self.file_bytes += codec.size_bytes
 
-    def iter_chunks(self, parent: Tensors, adapter: Tensors) -> Iterator[bytes]:
+    def iter_chunks(self, parent: Tensors, adapter: Tensors) -> Iterator[Buffer]:
         """Yield a file that holds the quantized difference ``adapter - parent``, one tensor at a time.
 
         ``parent`` is the adapter that training started from. Both must have the tensor names and shapes that
@@ -55,7 +61,8 @@ class DeltaFormat:
         """
         yield MAGIC
         for name, (_, codec, _) in self._sections.items():
-            data = codec.encode(parent[name], adapter[name])
+            data = codec.encode(parent[name], trained := adapter[name])
+            release_pages(trained)
             if not _are_valid_scales(data[: codec.num_scales * SCALE_DTYPE.itemsize]):
                 raise InvalidScaleError(f"tensor {name} differs too much from the parent to be compressed")
             yield data
@@ -78,7 +85,7 @@ class DeltaFormat:
                 f"the proposal has {size_bytes} bytes, but this task's compressed proposals have "
                 f"{self.file_bytes}"
             )
-        file, invalid = ChunkReader(chunks), None
+        file, invalid = ChunkReader(chunks, digest), None
         magic = file.read(len(MAGIC))
         for name, (_, codec, _) in self._sections.items():
             scales_bytes = codec.num_scales * SCALE_DTYPE.itemsize
@@ -88,7 +95,7 @@ class DeltaFormat:
             for _ in file.iter_read(codec.size_bytes - scales_bytes):
                 pass
         # Check the digest first: bytes corrupted in storage must not be blamed on the proposer.
-        file.check_digest(digest)
+        file.check_digest()
         if magic != MAGIC:
             raise NonCanonicalFileError(f"a compressed proposal must start with {MAGIC.decode()}")
         if invalid is not None:
@@ -104,38 +111,32 @@ class DeltaFormat:
         return _DecodedTensors(self._sections, parent, read)
 
 
-class _DecodedTensors(Mapping[str, FloatArray]):
+class _DecodedTensors(LazyTensors):
     """Holds no decoded values and no mutable state, so threads can share it."""
 
     def __init__(self, sections: Mapping[str, _Section], parent: Tensors, read: ReadRange) -> None:
+        tensors = (section.tensor for section in sections.values())
+        super().__init__({each.name: Layout(each.shape, each.numpy_dtype) for each in tensors})
         self._sections = sections
         self._parent = parent
         self._read = read
 
-    def __getitem__(self, name: str) -> FloatArray:
-        tensor, codec, start = self._sections[name]
-        values = codec.decode(np.frombuffer(self._read(start, codec.size_bytes), np.uint8))
+    def read_values(self, name: str, start: int, stop: int) -> FloatArray:
+        tensor, codec, section_start = self._sections[name]
+        values = codec.decode(lambda offset, size: self._read(section_start + offset, size), start, stop)
+        before = self._parent[name]
         limit = float(np.finfo(tensor.numpy_dtype).max)
         with np.errstate(over="ignore", under="ignore"):
-            values += self._parent[name]
+            values += before.reshape(-1)[start:stop]
             np.clip(values, -limit, limit, out=values)
             result = cast(FloatArray, values.astype(tensor.numpy_dtype, copy=False))
         # Turn −0 into +0: the sign of a zero in a matrix product depends on the BLAS.
         result += 0.0
+        release_pages(before)
         return result
 
-    def __contains__(self, name: object) -> bool:
-        # The inherited method would decode the tensor.
-        return name in self._sections
 
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._sections)
-
-    def __len__(self) -> int:
-        return len(self._sections)
-
-
-def _are_valid_scales(data: bytes) -> bool:
+def _are_valid_scales(data: Buffer) -> bool:
     scales = np.frombuffer(data, SCALE_DTYPE)
     is_positive_zero = scales.view(np.uint32) == 0
     return bool((is_positive_zero | ((scales >= MIN_SCALE) & (scales <= MAX_SCALE))).all())

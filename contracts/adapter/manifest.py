@@ -12,7 +12,7 @@ does no file I/O.
 import hashlib
 import json
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Annotated, Literal, NoReturn, Self, cast
 
 import numpy as np
@@ -21,6 +21,7 @@ from numpy.typing import NDArray
 from pydantic import Field, StringConstraints, model_validator
 from safetensors import SafetensorError
 
+from contracts.adapter.slices import Layout, get_layout, iter_named_slices, iter_slices
 from contracts.digests import format_digest, sha256_digest
 from contracts.errors import (
     AdapterDigestMismatchError,
@@ -77,6 +78,17 @@ class TensorSpec(SpecModel):
         """The little-endian NumPy dtype used in the file."""
         return _NUMPY_DTYPE[self.dtype]
 
+    def check_slice(self, values: FloatArray, start_bytes: int) -> None:
+        """Validate the whole tensor, or a flat slice of it that begins ``start_bytes`` into its data.
+
+        Raises:
+            InvalidAdapterError: The dtype or shape is wrong, or a value is not finite.
+        """
+        if start_bytes + values.nbytes > self.size_bytes:
+            raise ShapeMismatchError(f"tensor {self.name} has more values than its shape {self.shape}")
+        _check_layout(self, Layout(self.shape if values.ndim == 1 else values.shape, values.dtype))
+        _check_finite(self.name, values)
+
 
 class Manifest(SpecModel):
     """The tensors that every adapter of a task must have, sorted by name."""
@@ -122,6 +134,11 @@ class Manifest(SpecModel):
         return len(self.file_header()) + self._values_bytes
 
     @property
+    def layouts(self) -> dict[str, Layout]:
+        """Each tensor's shape and NumPy dtype, by name."""
+        return {tensor.name: Layout(tensor.shape, tensor.numpy_dtype) for tensor in self.tensors}
+
+    @property
     def _values_bytes(self) -> int:
         return sum(tensor.size_bytes for tensor in self.tensors)
 
@@ -138,15 +155,9 @@ class Manifest(SpecModel):
         for name in sorted(tensors.keys() - expected.keys()):
             raise UnexpectedTensorError(f"tensor {name[:80]!r} is not in the manifest")
         for name, spec in expected.items():
-            array = tensors[name]
-            if array.dtype != spec.numpy_dtype:
-                raise DtypeMismatchError(f"tensor {name} is {array.dtype}, the manifest says {spec.dtype}")
-            if array.shape != spec.shape:
-                raise ShapeMismatchError(
-                    f"tensor {name} has shape {array.shape}, the manifest says {spec.shape}"
-                )
-            if not np.isfinite(array).all():
-                raise NonFiniteError(f"tensor {name} holds NaN or an infinity")
+            _check_layout(spec, get_layout(tensors, name))
+            for values in iter_slices(tensors, name):
+                _check_finite(name, values)
 
     def encode(self, tensors: Tensors) -> bytes:
         """Validate ``tensors`` and serialize them as a safetensors file whose bytes are reproducible.
@@ -157,30 +168,39 @@ class Manifest(SpecModel):
         return b"".join(self.iter_chunks(tensors))
 
     def iter_chunks(self, tensors: Tensors) -> Iterator[Buffer]:
-        """Serialize ``tensors`` as a safetensors file, yielding the header and then one chunk per tensor.
+        """Serialize ``tensors`` as a safetensors file, yielding the header and then chunks of up to 4 MiB.
 
         Raises:
             InvalidAdapterError: A tensor differs from the manifest or is not finite. Raised before any chunk.
         """
         self.check(tensors)
         yield self.file_header()
-        for spec in self.tensors:
-            yield _values(tensors[spec.name])
+        for _, values in iter_named_slices(tensors):
+            yield _values(values)
 
-    def iter_chunks_lazily(self, make_tensor: Callable[[str], FloatArray]) -> Iterator[Buffer]:
-        """Yield an adapter's safetensors file in chunks, creating each tensor only when it is needed.
+    def encode_slices(self, slices: Iterable[NamedTensor]) -> Iterator[Buffer]:
+        """Yield an adapter's safetensors file in chunks, from tensors that are computed on demand.
 
         Args:
-            make_tensor: Returns the tensor with a given name. Called once per tensor, in manifest order.
+            slices: ``(name, values)`` pairs in the manifest's order: whole tensors, or their flat slices.
 
         Raises:
-            InvalidAdapterError: A tensor fails ``check``. Raised before that tensor's chunk.
+            InvalidAdapterError: A tensor is missing, differs from the manifest or is not finite. Raised
+                before the offending chunk.
         """
         yield self.file_header()
+        remaining = iter(slices)
         for spec in self.tensors:
-            tensor = make_tensor(spec.name)
-            Manifest(tensors=(spec,)).check({spec.name: tensor})
-            yield _values(tensor)
+            start_bytes = 0
+            while start_bytes < spec.size_bytes:
+                name, values = next(remaining, (None, None))
+                if name != spec.name or values is None:
+                    raise MissingTensorError(f"tensor {spec.name} is missing or incomplete")
+                spec.check_slice(values, start_bytes)
+                start_bytes += values.nbytes
+                yield _values(values)
+        for name, _ in remaining:
+            raise UnexpectedTensorError(f"tensor {name[:80]!r} is not in the manifest")
 
     def decode(self, data: Buffer, *, digest: str | None = None) -> dict[str, FloatArray]:
         """Parse and validate an adapter's safetensors file, which must be exactly as ``encode`` writes it.
@@ -218,7 +238,7 @@ class Manifest(SpecModel):
             yield spec, start
             start += spec.size_bytes
 
-    def check_file(self, size_bytes: int, chunks: Iterable[bytes], *, digest: str | None = None) -> None:
+    def check_file(self, size_bytes: int, chunks: Iterable[Buffer], *, digest: str | None = None) -> None:
         """Validate a streamed adapter file: its size, header, SHA-256 and that all values are finite.
 
         Holds at most two chunks in memory, except that an invalid file of up to 16 MiB is loaded to diagnose
@@ -233,7 +253,7 @@ class Manifest(SpecModel):
             InvalidAdapterError: A check failed; the subclass tells which. A larger file with the wrong header
                 or size always raises ``NonCanonicalFileError``.
         """
-        file, head = ChunkReader(chunks), self.file_header()
+        file, head = ChunkReader(chunks, digest), self.file_header()
         prefix = file.read(len(head))
         if size_bytes != self.file_bytes or prefix != head:
             if size_bytes <= _MAX_DIAGNOSED_BYTES:
@@ -248,7 +268,7 @@ class Manifest(SpecModel):
                 if not np.isfinite(np.frombuffer(values, spec.numpy_dtype)).all():
                     not_finite = not_finite or spec.name
         # Check the digest first: bytes corrupted in storage must not be blamed on the proposer.
-        file.check_digest(digest)
+        file.check_digest()
         if not_finite is not None:
             raise NonFiniteError(f"tensor {not_finite} holds NaN or an infinity")
 
@@ -301,9 +321,10 @@ class Manifest(SpecModel):
 
 
 class ChunkReader:
-    """File-like reader that hashes the chunks as it fetches them."""
+    """File-like reader of chunks, which also hashes them if it is given an expected ``digest``."""
 
-    def __init__(self, chunks: Iterable[Buffer]) -> None:
+    def __init__(self, chunks: Iterable[Buffer], digest: str | None = None) -> None:
+        self._digest = digest
         self._chunks = iter(chunks)
         self._rest = bytearray()
         self._sha256 = hashlib.sha256()
@@ -311,7 +332,8 @@ class ChunkReader:
     def read(self, size_bytes: int) -> bytes:
         """Read ``size_bytes`` bytes, or fewer at the end of the stream."""
         while len(self._rest) < size_bytes and (chunk := next(self._chunks, None)) is not None:
-            self._sha256.update(chunk)
+            if self._digest is not None:
+                self._sha256.update(chunk)
             self._rest += chunk
         data = bytes(memoryview(self._rest)[:size_bytes])
         del self._rest[:size_bytes]
@@ -322,13 +344,24 @@ class ChunkReader:
         for start in range(0, size_bytes, _CHUNK_BYTES):
             yield self.read(min(_CHUNK_BYTES, size_bytes - start))
 
-    def check_digest(self, digest: str | None) -> None:
-        """Raise ``AdapterDigestMismatchError`` unless the chunks fetched so far have this SHA-256.
+    def check_digest(self) -> None:
+        """Raise ``AdapterDigestMismatchError`` if the chunks fetched so far lack the expected SHA-256."""
+        if self._digest is not None and format_digest(self._sha256.digest()) != self._digest:
+            raise _digest_mismatch(self._digest)
 
-        Does nothing if ``digest`` is None.
-        """
-        if digest is not None and format_digest(self._sha256.digest()) != digest:
-            raise _digest_mismatch(digest)
+
+def _check_layout(spec: TensorSpec, layout: Layout) -> None:
+    if layout.dtype != spec.numpy_dtype:
+        raise DtypeMismatchError(f"tensor {spec.name} is {layout.dtype}, the manifest says {spec.dtype}")
+    if layout.shape != spec.shape:
+        raise ShapeMismatchError(
+            f"tensor {spec.name} has shape {layout.shape}, the manifest says {spec.shape}"
+        )
+
+
+def _check_finite(name: str, values: FloatArray) -> None:
+    if not np.isfinite(values).all():
+        raise NonFiniteError(f"tensor {name} holds NaN or an infinity")
 
 
 def _digest_mismatch(digest: str) -> AdapterDigestMismatchError:

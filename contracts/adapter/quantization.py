@@ -12,16 +12,19 @@ P bit planes, Y bytes of a plane.
 """
 
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from itertools import pairwise
 
 import numpy as np
 from numpy.typing import NDArray
 
-from contracts.adapter.manifest import FloatArray, TensorSpec
+from contracts.adapter.manifest import Buffer, FloatArray, TensorSpec
+from contracts.buffers import release_pages
 
 ByteArray = NDArray[np.uint8]
+ReadRange = Callable[[int, int], Buffer]
+"""Returns a file's bytes, given their offset and their number."""
 
 SCALE_DTYPE = np.dtype("<f4")
 MIN_SCALE, MAX_SCALE = 2.0**-100, 2.0**100
@@ -77,11 +80,15 @@ class AxesCodec:
         planes_PY = np.concatenate(list(map(_pack, levels_KD, self._bits_K)))
         return scale.tobytes() + mixing_KR.T.astype(np.int8).tobytes() + planes_PY.tobytes()
 
-    def decode(self, code: ByteArray) -> NDArray[np.float32]:
-        """Decompress the bytes from ``encode`` to an approximation of ``tensor - parent``, in its shape.
+    def decode(self, read: ReadRange, start: int, stop: int) -> NDArray[np.float32]:
+        """Decompress the whole factor's ``tensor - parent``, and return a range of its flattened values.
 
-        The bytes are not validated.
+        Args:
+            read: Returns parts of the bytes from ``encode``, which are not validated.
+            start: The first index.
+            stop: The index after the last.
         """
+        code = np.frombuffer(read(0, self.size_bytes), np.uint8)
         scale, mixing, planes = np.split(
             code, [SCALE_DTYPE.itemsize, SCALE_DTYPE.itemsize + self._rank * len(self._bits_K)]
         )
@@ -91,7 +98,7 @@ class AxesCodec:
         # Every partial sum is an integer below 2**24, so the product is exact in any order.
         delta: NDArray[np.float32] = levels_KD.T @ mixing_RK.T if self._rank_axis else mixing_RK @ levels_KD
         delta *= scale.view(SCALE_DTYPE)[0]
-        return delta
+        return delta.reshape(-1)[start:stop]
 
 
 class BlockCodec:
@@ -103,11 +110,11 @@ class BlockCodec:
     """
 
     def __init__(self, shape: tuple[int, ...], bits: int) -> None:
-        self._shape, self._size, self._bits = shape, math.prod(shape), bits
+        self._size, self._bits = math.prod(shape), bits
         self.num_scales = _ceil_div(self._size, _BLOCK_VALUES)
         self.size_bytes = SCALE_DTYPE.itemsize * self.num_scales + bits * _ceil_div(self._size, 8)
 
-    def encode(self, parent: FloatArray, tensor: FloatArray) -> bytes:
+    def encode(self, parent: FloatArray, tensor: FloatArray) -> Buffer:
         """Compress ``tensor - parent`` to ``size_bytes`` bytes, starting with a float32 scale per block.
 
         The caller must check that no scale exceeds ``MAX_SCALE``.
@@ -119,18 +126,30 @@ class BlockCodec:
             levels_GV = _quantize(delta_GV, self._bits)
             scales_G[:] = _fit_scales(np.square(delta_GV).sum(axis=1), (levels_GV * delta_GV).sum(axis=1))
             planes_PY[:] = _pack(levels_GV.reshape(-1), self._bits)
-        return code.tobytes()
+            release_pages(before)
+            release_pages(after)
+        return code.data
 
-    def decode(self, code: ByteArray) -> NDArray[np.float32]:
-        """Decompress the bytes from ``encode`` to an approximation of ``tensor - parent``, in its shape.
+    def decode(self, read: ReadRange, start: int, stop: int) -> NDArray[np.float32]:
+        """Decompress a range of the flattened ``tensor - parent``, reading only that range's bytes.
 
-        The bytes are not validated.
+        Args:
+            read: Returns parts of the bytes from ``encode``, which are not validated.
+            start: The first index, at the beginning of a block.
+            stop: The index after the last, at the end of a block.
         """
+        part, scale_bytes = BlockCodec((stop - start,), self._bits), SCALE_DTYPE.itemsize
+        scales = read(scale_bytes * (start // _BLOCK_VALUES), scale_bytes * part.num_scales)
+        plane_starts = range(scale_bytes * self.num_scales, self.size_bytes, _ceil_div(self._size, 8))
+        planes = [read(offset + start // 8, _ceil_div(stop - start, 8)) for offset in plane_starts]
+        return part._decode_all(np.frombuffer(b"".join([scales, *planes]), np.uint8))
+
+    def _decode_all(self, code: ByteArray) -> NDArray[np.float32]:
         delta = np.empty(self._size, np.float32)
         for values, scales_G, planes_PY in self._iter_chunks(code):
             levels_GV = _unpack(planes_PY, values.stop - values.start).reshape(len(scales_G), -1)
             delta[values] = (levels_GV * scales_G[:, None]).reshape(-1)
-        return delta.reshape(self._shape)
+        return delta
 
     def _iter_chunks(self, code: ByteArray) -> Iterator[tuple[slice, NDArray[np.float32], ByteArray]]:
         """Yield runs of equally long blocks: their values' positions, and views of scales and planes."""

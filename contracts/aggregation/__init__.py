@@ -9,6 +9,6 @@ No inexact sum is left to BLAS or a NumPy reduction, whose summation order depen
 the ``updates`` space it is the result plus the factors of two modules.
 """
 
-from contracts.aggregation.contribution import Contribution, aggregate, iter_aggregate
+from contracts.aggregation.contribution import Contribution, aggregate, aggregate_slices
 
-__all__ = ["Contribution", "aggregate", "iter_aggregate"]
+__all__ = ["Contribution", "aggregate", "aggregate_slices"]

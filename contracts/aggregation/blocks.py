@@ -11,7 +11,8 @@ from collections.abc import Callable, Iterator, Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from contracts.adapter.manifest import FloatArray, Tensors
+from contracts.adapter.manifest import FloatArray, NamedTensor, Tensors
+from contracts.adapter.slices import SLICE_VALUES, get_layout, iter_slices
 from contracts.errors import FloatingPointModeError, NonFiniteError
 
 Float64Array = NDArray[np.float64]
@@ -26,12 +27,13 @@ def blocks(adapters_N: Sequence[Tensors], block: int) -> Iterator[list[FloatArra
     """Iterate over N adapters in step, yielding the same slice of a flattened tensor from each.
 
     Tensors come in name order, in slices of at most ``block`` elements. The slices are views, except that a
-    non-contiguous tensor is copied.
+    non-contiguous tensor is copied. For a tensor above ``SLICE_VALUES``, ``block`` must divide that number.
     """
     for name in sorted(adapters_N[0]):
-        flat_N = [adapter[name].reshape(-1) for adapter in adapters_N]
-        for start in range(0, flat_N[0].size, block):
-            yield [flat[start : start + block] for flat in flat_N]
+        for slices_N in zip(*(iter_slices(adapter, name) for adapter in adapters_N), strict=True):
+            flat_N = [values.reshape(-1) for values in slices_N]
+            for start in range(0, flat_N[0].size, block):
+                yield [flat[start : start + block] for flat in flat_N]
 
 
 def map_blocks(adapters_N: Sequence[Tensors], kernel: Kernel, block: int = BLOCK) -> dict[str, FloatArray]:
@@ -55,8 +57,7 @@ def map_blocks(adapters_N: Sequence[Tensors], kernel: Kernel, block: int = BLOCK
     rows_of_block = blocks(adapters_N, block)
     with np.errstate(over="ignore", under="ignore", invalid="ignore"):
         for name in sorted(adapters_N[0]):
-            like = adapters_N[0][name]
-            tensor = np.empty(like.shape, dtype=like.dtype)
+            tensor = np.empty(*get_layout(adapters_N[0], name))
             flat = tensor.reshape(-1)
             for start in range(0, flat.size, block):
                 output = flat[start : start + block]
@@ -66,6 +67,34 @@ def map_blocks(adapters_N: Sequence[Tensors], kernel: Kernel, block: int = BLOCK
                     raise NonFiniteError(f"the aggregate's tensor {name} is not finite")
             result[name] = tensor
     return result
+
+
+def map_slices(
+    combine: Callable[[Sequence[Tensors]], Tensors], adapters_N: Sequence[Tensors]
+) -> Iterator[NamedTensor]:
+    """Apply an elementwise rule to a few megabytes of N adapters at a time, in order of tensor name.
+
+    Yields ``(name, values)`` pairs: small tensors whole, large ones as consecutive flat slices.
+    """
+    groups: list[list[str]] = []
+    free_values = 0
+    for name in sorted(adapters_N[0]):
+        size = get_layout(adapters_N[0], name).size
+        if not groups or size > free_values:
+            groups.append([])
+            free_values = SLICE_VALUES
+        groups[-1].append(name)
+        free_values -= size
+
+    def iter_parts(adapter: Tensors, names: list[str]) -> Iterator[Tensors]:
+        for slices in zip(*(iter_slices(adapter, name) for name in names), strict=True):
+            yield dict(zip(names, slices, strict=True))
+
+    for names in groups:
+        for parts_N in zip(*(iter_parts(adapter, names) for adapter in adapters_N), strict=True):
+            yield from combine(parts_N).items()
+        # Free this group's values before the next group is read.
+        del parts_N
 
 
 def require_ieee_arithmetic() -> None:

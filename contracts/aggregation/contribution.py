@@ -3,12 +3,13 @@
 Shape suffix: N contributions.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from contracts.adapter.manifest import FloatArray, NamedTensor, Tensors
+from contracts.adapter.slices import get_layout, join_slices
 from contracts.aggregation import inner_products
-from contracts.aggregation.blocks import require_ieee_arithmetic
+from contracts.aggregation.blocks import map_slices, require_ieee_arithmetic
 from contracts.aggregation.coordinate_median import coordinate_median
 from contracts.aggregation.geometric_median import geometric_median
 from contracts.aggregation.krum import krum, multi_krum
@@ -32,8 +33,6 @@ from contracts.errors import DtypeMismatchError, MissingTensorError, ShapeMismat
 
 MAX_WEIGHT = 1 << 29
 """Exclusive limit on weights, so that a weight times a float32 is exact in float64."""
-_GROUP_BYTES = 4 << 20
-"""Bytes of each adapter that are aggregated at a time. A larger tensor forms its own group."""
 
 
 @dataclass(frozen=True)
@@ -76,16 +75,17 @@ def aggregate(
             is not finite.
         FloatingPointModeError: This process does not follow IEEE 754.
     """
-    return dict(iter_aggregate(rule, contributions, parent=parent))
+    layouts = {name: get_layout(parent, name) for name in parent}
+    return join_slices(aggregate_slices(rule, contributions, parent=parent), layouts)
 
 
-def iter_aggregate(
+def aggregate_slices(
     rule: AggregationRule, contributions: Sequence[Contribution], *, parent: Tensors
 ) -> Iterator[NamedTensor]:
-    """Aggregate the contributions with the task's rule, and yield the result as ``(name, tensor)`` pairs.
+    """Aggregate the contributions with the task's rule, and yield the result as ``(name, values)`` pairs.
 
-    Only a few result tensors are in memory at a time. The result is bit-identical on every machine.
-    Contributions with the same digest count once.
+    A large tensor may come as consecutive flat slices, so that little of the result is in memory at a time.
+    The result is bit-identical on every machine. Contributions with the same digest count once.
 
     Args:
         rule: The aggregation rule and its parameters.
@@ -98,7 +98,7 @@ def iter_aggregate(
         FloatingPointModeError: This process does not follow IEEE 754.
     """
     require_ieee_arithmetic()
-    distinct = _distinct_in_node_order(contributions)
+    distinct = select_distinct(contributions)
     if not distinct:
         raise ValueError("nothing to aggregate")
     for contribution in distinct:
@@ -106,12 +106,12 @@ def iter_aggregate(
     adapters_N = [contribution.tensors for contribution in distinct]
     match rule:
         case CoordinateMedian():
-            return _aggregate_in_groups(coordinate_median, adapters_N)
+            return map_slices(coordinate_median, adapters_N)
         case TrimmedMean(trim=trim):
-            return _aggregate_in_groups(lambda some_N: trimmed_mean(some_N, trim), adapters_N)
+            return map_slices(lambda some_N: trimmed_mean(some_N, trim), adapters_N)
         case Mean(space="factors"):
             # Same result as the weighted mean, but faster.
-            return _aggregate_in_groups(mean, adapters_N)
+            return map_slices(mean, adapters_N)
     weights_N = [contribution.weight for contribution in distinct]
     if isinstance(rule, Mean) or not any(weights_N):
         weights_N = [1] * len(distinct)
@@ -121,25 +121,8 @@ def iter_aggregate(
     shares = [(parent, total - _total(coefficients_N)), *zip(adapters_N, coefficients_N, strict=True)]
     points, coefficients = zip(*(share for share in shares if share[1]), strict=True)
     if rule.space == "factors":
-        return _aggregate_in_groups(lambda some_N: weighted_mean(some_N, coefficients, total), points)
+        return map_slices(lambda some_N: weighted_mean(some_N, coefficients, total), points)
     return refit(points, [coefficient / total for coefficient in coefficients], parent, rule.ridge_millionths)
-
-
-def _aggregate_in_groups(
-    apply_rule: Callable[[Sequence[Tensors]], Tensors], adapters_N: Sequence[Tensors]
-) -> Iterator[NamedTensor]:
-    """Apply an elementwise rule to a few tensors at a time."""
-    groups: list[list[str]] = []
-    free_bytes = 0
-    for name in sorted(adapters_N[0]):
-        size_bytes = adapters_N[0][name].nbytes
-        if not groups or size_bytes > free_bytes:
-            groups.append([])
-            free_bytes = _GROUP_BYTES
-        groups[-1].append(name)
-        free_bytes -= size_bytes
-    for names in groups:
-        yield from apply_rule([{name: adapter[name] for name in names} for adapter in adapters_N]).items()
 
 
 def _coefficients(
@@ -174,7 +157,12 @@ def _total(values: Sequence[float]) -> float:
     return total
 
 
-def _distinct_in_node_order(contributions: Sequence[Contribution]) -> list[Contribution]:
+def select_distinct(contributions: Sequence[Contribution]) -> list[Contribution]:
+    """Sort contributions by node address, and keep the first of each digest, with the smallest weight.
+
+    Raises:
+        ValueError: A node contributes twice, or a weight is out of range.
+    """
     ordered = sorted(contributions, key=lambda contribution: int(contribution.node, 16))
     nodes = [int(contribution.node, 16) for contribution in ordered]
     if len(set(nodes)) != len(nodes):
@@ -194,10 +182,9 @@ def _require_same_layout(tensors: Tensors, parent: Tensors) -> None:
         raise MissingTensorError(f"tensor {name} is missing in a contribution")
     for name in sorted(tensors.keys() - parent.keys()):
         raise UnexpectedTensorError(f"tensor {name[:80]!r} of a contribution is not in the parent")
-    for name, array in tensors.items():
-        if array.shape != parent[name].shape:
-            raise ShapeMismatchError(
-                f"tensor {name} has shape {array.shape}, in the parent {parent[name].shape}"
-            )
-        if array.dtype != parent[name].dtype:
-            raise DtypeMismatchError(f"tensor {name} is {array.dtype}, in the parent {parent[name].dtype}")
+    for name in tensors:
+        found, expected = get_layout(tensors, name), get_layout(parent, name)
+        if found.shape != expected.shape:
+            raise ShapeMismatchError(f"tensor {name} has shape {found.shape}, in the parent {expected.shape}")
+        if found.dtype != expected.dtype:
+            raise DtypeMismatchError(f"tensor {name} is {found.dtype}, in the parent {expected.dtype}")

@@ -13,7 +13,8 @@ import numpy as np
 
 from contracts.adapter.adapter_file import FileTensors
 from contracts.adapter.manifest import MOMENTUM_PREFIX, Buffer, Manifest, NamedTensor, Tensors, adapter_digest
-from contracts.aggregation import Contribution, iter_aggregate
+from contracts.adapter.slices import iter_named_slices, join_slices
+from contracts.aggregation import Contribution, aggregate_slices
 from contracts.aggregation.outer_optimiser import new_momentum, step
 from contracts.aggregation.spec import NoOuterOptimiser
 from contracts.task import TaskSpec
@@ -84,18 +85,18 @@ def next_parent(spec: TaskSpec, parent: Parent, contributions: Sequence[Contribu
         ValueError: ``contributions`` is empty.
         InvalidAdapterError: The result is not finite.
     """
-    tensors = dict(next_tensors(spec, parent, contributions))
+    tensors = join_slices(next_parent_slices(spec, parent, contributions), spec.parent_manifest.layouts)
     data = spec.parent_manifest.encode(tensors)
     return _parent(adapter_digest(data), data, tensors)
 
 
-def next_tensors(
+def next_parent_slices(
     spec: TaskSpec, parent: Parent, contributions: Sequence[Contribution]
 ) -> Iterator[NamedTensor]:
     """Aggregate a round's proposals, apply the outer optimiser, and yield the next parent's tensors.
 
-    The ``(name, tensor)`` pairs come one at a time, to save memory, and in unspecified order. With an outer
-    optimiser (server-side SGD with momentum), they include its momentum tensors.
+    To save memory, a large tensor may come as several ``(name, values)`` pairs: its consecutive flat slices.
+    With an outer optimiser (server-side SGD with momentum), the pairs include its momentum tensors.
 
     Args:
         spec: The task, which names the rule and the optimiser.
@@ -107,12 +108,14 @@ def next_tensors(
         InvalidAdapterError: A contribution does not match the parent, or a value is not finite.
     """
     optimiser = spec.outer_optimiser
-    for name, tensor in iter_aggregate(spec.aggregation, contributions, parent=parent.adapter):
-        if isinstance(optimiser, NoOuterOptimiser):
-            yield name, tensor
-            continue
-        start, combined = {name: parent.adapter[name]}, {name: tensor}
-        before = np.zeros(tensor.shape, np.float32) if parent.momentum is None else parent.momentum[name]
+    aggregated = aggregate_slices(spec.aggregation, contributions, parent=parent.adapter)
+    if isinstance(optimiser, NoOuterOptimiser):
+        yield from aggregated
+        return
+    momenta = None if parent.momentum is None else iter_named_slices(parent.momentum)
+    for (name, values), (_, parent_values) in zip(aggregated, iter_named_slices(parent.adapter), strict=True):
+        start, combined = {name: parent_values}, {name: values}
+        before = np.zeros(values.shape, np.float32) if momenta is None else next(momenta)[1]
         momentum = new_momentum(optimiser, start, combined, {name: before})
         yield name, step(optimiser, start, combined, momentum)[name]
         yield MOMENTUM_PREFIX + name, momentum[name]

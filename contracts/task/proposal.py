@@ -14,8 +14,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from contracts.adapter.adapter_file import FileTensors
-from contracts.adapter.delta_file import DeltaFormat, ReadRange
+from contracts.adapter.delta_file import DeltaFormat
 from contracts.adapter.manifest import Buffer, Manifest, Tensors
+from contracts.adapter.quantization import ReadRange
 from contracts.aggregation.blocks import require_ieee_arithmetic
 from contracts.aggregation.exact_products import single_threaded_blas
 from contracts.task import TaskSpec

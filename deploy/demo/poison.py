@@ -81,7 +81,8 @@ def _scaled(parent: FloatArray, trained: FloatArray, scale: float) -> FloatArray
 def _claim_harm(arguments: argparse.Namespace) -> None:
     spec = TaskSpec.parse(arguments.spec.read_bytes())
     names_and_files = [entry.split("=", 1) for entry in arguments.candidate]
-    losses = {name: CLAIMED_HARM_NATS if name == "all" else 0.0 for name, _ in names_and_files}
+    names = [entry.partition("=")[0] for entry in (*arguments.candidate, *arguments.recipe)]
+    losses = {name: CLAIMED_HARM_NATS if name == "all" else 0.0 for name in names}
     report = {
         "kind": "evaluate",
         "task_digest": spec.digest,
@@ -106,7 +107,8 @@ def _arguments(job: list[str]) -> argparse.Namespace:
     parser.add_argument("--network", type=Path, required=True)
     parser.add_argument("--parent", type=Path, required=True)
     parser.add_argument("--out", type=Path, required=True)
-    parser.add_argument("--candidate", action="append", default=[])
+    for name in ("--candidate", "--recipe", "--proposal"):
+        parser.add_argument(name, action="append", default=[])
     parser.add_argument("--deadline-unix-s")
     parser.add_argument("--policy-digest")
     parser.add_argument("--purpose")

@@ -14,6 +14,7 @@ from contracts.protocol.terms import Terms
 from contracts.protocol.views import ProposalView
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent, extract_adapter, read_parent
+from contracts.task.recipe import list_proposals
 from tier_global.rounds import scoring
 from tier_global.rounds.files import RoundFiles
 from tier_local.errors import InvalidInputError
@@ -104,7 +105,8 @@ class _Round:
             ]
             digest = scoring.write_next_parent(self.files, self.spec, self.parent.digest, accepted)
             aggregate = read_parent(self.spec, digest, mmap_copy(self.files.path(digest)))
-            attestations = [(digest, self._attest(node, aggregate)) for node in voters]
+            candidate = scoring.describe_next_parent(self.spec, self.parent.digest, accepted, digest)
+            attestations = [(digest, self._attest(node, candidate, digest)) for node in voters]
             phase, _ = settlement.decide_outcome(attestations, len(voters))
             improvement = compute_improvement(self.number, attestations, len(voters)).improvement_micronats
             if phase is Phase.FINAL:
@@ -123,23 +125,28 @@ class _Round:
 
     def _vote(self, node: str, entries: Sequence[scoring.ProposalEntry]) -> tuple[int, ...]:
         evaluate = partial(self._evaluate, node)
-        vote = scoring.score_proposals(self.files, self.spec, self.parent, entries, node, evaluate)
+        vote = scoring.score_proposals(self.parent, entries, node, evaluate)
         return vote.scores_micronats
 
-    def _attest(self, node: str, aggregate: Parent) -> int:
+    def _attest(self, node: str, candidate: scoring.Candidate, digest: str) -> int:
         losses_nats = self._losses_nats[node]
-        if aggregate.digest not in losses_nats:
-            self._evaluate(node, [scoring.Candidate("accepted", aggregate.digest)])
-        return scoring.improvement_micronats(losses_nats[self.parent.digest], losses_nats[aggregate.digest])
+        if candidate.digest not in losses_nats:
+            self._evaluate(node, [candidate])
+        losses_nats[digest] = losses_nats[candidate.digest]
+        return scoring.improvement_micronats(losses_nats[self.parent.digest], losses_nats[digest])
 
     def _evaluate(self, node: str, candidates: Sequence[scoring.Candidate]) -> scoring.LossByDigest:
         adapters = {
-            each.digest: extract_adapter(self.spec, mmap_copy(self.files.path(each.digest)))
+            each.digest: each.recipe or extract_adapter(self.spec, mmap_copy(self.files.path(each.digest)))
             for each in candidates
             if each.digest != self.parent.digest
         }
+        digests = list_proposals(each.recipe for each in candidates if each.recipe)
+        proposals = {digest: mmap_copy(self.files.path(digest)) for digest in digests}
         known = self._losses_nats.setdefault(node, {})
-        for name, loss_nats in self.networks[self._names[node]].evaluate(self.parent, adapters).items():
+        for name, loss_nats in (
+            self.networks[self._names[node]].evaluate(self.parent, adapters, proposals).items()
+        ):
             if loss_nats is None:
                 raise InvalidInputError(
                     f"{self._names[node]} cannot vote: too few of its held-out records fit data.max_tokens"

@@ -23,15 +23,17 @@ from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.messages import BROKEN_SCORE
 from contracts.protocol.phase import Phase
 from contracts.task.proposal import get_proposal_format
+from contracts.task.recipe import Recipe
 from orchestrator.identity.tokens import TokenService
 from tests.chain.hub_on_anvil import Hub, hub_on
 from tests.chain.world import DEFAULT_TERMS, Script, World, wait_until
+from tests.support.candidates import build_adapters
 from tests.support.orchestrator_server import serving
 from tests.support.task_specs import task_spec
 from tier_global.coordinator.aggregates import AggregatePublisher
 from tier_global.keys import SigningKey
 from tier_global.node.database import NodeDatabase
-from tier_global.node.inner import InnerJob, TrainingResult
+from tier_global.node.inner import EvaluationResult, InnerJob, TrainingResult
 from tier_global.node.node import Node
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.exchange import (
@@ -76,11 +78,12 @@ class Inner:
         }
         return TrainingResult(adapter=MANIFEST.encode(trained), report=b"{}")
 
-    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path]) -> Mapping[str, float]:
-        files = {"parent": job.parent, **candidates}
-        adapters = {name: MANIFEST.decode(file.read_bytes()) for name, file in files.items()}
+    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
+        adapters = {name: MANIFEST.decode(data) for name, data in build_adapters(job, candidates).items()}
         goal = TARGET[B] @ TARGET[A]
-        return {name: float(np.square(x[B] @ x[A] - goal).mean()) for name, x in adapters.items()}
+        return EvaluationResult(
+            {name: float(np.square(x[B] @ x[A] - goal).mean()) for name, x in adapters.items()}
+        )
 
 
 class Consortium:

@@ -43,15 +43,18 @@ from contracts.protocol.views import (
 )
 from contracts.task import TaskSpec
 from contracts.task.proposal import get_proposal_format
+from contracts.task.recipe import Recipe
+from contracts.traffic import Traffic
 from tests.chain.wallets import recover_account
 from tests.support.api_examples import build_round_response
+from tests.support.candidates import build_adapters
 from tests.support.task_specs import task_spec
 from tier_global.coordinator.coordinator import Coordinator
 from tier_global.coordinator.journal import JournalEntry
 from tier_global.coordinator.mailbox import Delivery
 from tier_global.keys import SigningKey
 from tier_global.node.database import NodeDatabase, StoredVote
-from tier_global.node.inner import InnerJob, TrainingResult
+from tier_global.node.inner import EvaluationResult, InnerJob, TrainingResult
 from tier_global.node.node import Node
 from tier_global.rounds.checks import HOLD_S
 from tier_global.rounds.exchange import Reply, Request
@@ -437,18 +440,18 @@ class SimInner:
             1000 * self.seed + self.jobs["train"], adapter_level(job.parent.read_bytes()) + self.step
         )
         self.crash.at("after the work")
-        return TrainingResult(adapter=adapter, report=b'{"kind": "train"}')
+        return TrainingResult(
+            adapter=adapter, report=b'{"kind": "train"}', traffic=Traffic(sent_bytes=20, received_bytes=30)
+        )
 
-    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path]) -> Mapping[str, float]:
+    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
         self.received.append(job)
         self.crash.at("before the work")
         self.jobs["evaluate"] += 1
         self.evaluated += list(candidates)
-        losses = {
-            name: loss_nats(path.read_bytes()) for name, path in {"parent": job.parent, **candidates}.items()
-        }
+        losses = {name: loss_nats(data) for name, data in build_adapters(job, candidates).items()}
         self.crash.at("after the work")
-        return losses
+        return EvaluationResult(losses, Traffic(sent_bytes=7))
 
 
 @dataclass

@@ -28,6 +28,8 @@ from contracts.adapter.manifest import adapter_digest
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
+from contracts.task.proposal import open_proposal
+from contracts.task.recipe import Recipe
 
 STEP = 0.5
 
@@ -102,6 +104,10 @@ def _evaluate(arguments: argparse.Namespace, spec: TaskSpec, parent: dict[str, A
     for candidate in arguments.candidate:
         name, _, path = candidate.partition("=")
         losses[name] = loss_nats(spec, spec.manifest.decode(Path(path).read_bytes()))
+    proposals = {path.name: open_proposal(spec, parent, path) for path in arguments.proposal}
+    for name, text in (each.split("=", 1) for each in arguments.recipe):
+        data = b"".join(Recipe.model_validate_json(text).iter_chunks(spec, parent, proposals))
+        losses[name] = loss_nats(spec, spec.manifest.decode(data))
     return {"kind": "evaluate", "task_digest": spec.digest, "losses_nats": losses}
 
 
@@ -113,6 +119,8 @@ def _arguments() -> argparse.Namespace:
     parser.add_argument("--parent", type=Path)
     parser.add_argument("--policy-digest")
     parser.add_argument("--candidate", action="append", default=[])
+    parser.add_argument("--recipe", action="append", default=[])
+    parser.add_argument("--proposal", action="append", type=Path, default=[])
     parser.add_argument("--out", type=Path, required=True)
     parser.add_argument("--deadline-unix-s", type=int)
     parser.add_argument("--purpose", required=True)

@@ -76,7 +76,7 @@ class StoredProposal(_Stored):
 
 
 class StoredVote(_Stored):
-    """The result of scoring: commitment, reveal, and every loss (including NaN) by adapter digest."""
+    """The result of scoring: commitment, reveal, and every loss (including NaN) by candidate digest."""
 
     commit: Commit
     reveal: Reveal
@@ -175,7 +175,7 @@ class NodeDatabase:
     def losses_nats(self, task: int, round_number: int) -> dict[str, float]:
         """Return the held-out loss, in nats, of each adapter that the node evaluated to vote in a round.
 
-        The keys are adapter digests. The result is empty if no vote is stored.
+        The keys are ``Candidate.digest``. The result is empty if no vote is stored.
         """
         rows = self._connection.execute(
             "SELECT body FROM replies WHERE task = ? AND round = ? AND kind = 'vote'", (task, round_number)

@@ -11,7 +11,7 @@ import signal
 import subprocess
 import tempfile
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Protocol
 
@@ -20,12 +20,16 @@ from pydantic import BaseModel, ConfigDict, StringConstraints, TypeAdapter, Vali
 from collegium.cli.exit_codes import ExitCode
 from collegium.system.checks import Check, failed
 from collegium.system.clock import Clock
+from contracts.adapter.manifest import Buffer
 from contracts.api.status import STATUS_FILE, NetworkStatus
+from contracts.buffers import map_file
 from contracts.errors import ProtocolError
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import TaskSpec
+from contracts.task.recipe import Recipe
+from contracts.traffic import Traffic
 from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError, SetupError
 from tier_global.node.heartbeat import read_untrusted_file, save_heartbeats
 
@@ -43,8 +47,19 @@ _MAX_POLICY_BYTES = 1 << 16
 class TrainingResult:
     """The adapter file and report of a training job, not yet validated."""
 
-    adapter: bytes
+    adapter: Buffer
+    """A memory map, because the file can be as large as the model."""
     report: bytes
+    traffic: Traffic = field(default_factory=Traffic)
+
+
+@dataclass(frozen=True)
+class EvaluationResult:
+    """The losses of an evaluation job, and the bytes that it moved between server and hospitals."""
+
+    losses_nats: Mapping[str, float]
+    """Mean loss per target token for "parent" and each candidate; NaN if there is none."""
+    traffic: Traffic = field(default_factory=Traffic)
 
 
 @dataclass(frozen=True)
@@ -61,6 +76,8 @@ class InnerJob:
     """Position in the learning rate schedule; aborted rounds do not count."""
     policy_digest: str
     """The network policy with which the task was approved on chain. Hospitals refuse under any other."""
+    proposals: Mapping[str, Path] = field(default_factory=dict)
+    """The proposal files that an evaluation's recipes use, by digest."""
 
 
 class InnerTier(Protocol):
@@ -69,15 +86,12 @@ class InnerTier(Protocol):
     def train(self, job: InnerJob) -> TrainingResult:
         """Train an adapter at the network's hospitals from the job's parent; return it with its report."""
 
-    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path]) -> Mapping[str, float]:
+    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
         """Evaluate the parent and the candidate adapters on the hospitals' data.
 
         Args:
             job: The task spec, parent and deadline.
-            candidates: Adapter files by name.
-
-        Returns:
-            Mean loss in nats per target token for "parent" and each candidate; NaN if there is none.
+            candidates: By name, adapter files or recipes from which the hospitals compute adapters.
         """
 
 
@@ -114,20 +128,29 @@ class InnerProcess:
         """
         self._run("train", job, ())
         try:
-            adapter = (job.out / "adapter.safetensors").read_bytes()
+            with (job.out / "adapter.safetensors").open("rb") as file:
+                adapter = map_file(file)
         except OSError as error:
             raise InnerJobError("the inner job produced no adapter") from error
-        return TrainingResult(adapter=adapter, report=_read_report(job.out))
+        report = _read_report(job.out)
+        return TrainingResult(adapter, report, _parse_traffic(report))
 
-    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path]) -> Mapping[str, float]:
+    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
         """Evaluate the job's parent and the candidate adapter files at the hospitals, in a subprocess.
 
         Returns:
             The held-out loss in nats, under "parent" and under each candidate's name.
         """
-        options = [part for name, path in candidates.items() for part in ("--candidate", f"{name}={path}")]
+        options = [f"--proposal={path}" for path in job.proposals.values()]
+        for name, each in candidates.items():
+            options.append(
+                f"--recipe={name}={each.model_dump_json()}"
+                if isinstance(each, Recipe)
+                else f"--candidate={name}={each}"
+            )
         self._run("evaluate", job, options)
-        return _parse_losses(_read_report(job.out), {"parent", *candidates})
+        report = _read_report(job.out)
+        return EvaluationResult(_parse_losses(report, {"parent", *candidates}), _parse_traffic(report))
 
     def network_policy(self) -> NetworkPolicy:
         """Return the digest of each hospital's current policy, as read by a subprocess.
@@ -288,6 +311,13 @@ def _read_failure(out: Path) -> _Failure:
             return _Failure.model_validate_json(file.read(MAX_REPORT_BYTES))
     except (OSError, ValidationError):
         return _Failure()
+
+
+def _parse_traffic(report: bytes) -> Traffic:
+    try:
+        return Traffic.model_validate(json.loads(report).get("traffic", {}))
+    except (ValueError, AttributeError) as error:
+        raise InnerJobError("the inner job's report is malformed") from error
 
 
 def _parse_losses(report: bytes, names: set[str]) -> dict[str, float]:

@@ -12,7 +12,7 @@ import logging
 import sqlite3
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from secrets import token_bytes
@@ -29,6 +29,7 @@ from contracts.protocol.settlement import is_majority
 from contracts.protocol.views import RoundView
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent
+from contracts.task.recipe import list_proposals
 from tier_global.errors import ChainUnavailableError, InnerJobError, NodeRefusalError
 from tier_global.node.database import NodeDatabase, StoredAttestation, StoredProposal, StoredVote
 from tier_global.node.inner import InnerJob, InnerTier
@@ -58,6 +59,7 @@ from tier_global.rounds.scoring import (
     PARENT,
     Candidate,
     Vote,
+    describe_next_parent,
     improvement_micronats,
     load_proposal_entry,
     score_proposals,
@@ -299,10 +301,7 @@ class Node:
             log.warning("the hub served too few of the round's adapters; this vote scores none of them")
             scored = Vote((UNAVAILABLE_SCORE,) * len(entries), {})
         else:
-            with files.scratch():
-                scored = score_proposals(
-                    files, work.spec, work.parent, entries, self._address, partial(self._evaluate, work)
-                )
+            scored = score_proposals(work.parent, entries, self._address, partial(self._evaluate, work))
         reveal = Reveal(
             node=self._address,
             task=work.request.task,
@@ -320,13 +319,17 @@ class Node:
 
     def _evaluate(self, work: _StageContext, candidates: Sequence[Candidate]) -> dict[str, float]:
         """Run one inner job and return the losses of the parent and the candidates, by digest."""
-        digests = {each.name: each.digest for each in candidates if each.digest != work.parent.digest}
+        files = work.folder.files
+        others = [each for each in candidates if each.digest != work.parent.digest]
+        digests = list_proposals(each.recipe for each in others if each.recipe)
         with work.folder.work_folder(work.stage) as scratch:
-            paths = {name: work.folder.files.path(digest) for name, digest in digests.items()}
-            losses_nats = self._inner.evaluate(self._build_job(work, scratch / "out"), paths)
-        return {
-            digest: losses_nats[name] for name, digest in ({PARENT: work.parent.digest} | digests).items()
-        }
+            job = self._build_job(work, scratch / "out")
+            result = self._inner.evaluate(
+                replace(job, proposals={digest: files.path(digest) for digest in digests}),
+                {each.name: each.recipe or files.path(each.digest) for each in others},
+            )
+        parent = Candidate(PARENT, work.parent.digest)
+        return {each.digest: result.losses_nats[each.name] for each in (parent, *others)}
 
     def _reveal(self, request: RevealRequest) -> RevealReply:
         view = self._checks.await_phase(request, Stage.REVEAL)
@@ -365,15 +368,16 @@ class Node:
         # Keep the file: it is the next round's parent.
         digest = write_next_parent(work.folder.files, work.spec, parent_digest, accepted)
         losses_nats: Mapping[str, float] = self._database.losses_nats(request.task, request.round)
-        if not {parent_digest, digest} <= losses_nats.keys():
-            losses_nats = self._evaluate(work, [Candidate("accepted", digest)])
+        candidate = describe_next_parent(work.spec, parent_digest, accepted, digest)
+        if not {parent_digest, candidate.digest} <= losses_nats.keys():
+            losses_nats = self._evaluate(work, [candidate])
         attestation = Attestation(
             node=self._address,
             task=request.task,
             round=request.round,
             context=work.view.context,
             aggregate_digest=digest,
-            score_micronats=improvement_micronats(losses_nats[parent_digest], losses_nats[digest]),
+            score_micronats=improvement_micronats(losses_nats[parent_digest], losses_nats[candidate.digest]),
         )
         seconds = {"attest": self._clock.now_unix_s() - started_unix_s}
         return StoredAttestation(attestation=attestation, seconds=seconds)

@@ -4,8 +4,7 @@ Each file is verified against its digest on first use, so the hub and any cache 
 are validated and aggregated from disk; only data passed to ``write_bytes`` is held in memory in full.
 """
 
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Protocol
 
@@ -59,7 +58,6 @@ class RoundFiles:
         self._folder = folder
         self._store = store
         self._checked: set[str] = set()
-        self._written: list[str] = []
         self.fetched_bytes = self.stored_bytes = 0
 
     def has(self, digest: str) -> bool:
@@ -158,8 +156,6 @@ class RoundFiles:
         try:
             write_tensors(manifest, tensors, temporary)
             digest = file_digest(temporary)
-            if not (self._folder / digest).exists():
-                self._written.append(digest)
             temporary.replace(self._folder / digest)
         finally:
             temporary.unlink(missing_ok=True)
@@ -175,14 +171,3 @@ class RoundFiles:
         """Delete the half-written files that a killed process left in the round's local folder."""
         for path in self._folder.glob(f"{PARTIAL_PREFIX}*"):
             path.unlink(missing_ok=True)
-
-    @contextmanager
-    def scratch(self) -> Iterator[None]:
-        """When the block ends, delete the new adapter files that ``write_adapter`` wrote during it."""
-        self._written.clear()
-        try:
-            yield
-        finally:
-            for digest in self._written:
-                (self._folder / digest).unlink(missing_ok=True)
-                self._checked.discard(digest)

@@ -1,7 +1,7 @@
 """How a voter scores a round's proposals: leave-one-out evaluation of the aggregate.
 
 A proposal's score is the loss of the aggregate without it minus the loss of the aggregate of all proposals,
-in micronats per target token. Losses are cached by the digest of the evaluated adapter.
+in micronats per target token. The node only describes these aggregates; its hospitals compute them.
 
 A normal vote needs one inner job. A poisoned proposal that degrades the aggregate appears in both terms of
 every other score, and the difference between two degraded models is arbitrary. It is therefore excluded, and
@@ -15,21 +15,23 @@ could build an adapter that overflows on one word and learn from the chain which
 import logging
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from fractions import Fraction
 
 import numpy as np
 
 from contracts.adapter.manifest import Tensors
-from contracts.aggregation import Contribution, iter_aggregate
-from contracts.aggregation.spec import MAX_CONTRIBUTIONS
+from contracts.adapter.slices import iter_named_slices
+from contracts.aggregation import Contribution
+from contracts.aggregation.spec import MAX_CONTRIBUTIONS, NoOuterOptimiser
 from contracts.api.rounds import ProposalResponse
 from contracts.errors import InvalidAdapterError
 from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
 from contracts.protocol.settlement import aggregation_weights
 from contracts.protocol.views import ProposalView
 from contracts.task import TaskSpec
-from contracts.task.parent import Parent, next_tensors
+from contracts.task.parent import Parent, next_parent_slices
+from contracts.task.recipe import Recipe
 from tier_global.errors import InnerJobError
 from tier_global.rounds.files import RoundFileMissingError, RoundFiles
 
@@ -47,7 +49,7 @@ PARENT = "parent"
 """The parent's name in an evaluation."""
 
 LossByDigest = Mapping[str, float]
-"""Mean loss in nats per target token by adapter digest; NaN if the evaluation gave none."""
+"""Mean loss in nats per target token by ``Candidate.digest``; NaN if the evaluation gave none."""
 
 log = logging.getLogger("collegium.node")
 
@@ -64,10 +66,17 @@ class ProposalEntry:
 
 @dataclass(frozen=True)
 class Candidate:
-    """An adapter to evaluate: its name in the inner job, and its file's digest."""
+    """An adapter to evaluate.
+
+    Attributes:
+        name: Its name in the inner job.
+        digest: The digest of its file or, if it has a recipe, the recipe's key.
+        recipe: How the hospitals compute it from the proposals. None if they receive its file.
+    """
 
     name: str
     digest: str
+    recipe: Recipe | None = None
 
 
 @dataclass(frozen=True)
@@ -131,19 +140,40 @@ def write_next_parent(
         HubError: A file cannot be downloaded.
     """
     parent = files.parent(spec, parent_digest)
-    weights = aggregation_weights([each.effect_micronats or 0 for each in accepted], spec.aggregation)
     contributions = [
-        Contribution(
-            each.node, each.adapter_digest, files.proposal(spec, parent, each.adapter_digest), weight
-        )
+        replace(each, tensors=files.proposal(spec, parent, each.digest)) for each in _weigh(spec, accepted)
+    ]
+    return files.write_adapter(spec.parent_manifest, next_parent_slices(spec, parent, contributions))
+
+
+def describe_next_parent(
+    spec: TaskSpec, parent_digest: str, accepted: Sequence[ProposalView], digest: str
+) -> Candidate:
+    """Return the next round's parent as a candidate to evaluate, which the vote has often evaluated already.
+
+    Args:
+        spec: The task spec, which gives the aggregation rule and the outer optimizer.
+        parent_digest: The digest of this round's parent.
+        accepted: The accepted proposals.
+        digest: The result of ``write_next_parent``.
+    """
+    # Hospitals do not have the outer optimizer's momentum, so they need the file.
+    if not isinstance(spec.outer_optimiser, NoOuterOptimiser):
+        return Candidate("accepted", digest)
+    recipe = Recipe.from_contributions(_weigh(spec, accepted))
+    return Candidate("accepted", recipe.compute_key(parent_digest), recipe)
+
+
+def _weigh(spec: TaskSpec, accepted: Sequence[ProposalView | ProposalResponse]) -> list[Contribution]:
+    """Return the accepted proposals with their weights, but without tensors."""
+    weights = aggregation_weights([each.effect_micronats or 0 for each in accepted], spec.aggregation)
+    return [
+        Contribution(each.node, each.adapter_digest, {}, weight)
         for each, weight in zip(accepted, weights, strict=True)
     ]
-    return files.write_adapter(spec.parent_manifest, next_tensors(spec, parent, contributions))
 
 
 def score_proposals(
-    files: RoundFiles,
-    spec: TaskSpec,
     parent: Parent,
     entries: Sequence[ProposalEntry],
     voter: str,
@@ -156,8 +186,6 @@ def score_proposals(
     as do the usable ones if the parent has no finite loss.
 
     Args:
-        files: The round's files, to which candidate aggregates are written.
-        spec: The task spec, which gives the aggregation rule.
         parent: The round's parent.
         entries: The proposals, in their on-chain order.
         voter: The voter's address. Its own proposal scores 0.
@@ -172,7 +200,7 @@ def score_proposals(
     limit = MAX_MAGNITUDE_RATIO * max(1.0, _max_magnitude(parent.adapter))
     readable = {index: entry.contribution for index, entry in enumerate(entries) if entry.contribution}
     usable = {index: each for index, each in readable.items() if _max_magnitude(each.tensors) <= limit}
-    comparison = _Comparison(files, spec, parent, usable, voter, evaluate)
+    comparison = _Comparison(parent, usable, voter, evaluate)
     scores_by_index = comparison.scores() | dict.fromkeys(readable.keys() - usable.keys(), BROKEN_SCORE)
     return Vote(
         tuple(
@@ -184,26 +212,20 @@ def score_proposals(
 
 
 class _Comparison:
-    """Aggregates of subsets of the usable proposals, each built and evaluated at most once."""
+    """Aggregates of subsets of the usable proposals, each evaluated at most once."""
 
     def __init__(
         self,
-        files: RoundFiles,
-        spec: TaskSpec,
         parent: Parent,
         usable: Mapping[int, Contribution],
         voter: str,
         evaluate: Evaluate,
     ) -> None:
-        self._files = files
-        self._spec = spec
         self._parent = parent
         self._usable = usable
         self._all = frozenset(usable)
         self._scored = frozenset(index for index in usable if usable[index].node != voter)
         self._evaluate = evaluate
-        self._digests: dict[_Indices, str | None] = {frozenset(): parent.digest}
-        """None for an aggregate that is not finite."""
         self.losses_nats: dict[str, float] = {}
 
     def scores(self) -> dict[int, int]:
@@ -235,15 +257,15 @@ class _Comparison:
             worst = min(cures, key=lambda index: self._loss(self._all - {index}))
             return {worst: self._marginal_scores(self._all)[worst]}
         # Several poisoned proposals mask each other: removing any single one does not help.
-        digests = {
-            index: self._files.write_adapter(self._spec.manifest, each.tensors.items())
+        singles = {
+            index: self._build_candidate(f"alone-{index}", Recipe(proposals=(each.digest,)))
             for index, each in self._usable.items()
         }
-        self._evaluate_subsets(self._all, [Candidate(f"alone-{index}", digests[index]) for index in digests])
+        self._evaluate_subsets(self._all, singles.values())
         alone = {
-            index: improvement_micronats(self.losses_nats[self._parent.digest], self.losses_nats[digest])
-            for index, digest in digests.items()
-            if self._is_degraded(self.losses_nats[digest])
+            index: improvement_micronats(self.losses_nats[self._parent.digest], self.losses_nats[each.digest])
+            for index, each in singles.items()
+            if self._is_degraded(self.losses_nats[each.digest])
         }
         # An honest but specialised adapter can also look harmful in isolation, but far less so.
         return {index: score for index, score in alone.items() if 2 * score <= min(alone.values())}
@@ -261,8 +283,7 @@ class _Comparison:
         )
 
     def _loss(self, indices: _Indices) -> float:
-        digest = self._digests[indices]
-        return math.nan if digest is None else self.losses_nats[digest]
+        return self.losses_nats[self._describe_subset(indices).digest]
 
     def _evaluate_subsets(self, indices: _Indices, extra: Iterable[Candidate] = ()) -> None:
         """Evaluate the aggregate of ``indices``, its leave-one-out variants, and each of ``extra``."""
@@ -270,24 +291,20 @@ class _Comparison:
             f"without-{index}": indices - {index} for index in sorted(indices & self._scored)
         }
         candidates = {self._parent.digest: Candidate(PARENT, self._parent.digest)}
-        for name, subset in wanted.items():
-            if subset in self._digests:
-                continue
-            try:
-                digest = self._write_aggregate(subset)
-            except InvalidAdapterError:
-                self._digests[subset] = None
-            else:
-                self._digests[subset] = candidates.setdefault(digest, Candidate(name, digest)).digest
-        for each in extra:
+        for each in (*(self._describe_subset(subset, name) for name, subset in wanted.items()), *extra):
             candidates.setdefault(each.digest, each)
         self._run_jobs([each for each in candidates.values() if each.digest not in self.losses_nats])
 
-    def _write_aggregate(self, indices: _Indices) -> str:
-        """Write a subset's aggregate, without the outer optimizer, which would add the same to each."""
-        contributions = [self._usable[index] for index in sorted(indices)]
-        tensors = iter_aggregate(self._spec.aggregation, contributions, parent=self._parent.adapter)
-        return self._files.write_adapter(self._spec.manifest, tensors)
+    def _describe_subset(self, indices: _Indices, name: str = "") -> Candidate:
+        """Describe a subset's aggregate, without the outer optimizer, which would add the same to each."""
+        if not indices:
+            return Candidate(PARENT, self._parent.digest)
+        return self._build_candidate(
+            name, Recipe.from_contributions([self._usable[each] for each in indices])
+        )
+
+    def _build_candidate(self, name: str, recipe: Recipe) -> Candidate:
+        return Candidate(name, recipe.compute_key(self._parent.digest), recipe)
 
     def _run_jobs(self, candidates: Sequence[Candidate]) -> None:
         """Evaluate the candidates in order. Every job includes the parent, which must be first if listed."""
@@ -302,7 +319,7 @@ class _Comparison:
 
 
 def _max_magnitude(tensors: Tensors) -> float:
-    return max(float(np.abs(tensor).max(initial=0.0)) for tensor in tensors.values())
+    return max(float(np.abs(values).max(initial=0.0)) for _, values in iter_named_slices(tensors))
 
 
 def improvement_micronats(before_nats: float, after_nats: float) -> int:

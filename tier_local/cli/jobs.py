@@ -183,10 +183,12 @@ def evaluate(
     spec: SpecOption,
     network: NetworkOption,
     parent: ParentOption,
-    candidate: Annotated[
-        list[str], typer.Option(metavar="NAME=FILE", help="An adapter to evaluate. Repeatable.")
-    ],
     out: OutOption,
+    candidate: Annotated[
+        list[str] | None, typer.Option(metavar="NAME=FILE", help="An adapter to evaluate. Repeatable.")
+    ] = None,
+    recipe: Annotated[list[str] | None, typer.Option(hidden=True)] = None,
+    proposal: Annotated[list[Path] | None, typer.Option(hidden=True)] = None,
     round_number: RoundOption = 1,
     deadline_unix_s: DeadlineOption = None,
     policy_digest: PolicyDigestOption = None,
@@ -194,15 +196,18 @@ def evaluate(
     exit_with_parent: ExitWithParentOption = None,
 ) -> None:
     """Evaluate adapters on the hospitals' held-out records, as a voter does; write report.json."""
+    from contracts.task.recipe import Recipe
     from tier_local.job.exchange import PARENT
     from tier_local.runners import commands
 
-    candidates = parse_named_files(candidate, "--candidate", reserved=[PARENT])
+    candidates = parse_named_files(candidate or [], "--candidate", reserved=[PARENT])
+    pairs = (each.split("=", 1) for each in recipe or [])
+    recipes = {name: Recipe.model_validate_json(text) for name, text in pairs}
     options = _build_job_options(
         spec, network, parent, out, round_number, deadline_unix_s, policy_digest, purpose
     )
     with _show_progress(out):
-        commands.evaluate(options, candidates)
+        commands.evaluate(options, {**candidates, **recipes}, {each.name: each for each in proposal or []})
 
 
 @_job_command

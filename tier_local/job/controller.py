@@ -10,7 +10,7 @@ This runs inside NVFlare's server. It sees adapters and loss sums, never records
 import queue
 import shutil
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from functools import partial
 from pathlib import Path
@@ -19,12 +19,10 @@ from nvflare.apis.signal import Signal
 from nvflare.app_common.abstract.fl_model import FLModel
 from nvflare.app_common.workflows.model_controller import ModelController
 
-from contracts.adapter.manifest import Tensors
 from contracts.api.status import SiteHeartbeat
 from contracts.errors import ProtocolError
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import TaskSpec
-from contracts.task.parent import extract_adapter
 from tier_local.errors import (
     PROCESS_KILLED_MESSAGE,
     InnerRoundError,
@@ -107,7 +105,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         outcome = run_workflow(
             job,
             spec,
-            lambda name: _load_adapter(job.adapters[name], spec, inputs, work),
+            lambda name: mmap_chunks(((inputs / file).read_bytes() for file in job.adapters[name]), work),
             partial(self._collect_replies, job, spec, work),
             results / RESULT_FILE,
         )
@@ -139,7 +137,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
     ) -> dict[str, FetchedReply]:
         """Return the replies, by site, that were fully fetched in time."""
         stop = Signal(parent=self.abort_signal)
-        transport = CellTransport(self.engine.get_cell(), stop, _CHUNK_TIMEOUT_SECONDS)
+        transport = CellTransport(self.engine.get_cell(), stop, _CHUNK_TIMEOUT_SECONDS, request.meter)
         fetches: dict[str, Future[FetchedReply]] = {}
         share_deadline_unix_s = _share_deadline(job, spec, request.assignment.inner_round)
 
@@ -242,11 +240,6 @@ def _share_deadline(job: JobFile, spec: TaskSpec, inner_round: int) -> float | N
     # The first inner round also loads the model and tokenizes the records.
     shares = min(2, rounds_left) if inner_round == 1 else rounds_left
     return now_unix_s + (job.reply_deadline_unix_s - now_unix_s) / shares
-
-
-def _load_adapter(files: Sequence[str], spec: TaskSpec, inputs: Path, work: Path) -> Tensors:
-    """Join an adapter's chunk files and memory-map the result."""
-    return extract_adapter(spec, mmap_chunks(((inputs / file).read_bytes() for file in files), work))
 
 
 def _site_name(response: FLModel) -> str:

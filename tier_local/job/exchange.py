@@ -23,6 +23,8 @@ from contracts.errors import ProtocolError
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.sanitize import describe_validation_error
 from contracts.task import TaskSpec
+from contracts.task.recipe import Recipe, list_proposals
+from contracts.traffic import Traffic
 from tier_local.devices import AttnImplementation, DeviceSetting, DeviceType
 from tier_local.errors import (
     InnerRoundError,
@@ -86,6 +88,13 @@ class JobFile(_JsonFile):
     """The policy digests with which the network approved the task, for sites that have one."""
     is_dry_run: bool = False
     """Whether the sites only report what would prevent them from training or voting."""
+    recipes: dict[str, Recipe] = {}
+    """Candidates that the sites compute, by name. Their proposals are in `adapters`, named by digest."""
+
+    @property
+    def whole_adapters(self) -> list[str]:
+        """The sorted names of the job's files that are adapters, as opposed to proposals."""
+        return sorted(set(self.adapters).difference(list_proposals(self.recipes.values())))
 
 
 class FileReference(_StrictModel):
@@ -109,6 +118,12 @@ class Assignment(_StrictModel):
     """Digest of the previous inner round's average, which is sent in place of the parent."""
     adapters: Annotated[dict[str, FileReference], Field(max_length=MAX_CONTRIBUTIONS + 1)]
     """The adapters' canonical files, under the same names as in the `JobFile`."""
+    adapter_digests: Annotated[dict[str, Digest], Field(max_length=MAX_CONTRIBUTIONS + 1)] = {}
+    """Digests of the adapters from which the server removed an outer optimizer's momentum, by name."""
+    recipes: Annotated[dict[str, Recipe], Field(max_length=MAX_CONTRIBUTIONS)] = {}
+    """Further adapters to evaluate, by name, which the site computes from the parent and `proposals`."""
+    proposals: Annotated[dict[Digest, FileReference], Field(max_length=MAX_CONTRIBUTIONS)] = {}
+    """The round's proposal files, by digest."""
     approved_policy_digests: dict[SiteName, Digest] = {}
     """Copied from the `JobFile`. Each site compares its entry with its current policy."""
     is_precheck: bool = False
@@ -120,6 +135,16 @@ class Assignment(_StrictModel):
     def _check_average(self) -> Self:
         if (self.average_digest is None) != (self.inner_round == 1):
             raise ValueError("every inner round but the first starts from an average")
+        return self
+
+    @model_validator(mode="after")
+    def _check_recipes(self) -> Self:
+        if self.recipes and (self.kind != "evaluate" or self.recipes.keys() & self.adapters.keys()):
+            raise ValueError("recipes are only for evaluation, and need names of their own")
+        if len(self.adapters) + len(self.recipes) > MAX_CONTRIBUTIONS + 1:
+            raise ValueError(f"at most {MAX_CONTRIBUTIONS} adapters are evaluated besides the parent")
+        if not self.is_precheck and sorted(self.proposals) != list_proposals(self.recipes.values()):
+            raise ValueError("the proposals must be exactly those that the recipes use")
         return self
 
     @classmethod
@@ -281,6 +306,8 @@ class Outcome(_JsonFile):
     sites: tuple[SiteName, ...] = ()
     """The sites whose replies were aggregated."""
     sites_left_out: dict[SiteName, ExclusionReason] = {}
+    traffic: Traffic = Traffic()
+    """Bytes of the files that the network's server sent to its sites and received from them."""
     dry_run_failures: tuple[DryRunFailure, ...] = ()
     """Set only in a dry run."""
     heartbeats: tuple[SiteHeartbeat, ...] = ()

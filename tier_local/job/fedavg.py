@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from statistics import median_low
 
 from contracts.adapter.manifest import NamedTensor, Tensors
+from contracts.aggregation.blocks import map_slices
 from contracts.aggregation.refit import refit
 from contracts.aggregation.weighted_mean import weighted_mean
 from contracts.task import TaskSpec
@@ -32,7 +33,7 @@ def federated_average(
 ) -> Iterator[bytes | memoryview]:
     """Yield the weighted mean of the sites' adapters as the chunks of a safetensors file.
 
-    Works on one module at a time, which keeps the server's memory small.
+    Works on one LoRA module or a few megabytes at a time, which keeps the server's memory small.
 
     Args:
         adapters: One adapter per site, in a fixed order.
@@ -48,10 +49,7 @@ def federated_average(
     tensors: Iterator[NamedTensor]
     # A single adapter is its own mean, which a refit would only approximate.
     if rule.space == "factors" or len(adapters) == 1:
-        tensors = (
-            weighted_mean([{name: adapter[name]} for adapter in adapters], weights, total).popitem()
-            for name in sorted(parent)
-        )
+        tensors = map_slices(lambda parts: weighted_mean(parts, weights, total), adapters)
     else:
         tensors = refit(adapters, [weight / total for weight in weights], parent, rule.ridge_millionths)
-    return spec.manifest.iter_chunks_lazily(lambda _: next(tensors)[1])
+    return spec.manifest.encode_slices(tensors)

@@ -6,10 +6,11 @@ noise, equal inputs therefore give identical results.
 
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from contracts.adapter.manifest import Buffer
+from contracts.task.recipe import Recipe
 from tier_local.errors import DeadlineExceededError
 from tier_local.job.exchange import JobFile, JobKind
 from tier_local.job.job_folder import chunk_file_names, write_job_folder
@@ -40,6 +41,8 @@ class JobRequest:
     """The caller's idempotency key: a request with the same purpose gets the same job."""
     is_dry_run: bool = False
     """See `JobFile.is_dry_run`. A dry run has no adapters."""
+    recipes: Mapping[str, Recipe] = field(default_factory=dict)
+    """See `JobFile.recipes`."""
 
     def check_deadline(self) -> None:
         """Raise `DeadlineExceededError` if the deadline has passed."""
@@ -79,5 +82,6 @@ class JobRequest:
             adapters=files,
             approved_policy_digests=network.approved_policy_digests,
             is_dry_run=self.is_dry_run,
+            recipes=dict(self.recipes),
         )
         return write_job_folder(parent, job, self.spec, self.adapters)

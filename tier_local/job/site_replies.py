@@ -1,18 +1,19 @@
 """Fetching and validation of the sites' replies on the network's server.
 
-Adapters stay on disk. Aggregation reads them one tensor at a time, which keeps the server's memory small.
+Adapters stay on disk. Aggregation reads them in slices, which keeps the server's memory small.
 """
 
 import os
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, BinaryIO, cast
+from typing import Any, BinaryIO
 
 import numpy as np
 
 from contracts.adapter.manifest import FloatArray, Manifest
+from contracts.adapter.slices import LazyTensors
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
@@ -28,43 +29,41 @@ from tier_local.job.exchange import (
 from tier_local.job.transfers import FileTransport
 from tier_local.training.scoring import StratumSums
 
+_CHUNK_BYTES = 1 << 20
 
-class StoredAdapter(Mapping[str, FloatArray]):
-    """An adapter in its canonical file, validated on construction and read one tensor at a time.
+
+class StoredAdapter(LazyTensors):
+    """An adapter in its canonical file, validated on construction and read on demand.
 
     Args:
         file: The open file. This object takes ownership of it.
         manifest: The expected tensor names, shapes and dtypes.
 
     Raises:
-        ProtocolError: The file does not match the manifest; see `Manifest.decode`.
+        ProtocolError: The file does not match the manifest; see `Manifest.check_file`.
     """
 
     def __init__(self, file: BinaryIO, manifest: Manifest) -> None:
+        super().__init__(manifest.layouts)
         self._file = file
-        self._specs = {tensor.name: tensor for tensor in manifest.tensors}
-        self._starts_bytes: dict[str, int] = {}
-        head = manifest.file_header()
-        end = len(head)
-        for tensor in manifest.tensors:
-            self._starts_bytes[tensor.name] = end
-            end += tensor.size_bytes
-        if os.fstat(file.fileno()).st_size != end or os.pread(file.fileno(), len(head), 0) != head:
-            file.seek(0)
-            # Raises an error that names the mismatch.
-            manifest.decode(file.read())
-        manifest.check(self)
+        self._starts_bytes = {tensor.name: start for tensor, start in manifest.offsets()}
+        size_bytes = file.seek(0, os.SEEK_END)
+        file.seek(0)
+        manifest.check_file(size_bytes, iter(lambda: file.read(_CHUNK_BYTES), b""))
 
-    def __getitem__(self, name: str) -> FloatArray:
-        spec = self._specs[name]
-        data = os.pread(self._file.fileno(), spec.size_bytes, self._starts_bytes[name])
-        return cast(FloatArray, np.frombuffer(data, dtype=spec.numpy_dtype).reshape(spec.shape))
+    def read_values(self, name: str, start: int, stop: int) -> FloatArray:
+        """Read a range of a flattened tensor from the file.
 
-    def __iter__(self) -> Iterator[str]:
-        return iter(self._specs)
-
-    def __len__(self) -> int:
-        return len(self._specs)
+        Args:
+            name: The tensor's name.
+            start: The first index.
+            stop: The index after the last.
+        """
+        dtype = self.layouts[name].dtype
+        offset_bytes = self._starts_bytes[name] + start * dtype.itemsize
+        return np.frombuffer(
+            os.pread(self._file.fileno(), (stop - start) * dtype.itemsize, offset_bytes), dtype
+        )
 
 
 @dataclass(frozen=True)
@@ -111,6 +110,6 @@ def fetch_reply(
 
 
 def _validated_sums(reply: Reply, job: JobFile, spec: TaskSpec) -> dict[str, StratumSums]:
-    if reply.sums.keys() != job.adapters.keys():
+    if reply.sums.keys() != {*job.whole_adapters, *job.recipes}:
         raise JobFailedError("the reply's loss sums do not match the job's adapters")
     return {name: sums.to_stratum_sums(len(get_strata(spec.data))) for name, sums in reply.sums.items()}

@@ -42,7 +42,8 @@ from tier_local.job.exchange import (
     is_failure,
 )
 from tier_local.job.idle import IdleTimer, evict_idle_models, return_freed_memory
-from tier_local.job.transfers import FileTransport, fetch_adapter, publish_adapter
+from tier_local.job.site_adapters import AdapterCache, AdapterLoader
+from tier_local.job.transfers import FileTransport, publish_adapter
 from tier_local.policy.approval import store_offered_task
 from tier_local.policy.enforcer import Enforcer, JobContext, SiteResult, create_enforcer, round_down_count
 from tier_local.policy.resources import limit_to_free_memory, restore_memory_limit, to_memory_refusal
@@ -110,6 +111,8 @@ class SiteCache:
     """For each file, the records that were last tokenized and the result."""
     positions: dict[Path, tuple[str, int, int]] = field(default_factory=dict)
     """For each site's data folder, the parent digest, round and inner round of its last assignment."""
+    adapters: AdapterCache = field(default_factory=AdapterCache)
+    """Files on disk that hold no records. They outlast the idle timeout."""
     limits: ResourceLimits | None = None
     """The policy's limits under which the model was loaded."""
     is_mid_round: bool = False
@@ -172,7 +175,7 @@ class SiteCache:
         """Clear the cached model, records and round progress, unless they are for this task spec digest."""
         if digest != self.task_digest:
             self.free()
-            self.task_digest, self.positions = digest, {}
+            self.task_digest, self.positions, self.adapters = digest, {}, AdapterCache()
 
     def advance(self, site: SiteFile, assignment: Assignment) -> None:
         """Record the inner round that the server requests from a site, and check that it comes in order.
@@ -210,15 +213,12 @@ class _SiteJob:
         self._trainers_folder = self._work_folder / f"trainer-{site.site}"
         # A killed trainer may have left records in its folder.
         shutil.rmtree(self._trainers_folder, ignore_errors=True)
-        digests = {PARENT: _expected_parent_digest(assignment, self._spec)}
-        self._adapters = {
-            name: fetch_adapter(
-                transport, self._spec.manifest, reference, self._work_folder, digests.get(name)
-            )
-            for name, reference in assignment.adapters.items()
-        }
         self._cache = cache
         cache.select_task(self._spec.digest)
+        loaded = AdapterLoader(site, assignment, self._spec, transport, cache.adapters).load(
+            enforcer.check_still_permitted
+        )
+        self._adapters, self._aliases = loaded.distinct, loaded.aliases
         cache.advance(site, assignment)
         cache.select_limits(enforcer.resource_limits())
         cache.is_mid_round = (
@@ -377,16 +377,21 @@ class _SiteJob:
 
     def _evaluate(self, encoded: "EncodedDataset", selected: Mapping[int, bool]) -> SiteResult:
         assert self._learner is not None
+        empty = StratumSums.zeros(len(get_strata(self._spec.data)))
         if not selected:
             # Report empty sums instead of refusing, so that the network can vote with its other hospitals.
-            empty = StratumSums.zeros(len(get_strata(self._spec.data)))
-            return SiteResult(sums=dict.fromkeys(self._adapters, empty))
+            return SiteResult(sums=dict.fromkeys(self._aliases, empty))
         progress = _ProgressFile(
             self._site.progress_file, Stage.EVALUATING, "records", self._enforcer, self._on_progress
         )
         examples = [encoded.examples[index] for index in selected]
         sums = self._learner.evaluate(self._adapters, examples, progress, list(selected.values()))
-        return SiteResult(sums={name: each.rounded() for name, each in sums.items()})
+        return SiteResult(
+            sums={
+                name: empty if alias is None else sums[alias].rounded()
+                for name, alias in self._aliases.items()
+            }
+        )
 
     def _build_reply(self, result: SiteResult) -> Reply:
         """Build the reply for a released result, publishing its adapter if it has one."""
@@ -412,19 +417,6 @@ def _admit_task(assignment: Assignment, enforcer: Enforcer) -> TaskSpec:
     if assignment.kind == "train":
         require_installed(spec.training.trainer)
     return spec
-
-
-def _expected_parent_digest(assignment: Assignment, spec: TaskSpec) -> str | None:
-    """Return the digest that the parent's file must have, so that the egress log is accurate.
-
-    Returns None if the digest also covers outer optimizer state, which sites do not receive.
-    """
-    if assignment.average_digest is not None:
-        return assignment.average_digest
-    has_no_optimizer_state = (
-        assignment.parent_digest == spec.initial_adapter_digest or spec.parent_manifest == spec.manifest
-    )
-    return assignment.parent_digest if has_no_optimizer_state else None
 
 
 def _training_metrics(

@@ -5,12 +5,13 @@ Instead a message carries only a `FileReference`, and the receiver downloads the
 disk. `tier_local.nvflare_patches.file_transfer` implements the transport.
 """
 
-import mmap
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO, Protocol
 
-from contracts.adapter.manifest import FloatArray, Manifest, Tensors
+from contracts.adapter.manifest import Buffer, FloatArray, Manifest, Tensors
+from contracts.buffers import map_file
 from tier_local.job.exchange import FileReference
 
 
@@ -48,9 +49,20 @@ def publish_adapter(
         InvalidAdapterError: The adapter does not match the manifest.
         OSError: The disk is full.
     """
+    return publish_chunks(transport, manifest.iter_chunks(adapter), folder)
+
+
+def publish_chunks(transport: FileTransport, chunks: Iterable[Buffer], folder: Path) -> FileReference:
+    """Write data to a temporary file, offer it for download, and return its address.
+
+    Args:
+        transport: Serves the file.
+        chunks: The file's contents.
+        folder: Where to create the temporary file.
+    """
     # An unnamed file leaves nothing behind if the process is killed.
     file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 # owned by the transport
-    file.writelines(manifest.iter_chunks(adapter))
+    file.writelines(chunks)
     return transport.publish(file)
 
 
@@ -75,9 +87,23 @@ def fetch_adapter(
         ProtocolError: The file's tensors differ from the manifest or are not finite, or its digest is wrong.
         OSError: The disk is full.
     """
+    return manifest.decode(fetch_file(transport, reference, manifest.file_bytes, folder), digest=digest)
+
+
+def fetch_file(
+    transport: FileTransport, reference: FileReference, size_bytes: int, folder: Path
+) -> memoryview:
+    """Download a file into an unnamed temporary file, and return a memory map of it, unvalidated.
+
+    Args:
+        transport: Downloads the file.
+        reference: The file's address.
+        size_bytes: The exact size that it must have.
+        folder: Where to create the temporary file.
+
+    Raises:
+        JobFailedError: The download fails.
+    """
     with tempfile.TemporaryFile(dir=folder) as file:
-        transport.fetch(reference, file, manifest.file_bytes)
-        file.flush()
-        # The mapping stays valid after the unnamed file is closed.
-        data = memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
-        return manifest.decode(data, digest=digest)
+        transport.fetch(reference, file, size_bytes)
+        return map_file(file)

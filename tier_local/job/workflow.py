@@ -6,15 +6,18 @@ Replies are aggregated in order of site name, so the result does not depend on a
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import numpy as np
 
 from collegium.cli.exit_codes import ExitCode
-from contracts.adapter.manifest import Manifest, Tensors
-from contracts.digests import sha256_digest
+from contracts.adapter.manifest import Buffer, Manifest, Tensors
+from contracts.buffers import split_buffer
+from contracts.digests import digest_chunks, sha256_digest
 from contracts.task import TaskSpec
+from contracts.task.parent import extract_adapter
+from contracts.traffic import TrafficMeter
 from tier_local.errors import PROCESS_KILLED_MESSAGE, InvalidInputError, JobFailedError, SiteRefusalError
 from tier_local.files import mmap_chunks
 from tier_local.job.exchange import (
@@ -28,7 +31,7 @@ from tier_local.job.exchange import (
 )
 from tier_local.job.fedavg import compute_site_weights, federated_average
 from tier_local.job.site_replies import FetchedReply
-from tier_local.job.transfers import FileTransport, publish_adapter
+from tier_local.job.transfers import FileTransport, publish_adapter, publish_chunks
 from tier_local.report import ExclusionReason, finite_or_none
 from tier_local.training.scoring import StratumSums
 
@@ -40,6 +43,10 @@ class SiteRequest:
     assignment: Assignment
     sites: Collection[str]
     adapters: Iterable[tuple[str, Tensors]]
+    proposals: Mapping[str, Buffer] = field(default_factory=dict)
+    """The files that the assignment's recipes use, by digest."""
+    meter: TrafficMeter = field(default_factory=TrafficMeter)
+    """The server's transport must count here the bytes that it moves for this request."""
 
     def publish(self, transport: FileTransport, manifest: Manifest, folder: Path) -> Assignment:
         """Offer this request's adapters for download; return the message that tells sites where they are.
@@ -50,7 +57,11 @@ class SiteRequest:
             folder: Where to create the temporary files.
         """
         files = {name: publish_adapter(transport, manifest, each, folder) for name, each in self.adapters}
-        return self.assignment.model_copy(update={"adapters": files})
+        proposals = {
+            digest: publish_chunks(transport, split_buffer(data), folder)
+            for digest, data in self.proposals.items()
+        }
+        return self.assignment.model_copy(update={"adapters": files, "proposals": proposals})
 
 
 Send = Callable[[SiteRequest], Mapping[str, FetchedReply]]
@@ -58,7 +69,7 @@ Send = Callable[[SiteRequest], Mapping[str, FetchedReply]]
 
 
 def run_workflow(
-    job: JobFile, spec: TaskSpec, load_adapter: Callable[[str], Tensors], send: Send, result_file: Path
+    job: JobFile, spec: TaskSpec, load_file: Callable[[str], Buffer], send: Send, result_file: Path
 ) -> Outcome:
     """Have a network's hospitals (sites) train or evaluate adapters, and aggregate their replies.
 
@@ -67,7 +78,7 @@ def run_workflow(
     Args:
         job: The kind of work, the sites and how many of them are required.
         spec: The task.
-        load_adapter: Returns one of `job.adapters` by name.
+        load_file: Returns the unvalidated contents of one of `job.adapters`, by name.
         send: Sends a request to the sites and returns their replies.
         result_file: Receives the adapter of a training job.
 
@@ -75,21 +86,37 @@ def run_workflow(
         InnerRoundError: Too few sites succeeded. Carries the first failed site's error, and is a
             `SiteRefusalError` if that site's policy refused.
     """
-    sites = _Participants(job, send)
-    assignment = Assignment.from_job(job, spec)
+    files = {name: load_file(name) for name in job.adapters}
+    adapters = {name: extract_adapter(spec, files[name]) for name in job.whole_adapters}
+    digests = {
+        name: digest_chunks(spec.manifest.iter_chunks(adapter))
+        for name, adapter in adapters.items()
+        if len(files[name]) != spec.manifest.file_bytes
+    }
+    sites = _Participants(job, send, {name: data for name, data in files.items() if name not in adapters})
+    assignment = Assignment.from_job(job, spec).model_copy(
+        update={"adapter_digests": digests, "recipes": job.recipes}
+    )
     if job.kind == "train":
-        outcome = _train(sites, assignment, spec, load_adapter(PARENT), result_file)
+        outcome = _train(sites, assignment, spec, adapters[PARENT], result_file)
     else:
-        replies = sites.request(assignment, ((name, load_adapter(name)) for name in sorted(job.adapters)))
+        replies = sites.request(assignment, adapters.items())
         outcome = _aggregate_losses(spec, list(replies.values()))
-    return outcome.model_copy(update={"sites": tuple(sites.active), "sites_left_out": sites.left_out})
+    return outcome.model_copy(
+        update={
+            "sites": tuple(sites.active),
+            "sites_left_out": sites.left_out,
+            "traffic": sites.meter.traffic,
+        }
+    )
 
 
 class _Participants:
     """The sites that still take part in a job, and the reason why each other one is left out."""
 
-    def __init__(self, job: JobFile, send: Send) -> None:
-        self._job, self._send = job, send
+    def __init__(self, job: JobFile, send: Send, proposals: Mapping[str, Buffer]) -> None:
+        self._job, self._send, self._proposals = job, send, proposals
+        self.meter = TrafficMeter()
         self.active = sorted(job.sites)
         self.left_out: dict[str, ExclusionReason] = {}
 
@@ -97,7 +124,7 @@ class _Participants:
         self, assignment: Assignment, adapters: Iterable[tuple[str, Tensors]]
     ) -> dict[str, FetchedReply]:
         """Return the successful replies in order of site name, or raise if there are too few."""
-        replies = self._send(SiteRequest(assignment, self.active, adapters))
+        replies = self._send(SiteRequest(assignment, self.active, adapters, self._proposals, self.meter))
         for site in self.active:
             if site not in replies:
                 self.left_out[site] = "no reply"

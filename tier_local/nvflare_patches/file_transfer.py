@@ -16,6 +16,7 @@ from nvflare.fuel.f3.cellnet.cell import Cell
 from nvflare.fuel.f3.streaming.download_service import Consumer, Downloadable, ProduceRC, download_object
 from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 
+from contracts.traffic import Traffic, TrafficMeter
 from tier_local.errors import JobFailedError
 from tier_local.job.exchange import FileReference
 
@@ -35,9 +36,13 @@ class CellTransport:
         cell: This process's NVFlare cell.
         stop: Cancels downloads when triggered.
         chunk_timeout_seconds: Timeout of one chunk request. NVFlare makes four attempts.
+        meter: Counts every chunk that is served or downloaded, including repeated ones.
     """
 
-    def __init__(self, cell: Cell, stop: Signal, chunk_timeout_seconds: float) -> None:
+    def __init__(
+        self, cell: Cell, stop: Signal, chunk_timeout_seconds: float, meter: TrafficMeter | None = None
+    ) -> None:
+        self._meter = meter or TrafficMeter()
         self._cell, self._stop, self._chunk_timeout_seconds = cell, stop, chunk_timeout_seconds
         self._published: list[tuple[ObjectDownloader, BinaryIO]] = []
 
@@ -50,7 +55,8 @@ class CellTransport:
         downloads = ObjectDownloader(cell=self._cell, timeout=_IDLE_SECONDS, num_receivers=0)
         self._published.append((downloads, file))
         return FileReference(
-            owner_cell=self._cell.get_fqcn(), reference=downloads.add_object(_ChunkProducer(file))
+            owner_cell=self._cell.get_fqcn(),
+            reference=downloads.add_object(_ChunkProducer(file, self._meter)),
         )
 
     def fetch(self, reference: FileReference, into: BinaryIO, size_bytes: int) -> None:
@@ -76,6 +82,8 @@ class CellTransport:
             )
         except (TypeError, ValueError, AssertionError) as error:
             raise JobFailedError("file download failed: the sender's reply is malformed") from error
+        finally:
+            self._meter.add(Traffic(received_bytes=size_bytes - consumer.remaining_bytes))
         if consumer.error is None and consumer.remaining_bytes:
             consumer.error = f"{consumer.remaining_bytes} bytes are missing"
         if consumer.error is not None:
@@ -93,9 +101,9 @@ class CellTransport:
 class _ChunkProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no types
     """Serves a file in chunks to any number of concurrent downloaders."""
 
-    def __init__(self, file: BinaryIO) -> None:
+    def __init__(self, file: BinaryIO, meter: TrafficMeter) -> None:
         super().__init__(file)
-        self._file = file
+        self._file, self._meter = file, meter
 
     def produce(self, state: dict[str, Any], requester: str) -> tuple[str, bytes | None, dict[str, int]]:
         """Return the chunk at the offset in `state`, and the state for the next request."""
@@ -105,6 +113,7 @@ class _ChunkProducer(Downloadable):  # type: ignore[misc] # NVFlare ships no typ
         chunk = os.pread(self._file.fileno(), CHUNK_BYTES, start)
         if not chunk:
             return ProduceRC.EOF, None, {}
+        self._meter.add(Traffic(sent_bytes=len(chunk)))
         return ProduceRC.OK, chunk, {_START: start + len(chunk)}
 
 

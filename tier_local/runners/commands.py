@@ -16,6 +16,7 @@ from contracts.errors import ProtocolError
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import extract_adapter
+from contracts.task.recipe import Recipe
 from tier_local.data.task_files import read_draft
 from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError
 from tier_local.files import make_output_folder, mmap_chunks, mmap_copy, read_user_text
@@ -138,7 +139,7 @@ def train(options: JobOptions) -> TrainReport:
         JobFailedError: The job ended without an adapter.
     """
     spec, network, parent = _read_job(options)
-    result = _run(options, "train", spec, network, {PARENT: parent})
+    result = _run(options, "train", spec, network, {PARENT: parent}, {})
     if result.adapter is None:
         raise JobFailedError("the job ended without an adapter")
     training = spec.training
@@ -166,6 +167,7 @@ def train(options: JobOptions) -> TrainReport:
         trained_tokens=result.outcome.trained_tokens,
         first_loss_nats=result.outcome.losses_nats["first"],
         last_loss_nats=result.outcome.losses_nats["last"],
+        traffic=result.outcome.traffic,
         seconds=round(result.seconds, 3),
     )
     atomic_write(options.out_folder / ADAPTER_FILE, result.adapter)
@@ -174,11 +176,18 @@ def train(options: JobOptions) -> TrainReport:
     return report
 
 
-def evaluate(options: JobOptions, candidate_files: Mapping[str, Path]) -> EvaluateReport:
+def evaluate(
+    options: JobOptions, candidates: Mapping[str, Path | Recipe], proposals: Mapping[str, Path] | None = None
+) -> EvaluateReport:
     """Compute the loss of the parent and of each candidate adapter on the sites' held-out records.
 
     Writes the returned report to `report.json` in `options.out_folder`, and sends the metrics to the
     network's MLflow or TensorBoard, if it has one.
+
+    Args:
+        options: The task, network, parent and deadline.
+        candidates: By name, adapter files or recipes from which the sites compute adapters.
+        proposals: The proposal files that the recipes use, by digest. The sites validate them.
 
     Raises:
         InvalidInputError: An input is invalid.
@@ -188,18 +197,28 @@ def evaluate(options: JobOptions, candidate_files: Mapping[str, Path]) -> Evalua
         JobFailedError: The job ended without a result.
     """
     spec, network, parent = _read_job(options)
-    candidates = {name: read_adapter(spec, file, name) for name, file in candidate_files.items()}
-    result = _run(options, "evaluate", spec, network, {PARENT: parent, **candidates})
+    recipes = {name: each for name, each in candidates.items() if isinstance(each, Recipe)}
+    adapters = {
+        name: read_adapter(spec, each, name) for name, each in candidates.items() if isinstance(each, Path)
+    }
+    files = {
+        PARENT: parent,
+        **adapters,
+        **{digest: mmap_copy(file) for digest, file in (proposals or {}).items()},
+    }
+    result = _run(options, "evaluate", spec, network, files, recipes)
     report = EvaluateReport(
         task_digest=spec.digest,
         network=network.name,
         parent_digest=sha256_digest(parent),
-        candidates={name: sha256_digest(data) for name, data in candidates.items()},
+        candidates={name: sha256_digest(data) for name, data in adapters.items()},
+        recipes=recipes,
         losses_nats=result.outcome.losses_nats,
         sites=len(result.outcome.sites),
         sites_left_out=result.outcome.sites_left_out,
         records=result.outcome.records,
         strata=result.outcome.strata,
+        traffic=result.outcome.traffic,
         seconds=round(result.seconds, 3),
     )
     report.write(options.out_folder)
@@ -231,7 +250,12 @@ def _read_job(options: JobOptions) -> tuple[TaskSpec, Network, Buffer]:
 
 
 def _run(
-    options: JobOptions, kind: JobKind, spec: TaskSpec, network: Network, adapters: Mapping[str, Buffer]
+    options: JobOptions,
+    kind: JobKind,
+    spec: TaskSpec,
+    network: Network,
+    adapters: Mapping[str, Buffer],
+    recipes: Mapping[str, Recipe],
 ) -> JobResult:
     return run_job(
         JobRequest(
@@ -239,6 +263,7 @@ def _run(
             spec=spec.canonical_bytes(),
             parent_digest=sha256_digest(adapters[PARENT]),
             adapters=adapters,
+            recipes=recipes,
             network=network,
             out_folder=options.out_folder,
             round_number=options.round_number,

@@ -13,14 +13,16 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Literal
 
-from contracts.adapter.manifest import Tensors
+from contracts.adapter.manifest import Buffer, Tensors
 from contracts.api.status import SiteHeartbeat
 from contracts.errors import ProtocolError
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import TaskSpec
-from contracts.task.parent import Parent, extract_adapter
+from contracts.task.parent import Parent
+from contracts.task.recipe import Recipe
+from contracts.traffic import Traffic
 from tier_local.errors import DeadlineExceededError, InnerRoundError
-from tier_local.files import mmap_copy
+from tier_local.files import mmap_chunks, mmap_copy
 from tier_local.job.exchange import (
     JOB_KIND_LABELS,
     PARENT,
@@ -74,13 +76,14 @@ def run_in_process(request: JobRequest) -> tuple[Outcome, memoryview | None]:
         adapters=dict.fromkeys(request.adapters, ()),
         approved_policy_digests=network.approved_policy_digests,
         is_dry_run=request.is_dry_run,
+        recipes=dict(request.recipes),
     )
     work, monitor = request.out_folder / _WORK_FOLDER, _JobMonitor(request)
     work.mkdir(mode=0o700, exist_ok=True)
     files = {site.name: _build_site_file(network, site, work) for site in network.sites}
     sites, adapter = _LocalSites(job, spec, files, work, SiteCache(), monitor.update), None
     try:
-        outcome = sites.run(lambda name: extract_adapter(spec, request.adapters[name]))
+        outcome = sites.run(request.adapters.__getitem__)
         if job.kind == "train" and not job.is_dry_run:
             adapter = mmap_copy(work / RESULT_FILE)
         monitor.finish()
@@ -106,6 +109,7 @@ class InProcessNetwork:
         threads: CPU threads for PyTorch.
         cache: Holds the loaded model. Networks can share one.
         progress: Called with the kind of job, and the numbers of finished and of all steps or records.
+        traffic: The bytes between the server and its sites in all jobs so far, by kind of job.
     """
 
     spec: TaskSpec
@@ -114,26 +118,48 @@ class InProcessNetwork:
     threads: int
     cache: SiteCache
     progress: Callable[[JobKind, int, int], None] = lambda *_: None
+    traffic: dict[JobKind, Traffic] = field(default_factory=lambda: dict.fromkeys(JOB_KIND_LABELS, Traffic()))
 
     def train(self, parent: Parent, round_number: int) -> Tensors:
         """Train from the `parent` adapter at the simulated hospitals for one round; return their average."""
         with tempfile.TemporaryDirectory() as folder:
-            self._run("train", parent, {}, round_number, Path(folder))
+            self._run("train", parent, {}, {}, round_number, Path(folder))
             return self.spec.manifest.decode(mmap_copy(Path(folder, RESULT_FILE)))
 
-    def evaluate(self, parent: Parent, candidates: Mapping[str, Tensors]) -> Mapping[str, Loss]:
+    def evaluate(
+        self,
+        parent: Parent,
+        candidates: Mapping[str, Tensors | Recipe],
+        proposals: Mapping[str, Buffer] | None = None,
+    ) -> Mapping[str, Loss]:
         """Evaluate the parent and the candidate adapters on the simulated hospitals' held-out records.
+
+        Args:
+            parent: The adapter that the round started from.
+            candidates: By name, adapters or recipes from which the hospitals compute adapters.
+            proposals: The proposal files that the recipes use, by digest.
 
         Returns:
             The loss in nats, under "parent" and under each candidate's name.
         """
+        recipes = {name: each for name, each in candidates.items() if isinstance(each, Recipe)}
+        files = dict(proposals or {})
+        for name, each in candidates.items():
+            if not isinstance(each, Recipe):
+                files[name] = mmap_chunks(self.spec.manifest.iter_chunks(each))
         with tempfile.TemporaryDirectory() as folder:
-            return self._run("evaluate", parent, candidates, 1, Path(folder)).losses_nats
+            return self._run("evaluate", parent, files, recipes, 1, Path(folder)).losses_nats
 
     def _run(
-        self, kind: JobKind, parent: Parent, candidates: Mapping[str, Tensors], round_number: int, work: Path
+        self,
+        kind: JobKind,
+        parent: Parent,
+        inputs: Mapping[str, Buffer],
+        recipes: dict[str, Recipe],
+        round_number: int,
+        work: Path,
     ) -> Outcome:
-        adapters = {**candidates, PARENT: parent.adapter}
+        adapters = {**inputs, PARENT: parent.data}
         job = JobFile(
             kind=kind,
             spec_file="",
@@ -143,6 +169,7 @@ class InProcessNetwork:
             min_sites=len(self.data_folders),
             reply_deadline_unix_s=None,
             adapters=dict.fromkeys(adapters, ()),
+            recipes=recipes,
         )
         files = {
             name: SiteFile(
@@ -161,7 +188,9 @@ class InProcessNetwork:
             now = total.add(site, progress)
             self.progress(kind, now.done, now.total)
 
-        return _LocalSites(job, self.spec, files, work, self.cache, on_progress).run(adapters.__getitem__)
+        outcome = _LocalSites(job, self.spec, files, work, self.cache, on_progress).run(adapters.__getitem__)
+        self.traffic[kind] += outcome.traffic
+        return outcome
 
 
 def _build_site_file(network: Network, site: Site, work: Path) -> SiteFile:
@@ -195,11 +224,11 @@ class _LocalSites:
     on_progress: Callable[[str, Progress], None]
     heartbeats: dict[str, SiteHeartbeat] = field(default_factory=dict)
 
-    def run(self, load_adapter: Callable[[str], Tensors]) -> Outcome:
+    def run(self, load_file: Callable[[str], Buffer]) -> Outcome:
         """Run the job, leaving a trained adapter in the work folder. Raises `InnerRoundError`."""
         if self.job.is_dry_run:
             return Outcome(dry_run_failures=tuple(self._dry_run()))
-        return run_workflow(self.job, self.spec, load_adapter, self._send, self.work / RESULT_FILE)
+        return run_workflow(self.job, self.spec, load_file, self._send, self.work / RESULT_FILE)
 
     def _dry_run(self) -> Iterator[DryRunFailure]:
         for kind in JOB_KIND_LABELS:
@@ -223,7 +252,9 @@ class _LocalSites:
                 if sum(is_failure(reply.meta) for reply in replies.values()) > spare_sites:
                     break
                 meta = self._deliver(site, assignment, transport)
+                request.meter.add(Traffic(sent_bytes=transport.pop_copied_bytes()))
                 replies[site] = fetch_reply(meta, self.job, self.spec, self.work, transport)
+                request.meter.add(Traffic(received_bytes=transport.pop_copied_bytes()))
         return replies
 
     def _precheck(self, site: str, assignment: Assignment) -> Meta:
@@ -289,6 +320,7 @@ class _LocalTransport:
 
     def __init__(self) -> None:
         self._files: list[BinaryIO] = []
+        self._copied_bytes = 0
 
     def publish(self, file: BinaryIO) -> FileReference:
         self._files.append(file)
@@ -299,6 +331,12 @@ class _LocalTransport:
         file.seek(0)
         shutil.copyfileobj(file, into)
         into.flush()
+        self._copied_bytes += file.tell()
+
+    def pop_copied_bytes(self) -> int:
+        """Return the bytes fetched since the last call."""
+        copied_bytes, self._copied_bytes = self._copied_bytes, 0
+        return copied_bytes
 
     def close(self) -> None:
         for file in self._files:

@@ -113,6 +113,7 @@ def _submit_token(request: JobRequest) -> str:
         "spec": sha256_digest(request.spec),
         "parent": request.parent_digest,
         "adapters": {name: sha256_digest(data) for name, data in request.adapters.items()},
+        "recipes": {name: recipe.model_dump() for name, recipe in request.recipes.items()},
         "sites": sorted(site.name for site in request.network.sites),
         "policies": request.network.approved_policy_digests,
     }

@@ -17,6 +17,7 @@ from nvflare.fuel.f3.cellnet.core_cell import CoreCell
 from nvflare.fuel.f3.streaming.download_service import Downloadable, ProduceRC
 from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 
+from contracts.traffic import TrafficMeter
 from deploy.demo.ports import free_ports
 from tests.support.transport_double import TransportDouble
 from tier_local.errors import JobFailedError
@@ -187,6 +188,6 @@ def test_malformed_request_gets_an_error(wrong: dict[str, object], tmp_path: Pat
     with tempfile.TemporaryFile(dir=tmp_path) as file:
         file.write(b"x")
         file.flush()
-        produce: Callable[..., Any] = _ChunkProducer(file).produce
+        produce: Callable[..., Any] = _ChunkProducer(file, TrafficMeter()).produce
         assert produce(wrong, "site-1")[0] == ProduceRC.ERROR
         assert produce({"start": 1}, "site-1")[0] == ProduceRC.EOF

@@ -57,7 +57,7 @@ AGGREGATE_SCRIPT = """
 import sys
 from pathlib import Path
 from contracts.adapter.adapter_file import FileTensors, write_tensors
-from contracts.aggregation import Contribution, iter_aggregate
+from contracts.aggregation import Contribution, aggregate_slices
 from contracts.aggregation.spec import NormClippedMean
 from contracts.adapter.manifest import Manifest
 
@@ -69,7 +69,7 @@ manifest, before_kib = Manifest.model_validate_json((folder / "manifest").read_t
 parent, *others = (FileTensors(manifest, folder / name) for name in "012")
 contributions = [Contribution(f"0x{place}", str(place), each) for place, each in enumerate(others)]
 rule = NormClippedMean(rule="norm_clipped_mean", max_norm_millionths=10**6)
-write_tensors(manifest, iter_aggregate(rule, contributions, parent=parent), folder / "aggregate")
+write_tensors(manifest, aggregate_slices(rule, contributions, parent=parent), folder / "aggregate")
 print(peak_kib() - before_kib)
 """
 

@@ -56,14 +56,10 @@ def test_the_canonical_file_is_ordered_by_name_alone_and_aligned() -> None:
 
 def test_lazy_encoding_gives_the_same_file() -> None:
     tensors = good_tensors()
-    requested = []
-
-    def make(name: str) -> FloatArray:
-        requested.append(name)
-        return tensors[name]
-
-    assert b"".join(MANIFEST.iter_chunks_lazily(make)) == MANIFEST.encode(tensors)
-    assert requested == ["a.weight", "b.weight"]
+    slices = [(name, part) for name in sorted(tensors) for part in np.split(tensors[name].reshape(-1), [1])]
+    assert b"".join(MANIFEST.encode_slices(slices)) == MANIFEST.encode(tensors)
+    with pytest.raises(MissingTensorError):
+        list(MANIFEST.encode_slices(slices[1:]))
 
 
 @pytest.mark.parametrize(
@@ -78,7 +74,7 @@ def test_lazy_encoding_rejects_an_invalid_tensor(
     tensor: FloatArray, error: type[InvalidAdapterError]
 ) -> None:
     tensors = good_tensors() | {"b.weight": tensor}
-    chunks = MANIFEST.iter_chunks_lazily(tensors.__getitem__)
+    chunks = MANIFEST.encode_slices(sorted(tensors.items()))
     written = [next(chunks), next(chunks)]
     with pytest.raises(error):
         next(chunks)

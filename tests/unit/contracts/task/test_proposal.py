@@ -11,7 +11,7 @@ import pytest
 
 from contracts.adapter.delta_file import MAGIC
 from contracts.adapter.manifest import Manifest
-from contracts.aggregation import Contribution, iter_aggregate
+from contracts.aggregation import Contribution, aggregate_slices
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapterError
 from contracts.task import TaskSpec
@@ -124,6 +124,6 @@ def test_aggregation_holds_only_a_few_decoded_tensors(tmp_path: Path) -> None:
 
     def aggregate() -> None:
         proposals = [Contribution(hex(n), hex(n), open_proposal(spec, parent, file)) for n in range(3)]
-        deque(iter_aggregate(spec.aggregation, proposals, parent=parent), maxlen=0)
+        deque(aggregate_slices(spec.aggregation, proposals, parent=parent), maxlen=0)
 
     assert peak_bytes(aggregate) < spec.manifest.file_bytes / 3

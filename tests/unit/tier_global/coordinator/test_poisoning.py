@@ -11,6 +11,7 @@ from contracts.protocol.settlement import Fault, Standing
 from tests.support.global_sim import INITIAL_ADAPTER, SPEC, Sim, loss_nats
 from tests.support.task_specs import changed
 from tier_global.errors import InnerJobTimeoutError
+from tier_global.node.inner import EvaluationResult
 from tier_global.rounds.scoring import PARENT, Vote, score_proposals
 
 
@@ -86,14 +87,16 @@ def make_poisoned_sim(
     sim = Sim(folder, nodes=networks, proposers=networks)
     hostile, late = next(iter(sim.nodes)), list(sim.nodes)[networks - num_late :]
 
-    def voting(files: Any, spec: Any, parent: Any, entries: Any, voter: str, evaluate: Any) -> Vote:
+    def voting(parent: Any, entries: Any, voter: str, evaluate: Any) -> Vote:
         if voter == hostile:
             return Vote((-SCORE_LIMIT_MICRONATS,) * len(entries), {})
-        return score_proposals(files, spec, parent, entries, voter, evaluate)
+        return score_proposals(parent, entries, voter, evaluate)
 
     sim.nodes[hostile].inner.step = poison
     monkeypatch.setattr("tier_global.node.node.score_proposals", voting)
-    monkeypatch.setattr(sim.nodes[hostile].inner, "evaluate", lambda *_: {PARENT: 0.0, "accepted": 8.0})
+    monkeypatch.setattr(
+        sim.nodes[hostile].inner, "evaluate", lambda *_: EvaluationResult({PARENT: 0.0, "accepted": 8.0})
+    )
     for node in late:
         monkeypatch.setattr(sim.nodes[node].inner, "train", _time_out)
         monkeypatch.setattr(sim.nodes[node].inner, "evaluate", _time_out)

@@ -76,7 +76,7 @@ def test_evaluate_gives_losses_by_name(tmp_path: Path, job: InnerJob) -> None:
     candidate.write_bytes(make_adapter(1))
     report = json.dumps({"losses_nats": {"parent": 2.5, "all": None, "other": 1}})
 
-    losses = inner(tmp_path, WRITES.format(report=report)).evaluate(job, {"all": candidate})
+    losses = inner(tmp_path, WRITES.format(report=report)).evaluate(job, {"all": candidate}).losses_nats
 
     assert losses["parent"] == 2.5
     assert math.isnan(losses["all"])

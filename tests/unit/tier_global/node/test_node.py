@@ -387,7 +387,7 @@ def test_hub_denying_access_does_not_mark_proposals_unavailable(sim: Sim) -> Non
     assert UNAVAILABLE_SCORE not in first_proposer(sim).stored_scores()
 
 
-def test_temporary_aggregates_are_deleted_after_the_vote(sim: Sim) -> None:
+def test_a_vote_writes_no_aggregates(sim: Sim) -> None:
     adapters = dict(zip(sim.chain.proposers, map(make_adapter, (1, 2, 3)), strict=True))
     propose_others(sim, adapters)
     send(sim, COMMIT)

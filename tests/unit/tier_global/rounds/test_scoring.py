@@ -3,14 +3,12 @@
 import math
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import pytest
 
 from contracts.adapter.manifest import adapter_digest
 from contracts.digests import sha256_digest
-from contracts.errors import InvalidAdapterError
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.task.parent import read_parent
 from tests.support.global_sim import (
@@ -23,7 +21,6 @@ from tests.support.global_sim import (
     make_adapter,
 )
 from tier_global.errors import InnerJobTimeoutError
-from tier_global.rounds import scoring
 from tier_global.rounds.files import RoundFiles
 from tier_global.rounds.scoring import (
     Candidate,
@@ -72,7 +69,7 @@ class FakeVoter:
         self.jobs: list[list[str]] = []
 
     def scores(self, entries: Sequence[ProposalEntry]) -> tuple[int, ...]:
-        return score_proposals(FILES[0], SPEC, PARENT, entries, self._node, self._evaluate).scores_micronats
+        return score_proposals(PARENT, entries, self._node, self._evaluate).scores_micronats
 
     def _evaluate(self, candidates: Sequence[Candidate]) -> dict[str, float]:
         if len(self.jobs) == len(self._losses):
@@ -82,7 +79,12 @@ class FakeVoter:
         # Applies the same limits as a hospital.
         offered = dict.fromkeys(["parent", *self.jobs[-1]], FileReference(owner_cell="", reference=""))
         Assignment(kind="evaluate", spec="", parent_digest=PARENT.digest, round_number=1, adapters=offered)
-        return {each.digest: loss(FILES[0].path(each.digest).read_bytes()) for each in (PARENT, *candidates)}
+        losses = {PARENT.digest: loss(INITIAL_ADAPTER)}
+        for each in candidates:
+            if each.recipe is not None:
+                proposals = {digest: MANIFEST.decode(STORED[digest]) for digest in each.recipe.proposals}
+                losses[each.digest] = loss(b"".join(each.recipe.iter_chunks(SPEC, PARENT.adapter, proposals)))
+        return losses
 
 
 def test_normal_vote_evaluates_full_and_leave_one_out_aggregates_in_one_job() -> None:
@@ -149,7 +151,7 @@ def test_a_large_parent_does_not_make_its_honest_children_broken() -> None:
     def evaluate(candidates: Sequence[Candidate]) -> dict[str, float]:
         return {each.digest: 1.0 for each in (parent, *candidates)}
 
-    assert score_proposals(FILES[0], SPEC, parent, children, "", evaluate).scores_micronats == (0, 0)
+    assert score_proposals(parent, children, "", evaluate).scores_micronats == (0, 0)
 
 
 @pytest.mark.parametrize("poisons", [(100,), (100, 200)])
@@ -186,18 +188,12 @@ def test_proposer_cannot_force_extra_jobs_that_make_a_voter_time_out() -> None:
         FakeVoter(loss_nats).scores(entries)  # Its 17 aggregates are two jobs, whatever is proposed.
 
 
-def test_poison_that_overflows_the_aggregation_does_not_prevent_the_vote(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    aggregate = scoring.iter_aggregate
+def test_poison_whose_aggregates_have_no_loss_does_not_prevent_the_vote() -> None:
+    def overflowing(data: bytes) -> float:
+        return math.nan if adapter_level(data) > 1 else loss_nats(data)
 
-    def overflowing(rule: Any, contributions: Any, parent: Any) -> Any:
-        if any(each.node == NODES[2] for each in contributions):
-            raise InvalidAdapterError("the aggregate is not finite")
-        return aggregate(rule, contributions, parent=parent)
-
-    monkeypatch.setattr(scoring, "iter_aggregate", overflowing)
-    assert FakeVoter().scores(at_levels(0.1, 0.5, 1e4)) == (-200_000, 200_000, -8_000_000)
+    voter = FakeVoter(overflowing, overflowing)
+    assert voter.scores(at_levels(0.1, 0.5, 1e4)) == (-200_000, 200_000, -8_000_000)
 
 
 def test_voter_that_cannot_evaluate_the_parent_marks_nothing_broken() -> None:

@@ -67,7 +67,9 @@ class Sites:
             adapters={PARENT: ()},
         )
         result = self.folder / "result"
-        outcome = run_workflow(job, make_spec(**training), lambda _: make_tensors(1, 0), self.send, result)
+        outcome = run_workflow(
+            job, make_spec(**training), lambda _: MANIFEST.encode(make_tensors(1, 0)), self.send, result
+        )
         (value,) = np.unique(MANIFEST.decode(result.read_bytes())["layer.a"])
         return outcome, float(value)
 

@@ -1,0 +1,76 @@
+"""Recipes: how to compute an adapter from a round's parent and proposals.
+
+A voter's node sends its hospitals the proposals and one recipe per adapter to evaluate, instead of the
+adapters. Aggregation is bit-identical on every machine, so all of them evaluate the same values.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Annotated, Self
+
+from pydantic import BaseModel, ConfigDict, Field, model_validator
+
+from contracts.adapter.manifest import Buffer, Tensors
+from contracts.aggregation.contribution import MAX_WEIGHT, Contribution, aggregate_slices, select_distinct
+from contracts.aggregation.spec import MAX_CONTRIBUTIONS
+from contracts.digests import Digest, sha256_digest
+from contracts.task import TaskSpec
+
+
+class Recipe(BaseModel):
+    """An adapter described as the aggregate of some proposals, without the outer optimiser.
+
+    Attributes:
+        proposals: The proposal files' digests, in ascending order of their nodes' addresses.
+        weights: Each proposal's weight in the task's aggregation rule. None stands for a single proposal as
+            it is, to which no rule is applied.
+    """
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    proposals: Annotated[tuple[Digest, ...], Field(min_length=1, max_length=MAX_CONTRIBUTIONS)]
+    weights: tuple[Annotated[int, Field(ge=0, lt=MAX_WEIGHT)], ...] | None = None
+
+    @model_validator(mode="after")
+    def _check_weights(self) -> Self:
+        if len(self.proposals) != (1 if self.weights is None else len(self.weights)):
+            raise ValueError("a recipe needs one weight per proposal")
+        return self
+
+    @classmethod
+    def from_contributions(cls, contributions: Sequence[Contribution]) -> Self:
+        """Describe the aggregate of these contributions, without reading their tensors."""
+        distinct = select_distinct(contributions)
+        return cls(
+            proposals=tuple(each.digest for each in distinct), weights=tuple(each.weight for each in distinct)
+        )
+
+    def compute_key(self, parent_digest: str) -> str:
+        """Return a hash that identifies, within one task, the adapter that this recipe gives for a parent."""
+        return sha256_digest(f"{parent_digest} {self.model_dump_json()}".encode())
+
+    def iter_chunks(
+        self, spec: TaskSpec, parent: Tensors, proposals: Mapping[str, Tensors]
+    ) -> Iterator[Buffer]:
+        """Compute the adapter, and yield its safetensors file in chunks.
+
+        Args:
+            spec: The task, which gives the aggregation rule.
+            parent: The adapter that the round started from.
+            proposals: The decoded proposals by digest.
+
+        Raises:
+            NonFiniteError: The aggregate contains NaN or infinity.
+        """
+        if self.weights is None:
+            return spec.manifest.iter_chunks(proposals[self.proposals[0]])
+        # Only the order of the nodes matters, so their positions stand in for their addresses.
+        contributions = [
+            Contribution(hex(position), digest, proposals[digest], weight)
+            for position, (digest, weight) in enumerate(zip(self.proposals, self.weights, strict=True))
+        ]
+        return spec.manifest.encode_slices(aggregate_slices(spec.aggregation, contributions, parent=parent))
+
+
+def list_proposals(recipes: Iterable[Recipe]) -> list[str]:
+    """Return the sorted digests of all proposals that the recipes use."""
+    return sorted({digest for recipe in recipes for digest in recipe.proposals})
