@@ -4,13 +4,14 @@
 need: with 50,000 to 260,000 vocabulary entries, logits for a whole batch would take more memory than the
 model.
 
-Shapes: B batch size, T sequence length, H hidden size, N selected positions, V vocabulary size.
+Shapes: B batch size, T sequence length, H hidden size, N selected positions, V vocabulary size, S labels.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -204,6 +205,12 @@ class LanguageModel:
             )
         self._output_type: type[Any] | None = None
         self._max_packed_tokens = 0
+        self._hidden_size: int = model.config.get_text_config().hidden_size
+
+    @property
+    def hidden_state_bytes(self) -> int:
+        """Size of one token's hidden state."""
+        return self._hidden_size * int(self._model.dtype.itemsize)
 
     def enable_packing(self) -> None:
         """Make later forward passes compute a prefix that rows of a batch share only once, to save time.
@@ -216,6 +223,10 @@ class LanguageModel:
         if packing.supports_packing(self._run_decoder, self._model.device, self._model.dtype):
             self._max_packed_tokens = packing.max_pack_length(self._model.config.get_text_config())
 
+    def pack(self, input_ids_BT: Tensor) -> packing.PackedBatch | None:
+        """Return the packed form in which the decoder sees a batch, or None if it sees the padded rows."""
+        return packing.PackedBatch.build(input_ids_BT, self._hidden_size, self._max_packed_tokens)
+
     def hidden_states(self, input_ids_BT: Tensor) -> Tensor:
         """Run the decoder.
 
@@ -225,8 +236,7 @@ class LanguageModel:
         Returns:
             The last hidden states, `(B, T, H)`. Values at padded positions are arbitrary.
         """
-        hidden_size = self._model.config.get_text_config().hidden_size
-        packed = packing.PackedBatch.build(input_ids_BT, hidden_size, self._max_packed_tokens)
+        packed = self.pack(input_ids_BT)
         if packed is None:
             return self._run_decoder(input_ids=input_ids_BT.clamp(min=0))
         return packed.unpack(self._run_decoder(**packed.inputs(self._model.dtype)))
@@ -244,26 +254,46 @@ class LanguageModel:
             hook.remove()
         raise RuntimeError("the forward pass did not call the decoder")
 
-    def logits(self, hidden_NH: Tensor) -> Tensor:
+    def logits(self, hidden_NH: Tensor, token_ids_S: Tensor | None = None) -> Tensor:
         """Run the LM head on `(N, H)` hidden states and return `(N, V)` logits.
 
         Includes the model's own logit scaling and soft-capping. Call `hidden_states` at least once before.
+
+        Args:
+            hidden_NH: The decoder's output at the selected positions.
+            token_ids_S: The only tokens whose logits are needed; the others' are arbitrary. Default: all.
         """
         assert self._output_type is not None, "call hidden_states first"
-        with self._stub_decoder(self._output_type(last_hidden_state=hidden_NH.unsqueeze(0))):
+        output = self._output_type(last_hidden_state=hidden_NH.unsqueeze(0))
+        head = self._model.get_output_embeddings()
+        with ExitStack() as patches:
+            patches.enter_context(patch_forward(self._decoder, lambda *_args, **_options: output))
+            # A subclass, such as a quantized layer, may store its weights differently.
+            if token_ids_S is not None and type(head) is torch.nn.Linear:
+                needed_S = token_ids_S.unique().to(hidden_NH.device)
+                patches.enter_context(patch_forward(head, partial(_project_onto, head, needed_S)))
             # The model requires input ids, but the stubbed decoder ignores them.
             token = torch.zeros((1, 1), dtype=torch.long, device=hidden_NH.device)
             logits_NV: Tensor = self._model(input_ids=token, use_cache=False).logits[0]
         return logits_NV
 
-    @contextmanager
-    def _stub_decoder(self, output: object) -> Iterator[None]:
-        # The instance attribute shadows the class's method until it is deleted.
-        self._decoder.forward = lambda *_args, **_options: output
-        try:
-            yield
-        finally:
-            del self._decoder.forward
+
+@contextmanager
+def patch_forward(module: nn.Module, forward: Callable[..., object]) -> Iterator[None]:
+    """Replace a module's `forward` method for the duration of the context."""
+    # The instance attribute shadows the class's method until it is deleted.
+    module.forward = forward
+    try:
+        yield
+    finally:
+        del module.forward
+
+
+def _project_onto(head: nn.Linear, token_ids_S: Tensor, hidden: Tensor) -> Tensor:
+    """Compute the LM head's output for some tokens, and leave the rest zero."""
+    bias_S = None if head.bias is None else head.bias[token_ids_S]
+    logits = torch.nn.functional.linear(hidden, head.weight[token_ids_S], bias_S)
+    return logits.new_zeros(*hidden.shape[:-1], head.out_features).index_copy(-1, token_ids_S, logits)
 
 
 class _DecoderFinished(Exception):  # noqa: N818 (control flow, not an error)

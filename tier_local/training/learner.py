@@ -27,6 +27,7 @@ from contracts.task import TaskSpec
 from contracts.task.data import get_strata
 from contracts.task.training import StepRange, Training
 from tier_local.devices import AttnImplementation, select_device
+from tier_local.training.activation_cache import ActivationCache, Groups, group_examples
 from tier_local.training.adapters import attach
 from tier_local.training.adapters.blocks import get_blocks
 from tier_local.training.encoding import Batch, Encoder, Example, batches_by_length
@@ -34,7 +35,6 @@ from tier_local.training.language_model import LanguageModel, load_model
 from tier_local.training.loss_scaling import LossScaler
 from tier_local.training.objectives import TargetPositions, build_objective, per_position_loss
 from tier_local.training.scoring import StratumSums, clip_losses
-from tier_local.training.shared_blocks import SharedBlocks
 
 _EVAL_BATCH_TOKENS = 2048
 """Tokens per evaluation batch. Large batches use a GPU well and give packing more to share."""
@@ -42,6 +42,8 @@ _LOGITS_CHUNK_SIZE = 64
 """Positions per call of the LM head. With a vocabulary of 250,000, their logits take 64 MB."""
 _LENGTH_POOL_BATCHES = 8
 """Number of batches whose shuffled examples are sorted by length together."""
+_MIN_CACHED_EPOCHS = 1 / 3
+"""Training that covers less of its data in a round would cache mostly activations that it never uses."""
 _MIN_LR_RATIO = 0.1
 """Final learning rate of a decaying schedule, as a fraction of the peak."""
 _MAX_GRADIENT_NORM = 1e15
@@ -120,7 +122,8 @@ class Learner:
         self._adapter = attach(model, spec.adapter)
         self._model = LanguageModel(model, self._adapter.module)
         self._model.enable_packing()
-        self._blocks = get_blocks(model)
+        self._activations = self._create_cache(list(get_blocks(model))[: self._adapter.first_block])
+        self._training_groups: Groups | None = None
         self._loss_scaler = LossScaler(list(self._adapter.parameters.values()), model.dtype)
 
     def train(
@@ -156,6 +159,7 @@ class Learner:
             parameters, lr=training.learning_rate, weight_decay=training.weight_decay
         )
         rows = [self._objective.training_row(example) for example in examples]
+        self._training_groups = self._group_for_cache(rows, steps)
         # An inner round continues the batch order of the one before, so an epoch uses each example once.
         batches = islice(infinite_batches(rows, training.batch_size, seed), steps.start, None)
         losses: list[float] = []
@@ -257,9 +261,9 @@ class Learner:
         metrics = {name: _MetricAccumulator(len(rows)) for name in adapters}
         done, loaded = 0, None
         with torch.inference_mode():
-            shared = self._shared_blocks(rows) if len(adapters) > 1 else None
-            # Without shared blocks, load each adapter once instead of once per batch.
-            groups = [[name] for name in adapters] if shared is None else [list(adapters)]
+            # With cached activations, all adapters use a batch's before they can be evicted. Otherwise, load
+            # each adapter once instead of once per batch.
+            groups = [[name] for name in adapters] if self._activations is None else [list(adapters)]
             part = rows_per_example if separately else len(rows)
             batches = (
                 ([start + index for index in indices], batch)
@@ -269,16 +273,14 @@ class Learner:
                 )
             )
             for group, (indices, batch) in product(groups, batches):
-                input_ids_BT = self._input_ids(batch)
-                lower_BTH = None if shared is None else shared.forward_lower(input_ids_BT)
                 for name in group:
                     if name != loaded:
                         self._adapter.load(adapters[name])
                         loaded = name
                     hidden_BTH = (
-                        self._model.hidden_states(input_ids_BT)
-                        if shared is None or lower_BTH is None
-                        else shared.forward_upper(input_ids_BT, lower_BTH)
+                        self._model.hidden_states(self._input_ids(batch))
+                        if self._activations is None
+                        else self._activations.hidden_states([rows[index] for index in indices])
                     )
                     self._accumulate(
                         metrics[name], indices, hidden_BTH, self._objective.target_positions(batch)
@@ -319,16 +321,20 @@ class Learner:
         losses = []
         for start in range(0, len(examples), micro_batch_size):
             check_cancelled()
-            batch = Batch.collate(examples[start : start + micro_batch_size])
+            rows = examples[start : start + micro_batch_size]
+            batch = Batch.collate(rows)
             target_positions = self._objective.target_positions(batch)
-            hidden_NH = _gather(self._model.hidden_states(self._input_ids(batch)), target_positions)
+            hidden_BTH = (
+                self._model.hidden_states(self._input_ids(batch))
+                if self._activations is None or self._training_groups is None
+                else self._activations.hidden_states(rows, self._training_groups)
+            )
+            hidden_NH = _gather(hidden_BTH, target_positions)
             # Backpropagate through the LM head chunk by chunk into this leaf, then once through the decoder.
             leaf_NH = hidden_NH.detach().requires_grad_()
             token_losses = []
             for chunk_NH, chunk_targets_N in _chunks(leaf_NH, self._targets(target_positions)):
-                losses_N = per_position_loss(
-                    self._objective.select_logits(self._model.logits(chunk_NH)), chunk_targets_N
-                )
+                losses_N = per_position_loss(self._scores(chunk_NH), chunk_targets_N)
                 (losses_N.sum() * loss_scale / step_tokens).backward()  # type: ignore[no-untyped-call]
                 token_losses.append(losses_N.detach().double().cpu().numpy())
             hidden_NH.backward(leaf_NH.grad)  # type: ignore[no-untyped-call]
@@ -357,12 +363,24 @@ class Learner:
             parameter.grad = total
         return losses_B
 
-    def _shared_blocks(self, rows: Sequence[Example]) -> SharedBlocks | None:
+    def _create_cache(self, frozen_blocks: Sequence[torch.nn.Module]) -> ActivationCache | None:
         """Return a cache for the blocks below the adapter; None if there are none or it is inexact."""
-        if self._adapter.first_block == 0:
-            return None
-        shared = SharedBlocks(self._model, self._blocks, self._adapter.first_block)
-        return shared if shared.is_exact_for(self._input_ids(Batch.collate(rows[:2]))) else None
+        cache = ActivationCache(self._model, frozen_blocks, self.device)
+        return cache if frozen_blocks and cache.is_exact() else None
+
+    def _group_for_cache(self, rows: Sequence[Example], steps: StepRange) -> Groups | None:
+        """Group the training rows for the activation cache; None if caching them would not save time.
+
+        The choice affects rounding, so it must not depend on what the cache holds.
+        """
+        fits = self._activations is not None and self._activations.can_hold(
+            len(rows) * self._spec.data.max_tokens
+        )
+        is_reused = steps.total * self._spec.training.batch_size >= _MIN_CACHED_EPOCHS * len(rows)
+        return group_examples(rows) if fits and is_reused else None
+
+    def _scores(self, hidden_NH: Tensor) -> Tensor:
+        return self._objective.select_logits(self._model.logits(hidden_NH, self._objective.scored_tokens))
 
     def _accumulate(
         self,
@@ -374,7 +392,7 @@ class Learner:
         hidden_NH = _gather(hidden_BTH, target_positions)
         losses, correct = [], []
         for chunk_NH, chunk_targets_N in _chunks(hidden_NH, self._targets(target_positions)):
-            scores_N = self._objective.select_logits(self._model.logits(chunk_NH))
+            scores_N = self._scores(chunk_NH)
             losses.append(per_position_loss(scores_N, chunk_targets_N).double().cpu().numpy())
             correct.append((scores_N.argmax(dim=1) == chunk_targets_N).cpu().numpy())
         metrics.add(np.array(indices)[target_positions.rows], np.concatenate(losses), np.concatenate(correct))

@@ -44,6 +44,10 @@ class TargetPositions:
 class Objective(Protocol):
     """A training objective: which rows the model sees, and which logits the loss covers."""
 
+    @property
+    def scored_tokens(self) -> Tensor | None:
+        """The ids of the tokens whose logits enter the loss, or None for the whole vocabulary."""
+
     def training_row(self, example: Example) -> Example:
         """Return the token sequence that the model is trained on for an example."""
 
@@ -69,6 +73,7 @@ class NextTokenObjective:
 
     def __init__(self, label_token_ids: Sequence[Sequence[int]] = ()) -> None:
         self._label_token_ids = label_token_ids
+        self.scored_tokens = None
 
     def training_row(self, example: Example) -> Example:
         """Return the token sequence to train on: the example, plus its label in a classification task."""
@@ -103,7 +108,7 @@ class ClassificationObjective:
     """
 
     def __init__(self, label_ids_S: Sequence[int]) -> None:
-        self._label_ids_S = torch.tensor(label_ids_S)
+        self.scored_tokens = torch.tensor(label_ids_S)
 
     def training_row(self, example: Example) -> Example:
         """Return the example, which holds only the prompt, unchanged as the sequence to train on."""
@@ -122,7 +127,7 @@ class ClassificationObjective:
 
         The result is float64, so that summation order does not matter.
         """
-        return logits_NV[:, self._label_ids_S.to(logits_NV.device)].double()
+        return logits_NV[:, self.scored_tokens.to(logits_NV.device)].double()
 
 
 def build_objective(encoder: Encoder) -> Objective:

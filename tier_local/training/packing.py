@@ -144,6 +144,16 @@ class PackedBatch:
             "attention_mask": mask_GNN.unsqueeze(1),
         }
 
+    def pack(self, hidden_BTH: Tensor, is_token_BT: Tensor) -> Tensor:
+        """Arrange the rows' hidden states `(B, T, H)` like the packed tokens, `(G, N, H)`.
+
+        A shared token gets its state from the first row that has it. `is_token_BT` is False at padding.
+        """
+        slots, first = np.unique(self.source_index[is_token_BT].cpu().numpy(), return_index=True)
+        packed = hidden_BTH.new_zeros(self.tokens.numel(), hidden_BTH.shape[-1])
+        packed[torch.from_numpy(slots)] = hidden_BTH[is_token_BT][torch.from_numpy(first)]
+        return packed.view(*self.tokens.shape, -1)
+
     def unpack(self, hidden_GNH: Tensor) -> Tensor:
         """Gather packed hidden states `(G, N, H)` back into the original rows, `(B, T, H)`."""
         return hidden_GNH.flatten(0, 1)[self.source_index]

@@ -7,10 +7,11 @@ import torch
 from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText, PreTrainedModel
 
 from contracts.task.adapter import Lora
+from tier_local.training.activation_cache import ActivationCache
 from tier_local.training.adapters import attach
 from tier_local.training.adapters.blocks import get_blocks
+from tier_local.training.encoding import Example
 from tier_local.training.language_model import LanguageModel
-from tier_local.training.shared_blocks import SharedBlocks
 
 TINY = {
     "vocab_size": 128,
@@ -93,18 +94,22 @@ def test_split_forward_pass_is_bit_identical_to_the_whole(family: str) -> None:
         plain = LanguageModel(model)
         hidden = plain.hidden_states(TOKENS_BT)
         assert torch.equal(plain.logits(hidden.flatten(0, 1)).view_as(whole), whole)
+        labels_S = torch.tensor([9, 4])
+        torch.testing.assert_close(plain.logits(hidden[0], labels_S)[:, labels_S], whole[0][:, labels_S])
 
     adapted = attach(model, Lora(method="lora", rank=2, alpha=4, layers_to_transform=(2, 3)))
     language_model = LanguageModel(model, adapted.module)
-    shared = SharedBlocks(language_model, get_blocks(model), adapted.first_block)
+    language_model.enable_packing()
+    cache = ActivationCache(language_model, list(get_blocks(model))[:2], model.device)
+    assert cache.is_exact()
+    rows = [Example(tokens_T, tokens_T < 0, 0) for tokens_T in TOKENS_BT.int().numpy()]
     with torch.inference_mode():
-        below = shared.forward_lower(TOKENS_BT)
         for seed in (1, 2):
             torch.manual_seed(seed)
             for parameter in adapted.parameters.values():
                 parameter.copy_(torch.randn_like(parameter) / 10)
             there = language_model.hidden_states(TOKENS_BT)
-            assert torch.equal(shared.forward_upper(TOKENS_BT, below), there)
+            assert torch.equal(cache.hidden_states(rows), there)
             assert not torch.equal(there, hidden)
 
 

@@ -1,4 +1,4 @@
-"""The learner on a tiny random Llama, without a federation: PEFT, shared blocks, determinism."""
+"""The learner on a tiny random Llama, without a federation: PEFT, cached activations, determinism."""
 
 import json
 from collections.abc import Mapping
@@ -20,9 +20,11 @@ from tests.support.task_specs import changed
 from tier_local.errors import InvalidInputError
 from tier_local.runners import commands
 from tier_local.training import adapters, model_cache
+from tier_local.training.activation_cache import ActivationCache, group_examples
 from tier_local.training.adapters import attach
+from tier_local.training.adapters.blocks import get_blocks
 from tier_local.training.encoding import Encoder, Example, load_tokenizer
-from tier_local.training.language_model import load_model
+from tier_local.training.language_model import LanguageModel, load_model
 from tier_local.training.learner import Learner, batch_seed, compute_learning_rates, infinite_batches
 from tier_local.training.records import Message, Record
 
@@ -269,6 +271,59 @@ def test_training_works_in_lower_precision(
     trained = learner.train(parent, examples, "s", 1, lambda *_: None)
     assert trained.last_loss_nats < trained.first_loss_nats / 2
     assert all(tensor.dtype == np.float32 for tensor in trained.tensors.values())
+
+
+def make_random_examples(count: int) -> list[Example]:
+    """Return examples of different lengths with a common prefix."""
+    random = np.random.RandomState(1)
+    rows = [np.array([5, 6, 7, *random.randint(8, 30, 5 + i % 20)], dtype=np.int32) for i in range(count)]
+    return [Example(row, row < 0, i % 2) for i, row in enumerate(rows)]
+
+
+def test_warm_activation_cache_skips_the_frozen_blocks_and_changes_no_bit(
+    folder: Path, spec: TaskSpec, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    training = {"steps": 3, "batch_size": 16, "learning_rate": 0.001, "seed": 1}
+    spec = changed(spec, adapter=LORA.model_dump(mode="json"), training=training)
+    parent, examples = adapters.create_initial_adapter(LORA, base(folder), seed=1), make_random_examples(120)
+
+    def train_and_evaluate(learner: Learner, seed: str) -> list[float]:
+        trained = learner.train(parent, examples, seed, 1, lambda *_: None).tensors
+        return list(learner.evaluate_per_example({"x": trained}, examples, lambda *_: None)["x"].losses_nats)
+
+    cold = train_and_evaluate(make_learner(folder, spec)[0], "one")
+    warm, _ = make_learner(folder, spec)
+    for seed in ("two", "three"):
+        train_and_evaluate(warm, seed)
+    frozen = warm.with_adapter(parent).get_submodule("base_model.model.model.layers.0.mlp")
+    frozen.register_forward_hook(lambda *_: pytest.fail("a frozen block ran"))
+    assert train_and_evaluate(warm, "one") == cold
+
+    monkeypatch.setattr(ActivationCache, "is_exact", lambda _: False)
+    assert train_and_evaluate(make_learner(folder, spec)[0], "one") == pytest.approx(cold, abs=1e-4)
+
+
+def make_cache(model: PreTrainedModel, max_bytes: int) -> ActivationCache:
+    language_model = LanguageModel(model)
+    language_model.enable_packing()
+    return ActivationCache(language_model, list(get_blocks(model))[:2], model.device, max_bytes)
+
+
+def test_activation_cache_evicts_without_changing_results(folder: Path) -> None:
+    examples = make_random_examples(200)
+    groups, batch = group_examples(examples), examples[::9]
+    large = make_cache(base(folder), 1 << 30)
+    expected_BTH = large.hidden_states(batch, groups)
+    small = make_cache(base(folder), large.size_bytes // 2)
+    assert torch.equal(small.hidden_states(batch, groups), expected_BTH)
+    assert 0 < small.size_bytes <= large.size_bytes // 2
+
+
+def test_overflow_in_one_example_does_not_spoil_the_cached_activations_of_others(folder: Path) -> None:
+    model, examples = base(folder), make_random_examples(8)
+    model.get_parameter("model.embed_tokens.weight")[4] = torch.inf
+    examples[0].input_ids[-1] = 4
+    assert make_cache(model, 1 << 30).hidden_states(examples[1:], group_examples(examples)).isfinite().all()
 
 
 def test_hospital_can_cancel_within_a_batch(folder: Path, spec: TaskSpec) -> None:

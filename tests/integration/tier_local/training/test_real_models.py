@@ -13,13 +13,13 @@ from contracts.task.base_model import HubSource
 from tests.support.task_specs import task_spec
 from tier_local.errors import InvalidInputError
 from tier_local.training import model_cache, model_sources
+from tier_local.training.activation_cache import ActivationCache
 from tier_local.training.adapters import attach, create_initial_adapter
 from tier_local.training.adapters.blocks import get_blocks
-from tier_local.training.encoding import Batch, Encoder, load_tokenizer
+from tier_local.training.encoding import Encoder, load_tokenizer
 from tier_local.training.language_model import LanguageModel, load_model
 from tier_local.training.learner import Learner
 from tier_local.training.records import Message, Record
-from tier_local.training.shared_blocks import SharedBlocks
 
 MODEL = HubSource(
     kind="hub", name="distilbert/distilgpt2", revision="2290a62682d06624634c1f46a6ad5be0f47f38aa"
@@ -69,9 +69,8 @@ def test_model_generates_english_and_learns(tmp_path: Path, source: HubSource) -
 
     model = load_model(folder, "float32", torch.device("cpu"))
     adapted = attach(model, spec.adapter)
-    shared = SharedBlocks(LanguageModel(model, adapted.module), get_blocks(model), adapted.first_block)
-    with torch.inference_mode():
-        assert shared.is_exact_for(torch.from_numpy(Batch.collate(examples).input_ids))
+    frozen = list(get_blocks(model))[: adapted.first_block]
+    assert ActivationCache(LanguageModel(model, adapted.module), frozen, model.device).is_exact()
 
 
 def test_hugging_face_model_resolves_to_its_newest_commit(tmp_path: Path) -> None:
