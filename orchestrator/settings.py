@@ -95,7 +95,7 @@ class Settings(BaseSettings):
     """File with the round coordinator's API token, which the worker renews."""
     flower_home: Path | None = None
     """The worker's Flower home folder. If unset, this worker starts no round coordinators."""
-    flower_follow_every_s: Annotated[int, Field(ge=1)] = 30
+    flower_follow_every_s: Annotated[int, Field(ge=1)] = 5
     """Interval at which the worker checks that a round coordinator is still running."""
     webhook_key_file: Path | None = None
     """Master key for webhook secrets: at least 32 random bytes. If unset, webhooks are disabled."""
@@ -138,7 +138,7 @@ class Settings(BaseSettings):
     lease_s: Annotated[int, Field(ge=3)] = 15
     """Seconds until a standby worker takes over from one that has stopped."""
     poll_s: Annotated[float, Field(gt=0, le=10)] = 0.25
-    """Interval at which the worker polls for new blocks and outbox entries."""
+    """Interval at which the worker polls for outbox entries and, unless it is idle, for new blocks."""
 
     trusted_proxies: str = ""
     """Comma-separated addresses of proxies whose `X-Forwarded-For` header is trusted."""

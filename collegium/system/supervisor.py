@@ -12,13 +12,15 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
+from queue import Empty, SimpleQueue
 
 _POLL_S = 0.2
+_MAX_WAIT_S = 5.0
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 _GROUP_WATCHDOG = f"""
 exec 3<&0
@@ -138,6 +140,39 @@ class Child:
                 os.killpg(self.process.pid, number)
 
 
+class SignalWaiter:
+    """Lets a supervisor sleep until a child exits or a stop signal arrives.
+
+    Installs signal handlers and does not restore them. Create and use it in the main thread.
+
+    Args:
+        stop_signals: The signals that set ``should_stop``.
+    """
+
+    def __init__(self, stop_signals: Iterable[int] = _STOP_SIGNALS) -> None:
+        self.should_stop = False
+        # Not an Event: the wait that a signal handler interrupts may hold the Event's lock.
+        self._received: SimpleQueue[int] = SimpleQueue()
+        for number in (*stop_signals, signal.SIGCHLD):
+            signal.signal(number, self._handle)
+
+    def wait(self, timeout_s: float = _MAX_WAIT_S) -> None:
+        """Block until a child exits, a stop signal arrives, or the timeout. Earlier signals count too."""
+        with suppress(Empty):
+            self._received.get(timeout=timeout_s)
+
+    def sleep(self, seconds: float) -> None:
+        """Block for this long, unless a stop signal arrives."""
+        end_s = time.monotonic() + seconds
+        while not self.should_stop and (left_s := end_s - time.monotonic()) > 0:
+            self.wait(left_s)
+
+    def _handle(self, number: int, _frame: object) -> None:
+        if number != signal.SIGCHLD:
+            self.should_stop = True
+        self._received.put(number)
+
+
 def stop_children(children: Collection[Child]) -> None:
     """Send SIGTERM to the children in order, wait for their grace periods, and kill what is left."""
     for child in children:
@@ -153,7 +188,8 @@ def stop_children(children: Collection[Child]) -> None:
 def supervise(programs: Sequence[Program], policy: RestartPolicy) -> int:
     """Start programs and restart those that exit, until a stop signal or a fatal exit code stops them all.
 
-    Installs handlers for SIGTERM, SIGINT and SIGHUP and does not restore them. Call it from the main thread.
+    Installs handlers for SIGTERM, SIGINT, SIGHUP and SIGCHLD and does not restore them. Call it from the main
+    thread.
 
     Args:
         programs: What to run, in start order.
@@ -162,16 +198,17 @@ def supervise(programs: Sequence[Program], policy: RestartPolicy) -> int:
     Returns:
         0 after a signal, or the fatal exit code of a program.
     """
-    received: list[int] = []
-    for number in _STOP_SIGNALS:
-        # Under nohup, SIGHUP stays ignored.
-        if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:
-            signal.signal(number, lambda number, _frame: received.append(number))
+    # Under nohup, SIGHUP stays ignored.
+    signals = SignalWaiter(
+        number
+        for number in _STOP_SIGNALS
+        if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN
+    )
     running: dict[str, Child] = {}
     delays_s: dict[str, float] = {}
     restart_at_s: dict[str, float] = {}
     try:
-        while not received:
+        while not signals.should_stop:
             for name, child in list(running.items()):
                 if name not in running or (exit_code := child.process.poll()) is None:
                     continue
@@ -189,7 +226,7 @@ def supervise(programs: Sequence[Program], policy: RestartPolicy) -> int:
             for program in programs:
                 if program.name not in running and time.monotonic() >= restart_at_s.get(program.name, 0.0):
                     running[program.name] = Child(program)
-            time.sleep(_POLL_S)
+            signals.wait(_MAX_WAIT_S if len(running) == len(programs) else _POLL_S)
         return 0
     finally:
         stop_children(running.values())

@@ -195,13 +195,12 @@ def start_nodes(
 def common_environment() -> dict[str, str]:
     """Return the environment for the demo's subprocesses, with telemetry off and Hugging Face offline.
 
-    It also puts this Python environment's programs first on ``PATH``, and makes Flower poll faster.
+    It also puts this Python environment's programs first on ``PATH``.
     """
     return dict(os.environ) | {
         "PATH": f"{BIN}{os.pathsep}{os.environ.get('PATH', '')}",
         "FLWR_TELEMETRY_ENABLED": "0",
         "FLWR_DISABLE_UPDATE_CHECK": "1",
-        "FLWR_SUPEREXEC_TASK_POLL_INTERVAL": "0.2",
         "HF_HUB_OFFLINE": "1",
         "HF_HUB_DISABLE_TELEMETRY": "1",
         "TRANSFORMERS_OFFLINE": "1",

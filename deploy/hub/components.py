@@ -18,9 +18,9 @@ from collegium.system.supervisor import Isolation, Program, RestartPolicy, super
 from deploy.hub.certificates import key_path
 from deploy.hub.folders import PRIVATE_MODE, install_file, require_setting, superlink_folder
 from deploy.hub.proxy import ProxySettings
+from deploy.hub.superlink_client import CONNECTION
 from orchestrator.cli import system_users
 from orchestrator.cli.server import require_no_restore
-from orchestrator.rounds.flower.command import CONNECTION
 from orchestrator.settings import Settings
 
 COLLEGIUM_EXECUTABLE = Path(sys.executable).with_name("collegium")
@@ -94,12 +94,12 @@ def exec_component(component: Component, settings: Settings) -> NoReturn:
 
 
 def flower_connection_file(settings: Settings) -> Path:
-    """Return the path of the file that tells the worker's ``flwr`` command where the SuperLink is."""
+    """Return the path of the file that tells the worker where the SuperLink is."""
     return require_setting(settings.flower_home, "flower_home") / "config.toml"
 
 
 def write_flower_connection(settings: Settings) -> None:
-    """Write the file that tells the worker's ``flwr`` command where the SuperLink is."""
+    """Write the file that tells the worker where the SuperLink is."""
     certificate = require_setting(settings.superlink_certificate_file, "superlink_certificate_file")
     connection = {"address": f"127.0.0.1:{settings.superlink_port}", "root-certificates": str(certificate)}
     text = "# Generated from hub.toml each time the worker starts.\n"

@@ -2,7 +2,6 @@
 
 import os
 import secrets
-import shutil
 import ssl
 import subprocess
 import sys
@@ -12,6 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from datetime import UTC, datetime
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -36,6 +36,7 @@ from deploy.hub.expiry_checks import check_artifact_space, check_token_expiry
 from deploy.hub.folders import require_setting, sqlite_file, superlink_folder, writable_folders
 from deploy.hub.ports import is_port_in_use
 from deploy.hub.proxy import ProxySettings
+from deploy.hub.superlink_client import fetch_superlink_nodes
 from deploy.hub.units import render_units
 from orchestrator.cli.server import require_no_restore, require_schema
 from orchestrator.cli.system_users import PROXY, SUPERLINK, acting_as, become, find_service_user
@@ -45,7 +46,6 @@ from orchestrator.dashboard.assets import missing_vendor_files
 from orchestrator.database.lease.tables import ONLY_ROW, Lease
 from orchestrator.identity.tokens import TokenService
 from orchestrator.production_checks import find_insecure_settings
-from orchestrator.rounds.flower.command import CONNECTION, run_flwr
 from orchestrator.rounds.flower.ports import FlowerError
 from orchestrator.settings import Settings
 
@@ -237,8 +237,8 @@ def _check_coordinator(settings: Settings) -> Checks:
     with acting_as(find_service_user(settings)), closing(open_database(settings)) as database:
         # The worker does the same when it starts.
         TokenService(database, SystemClock()).renew_coordinator_token(token)
-    if shutil.which("flwr", path=Path(sys.executable).parent) is None:
-        raise CommandError(f"flwr is not installed next to {sys.executable}: pip install 'collegium[hub]'")
+    if find_spec("flwr") is None:
+        raise CommandError(f"flwr is not installed for {sys.executable}: pip install 'collegium[hub]'")
     read = (
         token,
         settings.deployment_file,
@@ -335,14 +335,14 @@ def _check_through_proxy(settings: Settings) -> Checks:
 
 
 def _check_superlink(settings: Settings) -> Check:
-    """List the nodes with ``flwr``, using a temporary home: the hub's user controls the worker's."""
+    """List the nodes, using a temporary Flower home: the hub's user controls the worker's."""
     with tempfile.TemporaryDirectory() as home:
         write_flower_connection(settings.model_copy(update={"flower_home": Path(home)}))
         try:
-            nodes = run_flwr(Path(home), _TIMEOUT_S, "supernode", "list", CONNECTION)["nodes"]
+            nodes = fetch_superlink_nodes(Path(home))
         except FlowerError as error:
             return failed(Component.SUPERLINK, f"{error}; restart the hub")
-    online = sum(node["status"] == "online" for node in nodes)
+    online = len(nodes.online or ())
     return ok(
-        Component.SUPERLINK, f"reachable by flwr; {len(nodes)} nodes are registered, {online} are connected"
+        Component.SUPERLINK, f"reachable; {len(nodes.keys)} nodes are registered, {online} are connected"
     )

@@ -12,7 +12,7 @@ from sqlalchemy import delete, select
 
 from collegium.chain.client import Rpc
 from deploy.hub import expiry_checks
-from deploy.hub.superlink_nodes import SuperLinkNodes, fetch_superlink_nodes
+from deploy.hub.superlink_client import SuperLinkNodes, fetch_superlink_nodes, register_node, unregister_node
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit.service import AuditedDatabase
 from orchestrator.chain.ports import ChainError
@@ -24,7 +24,6 @@ from orchestrator.database import Database
 from orchestrator.database.alerts.tables import AlertRecord, load_alerts
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.identity.tokens import TokenService
-from orchestrator.rounds.flower.command import register_node, unregister_node
 from orchestrator.rounds.flower.ports import FlowerError
 from orchestrator.settings import Settings
 from orchestrator.tasks.queries import SpecRepository
@@ -137,6 +136,8 @@ class Maintenance:
                     token_file
                 )
             nodes = None if home is None else fetch_superlink_nodes(home)
+        except FlowerError as error:
+            logger.debug("%s", error)
         except OSError:
             return f"{_ROUNDS_PAUSED}: the coordinator's token cannot be renewed; run `collegium hub doctor`"
         finally:
@@ -169,20 +170,20 @@ class Maintenance:
             }
         for key, node in wanted.items():
             if key and key not in known.keys:
-                self._run_flower_command(
+                self._update_registration(
                     f"the Flower key of {node}", "registered", partial(register_node, home, node, key)
                 )
         for each in known.keys.values():
             if admitted.get(each.node) is False:
-                self._run_flower_command(
+                self._update_registration(
                     f"the Flower key of {each.node}", "removed", partial(unregister_node, home, each.id)
                 )
 
-    def _run_flower_command(self, what: str, done: str, command: Callable[[], object]) -> None:
-        # Rate-limited: Flower's command takes seconds, and may reject a key permanently.
+    def _update_registration(self, what: str, done: str, update: Callable[[], object]) -> None:
+        # Rate-limited: Flower may reject a key permanently.
         if self._is_due(f"{what} {done}", _REGISTRATION_RETRY_S):
             try:
-                command()
+                update()
                 logger.info("%s was %s", what, done)
             except FlowerError as error:
                 logger.warning("%s could not be %s: %s", what, done, error)

@@ -8,6 +8,7 @@ from collegium.chain.client import EndpointPool, Rpc
 from collegium.cli.output import exit_on_error
 from deploy.hub.errors import translate_errors
 from deploy.hub.maintenance import Maintenance
+from deploy.hub.superlink_client import SuperLinkRuns
 from orchestrator.cli.server import ConfigOption, become_hub_user, require_hardened_settings, require_schema
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings
@@ -28,7 +29,9 @@ def worker(_config: ConfigOption = None) -> None:
 
 
 def _build_worker_with_maintenance(settings: Settings) -> Worker:
-    built = build_worker(settings)
+    built = build_worker(
+        settings, None if settings.flower_home is None else SuperLinkRuns(settings.flower_home)
+    )
     # In development without Flower, rounds are coordinated externally and need no maintenance.
     if settings.flower_home is not None or not settings.development:
         outbox, chain = (

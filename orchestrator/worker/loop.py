@@ -32,12 +32,12 @@ from orchestrator.governance.council.service import queue_executable_actions
 from orchestrator.governance.drafts.service import index_new_specs
 from orchestrator.monitoring.logs import configure_logs
 from orchestrator.monitoring.telemetry import start_tracing
-from orchestrator.rounds.flower.command import APP_FOLDER, CONNECTION
 from orchestrator.rounds.flower.coordinators import CoordinatorRuns
-from orchestrator.rounds.flower.runs import FlowerCommandRuns
+from orchestrator.rounds.flower.ports import FlowerRuns
 from orchestrator.settings import Settings
 from orchestrator.webhooks.deliveries import WebhookDeliveries
 from orchestrator.worker.housekeeping import delete_expired_rows
+from orchestrator.worker.idle import IdleSchedule
 from orchestrator.worker.indexer import Indexer
 from orchestrator.worker.metrics import WorkerMetrics
 from orchestrator.worker.reconciler.service import Reconciler
@@ -46,6 +46,8 @@ from orchestrator.worker.retention import RetentionService, open_retention
 logger = logging.getLogger(__name__)
 
 _BUSY_INTERVAL_S = 0.01
+_IDLE_POLLS = 20
+"""An idle worker runs one iteration per this many poll intervals."""
 _MAX_BACKOFF_S = 10.0
 _DECIDE_EVERY_S = 5.0
 _SWEEP_EVERY_S = 3600.0
@@ -63,7 +65,7 @@ class Worker:
         outbox: Sends the queued calls.
         anchoring: Anchors the audit log on chain.
         coordinators: Starts and monitors round coordinators.
-        poll_s: Interval between iterations when idle.
+        poll_s: Interval between iterations.
         metrics: The worker's Prometheus metrics.
         webhooks: Delivers events to webhook receivers.
         lease: Ensures that only one of several workers is active.
@@ -72,6 +74,7 @@ class Worker:
         maintenance: Deployment-specific work, called in every iteration.
         audit_check: Periodically verifies the audit log.
         artifacts: The store from which new task specs are read.
+        idle: Skips iterations while nothing happens.
     """
 
     indexer: Indexer
@@ -88,6 +91,7 @@ class Worker:
     maintenance: Callable[[], None] | None = None
     audit_check: self_check.AuditSelfCheck | None = None
     artifacts: ArtifactStore | None = None
+    idle: IdleSchedule | None = None
     _check_again_s: float = 0.0
     _decide_again_s: float = 0.0
     _sweep_again_s: float = 0.0
@@ -102,11 +106,12 @@ class Worker:
         while not stop.is_set():
             interval_s = min(2 * interval_s, self.poll_s)
             try:
-                if self.run_once():
-                    # Nodes are waiting for the call that advances their round, so poll for its block soon.
-                    interval_s = min(_BUSY_INTERVAL_S, self.poll_s)
-                failures = 0
-                self.metrics.record_success()
+                if failures or self.idle is None or self.idle.is_due():
+                    if self.run_once():
+                        # Nodes wait for the call that advances their round, so poll for its block soon.
+                        interval_s = min(_BUSY_INTERVAL_S, self.poll_s)
+                    failures = 0
+                    self.metrics.record_success()
             except LeaseLostError:
                 logger.warning("another worker has taken the lease; this one is now on standby")
             except (ChainError, DatabaseUnavailableError) as error:
@@ -184,8 +189,12 @@ class Worker:
         return decided.has_queued
 
 
-def build_worker(settings: Settings) -> Worker:
+def build_worker(settings: Settings, flower: FlowerRuns | None = None) -> Worker:
     """Build a worker and all its components from the hub's settings.
+
+    Args:
+        settings: The hub's settings.
+        flower: Runs the round coordinators; None if this worker starts none.
 
     Raises:
         SettingsError: A required setting is missing or invalid.
@@ -199,7 +208,7 @@ def build_worker(settings: Settings) -> Worker:
     plain_database, clock = open_database(settings), SystemClock()
     lease = WorkerLease(plain_database, clock, settings.worker_name or socket.gethostname(), settings.lease_s)
     database = LeasedDatabase(plain_database, lease)
-    coordinators = _coordinators(settings, database, clock, lease)
+    coordinators = _coordinators(settings, flower, database, clock, lease)
     outlet = load_webhook_config(settings)
     leased_outlet = replace(outlet, receivers=lease.with_check(outlet.receivers, "post"))
     return Worker(
@@ -231,10 +240,12 @@ def build_worker(settings: Settings) -> Worker:
         retention=open_retention(settings, database, clock),
         audit_check=self_check.AuditSelfCheck(database, clock),
         artifacts=open_artifacts(settings),
+        # Only an iteration renews the lease.
+        idle=IdleSchedule(database, min(_IDLE_POLLS * settings.poll_s, settings.lease_s / 3)),
     )
 
 
-def run(settings: Settings, build: Callable[[Settings], Worker] = build_worker) -> None:
+def run(settings: Settings, build: Callable[[Settings], Worker]) -> None:
     """Run a worker, with logging, tracing and its metrics server, until SIGTERM or SIGINT.
 
     Args:
@@ -275,10 +286,11 @@ def set_event_on_signals(stop: threading.Event, numbers: Iterable[signal.Signals
 
 
 def _coordinators(
-    settings: Settings, database: Database, clock: Clock, lease: WorkerLease
+    settings: Settings, flower: FlowerRuns | None, database: Database, clock: Clock, lease: WorkerLease
 ) -> CoordinatorRuns | None:
-    if settings.flower_home is None:
+    if flower is None:
         logger.warning("flower_home is not set, so this worker starts no round coordinators")
         return None
-    runs = FlowerCommandRuns(APP_FOLDER, settings.flower_home, CONNECTION)
-    return CoordinatorRuns(database, lease.with_check(runs, "submit"), clock, settings.flower_follow_every_s)
+    return CoordinatorRuns(
+        database, lease.with_check(flower, "submit"), clock, settings.flower_follow_every_s
+    )

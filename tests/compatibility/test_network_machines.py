@@ -24,8 +24,8 @@ import pytest
 from contracts.api.council import GovernanceActionResponse
 from contracts.protocol.invite import Invite
 from deploy.demo import random_llama
+from deploy.hub.superlink_client import register_node
 from orchestrator.identity.node_sign_in import NodeSignInService
-from orchestrator.rounds.flower.command import register_node
 from tests.chain.anvil import running_anvil
 from tests.chain.hub_on_anvil import Hub, hub_on
 from tests.chain.world import COUNCIL_KEYS, MEMBERS, World

@@ -7,9 +7,9 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from deploy.hub.superlink_client import CONNECTION
 from orchestrator.common.clock import SystemClock
 from orchestrator.identity.tokens import TokenService
-from orchestrator.rounds.flower.command import CONNECTION
 from tests.faults.hub import Hub, eventually
 from tests.faults.snapshot import Snapshot
 from tests.support.flower_rig import FlowerRig
@@ -80,7 +80,6 @@ def consortium(snapshot: Snapshot, name: str) -> Iterator[Consortium]:
     settings = {
         "COLLEGIUM_FLOWER_HOME": str(snapshot.folder / "flower"),
         # Each status poll runs a command that costs two seconds of CPU time.
-        "COLLEGIUM_FLOWER_FOLLOW_EVERY_S": "5",
         "COLLEGIUM_POLL_S": str(TICK_S),
     }
     with snapshot.case(name, **settings) as hub:
@@ -112,7 +111,7 @@ def coordinator_environment(hub: Hub) -> dict[str, str]:
 
 
 def write_connection(home: Path, rig: FlowerRig) -> None:
-    """Tell ``flwr run`` where the SuperLink is."""
+    """Tell the worker where the SuperLink is."""
     home.mkdir(exist_ok=True)
     (home / "config.toml").write_text(
         f'[superlink.{CONNECTION}]\naddress = "127.0.0.1:{rig.port}"\ninsecure = true\n'

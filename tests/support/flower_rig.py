@@ -1,6 +1,5 @@
 """Real Flower daemons on free ports, each in its own process group."""
 
-import json
 import os
 import socket
 import ssl
@@ -16,7 +15,7 @@ import httpx
 import psutil
 
 from deploy.hub.proxy import ProxySettings
-from orchestrator.rounds.flower.command import CONNECTION
+from deploy.hub.superlink_client import CONNECTION, SuperLinkRuns
 from tests.support.node_settings import set_settings
 from tests.support.programs import require_program
 from tier_global.flower.bundle import APP_FOLDER
@@ -185,20 +184,8 @@ class FlowerRig:
         ]
 
     def submit(self, task: int, round_number: int, app_folder: Path = APP_FOLDER) -> str:
-        """Start a round's coordinator with ``flwr run``, and return the run id."""
-        done = subprocess.run(
-            [
-                *(BINARIES / "flwr", "run", app_folder, CONNECTION),
-                *("--run-config", f"task={task} round={round_number}", "--format", "json"),
-            ],
-            env=_environment(self.client_home),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=START_TIMEOUT_S,
-            check=True,
-        )
-        run_id: str = json.loads(done.stdout)["run-id"]
-        return run_id
+        """Start a round's coordinator, and return the run id."""
+        return SuperLinkRuns(self.client_home, app_folder).submit(task, round_number)
 
     def coordinator_pids(self) -> list[int]:
         """The ServerApp processes that run now."""

@@ -559,6 +559,9 @@ class SimMailbox:
                     deliveries.append(Delivery(message_id, reply))
         return deliveries
 
+    def wait(self, timeout_s: int) -> None:
+        """Return at once: the simulated nodes work in ``collect``."""
+
     def _holds(self, entry: tuple[str, Request, float]) -> bool:
         _, request, sent_unix_s = entry
         wanted = STAGE_PHASES.get(Stage(request.stage))

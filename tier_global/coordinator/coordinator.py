@@ -51,6 +51,8 @@ from tier_global.rounds.hub_client import Hub
 from tier_global.rounds.stages import STAGE_PHASES, Stage
 
 TICK_S = 0.25
+REPLY_WAIT_S = 2
+"""Longest wait for a reply between two ticks, and so the delay of retries while a node is working."""
 HUB_TIMEOUT_S = 120.0
 """Hub downtime after which the coordinator exits, but never before the phase's deadline.
 
@@ -196,6 +198,8 @@ class Coordinator:
                         f"phase {view.phase.label} is overdue and the round is not being advanced"
                     )
                 self._tick(view)
+                if self._is_waiting_for_work(view):
+                    self._mailbox.wait(REPLY_WAIT_S)
             except HubUnavailableError as error:
                 log.warning("%s", error)
                 if now_s - seen_s > HUB_TIMEOUT_S and self._left_s() < 0:
@@ -225,6 +229,13 @@ class Coordinator:
                 self._relay.resubmit_if_stale(node, stage)
             self._send_requests(stage, nodes)
         self._absences.report(view, self._roster.is_connected)
+
+    def _is_waiting_for_work(self, view: RoundResponse) -> bool:
+        """Return whether the phase cannot end before a node replies, so that polling the hub is pointless."""
+        return self._left_s() > REPLY_WAIT_S and any(
+            STAGE_PHASES[pending.stage] is view.phase and pending.node in view.waiting_for
+            for pending in self._waiting.values()
+        )
 
     # Requests
 

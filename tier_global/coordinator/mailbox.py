@@ -37,3 +37,6 @@ class Mailbox(Protocol):
 
     def collect(self) -> list[Delivery]:
         """Return the nodes' replies and the failed requests since the last call, without blocking."""
+
+    def wait(self, timeout_s: int) -> None:
+        """Block until a node starts to reply, or for ``timeout_s`` seconds. May return earlier."""

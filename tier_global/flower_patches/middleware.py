@@ -1,4 +1,4 @@
-"""ASGI middleware that restricts what nodes can do at the SuperLink, and an endpoint listing nodes.
+"""ASGI middleware of the SuperLink: restrictions on nodes, long polling, and an endpoint listing nodes.
 
 Replaces: the result of ``flwr.superlink.extensions.get_middleware``.
 
@@ -33,10 +33,14 @@ from starlette.responses import JSONResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, MAX_CLOCK_SKEW_S, describe_clock_skew
+from tier_global.flower_patches.long_polling import ACQUIRE_TASK_PATH, RUNTIME_PUSH_OBJECT_PATH, LongPolls
 from tier_global.flower_patches.object_store import HardenedObjectStore
 
 _NODE_PUSH_PATH = "/v1/fleet/push-messages"
 _HUB_PUSH_PATH = "/v1/runtime/push-messages"
+_NODE_PULL_PATH = "/v1/fleet/pull-messages"
+_HUB_PULL_PATH = "/v1/runtime/pull-messages"
+_START_RUN_PATH = "/v1/control/start-run"
 _RECEIPT_PATH = "/v1/fleet/confirm-message-received"
 _REGISTER_PATH = "/v1/fleet/register-node"
 _FLEET_PREFIX = "/v1/fleet/"
@@ -114,6 +118,51 @@ class NodeListEndpoint:
             online = [node.name for node in nodes if node.status == NodeStatus.ONLINE]
             app = JSONResponse({"keys": keys, "online": online if self._authenticates_nodes else None})
         await app(scope, receive, send)
+
+
+class LongPollMiddleware:
+    """Holds empty polls for requests, replies and runs until one arrives (see ``long_polling``).
+
+    Args:
+        app: The next ASGI application.
+        polls: The held polls. A node's topic is its Flower node ID; any other poll's is its path.
+    """
+
+    def __init__(self, app: ASGIApp, polls: LongPolls) -> None:
+        self._app = app
+        self._polls = polls
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve a long poll, or forward a request and release the polls that were waiting for it."""
+        path = scope["path"] if scope["type"] == "http" else None
+        if path in (_NODE_PULL_PATH, _HUB_PULL_PATH, ACQUIRE_TASK_PATH):
+            topic = _find_sender(scope) if path == _NODE_PULL_PATH else path
+            await self._polls.serve(topic, self._app, scope, receive, send)
+            return
+        await self._app(scope, receive, send)
+        if path == _START_RUN_PATH:
+            self._polls.notify(ACQUIRE_TASK_PATH)
+        elif path == _NODE_PUSH_PATH:
+            self._polls.notify(_HUB_PULL_PATH)
+        elif path == RUNTIME_PUSH_OBJECT_PATH:
+            self._polls.notify(*_list_recipients(scope))
+
+
+def _find_sender(scope: Scope) -> int | None:
+    key = Request(scope).headers.get(FLEET_HTTP_PUBLIC_KEY_HEADER, "")
+    return _find_node_id(key, scope["app"].state.linkstate_factory.state())
+
+
+def _list_recipients(scope: Scope) -> list[int]:
+    """Return the nodes for which a complete request is waiting. A node backs off from an incomplete one."""
+    state = scope["app"].state.linkstate_factory.state()
+    with state.lock:
+        requests = [message.metadata for message in state.message_ins_store.values()]
+    return [
+        request.dst_node_id
+        for request in requests
+        if not request.delivered_at and state.object_store.is_complete_hub_message(request.message_id)
+    ]
 
 
 def _to_openssh(key: bytes) -> str:

@@ -30,16 +30,20 @@ from flwr.superlink.grid import HttpGrid
 
 from tier_global.errors import MalformedMessageError, SetupError
 from tier_global.flower.wire import MAX_MESSAGE_BYTES
+from tier_global.flower_patches.long_polling import set_wait
 
 ReplyOrError = Message | MalformedMessageError
 """A node's reply, or the reason why it is unusable."""
 
 
 class ReplySource(Protocol):
-    """Non-blocking access to the replies to a run's messages."""
+    """Access to the replies to a run's messages."""
 
     def collect(self, request_ids: Collection[str]) -> Mapping[str, ReplyOrError]:
         """Return the replies that are complete now, keyed by request ID. Never waits for a node."""
+
+    def wait(self, request_ids: Collection[str], timeout_s: int) -> None:
+        """Block until a node starts to reply to one of the requests, or the timeout. May return earlier."""
 
     def is_in_transit(self, request_id: str) -> bool:
         """Return whether the node has announced its reply but not finished uploading it."""
@@ -112,6 +116,18 @@ class ReplyFetcher:
             del self._partial[request_id]
             self._release(reply)
         return done
+
+    def wait(self, request_ids: Collection[str], timeout_s: int) -> None:
+        """Block until a node starts to reply to one of the requests, or the timeout. May return earlier."""
+        if self._partial:
+            return
+        set_wait(self._store, timeout_s)
+        try:
+            # The next ``collect`` gets the same error, and finds the request that causes it.
+            with suppress(httpx.HTTPStatusError):
+                self._take_announced(set(request_ids))
+        finally:
+            set_wait(self._store, 0)
 
     def is_in_transit(self, request_id: str) -> bool:
         """Return whether a node has started to reply to this request, but the download is incomplete."""

@@ -16,6 +16,7 @@ Tests: ``tests/unit/tier_global/flower_patches/test_superlink.py``, ``tests/comp
 
 import logging
 
+import uvicorn
 from flwr.server.superlink.linkstate import linkstate_factory
 from flwr.supercore.object_store import object_store_factory
 from flwr.supercore.utils import get_flwr_home
@@ -27,7 +28,9 @@ from starlette.middleware import Middleware
 from collegium.system.clock_skew import MAX_CLOCK_SKEW_S
 from tier_global.flower_patches.link_state import HardenedLinkState
 from tier_global.flower_patches.log_filter import LogRateLimitFilter
+from tier_global.flower_patches.long_polling import LongPolls, patch_uvicorn
 from tier_global.flower_patches.middleware import (
+    LongPollMiddleware,
     NodeListEndpoint,
     RegisteredNodesMiddleware,
     RepliesOnlyMiddleware,
@@ -45,7 +48,7 @@ def run_patched_superlink(*, authenticates_nodes: bool) -> None:
 
     The options come from ``sys.argv``. The patches limit nodes to size-capped replies in their own name,
     reject unregistered keys early, keep registrations on disk, tolerate more clock skew, rate-limit the log,
-    silence the access log, and add an endpoint that lists the nodes.
+    silence the access log, and add long polling and an endpoint that lists the nodes.
 
     Args:
         authenticates_nodes: Whether the options include ``--enable-supernode-auth``.
@@ -58,9 +61,12 @@ def run_patched_superlink(*, authenticates_nodes: bool) -> None:
     # The access log would let unauthenticated clients fill the disk. It is filtered rather than disabled
     # because uvicorn's configuration enables the logger again.
     logging.getLogger("uvicorn.access").addFilter(lambda _: False)
+    polls = LongPolls()
+    patch_uvicorn(uvicorn.Server, polls)
     extensions.get_middleware = lambda: (
         Middleware(NodeListEndpoint, authenticates_nodes=authenticates_nodes),
         Middleware(RegisteredNodesMiddleware),
+        Middleware(LongPollMiddleware, polls=polls),
         Middleware(RepliesOnlyMiddleware),
     )
     flower_superlink()

@@ -1,10 +1,13 @@
-"""Runs Flower's SuperNode with two changes to its behaviour.
+"""Runs Flower's SuperNode with long polling, the node's trusted CAs and a reliable exit.
 
-Replaces: the ``flower-supernode`` command, by wrapping ``flwr.supernode.cli.flower_supernode``.
+Replaces: the ``flower-supernode`` command, by wrapping ``flwr.supernode.cli.flower_supernode``. For long
+polling, also ``fleet_http_connection.FleetHttpClient``, ``main.create_app``, and the names ``time`` and
+``_pull_and_store_message`` in ``start_client_internal``.
 
 Why: Flower uses its own CA bundle instead of the one that all other clients on the node trust. And when the
 hub sends something unexpected, ``flower_supernode`` returns while its runtime API keeps the process alive,
-so the supervisor would never restart it.
+so the supervisor would never restart it. Its main loop sleeps for three seconds when there is no message,
+and for half a second when there is no reply yet.
 
 Tests: ``tests/integration/tier_global/test_flower.py`` (start and restart of the daemon).
 """
@@ -12,11 +15,30 @@ Tests: ``tests/integration/tier_global/test_flower.py`` (start and restart of th
 import os
 import ssl
 import sys
-from typing import NoReturn
+import threading
+import time
+from types import SimpleNamespace
+from typing import Any, NoReturn
 
+import uvicorn
+from flwr.supernode import fleet_http_connection, start_client_internal
+from flwr.supernode import main as runtime_api
 from flwr.supernode.cli import flower_supernode
+from flwr.supernode.fleet_http_client import FleetHttpClient
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from collegium.http.ca_bundle import ca_bundle_path
+from tier_global.flower_patches.long_polling import (
+    ACQUIRE_TASK_PATH,
+    MAX_WAIT_S,
+    RUNTIME_PUSH_OBJECT_PATH,
+    LongPolls,
+    patch_uvicorn,
+    set_wait,
+)
+
+_MIN_POLL_INTERVAL_S = 0.25
+"""Limits the request rate if the hub does not hold empty polls."""
 
 
 def run_patched_supernode() -> NoReturn:
@@ -28,5 +50,50 @@ def run_patched_supernode() -> NoReturn:
     if not {"--insecure", "--root-certificates"} & set(sys.argv):
         ca_file = ca_bundle_path() or ssl.get_default_verify_paths().cafile
         sys.argv += ["--root-certificates", ca_file] if ca_file else []
+    _enable_long_polling()
     flower_supernode()
     os._exit(1)
+
+
+class _LongPollingFleetClient(FleetHttpClient):
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        set_wait(self, MAX_WAIT_S)
+
+
+def _enable_long_polling() -> None:
+    """Pass each message from the hub to the message handler, and its reply back, without sleeping."""
+    polls, chunk_pushed = LongPolls(), threading.Event()
+    pull_message, create_app = start_client_internal._pull_and_store_message, runtime_api.create_app
+
+    def wait_for_message(**arguments: Any) -> int:
+        while True:
+            next_poll_s = time.monotonic() + _MIN_POLL_INTERVAL_S
+            if (run_id := pull_message(**arguments)) is not None:
+                polls.notify(ACQUIRE_TASK_PATH)
+                return run_id
+            time.sleep(max(0.0, next_poll_s - time.monotonic()))
+
+    def wait_for_reply_chunk(timeout_s: float) -> None:
+        chunk_pushed.wait(timeout_s)
+        chunk_pushed.clear()
+
+    def create_long_polling_app(**arguments: Any) -> ASGIApp:
+        flower_app = create_app(**arguments)
+
+        async def app(scope: Scope, receive: Receive, send: Send) -> None:
+            if scope.get("path") == ACQUIRE_TASK_PATH:
+                await polls.serve(ACQUIRE_TASK_PATH, flower_app, scope, receive, send)
+                return
+            await flower_app(scope, receive, send)
+            if scope.get("path") == RUNTIME_PUSH_OBJECT_PATH:
+                chunk_pushed.set()
+
+        return app
+
+    patch_uvicorn(uvicorn.Server, polls)
+    vars(fleet_http_connection).update(FleetHttpClient=_LongPollingFleetClient)
+    vars(runtime_api).update(create_app=create_long_polling_app)
+    vars(start_client_internal).update(
+        _pull_and_store_message=wait_for_message, time=SimpleNamespace(sleep=wait_for_reply_chunk)
+    )

@@ -11,6 +11,7 @@ reads untrusted data, and it enters a sandbox first (``collegium.system.sandbox`
 Tests: ``tests/integration/tier_global/test_flower.py``, ``tests/faults/test_busy_machine.py``.
 """
 
+import gc
 import logging
 import multiprocessing
 import os
@@ -36,9 +37,12 @@ from flwr.supercore.runtime import RuntimeHttpClient
 from collegium.http.proxies import build_no_proxy_env
 from collegium.system.processes import die_with_parent
 from collegium.system.sandbox import Sandbox, enter_sandbox
+from tier_global.flower_patches.long_polling import MAX_WAIT_S, set_wait
 
-POLL_S = 0.2
-"""Interval between polls for new tasks."""
+_MIN_POLL_INTERVAL_S = 0.2
+"""Limits the request rate while Flower's daemon is down."""
+_BUSY_WAIT_S = 2
+"""Length of a long poll while a task runs, and so the time until a killed task is noticed."""
 
 log = logging.getLogger("collegium.node")
 
@@ -113,7 +117,7 @@ class TaskHandler:
 def run_tasks(
     api: RuntimeHttpClient, handler: TaskHandler, should_continue: Callable[[], bool] = lambda: True
 ) -> None:
-    """Poll Flower for tasks (runs or messages to process), and execute each in a sandboxed child process.
+    """Wait for Flower's tasks (runs or messages to process), and execute each in a sandboxed child process.
 
     Returns, without waiting for the other children, when ``should_continue`` is false or a signal has killed
     a child. That child's task may never be completed, so a SuperNode must then be restarted.
@@ -121,8 +125,10 @@ def run_tasks(
     Args:
         api: A client from ``FlowerApi.executor_client``.
         handler: What to claim and how to run it.
-        should_continue: Checked before every poll; False ends the loop.
+        should_continue: Checked before every long poll; False ends the loop.
     """
+    # A garbage collection in a fork would otherwise visit, and so copy, everything that is imported.
+    gc.freeze()
     forks = multiprocessing.get_context("fork")
     running: list[BaseProcess] = []
     while should_continue():
@@ -132,11 +138,14 @@ def run_tasks(
             if process.exitcode is not None and process.exitcode < 0:
                 log.warning("a task's process was killed by signal %s", signal.Signals(-process.exitcode))
                 return
+        set_wait(api, _BUSY_WAIT_S if running else MAX_WAIT_S)
+        next_poll_s = time.monotonic() + _MIN_POLL_INTERVAL_S
         token = _acquire_task(api, handler.task_types)
         if token is not None:
             running.append(forks.Process(target=_run_in_fork, args=(handler, os.getpid(), token)))
             running[-1].start()
-        time.sleep(POLL_S)
+        else:
+            time.sleep(max(0.0, next_poll_s - time.monotonic()))
 
 
 def _run_in_fork(handler: TaskHandler, supervisor: int, token: str) -> None:

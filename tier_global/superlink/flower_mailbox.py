@@ -78,6 +78,10 @@ class FlowerMailbox:
         self._probe_silent_nodes()
         return [delivery for sent, delivery in ended if not sent.is_probe]
 
+    def wait(self, timeout_s: int) -> None:
+        """Block until a node starts to reply, or for ``timeout_s`` seconds. May return earlier."""
+        self._replies.wait(self._pending.keys(), timeout_s)
+
     def _find_lost(self, replied: Collection[str]) -> list[str]:
         """Return the messages with no trace of a reply although their node replied to a later one."""
         lost, replied_to_newer = [], set[int]()

@@ -9,18 +9,17 @@ workers through SSH or Slurm.
 import contextlib
 import os
 import shutil
-import signal
 import subprocess
 import sys
 import time
 from dataclasses import replace
 from datetime import UTC, datetime
-from queue import Empty, SimpleQueue
 from typing import BinaryIO
 
 from collegium.system.files import try_lock
 from collegium.system.processes import ProcessTree
 from collegium.system.sandbox import SandboxError, require_sandbox_support
+from collegium.system.supervisor import SignalWaiter
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning.kit import Kit, Role
@@ -35,7 +34,6 @@ MAX_LOG_BYTES = 64 << 20
 _LOCK_FILE = "running"
 _MODULE = "tier_local.nvflare_patches.filtered_process"
 _GRACE_SECONDS = 5.0
-_POLL_SECONDS = 0.5
 _STARTUP_SECONDS = 20.0
 """An exit this soon after the first start indicates a permanent problem, such as a port in use."""
 _RESTART_SECONDS = 5.0
@@ -63,10 +61,7 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
         JobFailedError: NVFlare exited right after its first start, or its watchdog process was killed.
     """
     _require_servable(kit)
-    # Not an Event: the wait that the signal handler interrupts may hold the Event's lock.
-    stop_signals: SimpleQueue[int] = SimpleQueue()
-    for signal_number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        signal.signal(signal_number, lambda number, _frame: stop_signals.put(number))
+    signals = SignalWaiter()
     plan = SiteFile.load(kit.site_files_folder, kit.name).worker_plan if kit.role is Role.SITE else None
     with (kit.folder / _LOCK_FILE).open("a+b") as lock, serve_launches(plan) as launcher_environment:
         _acquire_lock(lock, kit)
@@ -76,7 +71,7 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
         while True:
             started_s = time.monotonic()
             with ProcessTree.create(grace_seconds=_GRACE_SECONDS, exit_with_parent=exit_with_parent) as tree:
-                exit_code = _run(kit, tree, watch, stop_signals, launcher_environment)
+                exit_code = _run(kit, tree, watch, signals, launcher_environment)
             if exit_code is None:
                 return
             message = f"NVFlare ended with exit code {exit_code}; the log is {kit.folder / LOG_FILE}"
@@ -84,7 +79,8 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
             if not has_settled:
                 raise JobFailedError(message)
             sys.stderr.write(f"{message}; restarting it\n")
-            if _wait_for_signal(stop_signals, _RESTART_SECONDS):
+            signals.sleep(_RESTART_SECONDS)
+            if signals.should_stop:
                 return
 
 
@@ -92,7 +88,7 @@ def _run(
     kit: Kit,
     tree: ProcessTree,
     watch: "_CertificateWatch",
-    stop_signals: "SimpleQueue[int]",
+    signals: SignalWaiter,
     launcher_environment: dict[str, str],
 ) -> int | None:
     """Run NVFlare once; return its exit code, or None if a stop signal arrived."""
@@ -100,13 +96,14 @@ def _run(
     environment |= launcher_environment
     with (kit.folder / LOG_FILE).open("ab") as log:
         process = tree.start(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-    while not _wait_for_signal(stop_signals, _POLL_SECONDS):
+    while not signals.should_stop:
         watch.check(time.monotonic(), datetime.now(UTC))
         rotate_log(kit)
         if (exit_code := process.poll()) is not None:
             return exit_code
         if not tree.has_watchdog:
             raise JobFailedError("the watchdog of the kit's processes was killed")
+        signals.wait()
     return None
 
 
@@ -150,15 +147,6 @@ def get_running_pid(kit: Kit) -> int | None:
     except FileNotFoundError:
         pass
     return None
-
-
-def _wait_for_signal(signals: "SimpleQueue[int]", timeout_seconds: float) -> bool:
-    """Return whether a stop signal arrives within the timeout."""
-    try:
-        signals.get(timeout=timeout_seconds)
-    except Empty:
-        return False
-    return True
 
 
 def _acquire_lock(lock: BinaryIO, kit: Kit) -> None:

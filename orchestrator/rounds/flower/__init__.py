@@ -1,1 +1,1 @@
-"""Starting and monitoring round coordinators as Flower runs, and registering nodes' Flower keys."""
+"""Starting and monitoring round coordinators as Flower runs."""

@@ -1,6 +1,6 @@
 """Starts each round's coordinator as a Flower run and polls its status.
 
-The ``flwr`` command takes seconds, so it runs on a background thread and never delays chain work. A worker
+Calls to Flower run on a background thread, so that a slow SuperLink never delays chain work. A worker
 that is killed during a submission cannot know whether the run started. The round then gets a second
 coordinator, which is harmless because nodes repeat their stored replies.
 """
@@ -36,7 +36,7 @@ class CoordinatorRuns:
         database: Stores the runs and their events.
         flower: The interface to the SuperLink.
         clock: Time source.
-        follow_every_s: Interval between status polls of one run; each costs seconds of CPU time.
+        follow_every_s: Interval between status polls of one run.
     """
 
     database: Database
@@ -86,7 +86,7 @@ class CoordinatorRuns:
         return bool(done)
 
     def close(self) -> None:
-        """Wait for the running `flwr` command, and cancel the submissions and polls that have not started."""
+        """Wait for the running call to Flower, and cancel the submissions and polls that have not started."""
         self._thread.shutdown(wait=True, cancel_futures=True)
 
     def _submit(self, run: FlowerRunRecord) -> None:

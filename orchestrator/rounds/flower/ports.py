@@ -4,7 +4,7 @@ from typing import Literal, Protocol
 
 
 class FlowerError(Exception):
-    """A Flower command failed, timed out or returned unusable output."""
+    """A call to Flower's SuperLink failed, timed out or returned an unusable response."""
 
 
 class FlowerRunNotFoundError(FlowerError):

@@ -18,9 +18,8 @@ from contracts.adapter.manifest import adapter_digest
 from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.spec import Mean
 from contracts.protocol.phase import Phase
-from deploy.hub.superlink_nodes import Registration, fetch_superlink_nodes
+from deploy.hub.superlink_client import Registration, fetch_superlink_nodes, register_node, unregister_node
 from orchestrator.chain.ports import RequestRound
-from orchestrator.rounds.flower.command import register_node, unregister_node
 from tests.chain.anvil import running_anvil
 from tests.chain.world import INITIAL_ADAPTER, MANIFEST, World
 from tests.support.certificates import self_signed
@@ -425,7 +424,6 @@ def test_only_the_key_that_a_node_enrolled_is_counted_as_the_node(tmp_path: Path
 
 def registered(rig: FlowerRig) -> dict[str, Registration]:
     known = fetch_superlink_nodes(rig.client_home)
-    assert known is not None
     assert known.online == set()
     return known.keys
 

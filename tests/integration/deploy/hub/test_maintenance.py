@@ -17,7 +17,7 @@ from deploy.hub import expiry_checks
 from deploy.hub import maintenance as service
 from deploy.hub.certificates import ensure_ca
 from deploy.hub.maintenance import Maintenance
-from deploy.hub.superlink_nodes import Registration, SuperLinkNodes
+from deploy.hub.superlink_client import Registration, SuperLinkNodes
 from orchestrator.common.clock import DAY_S, SystemClock
 from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.flower.ports import FlowerError
@@ -43,9 +43,11 @@ class MaintenanceRig:
     rounds_of_gas: int = 1000
     upkeep: Maintenance = field(init=False)
 
-    def nodes(self, _home: Path) -> SuperLinkNodes | None:
+    def nodes(self, _home: Path) -> SuperLinkNodes:
+        if self.online is None:
+            raise FlowerError("the SuperLink is down")
         keys = {key: Registration(id=place, node=node) for place, (node, key) in enumerate(self.keys)}
-        return None if self.online is None else SuperLinkNodes(keys=keys, online=self.online)
+        return SuperLinkNodes(keys=keys, online=self.online)
 
     def request_int(self, _method: str, *_: object) -> int:
         """Return the relayer's balance, as the chain would."""

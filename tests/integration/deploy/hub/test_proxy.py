@@ -32,7 +32,7 @@ from flwr.supernode.fleet_http_client import FleetHttpClient
 from flwr.supernode.node_auth_http_interceptor import NodeAuthHttpInterceptor
 
 from collegium.cli.output import CommandError
-from orchestrator.rounds.flower.command import CONNECTION
+from deploy.hub.superlink_client import CONNECTION
 from tests.support.certificates import self_signed
 from tests.support.flower_rig import BINARIES, FlowerRig, free_port, until
 from tier_global.flower.bundle import APP_FOLDER

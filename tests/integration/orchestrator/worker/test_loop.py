@@ -10,6 +10,7 @@ import pytest
 
 from orchestrator.chain.ports import Block
 from orchestrator.chain.projection.queries import ProjectionRepository
+from orchestrator.worker.idle import IDLE_AFTER_S, IdleSchedule
 from orchestrator.worker.loop import Worker
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
@@ -153,3 +154,25 @@ def test_worker_sleeps_for_the_poll_interval_unless_a_round_advanced(
     worker.__class__ = Moved
     worker.run(stop)
     assert stop.lengths_s == [interval_s] * 3
+
+
+def test_idle_worker_skips_iterations_until_its_interval_ends_or_work_arrives(rig: Rig) -> None:
+    rig.step()
+    now_s, interval_s = 0.0, 10 * IDLE_AFTER_S
+    schedule = IdleSchedule(rig.database, interval_s, lambda: now_s)
+
+    def poll_twice() -> list[bool]:
+        return [schedule.is_due(), schedule.is_due()]
+
+    assert poll_twice() == [True, True]
+    now_s += IDLE_AFTER_S
+    assert poll_twice() == [False, False]
+    now_s += interval_s
+    assert poll_twice() == [True, False]
+
+    rig.execute_admission(0)
+    assert schedule.is_due()
+    rig.worker.run_once()
+    for _ in range(2):  # for as long as the call is not mined
+        now_s += IDLE_AFTER_S
+        assert poll_twice() == [True, True]

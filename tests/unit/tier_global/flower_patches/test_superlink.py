@@ -6,6 +6,7 @@ import sys
 from itertools import pairwise
 
 import pytest
+import uvicorn
 from flwr.app.message.arraychunk import ArrayChunk
 from flwr.proto.fleet_pb2 import PushMessagesRequest
 from flwr.proto.message_pb2 import Message, Metadata, ObjectTree
@@ -201,6 +202,7 @@ def test_superlink_store_trusts_the_hub(monkeypatch: pytest.MonkeyPatch) -> None
     monkeypatch.setattr(object_store_factory, "InMemoryObjectStore", None)
     monkeypatch.setattr(linkstate_factory, "InMemoryLinkState", None)
     monkeypatch.setattr(extensions, "get_middleware", None)
+    monkeypatch.setattr(uvicorn.Server, "main_loop", None)
     for name in ("flwr", "uvicorn.access"):
         monkeypatch.setattr(logging.getLogger(name), "filters", [])
     created: list[ObjectStore] = []

@@ -34,6 +34,9 @@ class GridDouble:
             self.sent[message_ids[-1]] = message
         return message_ids
 
+    def wait(self, request_ids: Collection[str], timeout_s: int) -> None:
+        pass
+
     def collect(self, request_ids: Collection[str]) -> dict[str, Message | MalformedMessageError]:
         return {
             message_id: self.replies.pop(message_id)

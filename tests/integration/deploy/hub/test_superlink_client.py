@@ -1,18 +1,19 @@
-"""Contract tests for coordinator runs: the fake, and ``flwr`` with a real SuperLink."""
+"""Contract tests for coordinator runs: the fake, and the Control API of a real SuperLink."""
 
-import stat
-import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+import httpx
 import pytest
 
+from deploy.hub.superlink_client import CONNECTION, SuperLinkRuns, fetch_superlink_nodes, register_node
 from orchestrator.rounds.flower.ports import FlowerError, FlowerRunNotFoundError, FlowerRuns, RunStatus
-from orchestrator.rounds.flower.runs import FlowerCommandRuns
 from tests.support.flower_rig import RUN_TIMEOUT_S, FlowerRig
 from tests.support.orchestrator_double_rig import FlowerDouble
+from tier_global.flower.bundle import APP_FOLDER
+from tier_global.flower_patches.control_client import ControlClient, ControlError
 
 APP_TOML = """
 [project]
@@ -58,12 +59,12 @@ class RunsRig:
         deadline_s = time.monotonic() + RUN_TIMEOUT_S
         while (status := self.runs.status(run_id)) in ("pending", "running"):
             assert time.monotonic() < deadline_s, status
-            time.sleep(2)  # each poll starts an interpreter, which competes with the run for the CPU
+            time.sleep(0.2)
         return status
 
 
 @pytest.fixture(scope="module")
-def command_runs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FlowerCommandRuns]:
+def superlink_runs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SuperLinkRuns]:
     folder = tmp_path_factory.mktemp("flower")
     app = folder / "app"
     app.mkdir()
@@ -71,18 +72,13 @@ def command_runs(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FlowerCom
     (app / "round_of_nothing.py").write_text(APP_CODE)
     # Collegium's SuperLink would run no app other than the coordinator.
     with FlowerRig.running(folder, {}, plain_superlink=True) as rig:
-        home = folder / "home"
-        home.mkdir()
-        (home / "config.toml").write_text(
-            f'[superlink.hub]\naddress = "127.0.0.1:{rig.port}"\ninsecure = true\n'
-        )
-        yield FlowerCommandRuns(app, home, "hub", timeout_s=60)
+        yield SuperLinkRuns(rig.client_home, app)
 
 
 @pytest.fixture(params=["double", "flwr"])
 def runs_rig(request: pytest.FixtureRequest) -> RunsRig:
     if request.param == "flwr":
-        runs: FlowerCommandRuns = request.getfixturevalue("command_runs")
+        runs: SuperLinkRuns = request.getfixturevalue("superlink_runs")
         return RunsRig(runs, lambda *_: None)
     double = FlowerDouble()
 
@@ -106,34 +102,22 @@ def test_unknown_run(runs_rig: RunsRig) -> None:
         runs_rig.runs.status("12345")
 
 
-def test_unreachable_superlink(tmp_path: Path, command_runs: FlowerCommandRuns) -> None:
-    (tmp_path / "config.toml").write_text('[superlink.hub]\naddress = "127.0.0.1:9"\ninsecure = true\n')
-    runs = FlowerCommandRuns(command_runs.app_folder, tmp_path, "hub", timeout_s=60)
-    with pytest.raises(FlowerError, match="flwr run"):
-        runs.submit(1, 1)
+@pytest.mark.parametrize("config", ["", f'[superlink.{CONNECTION}]\naddress = "127.0.0.1:9"\n'])
+def test_unreachable_superlink(tmp_path: Path, config: str) -> None:
+    (tmp_path / "config.toml").write_text(config)
+    with pytest.raises(FlowerError):
+        SuperLinkRuns(tmp_path).submit(1, 1)
+    with pytest.raises(FlowerError):
+        fetch_superlink_nodes(tmp_path)
 
 
-@pytest.mark.parametrize(
-    ("script", "fragment"),
-    [
-        ("echo not json", "code 0: not json"),
-        ('echo \'{"success": false, "error-message": "no app"}\'; exit 1', "no app"),
-        ("echo '{\"success\": true}'", "run-id"),
-        ("exec sleep 30", "timed out"),
-    ],
-)
-def test_unusable_flwr_output(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, script: str, fragment: str
-) -> None:
-    command = tmp_path / "flwr"
-    command.write_text(f"#!/bin/sh\n{script}\n")
-    command.chmod(command.stat().st_mode | stat.S_IXUSR)
-    monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
-    with pytest.raises(FlowerError, match=fragment):
-        FlowerCommandRuns(tmp_path, tmp_path, "hub", timeout_s=1.0).submit(1, 1)
+def test_malformed_key_is_refused(superlink_runs: SuperLinkRuns) -> None:
+    with pytest.raises(FlowerError):
+        register_node(superlink_runs.home, "a node", "ecdsa-sha2-nistp384 AAAA")
 
 
-def test_missing_flwr_command(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sys, "executable", str(tmp_path / "python"))
-    with pytest.raises(FlowerError, match="cannot be started"):
-        FlowerCommandRuns(tmp_path, tmp_path, "hub").submit(1, 1)
+@pytest.mark.parametrize(("status", "body"), [(200, b""), (200, b"\xff"), (500, b"failed"), (400, b"[]")])
+def test_unusable_response(status: int, body: bytes) -> None:
+    transport = httpx.MockTransport(lambda _request: httpx.Response(status, content=body))
+    with httpx.Client(base_url="http://superlink", transport=transport) as http, pytest.raises(ControlError):
+        ControlClient(http).start_run(APP_FOLDER, task=1, round=1)

@@ -1,0 +1,59 @@
+"""Lets an idle worker skip iterations, without delaying the work that the API gives it."""
+
+import math
+import time
+from collections.abc import Callable
+
+from sqlalchemy import exists, func, select
+
+from contracts.api.ledger import IntentStatus
+from orchestrator.audit.tables import AuditLogRow
+from orchestrator.chain.outbox.rules import IN_FLIGHT
+from orchestrator.chain.outbox.tables import IntentRow
+from orchestrator.database import Database
+from orchestrator.events.tables import StreamRow
+
+IDLE_AFTER_S = 15.0
+"""Time without events or unmined calls after which the worker is idle. Longer than a usual block interval."""
+
+_UNMINED = sorted(status.value for status in {IntentStatus.QUEUED, *IN_FLIGHT})
+_ACTIVITY = select(
+    exists().where(IntentRow.__table__.c.status.in_(_UNMINED)),
+    select(func.max(StreamRow.__table__.c.id)).scalar_subquery(),
+    select(func.max(AuditLogRow.__table__.c.number)).scalar_subquery(),
+)
+
+
+class IdleSchedule:
+    """Decides with one database query whether the worker's next iteration is worth running.
+
+    Args:
+        database: Holds the outbox, the event stream and the audit log.
+        interval_s: Interval between an idle worker's iterations. It limits how late the worker notices a
+            deadline, or a transaction that somebody else sent.
+        monotonic_s: Time source.
+    """
+
+    def __init__(
+        self, database: Database, interval_s: float, monotonic_s: Callable[[], float] = time.monotonic
+    ) -> None:
+        self._database = database
+        self._interval_s = interval_s
+        self._monotonic_s = monotonic_s
+        self._last_event: int | None = None
+        self._last_audit_row: int | None = None
+        self._busy_until_s = monotonic_s() + IDLE_AFTER_S
+        self._due_s = -math.inf
+
+    def is_due(self) -> bool:
+        """Return whether the worker is busy, the API has changed something, or the idle interval is over."""
+        with self._database.read() as unit:
+            has_unmined_calls, event, audit_row = unit.connection().execute(_ACTIVITY).one()
+        now_s = self._monotonic_s()
+        if has_unmined_calls or event != self._last_event:
+            self._busy_until_s = now_s + IDLE_AFTER_S
+        is_due = now_s < self._busy_until_s or now_s >= self._due_s or audit_row != self._last_audit_row
+        self._last_event, self._last_audit_row = event, audit_row
+        if is_due:
+            self._due_s = now_s + self._interval_s
+        return is_due
