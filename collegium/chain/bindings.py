@@ -42,7 +42,7 @@ class ContractReader:
         self._web3 = open_web3(rpc)
         self._addresses = addresses
         self._block = block
-        self._contracts: dict[ContractName, Contract] = {}
+        self._contracts: dict[tuple[ContractName, str], Contract] = {}
 
     def task(self, task: int) -> TaskView:
         """Return a task. The call reverts with ``TaskUnknown`` if it does not exist."""
@@ -73,7 +73,7 @@ class ContractReader:
             ChainError: The endpoint failed, or the call reverted (``ContractRevertError``).
         """
         try:
-            call = self._bind(contract).functions[function](*to_abi_value(arguments))
+            call = self._bind(contract, function).functions[function](*to_abi_value(arguments))
             values = call.call({"gas": gas} if gas else {}, block_identifier=self._block)
             result: _T = from_abi_value(kind, _to_tuples(values))
         except InvalidViewError:
@@ -85,14 +85,15 @@ class ContractReader:
             ) from error
         return result
 
-    def _bind(self, name: ContractName) -> Contract:
-        """Return the contract object, built on first use because that is slow."""
-        if name not in self._contracts:
+    def _bind(self, name: ContractName, function: str) -> Contract:
+        """Return a contract object with only this function, because web3 is slow to build each one."""
+        if (name, function) not in self._contracts:
             if name not in self._addresses:
                 raise InvalidViewError(f"this deployment has no {name}")
             address = to_checksum_address(self._addresses[name])
-            self._contracts[name] = self._web3.eth.contract(address, abi=list(abi.load(name).abi))
-        return self._contracts[name]
+            entries = [entry for entry in abi.load(name).abi if entry.get("name") == function]
+            self._contracts[name, function] = self._web3.eth.contract(address, abi=entries)
+        return self._contracts[name, function]
 
 
 class LogDecoder:

@@ -213,7 +213,7 @@ def _reopen(folder: Path) -> None:
             hub.reopen()
             _serve_until_interrupted(hub)
         finally:
-            hub.supervisor.stop()
+            hub.stop()
 
 
 def _approve_task(layout: RunLayout, spec_digest: str) -> None:

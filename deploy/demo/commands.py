@@ -2,12 +2,24 @@
 
 import json
 import subprocess
+import sys
+import threading
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from multiprocessing.connection import wait
 from pathlib import Path
 from typing import Any
 
 from deploy.demo.hosts import THIS_MACHINE, Host
 from deploy.demo.supervisor import DemoError, DemoTimeoutError, tail
+
+_PYTHON_MODULE = (sys.executable, "-P", "-m")
+_ENTRY_POINTS = {
+    (str(Path(sys.executable).with_name("collegium")),): "collegium.cli.main:main",
+    (*_PYTHON_MODULE, "tier_local"): "tier_local.cli.jobs:app",
+    (*_PYTHON_MODULE, "deploy.demo.evaluate_command"): "deploy.demo.evaluate_command:main",
+}
+"""The function behind each program that a ``WarmCommandRunner`` can call."""
 
 
 class CommandRunner:
@@ -46,27 +58,19 @@ class CommandRunner:
             DemoError: The command timed out, or failed; the message then includes the end of its log.
         """
         log_file = self._log_folder / f"{name}.log"
-        with log_file.open("ab") as log:
-            try:
-                result = subprocess.run(
-                    host.command(command),
-                    stdin=subprocess.DEVNULL,
-                    stdout=subprocess.PIPE,
-                    stderr=log,
-                    env=self._environment | dict(environment or {}),
-                    timeout=timeout_s,
-                    check=False,
-                )
-            except subprocess.TimeoutExpired as error:
-                raise DemoTimeoutError(f"{name} timed out after {timeout_s:.0f} s; see {log_file}") from error
-            if not secret_output:
-                log.write(result.stdout)
-        if result.returncode != 0:
-            raise DemoError(
-                f"{name} failed with exit code {result.returncode}; last lines of {log_file}:\n"
-                + tail(log_file)
+        try:
+            exit_code, stdout = self._execute(
+                host.command(command), self._environment | dict(environment or {}), log_file, timeout_s
             )
-        return result.stdout.decode()
+        except subprocess.TimeoutExpired as error:
+            raise DemoTimeoutError(f"{name} timed out after {timeout_s:.0f} s; see {log_file}") from error
+        with log_file.open("ab") as log:
+            log.write(b"" if secret_output else stdout)
+        if exit_code != 0:
+            raise DemoError(
+                f"{name} failed with exit code {exit_code}; last lines of {log_file}:\n" + tail(log_file)
+            )
+        return stdout.decode()
 
     def run_json(
         self,
@@ -101,3 +105,86 @@ class CommandRunner:
             secret_output=secret_output,
         )
         return json.loads(output)
+
+    def _execute(
+        self, command: list[str], environment: dict[str, str], log_file: Path, timeout_s: float
+    ) -> tuple[int, bytes]:
+        """Return a command's exit code and stdout, or raise ``subprocess.TimeoutExpired``."""
+        with log_file.open("ab") as log:
+            result = subprocess.run(
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                env=environment,
+                timeout=timeout_s,
+                check=False,
+            )
+        return result.returncode, result.stdout
+
+
+class WarmCommandRunner(CommandRunner):
+    """Runs Collegium's commands one at a time in a shared process, which imports their libraries only once.
+
+    Other programs, and commands for other hosts, each get their own process. A library that reads an
+    environment variable when it is imported sees the first command's value. Thread-safe.
+
+    Args:
+        log_folder: Receives one log file per command name.
+        environment: The base environment of every command.
+    """
+
+    def __init__(self, log_folder: Path, environment: Mapping[str, str]) -> None:
+        super().__init__(log_folder, environment)
+        self._lock = threading.Lock()
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def close(self) -> None:
+        """Kill the shared process, which fails a running command. A later command starts a new one."""
+        if (process := self._process) is not None:
+            process.kill()
+        with self._lock:
+            self._discard_process()
+
+    def _execute(
+        self, command: list[str], environment: dict[str, str], log_file: Path, timeout_s: float
+    ) -> tuple[int, bytes]:
+        program = next((each for each in _ENTRY_POINTS if tuple(command[: len(each)]) == each), None)
+        if program is None:
+            return super()._execute(command, environment, log_file, timeout_s)
+        request = {
+            "entry_point": _ENTRY_POINTS[program],
+            "arguments": command[len(program) :],
+            "environment": environment,
+            "log_file": str(log_file),
+        }
+        with self._lock:
+            process = self._process = self._process or self._start_process()
+            assert process.stdin is not None
+            assert process.stdout is not None
+            with suppress(BrokenPipeError):  # reported below, with the exit code
+                process.stdin.write(json.dumps(request).encode() + b"\n")
+                process.stdin.flush()
+            if not wait([process.stdout.fileno()], timeout_s):
+                self._discard_process()
+                raise subprocess.TimeoutExpired(command, timeout_s)
+            if not (line := process.stdout.readline()):
+                self._discard_process()
+                return process.returncode or 1, b""
+        exit_code, stdout = json.loads(line)
+        return exit_code, stdout.encode()
+
+    def _start_process(self) -> "subprocess.Popen[bytes]":
+        return subprocess.Popen(
+            [*_PYTHON_MODULE, "deploy.demo.command_process"],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            env=self._environment,
+            process_group=0,
+        )
+
+    def _discard_process(self) -> None:
+        if self._process is not None:
+            self._process.kill()
+            self._process.communicate()
+            self._process = None

@@ -1,5 +1,6 @@
 """Background evaluation of adapters on the test set. The results of rounds are also recorded at the hub."""
 
+import sys
 from collections.abc import Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
@@ -11,7 +12,6 @@ from contracts.api.rounds import RoundResponse
 from contracts.digests import sha256_digest
 from deploy.demo.commands import CommandRunner
 from deploy.demo.layout import RunLayout
-from deploy.demo.services import BIN
 from tier_local.evaluation.intervals import Interval
 
 TIMEOUT_S = 1_800.0
@@ -50,7 +50,7 @@ class Evaluator:
     """Evaluates adapters on the test set in a background thread, one at a time, in submission order.
 
     Args:
-        commands: Runs ``collegium local evaluate``.
+        commands: Runs the evaluations. A ``WarmCommandRunner`` keeps the model loaded between them.
         layout: The run's paths.
         model_cache: The folder that holds the base model.
     """
@@ -60,6 +60,10 @@ class Evaluator:
         self._layout = layout
         self._model_cache = model_cache
         self._executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="test-set")
+
+    def evaluate_base(self) -> "Future[Evaluation]":
+        """Queue the evaluation of the base model on the test set, and return a future of its results."""
+        return self._executor.submit(lambda: self._evaluate(BASE, None, 0)[BASE])
 
     def evaluate(self, name: str, adapter: Path, samples: int = 0) -> "Future[Evaluation]":
         """Queue the evaluation of an adapter on the test set, and return a future of its loss and accuracy.
@@ -119,21 +123,20 @@ class Evaluator:
             },
         )
 
-    def _evaluate(self, name: str, adapter: Path, samples: int) -> Mapping[str, Evaluation]:
-        envelope = self._commands.run_json(
+    def _evaluate(self, name: str, adapter: Path | None, samples: int) -> Mapping[str, Evaluation]:
+        report = self._commands.run_json(
             f"evaluate-{name}",
             [
                 # Not niced: on a busy machine it would starve, and the end of the run waits for it.
-                *(BIN / "collegium", "local", "evaluate", "--json"),
+                *(sys.executable, "-P", "-m", "deploy.demo.evaluate_command"),
                 *("--task", self._layout.spec, "--records", self._layout.test_records),
-                *("--adapter", f"{TRAINED}={adapter}", "--model-cache", self._model_cache),
-                *("--num-generated", str(samples), "--num-samples", str(samples)),
+                *("--model-cache", self._model_cache, "--num-samples", str(samples)),
+                *(() if adapter is None else ("--adapter", f"{TRAINED}={adapter}")),
             ],
             timeout_s=TIMEOUT_S,
             # Samples contain the user's records, which must not be logged.
             secret_output=samples > 0,
         )
-        report = envelope["data"]
         evaluations = {}
         for model, metrics in report["models"].items():
             intervals = {

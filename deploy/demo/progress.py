@@ -16,7 +16,7 @@ from deploy.demo.layout import RunLayout
 from deploy.demo.supervisor import Supervisor
 from tier_local.report import PROGRESS_FILE, Progress, Stage
 
-POLL_INTERVAL_S = 0.5
+POLL_INTERVAL_S = 1.0
 _PLAIN_LINE_EVERY = 0.5
 """Without a terminal, print a line each time a job completes another such fraction of its work."""
 _OPEN_PHASES = Phase.FINAL - Phase.REQUESTED

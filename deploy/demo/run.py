@@ -4,7 +4,7 @@ import shlex
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -23,11 +23,11 @@ from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from deploy.demo import icd10, random_llama, toy_data
 from deploy.demo.baselines import train_baselines
-from deploy.demo.commands import CommandRunner
+from deploy.demo.commands import CommandRunner, WarmCommandRunner
 from deploy.demo.council import THRESHOLD, council_approval, create_council, start_council
 from deploy.demo.custom_data import DEMO_MODEL
 from deploy.demo.enrolment import enrol_networks
-from deploy.demo.evaluation import BASE, TRAINED, Evaluation, Evaluator
+from deploy.demo.evaluation import TRAINED, Evaluation, Evaluator
 from deploy.demo.federations import start_hospitals
 from deploy.demo.hospitals import HOSPITALS, MIN_RECORDS_FOR_GROUPS, write_policies
 from deploy.demo.hosts import Hosts
@@ -110,7 +110,7 @@ class DemoHub:
     def __init__(self, layout: RunLayout, addresses: HubAddresses) -> None:
         self.layout = layout
         self.addresses = addresses
-        self.commands = CommandRunner(layout.logs, common_environment())
+        self.commands = WarmCommandRunner(layout.logs, common_environment())
         self.supervisor = Supervisor(layout.logs, common_environment())
 
     @cached_property
@@ -172,9 +172,15 @@ class DemoHub:
 
     def wait_forever(self) -> None:
         """Block until a signal handler raises, or raise ``DaemonExitedError`` if a daemon exits."""
+        self.commands.close()
         while True:
             self.supervisor.check()
             time.sleep(1.0)
+
+    def stop(self) -> None:
+        """Stop every daemon, and any running command."""
+        self.commands.close()
+        self.supervisor.stop()
 
 
 class DemoRun:
@@ -204,9 +210,12 @@ class DemoRun:
         self.hub = DemoHub(layout, HubAddresses.allocate(self._hosts.hub, proxy=options.proxy))
         self.samples: Sequence[Mapping[str, Any]] = ()
         """Sample completions of the final model, after a run on custom data."""
-        self._commands = self.hub.commands
+        self._commands = CommandRunner(layout.logs, common_environment())
+        self._model_commands = WarmCommandRunner(layout.logs, common_environment())
+        """Runs the commands that need PyTorch, alongside the hub's."""
+        self._background = ThreadPoolExecutor(max_workers=1, thread_name_prefix="initial-adapter")
         self._supervisor = self.hub.supervisor
-        self._evaluator = Evaluator(self._commands, layout, options.model_cache)
+        self._evaluator = Evaluator(self._model_commands, layout, options.model_cache)
         self._seconds: dict[str, float] = {}
 
     def run(self) -> RunReport:
@@ -220,15 +229,9 @@ class DemoRun:
             HubError: The hub is unreachable or rejected a request.
         """
         start_s = time.monotonic()
-        if self._options.proxy:
-            find_nginx()  # Fail now, not after minutes of work.
-        with self._step("prepare", "Preparing the hospitals' data and the initial adapter"):
-            self._prepare()
-        with self._step("start", "Starting the chain, the hub, the council and the networks' nodes"):
-            nodes = self._start()
-        if self._options.inner is InnerMode.DEPLOYED:
-            with self._step("federations", f"Starting the {len(HOSPITALS)} hospitals of each network"):
-                self._start_hospitals()
+        nodes = self.start()
+        # Queued now, because the CPU is free while the task waits for the council and the chain.
+        base = self._evaluator.evaluate_base()
         self._console.print(self.hub.sign_in_instructions(), markup=False, soft_wrap=True)
         with self._step("task", "Creating the task and collecting the networks' approvals"):
             task = self._create_task(nodes)
@@ -247,8 +250,9 @@ class DemoRun:
             self._export(rounds)
         with self._step("test_set", "Evaluating on the test set"):
             results = {number: future.result() for number, future in evaluations.items()}
+        self._model_commands.close()
         test_set = build_test_set_report(
-            results[min(results)][BASE],
+            base.result(),
             {number: each[TRAINED] for number, each in results.items()},
             baselines,
         )
@@ -261,10 +265,28 @@ class DemoRun:
         plot_learning_curve(test_set, self._layout.learning_curve)
         return report
 
+    def start(self) -> list[NetworkNode]:
+        """Prepare the data, start the whole consortium without a task, and return the enrolled nodes.
+
+        This is the first part of ``run``, and raises the same errors.
+        """
+        if self._options.proxy:
+            find_nginx()  # Fail now, not after minutes of work.
+        with self._step("prepare", "Preparing the hospitals' data and the base model"):
+            task_prepared = self._background.submit(self._prepare_task, self._prepare())
+        with self._step("start", "Starting the chain, the hub, the council and the networks' nodes"):
+            nodes = self._start(task_prepared)
+        if self._options.inner is InnerMode.DEPLOYED:
+            with self._step("federations", f"Starting the {len(HOSPITALS)} hospitals of each network"):
+                self._start_hospitals()
+        return nodes
+
     def stop(self) -> None:
         """Cancel pending evaluations and stop every daemon."""
         self._evaluator.close()
-        self._supervisor.stop()
+        self._background.shutdown(wait=False, cancel_futures=True)
+        self._model_commands.close()
+        self.hub.stop()
 
     @contextmanager
     def _timed(self, name: str) -> Iterator[None]:
@@ -277,7 +299,8 @@ class DemoRun:
         with self._timed(name), show_step(self._console, description):
             yield
 
-    def _prepare(self) -> None:
+    def _prepare(self) -> Path:
+        """Write the hospitals' data, fetch the base model, and return the task's draft."""
         draft = self._profile.draft
         if self._options.custom_data is not None:
             draft = self._prepare_custom_data(self._options.custom_data)
@@ -291,7 +314,11 @@ class DemoRun:
             model_folder = self._layout.folder / "random-llama"
             random_llama.write(model_folder)
             self._add_model("folder:random-llama", "--path", model_folder)
-        self._commands.run(
+        return draft
+
+    def _prepare_task(self, draft: Path) -> None:
+        """Create the initial adapter, the task's spec, and the hospitals' policies that approve it."""
+        self._model_commands.run(
             "init-adapter",
             [
                 *(sys.executable, "-P", "-m", "tier_local", "init-adapter", "--draft", draft),
@@ -332,13 +359,14 @@ class DemoRun:
             environment=ONLINE_ENVIRONMENT,
         )
 
-    def _start(self) -> list[NetworkNode]:
+    def _start(self, task_prepared: "Future[None]") -> list[NetworkNode]:
         layout, addresses, names = self._layout, self.hub.addresses, self._profile.networks
         addresses.save(layout.ports)
         start_chain(self._supervisor, layout, addresses)
         self._init_hub()
         start_hub(self._supervisor, layout, addresses, self.hub.client)
         start_council(self._supervisor, layout, addresses)
+        task_prepared.result()
         node_options = build_node_options(
             layout,
             addresses,
@@ -383,14 +411,14 @@ class DemoRun:
                 *("--terms", str(layout.task / "terms.json"), "--wait"),
             )
         task = int(created["task"])
-        approve_task(self._commands, layout, self._hosts, nodes, task)
+        approve_task(self.hub.commands, layout, self._hosts, nodes, task)
         if self._options.money:
             self._supervisor.wait_for(
                 lambda: len(self.hub.client.task(task).approved) == len(nodes),
                 "the approvals",
                 COMMAND_TIMEOUT_S,
             )
-            fund_task(self._commands, layout, self.hub.addresses, task, nodes)
+            fund_task(self.hub.commands, layout, self.hub.addresses, task, nodes)
         return task
 
     def _follow_rounds(
@@ -435,7 +463,7 @@ class DemoRun:
         adapter = self._layout.task / "final.safetensors"
         self.hub.client.download(rounds[-1].aggregate_digest or rounds[-1].parent_digest, adapter)
         spec = TaskSpec.parse(self._layout.spec.read_bytes())
-        self._commands.run(
+        self._model_commands.run(
             "export",
             [
                 *(BIN / "collegium", "local", "export", "--task", self._layout.spec, "--adapter", adapter),

@@ -25,6 +25,8 @@ READY_TIMEOUT_S = 600.0
 """Generous, because a start can take minutes on a busy machine. A daemon that exits is noticed at once."""
 RPC_TIMEOUT_S = 60.0
 SECONDS_PER_BLOCK = 1
+CHAIN_SAVE_INTERVAL_S = 60
+"""Long, because Anvil writes every block each time."""
 AUDIT_EPOCH_ROWS = 16
 GAS_ALLOWANCE_WEI = 1_000 * 10**18
 
@@ -78,8 +80,8 @@ class HubAddresses:
 def start_chain(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses) -> None:
     """Start Anvil, the local Ethereum chain, and wait until it responds.
 
-    It mines one block per second, loads its saved state if there is one, and saves it every second. Its disk
-    cache from an earlier start is deleted.
+    It mines one block per second, loads its saved state if there is one, and saves it every minute and when
+    it stops. Its disk cache from an earlier start is deleted.
 
     Args:
         supervisor: Runs the process.
@@ -97,7 +99,7 @@ def start_chain(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses) ->
             ANVIL,
             *("--host", hub.host.address, "--port", str(hub.chain_port)),
             *("--block-time", str(SECONDS_PER_BLOCK)),
-            *("--state", layout.chain_state, "--state-interval", "1"),
+            *("--state", layout.chain_state, "--state-interval", str(CHAIN_SAVE_INTERVAL_S)),
             *("--cache-path", layout.chain_history),
             *("--accounts", "1"),
         ],
@@ -204,6 +206,9 @@ def common_environment() -> dict[str, str]:
         "HF_HUB_OFFLINE": "1",
         "HF_HUB_DISABLE_TELEMETRY": "1",
         "TRANSFORMERS_OFFLINE": "1",
+        # Dozens of processes share the cores, so idle threads must not spin.
+        "OMP_WAIT_POLICY": "passive",
+        "OPENBLAS_NUM_THREADS": "1",
         "TOKENIZERS_PARALLELISM": "false",
     }
 

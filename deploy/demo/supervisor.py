@@ -13,7 +13,7 @@ from collegium.cli.output import CommandError
 from collegium.system.supervisor import Child, Isolation, Program, stop_children
 from deploy.demo.hosts import THIS_MACHINE, Host
 
-POLL_S = 0.1
+POLL_S = 0.25
 STOP_GRACE_S = 10.0
 TAIL_LINES = 15
 

@@ -17,7 +17,6 @@ from collegium.cli.output import (
     exit_with_checks,
     print_status,
 )
-from deploy.hub.chain import DeploymentPlan
 from deploy.hub.components import Component, exec_component, listen_addresses
 from deploy.hub.errors import translate_errors
 from deploy.hub.units import TARGET
@@ -91,6 +90,7 @@ def init(
     _config: ConfigOption = None,
 ) -> CommandResult:
     """Set up a hub: settings, keys, certificates, database, tokens and contracts. Safe to run again."""
+    from deploy.hub.chain import DeploymentPlan
     from deploy.hub.init import initialise, validate_plan
 
     if bool(member) != bool(threshold) or (member and deployment):

@@ -4,7 +4,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Protocol, TypeVar
 
-from collegium.chain.bindings import ContractReader, LogDecoder, encode_topics
 from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError, ContractRevertError
 from collegium.chain.logs import Log, iter_log_ranges
@@ -52,6 +51,9 @@ class JsonRpcChainView:
     """
 
     def __init__(self, rpc_url: str, deployment: Deployment, retry_timeout_s: float = 0.0) -> None:
+        # Imported late: web3 is slow to import, and several of a node's processes never read the chain.
+        from collegium.chain.bindings import ContractReader
+
         self.rpc = Rpc(rpc_url, deployment.chain_id, retry_timeout_s=retry_timeout_s)
         self._deployment = deployment
         self._views = ContractReader(self.rpc, deployment.addresses)
@@ -78,6 +80,8 @@ class JsonRpcChainView:
             NodeRefusalError: The node has never approved the task.
             ChainUnavailableError: The logs cannot be read.
         """
+        from collegium.chain.bindings import LogDecoder, encode_topics
+
         topics = encode_topics("Tasks", "Approved", task=task, node=node)
         with translate_chain_errors():
             backwards = range(self.rpc.request_int("eth_blockNumber"), self._deployment.block - 1, -1)

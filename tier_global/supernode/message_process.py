@@ -79,6 +79,9 @@ def main() -> int:
     signal.signal(signal.SIGINT, lambda _number, _frame: None)
     configure_logging()
     api = FlowerApi(arguments.runtime_api, None, arguments.secret_file.read_bytes())
+    # Import web3 once, instead of in the fork for every message.
+    import collegium.chain.bindings  # noqa: F401
+
     with api.executor_client() as client:
         run_tasks(client, TaskHandler(ALL_TASK_TYPES, partial(run_client_app, api, reply_to), _build_sandbox))
     return 1

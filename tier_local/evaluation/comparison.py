@@ -172,3 +172,25 @@ class ModelComparison:
         """Decode token ids to text, without special tokens or surrounding whitespace."""
         text: str = self.tokenizer.decode(tokens, skip_special_tokens=True)
         return text.strip()
+
+
+class IncrementalComparison(ModelComparison):
+    """A comparison on one fixed test set whose adapters change. It evaluates the base model only once."""
+
+    _base_metrics: PerExampleMetrics | None = None
+
+    def replace_adapters(self, adapters: Mapping[str, Tensors]) -> None:
+        """Compare the base model with these adapters from now on."""
+        self._adapters = {BASE: None, **adapters}
+
+    def evaluate(self, examples: Sequence[Example]) -> dict[str, PerExampleMetrics]:
+        """Return per-example loss and correctness by model name. Every call must pass the same examples."""
+        if self._base_metrics is None:
+            metrics = super().evaluate(examples)
+            self._base_metrics = metrics[BASE]
+            return metrics
+        adapters = {name: tensors for name, tensors in self._adapters.items() if name != BASE}
+        return {
+            BASE: self._base_metrics,
+            **self._learner.evaluate_per_example(adapters, examples, lambda *_: None),
+        }

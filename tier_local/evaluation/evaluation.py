@@ -130,6 +130,31 @@ def evaluate(
     else:
         models = ModelComparison(spec, spec.data, model_folder, adapters, threads, on_progress)
         found = _evaluate_records(models, spec.data, _sample_evenly(records, limits.max_records), limits)
+    return _build_report(spec, found, limits, started)
+
+
+def evaluate_loaded(
+    spec: TaskSpec, models: ModelComparison, records: Sequence[Record], limits: EvaluationLimits
+) -> EvaluationReport:
+    """Evaluate a base model that is already loaded, and its adapters, on a test set.
+
+    Args:
+        spec: The task that the adapters were trained for.
+        models: The base model and the adapters.
+        records: Test records in the task's format.
+        limits: How many records to evaluate, generate for and show.
+
+    Raises:
+        InvalidInputError: No record is usable.
+    """
+    started = time.monotonic()
+    found = _evaluate_records(models, spec.data, _sample_evenly(records, limits.max_records), limits)
+    return _build_report(spec, found, limits, started)
+
+
+def _build_report(
+    spec: TaskSpec, found: _Results, limits: EvaluationLimits, started: float
+) -> EvaluationReport:
     return EvaluationReport(
         task_digest=spec.digest,
         records=found.records,

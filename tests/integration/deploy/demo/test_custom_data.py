@@ -1,6 +1,7 @@
 """The demo with a user's data file: preparation, evaluation and sample completions."""
 
 import json
+from contextlib import closing
 from io import StringIO
 from pathlib import Path
 
@@ -8,7 +9,7 @@ import pytest
 from rich.console import Console
 
 from deploy.demo import custom_data, evaluation, random_llama
-from deploy.demo.commands import CommandRunner
+from deploy.demo.commands import WarmCommandRunner
 from deploy.demo.layout import RunLayout
 from deploy.demo.report import print_samples
 from deploy.demo.services import common_environment
@@ -53,11 +54,12 @@ def test_conversations_are_partitioned_evaluated_and_shown(tmp_path: Path) -> No
     assert spec.training.count_steps(examples=12) == 2
     assert sum(len(read_records(file, spec.data)) for file in files) == 150
 
-    evaluator = evaluation.Evaluator(
-        CommandRunner(layout.logs, common_environment()), layout, layout.folder / "models"
-    )
-    result = evaluator.evaluate("first", layout.initial_adapter, samples=2).result()
-    evaluator.close()
+    with closing(WarmCommandRunner(layout.logs, common_environment())) as commands:
+        evaluator = evaluation.Evaluator(commands, layout, layout.folder / "models")
+        base = evaluator.evaluate_base().result()
+        result = evaluator.evaluate("first", layout.initial_adapter, samples=2).result()
+        evaluator.close()
+    assert result.loss_nats.value == pytest.approx(base.loss_nats.value)
     assert (result.metric, result.accuracy) == ("loss_nats", None)
     output = StringIO()
     print_samples(result.samples, Console(file=output, width=200))

@@ -1,14 +1,18 @@
 """The demo's supervisor with real processes."""
 
+import os
 import socket
 import sys
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
+import psutil
 import pytest
 
-from deploy.demo.commands import CommandRunner
+from deploy.demo.commands import CommandRunner, WarmCommandRunner
 from deploy.demo.hosts import THIS_MACHINE, Host
+from deploy.demo.services import BIN
 from deploy.demo.supervisor import DaemonExitedError, DemoError, DemoTimeoutError, Supervisor
 
 SLEEPER = [sys.executable, "-c", "import time; print('up', flush=True); time.sleep(600)"]
@@ -106,3 +110,25 @@ def test_host_detects_a_listening_port(host: Host) -> None:
         assert host.accepts_connections(port)
     assert not host.accepts_connections(port)
     assert not host.accepts_connections(port, "127.0.0.2")
+
+
+def test_warm_commands_share_a_process_until_one_times_out(tmp_path: Path) -> None:
+    collegium, others = str(BIN / "collegium"), set(psutil.Process().children())
+
+    def started() -> set[psutil.Process]:
+        return set(psutil.Process().children()) - others
+
+    with closing(WarmCommandRunner(tmp_path, os.environ)) as commands:
+        version = commands.run("version", [collegium, "--version"], timeout_s=120, secret_output=True)
+        assert version.startswith("collegium")
+        (process,) = started()
+        with pytest.raises(DemoError, match="nonsense"):
+            commands.run("wrong", [collegium, "nonsense"], timeout_s=120)
+        assert started() == {process}
+        assert (tmp_path / "version.log").read_text() == ""
+
+        process.suspend()
+        with pytest.raises(DemoTimeoutError):
+            commands.run("frozen", [collegium, "--version"], timeout_s=0.1)
+        assert commands.run("again", [collegium, "--version"], timeout_s=120) == version
+    assert not started()
