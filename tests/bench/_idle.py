@@ -45,8 +45,8 @@ def run() -> Iterator[Row]:
         finally:
             demo.stop()
     how = (
-        f"CPU time of all processes over {WINDOW_S} s: chain, hub, council, and {len(NETWORKS)} nodes, each with "
-        f"an NVFlare server and {profile.HOSPITALS_PER_NETWORK} sites; in millicores: "
+        f"CPU time of all processes over {WINDOW_S} s: chain, hub, council, and {len(NETWORKS)} nodes, "
+        f"each with an NVFlare server and {profile.HOSPITALS_PER_NETWORK} sites; in millicores: "
         + ", ".join(f"{name} {1000 * share:.1f}" for name, share in cores.items())
     )
     yield Row.at_most("inner.idle_cpu_share", sum(cores.values()), "cores", MAX_CORES, how)
