@@ -68,6 +68,7 @@ class InnerJobRefusedError(InnerJobError):
 
     def __init__(self, rule: str, detail: str = "") -> None:
         super().__init__(f"policy rule {rule}", detail)
+        self.rule = rule
 
 
 class NodeRefusalError(TierGlobalError):

@@ -1,4 +1,4 @@
-"""`python -m tier_local`: the job commands, as the subprocess that a node starts."""
+"""`python -m tier_local`: the job commands and the network's server, as a subprocess."""
 
 import argparse
 import signal

@@ -15,8 +15,6 @@ MAX_SUMMARY_TASKS = 50
 MAX_JOBS = 50
 HEARTBEATS_FILE = "sites.json"
 """Output file of an inner job, with a `SiteHeartbeat` for each site that replied."""
-STATUS_FILE = "status.json"
-"""Output file of the inner tier's `status` command, with a `NetworkStatus`."""
 
 SiteProblem = Literal[
     "not_connected",

@@ -1,6 +1,5 @@
 """Baselines: each network trains alone, for as many rounds as it trained in the federation."""
 
-import os
 import sys
 from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -44,7 +43,7 @@ def _train(commands: CommandRunner, layout: RunLayout, name: str, rounds: int) -
         commands.run(
             f"baseline-{name}",
             [
-                *(sys.executable, "-P", "-m", "tier_local", "train", "--exit-with-parent", str(os.getpid())),
+                *(sys.executable, "-P", "-m", "tier_local", "train"),
                 *("--spec", layout.spec, "--network", layout.node_settings(name)),
                 *("--parent", parent, "--round", str(number), "--out", out),
             ],

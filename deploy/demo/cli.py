@@ -129,16 +129,16 @@ def demo(
         return
 
     from deploy.demo.custom_data import DEMO_MODEL
-    from deploy.demo.networks import BREAKING_COMMAND, POISONING_COMMAND
+    from deploy.demo.networks import BREAKING_BACKEND, POISONING_BACKEND
     from deploy.demo.run import CustomData, DemoOptions
 
     chosen = PROFILES[profile]
-    inner_commands: dict[str, tuple[str, ...]] = {}
+    inner_backends: dict[str, str] = {}
     if poison:
-        inner_commands[chosen.networks[-1]] = POISONING_COMMAND
+        inner_backends[chosen.networks[-1]] = POISONING_BACKEND
     if money:
         # To show a fine, one network submits a broken adapter. All networks propose, so that it is drawn.
-        inner_commands[chosen.networks[-2]] = BREAKING_COMMAND
+        inner_backends[chosen.networks[-2]] = BREAKING_BACKEND
         seats = len(chosen.networks)
         chosen = chosen.with_terms(proposers=seats, voters=seats, notice_s=chosen.terms["appeal_s"])
     options = DemoOptions(
@@ -148,7 +148,7 @@ def demo(
         custom_data=None if data is None else CustomData(data, tuple(column or ()), model or DEMO_MODEL),
         money=money,
         proxy=proxy,
-        inner_commands=inner_commands,
+        inner_backends=inner_backends,
     )
     if not _run(chosen, folder, options, keep=keep).verified:
         raise typer.Exit(ExitCode.FAILED)

@@ -1,6 +1,5 @@
 """The demo's hospital networks: their nodes' settings, and their approval of the task."""
 
-import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -15,8 +14,8 @@ from deploy.demo.services import BIN, READY_TIMEOUT_S, HubAddresses
 from deploy.network.node_setup import NodeOptions
 from tier_local.policy.schema import read_policy
 
-POISONING_COMMAND = (sys.executable, "-P", "-m", "deploy.demo.poison", "poison")
-BREAKING_COMMAND = (sys.executable, "-P", "-m", "deploy.demo.poison", "break")
+POISONING_BACKEND = "deploy.demo.poison:PoisoningBackend"
+BREAKING_BACKEND = "deploy.demo.poison:BreakingBackend"
 
 
 @dataclass(frozen=True)
@@ -36,7 +35,7 @@ def build_node_options(
     *,
     model_cache: Path,
     inner: InnerMode,
-    inner_commands: Mapping[str, Sequence[str]],
+    inner_backends: Mapping[str, str],
 ) -> dict[str, NodeOptions]:
     """Build the settings for each network's node, with newly chosen free ports, by network name.
 
@@ -49,7 +48,7 @@ def build_node_options(
         names: The networks' names.
         model_cache: The folder that holds the base model.
         inner: Where the inner rounds run.
-        inner_commands: Commands that replace the inner tier of misbehaving networks, by name.
+        inner_backends: Classes that replace the inner tier of misbehaving networks, by name.
     """
     ports = iter(free_ports(2 * len(names)))
     return {
@@ -60,7 +59,7 @@ def build_node_options(
             extra_settings={
                 "superlink_url": hub.superlink_url,
                 "supernode_port": next(ports),
-                "inner_command": inner_commands.get(name),
+                "inner_backend": inner_backends.get(name),
             },
         )
         for name in names

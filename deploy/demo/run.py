@@ -33,7 +33,7 @@ from deploy.demo.hospitals import HOSPITALS, MIN_RECORDS_FOR_GROUPS, write_polic
 from deploy.demo.hosts import Hosts
 from deploy.demo.layout import RunLayout, write_json
 from deploy.demo.learning_curve import plot_learning_curve
-from deploy.demo.networks import POISONING_COMMAND, NetworkNode, approve_task, build_node_options
+from deploy.demo.networks import POISONING_BACKEND, NetworkNode, approve_task, build_node_options
 from deploy.demo.profile import HOSPITALS_PER_NETWORK, MIN_PHASE_S, InnerMode, Profile
 from deploy.demo.progress import RoundWatcher, show_step
 from deploy.demo.report import (
@@ -95,8 +95,8 @@ class DemoOptions:
     money: bool = False
     proxy: bool = False
     inner: InnerMode = InnerMode.DEPLOYED
-    inner_commands: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
-    """Commands that replace the inner tier of misbehaving networks, by network name."""
+    inner_backends: Mapping[str, str] = field(default_factory=dict)
+    """Classes that replace the inner tier of misbehaving networks, by network name."""
 
 
 class DemoHub:
@@ -374,7 +374,7 @@ class DemoRun:
             names,
             model_cache=self._options.model_cache,
             inner=self._options.inner,
-            inner_commands=self._options.inner_commands,
+            inner_backends=self._options.inner_backends,
         )
         nodes = enrol_networks(self._supervisor, layout, addresses, self.hub.client, node_options)
         wait_for_flower_keys(self._supervisor, layout, len(nodes))
@@ -491,8 +491,8 @@ class DemoRun:
         seconds_total: float,
     ) -> RunReport:
         network_by_node = {node.address: node.name for node in nodes}
-        commands = self._options.inner_commands
-        poisoned = next((node for node in nodes if commands.get(node.name) == POISONING_COMMAND), None)
+        backends = self._options.inner_backends
+        poisoned = next((node for node in nodes if backends.get(node.name) == POISONING_BACKEND), None)
         points = {node.address: 0 for node in nodes}
         for resource in rounds:
             for earned in resource.points:

@@ -11,7 +11,6 @@ is that of its parent process. Traffic is counted by a TCP proxy between each no
 
 import math
 import socket
-import sys
 import tempfile
 import threading
 import time
@@ -217,7 +216,7 @@ def _write_node(hub: Consortium, folder: Path, network: Network) -> Path:
         address=network.address,
         rpc_url=hub.anvil.rpc_url,
         deployment_file=str(folder / "deployment.json"),
-        inner_command=[sys.executable, str(Path(__file__).with_name("_scale_network.py"))],
+        inner_backend="tests.bench._scale_network:ScaleBackend",
         reports_status=False,
         allowed_bundles=[installed_bundle()],
         network={"step": 0.1 + network.value / 1e6},

@@ -3,7 +3,6 @@
 Deadlines pass in real time here. So ``make test-faults`` runs this file with nothing beside it.
 """
 
-import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,27 +11,26 @@ from rich.console import Console
 
 from collegium.system.processes import ProcessTree
 from deploy.demo.layout import RunLayout
-from deploy.demo.networks import BREAKING_COMMAND, POISONING_COMMAND
+from deploy.demo.networks import BREAKING_BACKEND, POISONING_BACKEND
 from deploy.demo.profile import COLLATERAL, MIN_PHASE_S, POOL, TINY, InnerMode
 from deploy.demo.report import RunReport
 from deploy.demo.run import DemoOptions, DemoRun
+from tests.support.paths import REPOSITORY
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(1800)]
 
 PHASE_S = 120
 
-
-def late_in(*jobs: str) -> tuple[str, ...]:
-    """The honest inner tier, but for these jobs, which never end."""
-    code = (
-        "import os, signal, sys\n"
-        f"if sys.argv[1] in {jobs}: signal.pause()\n"
-        "os.execv(sys.executable, [sys.executable, '-m', 'tier_local', *sys.argv[1:]])"
-    )
-    return (sys.executable, "-c", code)
+LATE_PROPOSER = "tests.support.late_backends:LateProposer"
+LATE_PROPOSER_AND_VOTER = "tests.support.late_backends:LateProposerAndVoter"
 
 
-def one_round(folder: Path, *, money: bool = False, **unruly: tuple[str, ...] | None) -> RunReport:
+@pytest.fixture(autouse=True)
+def importable_backends(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PYTHONPATH", str(REPOSITORY))
+
+
+def one_round(folder: Path, *, money: bool = False, **unruly: str | None) -> RunReport:
     """All these networks propose and vote; None is one that behaves."""
     seats = len(unruly)
     profile = replace(TINY, networks=tuple(unruly)).with_terms(
@@ -48,7 +46,7 @@ def one_round(folder: Path, *, money: bool = False, **unruly: tuple[str, ...] | 
         baselines=False,
         model_cache=folder / "models",
         money=money,
-        inner_commands={name: command for name, command in unruly.items() if command},
+        inner_backends={name: backend for name, backend in unruly.items() if backend},
     )
     layout = RunLayout(folder / "run")
     layout.make()
@@ -74,8 +72,8 @@ def points(report: RunReport) -> dict[str, int]:
 
 def test_of_five_one_poisons_and_one_is_late(tmp_path: Path) -> None:
     """Of four, the missing vote could tip each honest proposal, and the round would be aborted."""
-    late = late_in("train", "evaluate")
-    report = one_round(tmp_path, north=None, south=None, east=None, late=late, poisoner=POISONING_COMMAND)
+    late = LATE_PROPOSER_AND_VOTER
+    report = one_round(tmp_path, north=None, south=None, east=None, late=late, poisoner=POISONING_BACKEND)
     assert standings(report) == dict.fromkeys(("north", "south", "east"), "accepted") | {
         "poisoner": "refused"
     }
@@ -84,14 +82,14 @@ def test_of_five_one_poisons_and_one_is_late(tmp_path: Path) -> None:
 
 
 def test_of_four_one_poisons_and_one_is_late_with_its_adapter(tmp_path: Path) -> None:
-    report = one_round(tmp_path, north=None, south=None, late=late_in("train"), poisoner=POISONING_COMMAND)
+    report = one_round(tmp_path, north=None, south=None, late=LATE_PROPOSER, poisoner=POISONING_BACKEND)
     assert standings(report) == {"north": "accepted", "south": "accepted", "poisoner": "refused"}
     assert report.rounds[0].faults == {"late": "silent"}
     assert points(report)["poisoner"] < 0
 
 
 def test_a_broken_file_is_fined_and_points_are_paid(tmp_path: Path) -> None:
-    report = one_round(tmp_path, money=True, north=None, south=None, careless=BREAKING_COMMAND)
+    report = one_round(tmp_path, money=True, north=None, south=None, careless=BREAKING_BACKEND)
     assert standings(report)["careless"] == "broken"
     assert report.money is not None
     fined = {report.networks[node]: amount for node, amount in report.money.fined.items()}

@@ -1,7 +1,6 @@
 """A consortium on real Flower daemons, with API and worker as processes. Only training is faked."""
 
 import json
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -15,7 +14,6 @@ from tests.faults.snapshot import Snapshot
 from tests.support.flower_rig import FlowerRig
 from tests.support.node_settings import set_settings
 from tests.support.orchestrator_rig import NETWORKS, Network
-from tests.support.paths import REPOSITORY
 from tier_global.flower.bundle import installed_bundle
 
 NODES = NETWORKS[:2]
@@ -24,7 +22,6 @@ JOB_S = 1.0
 """How long a node trains or evaluates."""
 TICK_S = 0.2
 """The polling interval. Processes here take seconds to start, and faster polling slows them down."""
-INNER_DOUBLE = REPOSITORY / "tests/support/inner_double.py"
 
 
 @dataclass
@@ -133,7 +130,7 @@ def write_node(deployed: Consortium, network: Network) -> None:
         "deployment_file": str(deployed.hub.settings.deployment_file),
         "state_folder": "state",
         "network": {"name": network.name, "seconds": JOB_S, "state_folder": "hospitals"},
-        "inner_command": [sys.executable, str(INNER_DOUBLE)],
+        "inner_backend": "tests.support.inner_double:InnerDouble",
         "reports_status": False,
         "allowed_bundles": [installed_bundle()],
     }

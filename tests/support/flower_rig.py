@@ -17,6 +17,7 @@ import psutil
 from deploy.hub.proxy import ProxySettings
 from deploy.hub.superlink_client import CONNECTION, SuperLinkRuns
 from tests.support.node_settings import set_settings
+from tests.support.paths import REPOSITORY
 from tests.support.programs import require_program
 from tier_global.flower.bundle import APP_FOLDER
 
@@ -278,4 +279,5 @@ def _environment(home: Path) -> dict[str, str]:
         "FLWR_DISABLE_UPDATE_CHECK": "1",
         "FLWR_SUPEREXEC_TASK_POLL_INTERVAL": "0.2",
         "PYTHONUNBUFFERED": "1",
+        "PYTHONPATH": str(REPOSITORY),  # for the tests' inner backends
     }

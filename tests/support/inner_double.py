@@ -1,68 +1,70 @@
-"""A fake ``python -m tier_local`` with the same command line and files, and arithmetic instead of a model.
+"""An inner backend with arithmetic instead of hospitals and a model.
 
 Every network moves an adapter towards the same hidden target, and the loss is the distance from it. An honest
-proposal therefore improves the aggregate, and one that moves away spoils it. The network file may set:
+proposal therefore improves the aggregate. The ``network`` table may set:
 
 * ``name``
 * ``seconds``: the duration of a job
-* ``fail``: the exit code of every job
-* ``away``: train in the wrong direction
-* ``hang``: never finish, and ignore SIGTERM
-* ``policy``: the digest of its only hospital's policy
-* ``state_folder``: where each job appends a line to ``<network file>.jobs``, so that tests can count jobs
+* ``state_folder``: where each job appends a line to ``node.toml.jobs``, so that tests can count jobs
 """
 
-import argparse
 import json
 import os
-import signal
-import sys
 import time
 import tomllib
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from contracts.adapter.manifest import adapter_digest
-from contracts.digests import ZERO_DIGEST
-from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
 from contracts.task.proposal import open_proposal
 from contracts.task.recipe import Recipe
+from tier_global.node.inner import EvaluationResult, InnerBackend, InnerJob
 
 STEP = 0.5
 
 
-def main() -> int:
-    arguments = _arguments()
-    text = arguments.network.read_text()
-    network = tomllib.loads(text)["network"] if arguments.network.suffix == ".toml" else json.loads(text)
-    if arguments.job == "network-policy":
-        arguments.out.mkdir(parents=True, exist_ok=True)
-        policy = NetworkPolicy(sites={"hospital-1": network.get("policy", ZERO_DIGEST)})
-        (arguments.out / "network-policy.json").write_bytes(policy.canonical_bytes())
-        return 0
-    state_folder = arguments.network.parent / network.get("state_folder", "")
-    with (state_folder / f"{arguments.network.name}.jobs").open("a") as jobs:
-        jobs.write(json.dumps({"job": arguments.job, "pid": os.getpid(), "out": str(arguments.out)}) + "\n")
-    if network.get("hang"):
-        signal.signal(signal.SIGTERM, signal.SIG_IGN)
-        time.sleep(3600)
-    time.sleep(network.get("seconds", 0.0))
-    if network.get("fail"):
-        sys.stderr.write("the double was told to fail\n")
-        return int(network["fail"])
-    spec = TaskSpec.parse(arguments.spec.read_bytes())
-    parent = spec.manifest.decode(arguments.parent.read_bytes())
-    arguments.out.mkdir(parents=True, exist_ok=True)
-    report = (
-        _train(arguments, spec, parent, network)
-        if arguments.job == "train"
-        else _evaluate(arguments, spec, parent)
-    )
-    (arguments.out / "report.json").write_text(json.dumps(report))
-    return 0
+class InnerDouble(InnerBackend):
+    def __init__(self, settings_file: Path) -> None:
+        self._file = settings_file
+        self._network = tomllib.loads(settings_file.read_text())["network"]
+
+    def train(self, job: InnerJob) -> None:
+        spec = self._begin("train", job)
+        parent, goal = spec.manifest.decode(job.parent.read_bytes()), target(spec)
+        # A per-network offset, so that no two adapters are equal.
+        step = STEP + np.random.default_rng(list(self._network["name"].encode())).normal(scale=0.01)
+        data = spec.manifest.encode(
+            {
+                name: (start + step * (goal[name] - start)).astype(start.dtype)
+                for name, start in parent.items()
+            }
+        )
+        (job.out / "adapter.safetensors").write_bytes(data)
+        report = {"kind": "train", "task_digest": spec.digest, "adapter_digest": adapter_digest(data)}
+        (job.out / "report.json").write_text(json.dumps(report))
+
+    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
+        spec = self._begin("evaluate", job)
+        parent = spec.manifest.decode(job.parent.read_bytes())
+        proposals = {digest: open_proposal(spec, parent, path) for digest, path in job.proposals.items()}
+        losses_nats = {"parent": loss_nats(spec, parent)}
+        for name, each in candidates.items():
+            chunks = (
+                each.iter_chunks(spec, parent, proposals) if isinstance(each, Recipe) else [each.read_bytes()]
+            )
+            losses_nats[name] = loss_nats(spec, spec.manifest.decode(b"".join(chunks)))
+        return EvaluationResult(losses_nats)
+
+    def _begin(self, kind: str, job: InnerJob) -> TaskSpec:
+        state_folder = self._file.parent / self._network.get("state_folder", "")
+        with (state_folder / f"{self._file.name}.jobs").open("a") as jobs:
+            jobs.write(json.dumps({"job": kind, "pid": os.getpid(), "out": str(job.out)}) + "\n")
+        time.sleep(self._network.get("seconds", 0.0))
+        return TaskSpec.parse(job.spec.read_bytes())
 
 
 def target(spec: TaskSpec) -> dict[str, Any]:
@@ -81,53 +83,3 @@ def loss_nats(spec: TaskSpec, tensors: dict[str, Any]) -> float:
     goal = target(spec)
     squares = [(tensors[name].astype(np.float64) - goal[name].astype(np.float64)) ** 2 for name in goal]
     return float(np.mean(np.concatenate([square.ravel() for square in squares])))
-
-
-def _train(
-    arguments: argparse.Namespace, spec: TaskSpec, parent: dict[str, Any], network: dict[str, Any]
-) -> dict[str, object]:
-    goal = target(spec)
-    step = -3 * STEP if network.get("away") else STEP
-    # A per-network offset, so that no two adapters are equal.
-    offset = np.random.default_rng(list(network["name"].encode())).normal(scale=0.01)
-    tensors = {
-        name: (parent[name] + (step + offset) * (goal[name] - parent[name])).astype(parent[name].dtype)
-        for name in goal
-    }
-    data = spec.manifest.encode(tensors)
-    (arguments.out / "adapter.safetensors").write_bytes(data)
-    return {"kind": "train", "task_digest": spec.digest, "adapter_digest": adapter_digest(data)}
-
-
-def _evaluate(arguments: argparse.Namespace, spec: TaskSpec, parent: dict[str, Any]) -> dict[str, object]:
-    losses = {"parent": loss_nats(spec, parent)}
-    for candidate in arguments.candidate:
-        name, _, path = candidate.partition("=")
-        losses[name] = loss_nats(spec, spec.manifest.decode(Path(path).read_bytes()))
-    proposals = {path.name: open_proposal(spec, parent, path) for path in arguments.proposal}
-    for name, text in (each.split("=", 1) for each in arguments.recipe):
-        data = b"".join(Recipe.model_validate_json(text).iter_chunks(spec, parent, proposals))
-        losses[name] = loss_nats(spec, spec.manifest.decode(data))
-    return {"kind": "evaluate", "task_digest": spec.digest, "losses_nats": losses}
-
-
-def _arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser()
-    parser.add_argument("job", choices=["train", "evaluate", "network-policy"])
-    parser.add_argument("--spec", type=Path)
-    parser.add_argument("--network", type=Path, required=True)
-    parser.add_argument("--parent", type=Path)
-    parser.add_argument("--policy-digest")
-    parser.add_argument("--candidate", action="append", default=[])
-    parser.add_argument("--recipe", action="append", default=[])
-    parser.add_argument("--proposal", action="append", type=Path, default=[])
-    parser.add_argument("--out", type=Path, required=True)
-    parser.add_argument("--deadline-unix-s", type=int)
-    parser.add_argument("--purpose", required=True)
-    parser.add_argument("--round", type=int)
-    parser.add_argument("--exit-with-parent", type=int)
-    return parser.parse_args()
-
-
-if __name__ == "__main__":
-    sys.exit(main())

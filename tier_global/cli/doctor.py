@@ -88,7 +88,10 @@ def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool
         except (httpx.HTTPError, HubError, TierGlobalError) as error:
             checks.append(failed("hub", f"{config.hub_url}: {error}; check hub_url in {config.file}"))
     must_run = spec is not None or (running is not None and running.state == "ok")
-    return [*checks, *build_inner_process(config).checks(spec, must_run=must_run)]
+    try:
+        return [*checks, *build_inner_process(config).checks(spec, must_run=must_run)]
+    except SetupError as error:
+        return [*checks, failed("hospitals", str(error))]
 
 
 def fetch_spec(config: NodeConfig, task: int) -> TaskSpec:

@@ -15,7 +15,7 @@ from tier_global.errors import SetupError
 from tier_global.flower.key import read_public_flower_key
 from tier_global.flower.version import require_supported_flower
 from tier_global.keys import read_key
-from tier_global.node.config import INNER_COMMAND, NodeConfig
+from tier_global.node.config import NodeConfig
 from tier_global.node.factory import open_node_database, read_deployment
 from tier_global.supernode.message_sandbox import make_scratch_folder, require_node_sandbox
 from tier_global.supernode.supervisor import (
@@ -26,6 +26,7 @@ from tier_global.supernode.supervisor import (
 )
 
 _SERVER = "the network's server"
+_SERVER_COMMAND = (sys.executable, "-P", "-m", "tier_local", "serve")
 
 
 def run_node(config_file: Path | None, parts: Collection[NodePart], parent: int | None) -> int:
@@ -53,7 +54,7 @@ def run_node(config_file: Path | None, parts: Collection[NodePart], parent: int 
     if server_kit is not None:
         _require_kit(server_kit, user)
         kit = ("--kit", str(server_kit))
-        commands[_SERVER] = [*INNER_COMMAND, "serve", *kit, "--exit-with-parent", str(os.getpid())]
+        commands[_SERVER] = [*_SERVER_COMMAND, *kit, "--exit-with-parent", str(os.getpid())]
     others = [f"--only={part}" for part in parts if part is not NodePart.SERVER]
     if commands and user is not None:
         # Only root can start both users' processes. Each child switches to the owner of its folder.

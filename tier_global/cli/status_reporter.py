@@ -2,8 +2,6 @@
 
 import logging
 import math
-import os
-import tempfile
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from pathlib import Path
@@ -19,14 +17,13 @@ from contracts.errors import ProtocolError
 from contracts.protocol.terms import DAY_S
 from contracts.sanitize import sanitize_excerpt
 from tier_global.cli.hub_link import request_token
+from tier_global.cli.status_query import open_status_query
 from tier_global.errors import InnerJobError, TierGlobalError
 from tier_global.keys import read_key
-from tier_global.node.config import INNER_COMMAND, NodeConfig
+from tier_global.node.config import NodeConfig
 from tier_global.node.factory import build_hub_transport
 from tier_global.node.heartbeat import HEARTBEAT_FOLDER, load_heartbeat
-from tier_global.node.inner import InnerProcess
 from tier_global.node.progress import read_job_progress
-from tier_global.supernode.message_sandbox import build_node_sandbox
 
 POLL_INTERVAL_S = 30.0
 """Interval between heartbeat reads. With `SUMMARY_INTERVAL_S`, it stays within the hub's daily quota."""
@@ -157,21 +154,6 @@ def merge_heartbeats(
     return observed.model_copy(update={"sites": tuple(map(merge_site, observed.sites))})
 
 
-def query_status_in_sandbox(config: NodeConfig) -> NetworkStatus:
-    """Return which sites are connected to the network's NVFlare server, using a sandboxed subprocess.
-
-    Raises:
-        InnerJobError: The subprocess failed or returned no valid status.
-    """
-    config.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory() as name:
-        inner = ["env", f"TMPDIR={name}", *(config.inner_command or INNER_COMMAND)]
-        command = build_node_sandbox(config, Path(name)).command(inner)
-        # No log file: this process is not sandboxed, so it must not write where sandboxed ones can plant
-        # symlinks.
-        return InnerProcess(command, config.file, Path(os.devnull), SystemClock()).status(Path(name))
-
-
 def report_forever(config: NodeConfig) -> NoReturn:
     """Report the status of the network's sites to the hub forever, signing in with the node's key."""
 
@@ -180,9 +162,8 @@ def report_forever(config: NodeConfig) -> NoReturn:
         return Client(config.hub_url, token, transport=build_hub_transport(config))
 
     clock = SystemClock()
-    reporter = StatusReporter(
-        config.address, lambda: query_status_in_sandbox(config), config.state_folder, sign_in, clock
-    )
-    while True:
-        reporter.run_once()
-        clock.sleep(POLL_INTERVAL_S)
+    with open_status_query(config) as query_status:
+        reporter = StatusReporter(config.address, query_status, config.state_folder, sign_in, clock)
+        while True:
+            reporter.run_once()
+            clock.sleep(POLL_INTERVAL_S)

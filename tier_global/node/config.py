@@ -1,20 +1,17 @@
 """A node's settings, ``node.toml``."""
 
-import shutil
-import sys
 from pathlib import Path
 from typing import Annotated, Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, model_validator
 
-from collegium.system.settings_file import InvalidSettingsError, read_settings, require_safe_paths
+from collegium.system.settings_file import InvalidSettingsError, read_settings
 from contracts.digests import Digest
 from contracts.protocol.invite import HttpUrl
 from contracts.protocol.messages import Address
 from tier_global.errors import SetupError
 
 SETTINGS_FILE = "node.toml"
-INNER_COMMAND = (sys.executable, "-P", "-m", "tier_local")
 
 
 class NodeConfig(BaseModel):
@@ -62,10 +59,10 @@ class NodeConfig(BaseModel):
 
     Only ``collegium node certify`` and ``renew`` need it, so it can be kept on offline storage.
     """
-    inner_command: Annotated[tuple[str, ...] | None, Field(min_length=1, examples=[["/opt/own/inner"]])] = (
-        None
-    )
-    """A custom program to run instead of the built-in inner tier."""
+    inner_backend: Annotated[
+        str | None, Field(pattern=r"^[\w.]+:\w+$", examples=["my_package:MyBackend"])
+    ] = None
+    """An installed Python class, as ``MODULE:NAME``, to use instead of the built-in inner tier."""
     reports_status: bool = True
     """Whether the node reports the status of its sites to the hub.
 
@@ -86,8 +83,6 @@ class NodeConfig(BaseModel):
         """
         try:
             config = read_settings(cls, path, delegated=["server_kit"])
-            if config.inner_command and (program := shutil.which(config.inner_command[0])):
-                require_safe_paths(path, {"inner_command": Path(program)})
         except InvalidSettingsError as error:
             raise SetupError(str(error)) from error
         config._file = path.resolve()

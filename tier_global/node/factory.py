@@ -1,7 +1,8 @@
 """Builds a node and its components from the settings in ``node.toml``."""
 
+import pkgutil
 import ssl
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 
@@ -14,10 +15,9 @@ from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
 from tier_global.errors import SetupError
 from tier_global.keys import read_key
-from tier_global.node.config import INNER_COMMAND, NodeConfig
+from tier_global.node.config import NodeConfig
 from tier_global.node.database import NodeDatabase
-from tier_global.node.heartbeat import HEARTBEAT_FOLDER
-from tier_global.node.inner import InnerProcess
+from tier_global.node.inner import InnerBackend, InnerProcess
 from tier_global.node.node import Node
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.hub_client import HttpStore
@@ -27,7 +27,7 @@ from tier_global.signer.unix_socket import SocketSigner
 
 _SIGNED_FILE = "signed.sqlite"
 _DATABASE_FILE = "node.sqlite"
-_INNER_LOG_FILE = "inner.log"
+_BUILTIN_BACKEND = "deploy.network.inner_backend:LocalTierBackend"
 RETRY_TIMEOUT_S = 15.0
 """How long to retry an unreachable RPC endpoint or signer before refusing the request."""
 
@@ -98,10 +98,29 @@ def open_signer(config: NodeConfig) -> Iterator[ValidatingSigner]:
 
 
 def build_inner_process(config: NodeConfig) -> InnerProcess:
-    """Return the object that runs the network's NVFlare training and evaluation jobs as subprocesses."""
-    log_file = config.state_folder / _INNER_LOG_FILE
-    command = config.inner_command or INNER_COMMAND
-    return InnerProcess(command, config.file, log_file, SystemClock(), config.state_folder / HEARTBEAT_FOLDER)
+    """Return the object that runs the network's training and evaluation jobs in child processes.
+
+    Raises:
+        SetupError: See ``load_inner_backend``.
+    """
+    return InnerProcess(load_inner_backend(config), config.state_folder)
+
+
+def load_inner_backend(config: NodeConfig) -> InnerBackend:
+    """Import and construct the node's inner tier: the class named by ``inner_backend``, or the built-in one.
+
+    Raises:
+        SetupError: The class is not installed, or is not an ``InnerBackend``.
+    """
+    name = config.inner_backend or _BUILTIN_BACKEND
+    try:
+        found = pkgutil.resolve_name(name)
+    except (ImportError, AttributeError, ValueError) as error:
+        raise SetupError(f"inner_backend in {config.file}: cannot import {name}: {error}") from error
+    if not (isinstance(found, type) and issubclass(found, InnerBackend)):
+        raise SetupError(f"inner_backend in {config.file}: {name} does not implement InnerBackend")
+    construct: Callable[..., InnerBackend] = found
+    return construct(config.file)
 
 
 def build_store(config: NodeConfig, grant: str) -> HttpStore:

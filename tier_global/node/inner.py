@@ -1,46 +1,39 @@
-"""Runs the inner tier (``tier_local``) as a subprocess with a deadline.
+"""The node's interface to its inner tier: the hospitals that train and evaluate.
 
-The subprocess gets its own session, so that it can be killed together with its children.
-``--exit-with-parent`` makes it exit when this process dies, whatever the cause.
+``Node`` uses an ``InnerTier``. ``InnerProcess`` provides one by calling an ``InnerBackend`` in a child
+process. The backend is loaded by name, because the tiers do not import each other (ADR 0082).
 """
 
 import json
-import math
-import os
-import signal
-import subprocess
 import tempfile
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Annotated, Protocol
+from typing import Protocol, TypeVar, runtime_checkable
 
-from pydantic import BaseModel, ConfigDict, StringConstraints, TypeAdapter, ValidationError
+from pydantic import ConfigDict, TypeAdapter, with_config
 
-from collegium.cli.exit_codes import ExitCode
 from collegium.system.checks import Check, failed
-from collegium.system.clock import Clock
 from contracts.adapter.manifest import Buffer
-from contracts.api.status import STATUS_FILE, NetworkStatus
+from contracts.api.status import NetworkStatus
 from contracts.buffers import map_file
-from contracts.errors import ProtocolError
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.protocol.network_policy import NetworkPolicy
-from contracts.sanitize import sanitize_excerpt
 from contracts.task import TaskSpec
 from contracts.task.recipe import Recipe
 from contracts.traffic import Traffic
-from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError, SetupError
-from tier_global.node.heartbeat import read_untrusted_file, save_heartbeats
+from tier_global.errors import InnerJobError, SetupError
+from tier_global.node.forked_call import call_in_fork
+from tier_global.node.heartbeat import HEARTBEAT_FOLDER, save_heartbeats
 
-_TERMINATE_TIMEOUT_S = 10.0
-_WAIT_STEP_S = 0.2
-_NICENESS_INCREMENT = 5
-"""Inner jobs compute for minutes and must not starve Flower's heartbeats, which time out after 30 s."""
+_LOG_FILE = "inner.log"
+_DEADLINE_GRACE_S = 5.0
+"""Time after a job's deadline in which the backend can cancel the hospitals' work, before it is killed."""
 _NETWORK_POLICY_TIMEOUT_S = 60.0
-_STATUS_TIMEOUT_S = 120.0
 _CHECK_TIMEOUT_S = 1_000.0
-_MAX_POLICY_BYTES = 1 << 16
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -53,6 +46,7 @@ class TrainingResult:
     traffic: Traffic = field(default_factory=Traffic)
 
 
+@with_config(ConfigDict(ser_json_inf_nan="constants"))
 @dataclass(frozen=True)
 class EvaluationResult:
     """The losses of an evaluation job, and the bytes that it moved between server and hospitals."""
@@ -95,38 +89,58 @@ class InnerTier(Protocol):
         """
 
 
-class InnerProcess:
-    """``InnerTier`` that runs the inner tier's command line.
+@runtime_checkable
+class InnerBackend(Protocol):
+    """An implementation of the inner tier. The node constructs it with the path of ``node.toml``.
 
-    Args:
-        command: The program and its leading arguments.
-        network_file: The settings file with the ``network`` table.
-        log_file: Receives the subprocess's stdout and stderr.
-        clock: Time source for deadlines.
-        heartbeat_folder: Where to store the hospitals' heartbeats, or None to ignore them.
+    Every method but ``preload`` runs in a new child process, so it cannot keep state in memory. It reports a
+    failure by raising ``InnerJobError`` or one of its subclasses.
     """
 
-    def __init__(
-        self,
-        command: Sequence[str],
-        network_file: Path,
-        log_file: Path,
-        clock: Clock,
-        heartbeat_folder: Path | None = None,
-    ) -> None:
-        self._command = tuple(command)
-        self._network_file = network_file
-        self._log_file = log_file
-        self._clock = clock
-        self._heartbeat_folder = heartbeat_folder
+    def preload(self) -> None:
+        """Import what the other methods need, in the process from which they are forked. Start no thread."""
+
+    def train(self, job: InnerJob) -> None:
+        """Train at the hospitals, and write ``adapter.safetensors`` and ``report.json`` to ``job.out``."""
+
+    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
+        """Evaluate the parent and the named adapters, given as files or recipes, on held-out records."""
+
+    def network_policy(self) -> NetworkPolicy:
+        """Return the digest of each hospital's policy, which the node signs when it approves a task."""
+
+    def checks(self, spec: TaskSpec | None, folder: Path, *, must_run: bool) -> list[Check]:
+        """Check the network's server and hospitals for ``collegium node doctor``.
+
+        Args:
+            spec: A task that the hospitals must be ready for, or None.
+            folder: An empty folder for temporary files.
+            must_run: Whether an unreachable server counts as a failure.
+        """
+
+    def status(self) -> NetworkStatus:
+        """Return which sites are connected and when the network's certificates expire."""
+
+
+class InnerProcess:
+    """``InnerTier`` that calls a backend in a child process, which is killed if it misses its deadline.
+
+    Args:
+        backend: Does the work.
+        state_folder: Receives the backend's output in ``inner.log``, and the hospitals' heartbeats.
+    """
+
+    def __init__(self, backend: InnerBackend, state_folder: Path) -> None:
+        self._backend = backend
+        self._state_folder = state_folder
 
     def train(self, job: InnerJob) -> TrainingResult:
-        """Train on the network's hospitals in a subprocess; return the adapter and report, unvalidated.
+        """Train on the network's hospitals; return the adapter and report, unvalidated.
 
         Raises:
             InnerJobError: The job failed, was refused by a hospital's policy, or was killed at its deadline.
         """
-        self._run("train", job, ())
+        self._run_job(job, lambda: self._backend.train(job), TypeAdapter(None))
         try:
             with (job.out / "adapter.safetensors").open("rb") as file:
                 adapter = map_file(file)
@@ -136,153 +150,62 @@ class InnerProcess:
         return TrainingResult(adapter, report, _parse_traffic(report))
 
     def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
-        """Evaluate the job's parent and the candidate adapter files at the hospitals, in a subprocess.
+        """Evaluate the job's parent and the candidate adapter files at the hospitals.
 
         Returns:
             The held-out loss in nats, under "parent" and under each candidate's name.
         """
-        options = [f"--proposal={path}" for path in job.proposals.values()]
-        for name, each in candidates.items():
-            options.append(
-                f"--recipe={name}={each.model_dump_json()}"
-                if isinstance(each, Recipe)
-                else f"--candidate={name}={each}"
-            )
-        self._run("evaluate", job, options)
-        report = _read_report(job.out)
-        return EvaluationResult(_parse_losses(report, {"parent", *candidates}), _parse_traffic(report))
+        result = self._run_job(
+            job, lambda: self._backend.evaluate(job, candidates), TypeAdapter(EvaluationResult)
+        )
+        if not {"parent", *candidates} <= result.losses_nats.keys():
+            raise InnerJobError("the inner job did not return the requested losses")
+        return result
 
     def network_policy(self) -> NetworkPolicy:
-        """Return the digest of each hospital's current policy, as read by a subprocess.
+        """Return the digest of each hospital's current policy.
 
         Raises:
             SetupError: The network's settings or a hospital's policy cannot be read.
         """
-        with tempfile.TemporaryDirectory() as folder:
-            out = Path(folder)
-            arguments = ["network-policy", "--network", str(self._network_file), "--out", str(out)]
-            deadline_unix_s = self._clock.now_unix_s() + _NETWORK_POLICY_TIMEOUT_S
-            try:
-                self._run_command("network-policy", arguments, out, deadline_unix_s)
-                with (out / "network-policy.json").open("rb") as file:
-                    return NetworkPolicy.parse(file.read(_MAX_POLICY_BYTES))
-            except (InnerJobError, OSError, ProtocolError) as error:
-                raise SetupError(
-                    f"the inner tier returned no network policy; see {self._log_file}"
-                ) from error
+        try:
+            return self._call(
+                self._backend.network_policy, TypeAdapter(NetworkPolicy), _NETWORK_POLICY_TIMEOUT_S
+            )
+        except (InnerJobError, OSError) as error:
+            raise SetupError(f"the inner tier returned no network policy: {_describe(error)}") from error
 
     def checks(self, spec: TaskSpec | None, *, must_run: bool) -> list[Check]:
-        """Check the network's NVFlare server and hospitals in a subprocess, and return the results.
-
-        If the subprocess fails, that is returned as a failed check, not raised.
+        """Check the network's server and hospitals. A failure to do so is returned as a failed check.
 
         Args:
             spec: A task to check against the hospitals' policies, or None.
             must_run: Require the federation to be running.
         """
-        with tempfile.TemporaryDirectory() as folder:
-            out = Path(folder)
-            arguments = ["check", "--network", str(self._network_file), "--out", folder]
-            arguments += ["--exit-with-parent", str(os.getpid()), *["--must-run"] * must_run]
-            if spec is not None:
-                (out / "task.json").write_bytes(spec.canonical_bytes())
-                arguments += ["--spec", str(out / "task.json")]
-            try:
-                self._run_command("check", arguments, out, self._clock.now_unix_s() + _CHECK_TIMEOUT_S)
-                return TypeAdapter(list[Check]).validate_json((out / "checks.json").read_bytes())
-            except InnerJobError as error:
-                return [failed("hospitals", f"{error.detail}; see {self._log_file}")]
-            except (OSError, ValidationError) as error:
-                return [
-                    failed("hospitals", f"the inner tier returned no result: {sanitize_excerpt(str(error))}")
-                ]
-
-    def status(self, out: Path) -> NetworkStatus:
-        """Return which sites are connected and when their certificates expire, by running a subprocess.
-
-        Args:
-            out: A folder for the subprocess's output.
-
-        Raises:
-            InnerJobError: The subprocess failed or wrote no valid status.
-        """
-        arguments = ["status", "--network", str(self._network_file), "--out", str(out)]
-        arguments += ["--exit-with-parent", str(os.getpid())]
-        self._run_command("status", arguments, out, self._clock.now_unix_s() + _STATUS_TIMEOUT_S)
         try:
-            return NetworkStatus.model_validate_json(read_untrusted_file(out / STATUS_FILE))
-        except (OSError, ValidationError):
-            raise InnerJobError("the inner tier produced no status") from None
-
-    def _run(self, name: str, job: InnerJob, options: Sequence[str]) -> None:
-        arguments = [
-            name,
-            *("--spec", str(job.spec), "--network", str(self._network_file), "--parent", str(job.parent)),
-            *options,
-            *("--out", str(job.out), "--deadline-unix-s", str(int(job.deadline_unix_s))),
-            *("--round", str(job.round_number)),
-            *("--purpose", job.purpose, "--policy-digest", job.policy_digest),
-            *("--exit-with-parent", str(os.getpid())),
-        ]
-        self._run_command(name, arguments, job.out, job.deadline_unix_s)
-
-    def _run_command(self, job: str, arguments: Sequence[str], out: Path, deadline_unix_s: float) -> None:
-        command = [*self._command, *arguments]
-        self._log_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        with self._log_file.open("ab") as log:
-            try:
-                process = subprocess.Popen(
-                    command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            with tempfile.TemporaryDirectory() as folder:
+                return self._call(
+                    lambda: self._backend.checks(spec, Path(folder), must_run=must_run),
+                    TypeAdapter(list[Check]),
+                    _CHECK_TIMEOUT_S,
                 )
-            except OSError as error:
-                raise InnerJobError("the inner command cannot be started") from error
+        except (InnerJobError, OSError) as error:
+            return [failed("hospitals", _describe(error))]
+
+    def _run_job(self, job: InnerJob, call: Callable[[], T], result_type: TypeAdapter[T]) -> T:
+        job.out.mkdir(parents=True, exist_ok=True)
         try:
-            os.setpriority(
-                os.PRIO_PROCESS, process.pid, os.getpriority(os.PRIO_PROCESS, 0) + _NICENESS_INCREMENT
-            )
-            exit_code = self._wait(process, deadline_unix_s)
+            return self._call(call, result_type, job.deadline_unix_s + _DEADLINE_GRACE_S - time.time())
         finally:
-            self._terminate(process)
-        if self._heartbeat_folder is not None:
-            save_heartbeats(out, self._heartbeat_folder)
-        if exit_code == 0:
-            return
-        failure = _read_failure(out)
-        if exit_code is None or exit_code == ExitCode.TIMED_OUT:
-            raise InnerJobTimeoutError(
-                f"the inner {job} job did not finish before its deadline", failure.message
-            )
-        if exit_code == ExitCode.REFUSED:
-            raise InnerJobRefusedError(failure.rule, failure.message)
-        raise InnerJobError(f"the inner {job} job failed with exit code {exit_code}", failure.message)
+            save_heartbeats(job.out, self._state_folder / HEARTBEAT_FOLDER)
 
-    def _wait(self, process: subprocess.Popen[bytes], deadline_unix_s: float) -> int | None:
-        """Return the exit code, or None at the deadline. Does not reap the process."""
-        while True:
-            left_s = deadline_unix_s - self._clock.now_unix_s()
-            exited = _exited(process)
-            if exited is not None or left_s <= 0:
-                return exited
-            self._clock.sleep(min(left_s, _WAIT_STEP_S))
-
-    def _terminate(self, process: subprocess.Popen[bytes]) -> None:
-        """Stop the process group with SIGTERM, then SIGKILL, and only then reap the process.
-
-        An unreaped process keeps its PID, so the signals cannot hit an unrelated process.
-        """
-        if _exited(process) is None:
-            os.killpg(process.pid, signal.SIGTERM)
-            self._wait(process, self._clock.now_unix_s() + _TERMINATE_TIMEOUT_S)
-        os.killpg(process.pid, signal.SIGKILL)
-        process.wait()
+    def _call(self, call: Callable[[], T], result_type: TypeAdapter[T], timeout_s: float) -> T:
+        self._state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        return call_in_fork(call, result_type, timeout_s, self._state_folder / _LOG_FILE)
 
 
-def _exited(process: subprocess.Popen[bytes]) -> int | None:
-    """Return the exit code without reaping the process, or None if it is still running."""
-    status = os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-    if status is None:
-        return None
-    return status.si_status if status.si_code == os.CLD_EXITED else -status.si_status
+def _describe(error: InnerJobError | OSError) -> str:
+    return error.detail if isinstance(error, InnerJobError) else str(error)
 
 
 def _read_report(out: Path) -> bytes:
@@ -296,34 +219,8 @@ def _read_report(out: Path) -> bytes:
     return report
 
 
-class _Failure(BaseModel):
-    """The inner tier's ``failure.json``. Only ``rule`` may be sent to the hub."""
-
-    model_config = ConfigDict(frozen=True)
-
-    message: str = ""
-    rule: Annotated[str, StringConstraints(pattern=r"^[a-z_]{1,40}$")] = "unknown"
-
-
-def _read_failure(out: Path) -> _Failure:
-    try:
-        with (out / "failure.json").open("rb") as file:
-            return _Failure.model_validate_json(file.read(MAX_REPORT_BYTES))
-    except (OSError, ValidationError):
-        return _Failure()
-
-
 def _parse_traffic(report: bytes) -> Traffic:
     try:
         return Traffic.model_validate(json.loads(report).get("traffic", {}))
     except (ValueError, AttributeError) as error:
         raise InnerJobError("the inner job's report is malformed") from error
-
-
-def _parse_losses(report: bytes, names: set[str]) -> dict[str, float]:
-    try:
-        found = json.loads(report)["losses_nats"]
-        losses = {name: math.nan if found[name] is None else float(found[name]) for name in names}
-    except (ValueError, TypeError, KeyError) as error:
-        raise InnerJobError("the inner job's report does not contain the requested losses") from error
-    return losses

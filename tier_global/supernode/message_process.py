@@ -18,16 +18,17 @@ from pathlib import Path
 
 from flwr.app import Context, Error, Message
 
+from collegium.cli.exit_codes import ExitCode
 from collegium.system.processes import die_with_parent
 from collegium.system.sandbox import Sandbox
 from collegium.system.settings_file import CONFIG_VARIABLE
-from tier_global.errors import BundleRefusedError
+from tier_global.errors import BundleRefusedError, SetupError
 from tier_global.flower.bundle import require_allowed
 from tier_global.flower_patches.client_app_runner import ALL_TASK_TYPES, INVALID_BUNDLE, run_client_app
 from tier_global.flower_patches.task_executor import FlowerApi, TaskHandler, run_tasks
 from tier_global.logs import configure_logging
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import open_node_database
+from tier_global.node.factory import load_inner_backend, open_node_database
 from tier_global.supernode.client_app import app, build_failure_reply
 from tier_global.supernode.message_sandbox import build_node_sandbox
 
@@ -67,7 +68,7 @@ def main() -> int:
     """Take the hub's messages from the local Flower SuperNode, and handle each in a sandboxed child process.
 
     Ignores SIGINT, and exits with its parent. Returns 1 when a child is killed, so that the supervisor
-    restarts this process and the SuperNode.
+    restarts this process and the SuperNode, and 2 if the settings or the inner tier cannot be loaded.
     """
     parser = argparse.ArgumentParser(description="Handle the SuperNode's messages.")
     parser.add_argument("--parent", type=int, required=True, help="PID of the parent process")
@@ -78,6 +79,11 @@ def main() -> int:
     # Flower sends SIGINT when it revokes a task. Finish the work anyway, so that its result is stored.
     signal.signal(signal.SIGINT, lambda _number, _frame: None)
     configure_logging()
+    try:
+        load_inner_backend(NodeConfig.load(Path(os.environ[CONFIG_VARIABLE]))).preload()
+    except SetupError as error:
+        log.error("%s", error)
+        return ExitCode.BAD_INPUT
     api = FlowerApi(arguments.runtime_api, None, arguments.secret_file.read_bytes())
     # Import web3 once, instead of in the fork for every message.
     import collegium.chain.bindings  # noqa: F401

@@ -35,9 +35,8 @@ def build_node_sandbox(config: NodeConfig, scratch_folder: Path) -> Sandbox:
     own = [config.file, config.deployment_file, *filter(None, [config.hub_ca_file])]
     if config.signer_socket is None:
         own.append(config.key_file)
-    command = [Path(word) for word in config.inner_command or () if Path(word).is_file()]
     return Sandbox(
-        read=(*own, *command, *(path for path, written in named.items() if not written)),
+        read=(*own, *(path for path, written in named.items() if not written)),
         write=(config.state_folder, scratch_folder, *(path for path, written in named.items() if written)),
         # Needed by the signer.
         unix_sockets=True,
@@ -49,7 +48,7 @@ def make_scratch_folder(config: NodeConfig) -> Path:
     """Create the node's empty folder for temporary files, replacing any earlier one.
 
     It is the only part of the system's temporary folder that the sandbox allows. Its name is short because
-    NVFlare creates sockets inside it, and socket paths are limited to 107 bytes.
+    libraries may create sockets inside it, and socket paths are limited to 107 bytes.
 
     Raises:
         SetupError: The folder cannot be created, or an earlier one cannot be removed.

@@ -1,11 +1,9 @@
 """Commands that run a job across a network's hospitals, or operate the network's NVFlare server.
 
-Users reach them as `collegium local train`, `collegium local network ...` and `collegium node server`. A node
-runs the same functions as the subprocess `python -m tier_local COMMAND` (`app`), and reads the results from
-the `--out` folder.
+Users reach them as `collegium local train`, `collegium local network ...` and `collegium node server`. Other
+packages start some of them as `python -m tier_local COMMAND` (`app`).
 """
 
-import json
 import logging
 import os
 import re
@@ -108,8 +106,7 @@ def _job_command(command: Callable[Parameters, None]) -> Callable[Parameters, No
             _write_failure(paths.get("out"), error)
             fail(error.exit_code, str(error), as_json=False)
         except OSError as error:
-            # For example a full disk, which `collegium node status` should show.
-            failure = JobFailedError(f"the node's machine: {error.strerror or type(error).__name__}")
+            failure = JobFailedError(f"this machine: {error.strerror or type(error).__name__}")
             _write_failure(paths.get("out"), failure)
             logging.getLogger("collegium.inner").exception("%s", failure)
             raise typer.Exit(failure.exit_code) from error
@@ -162,7 +159,6 @@ def train(
     deadline_unix_s: DeadlineOption = None,
     policy_digest: PolicyDigestOption = None,
     purpose: PurposeOption = None,
-    exit_with_parent: ExitWithParentOption = None,
 ) -> None:
     """Train one round across a network's hospitals; write adapter.safetensors and report.json."""
     from tier_local.runners import commands
@@ -183,31 +179,25 @@ def evaluate(
     spec: SpecOption,
     network: NetworkOption,
     parent: ParentOption,
-    out: OutOption,
     candidate: Annotated[
-        list[str] | None, typer.Option(metavar="NAME=FILE", help="An adapter to evaluate. Repeatable.")
-    ] = None,
-    recipe: Annotated[list[str] | None, typer.Option(hidden=True)] = None,
-    proposal: Annotated[list[Path] | None, typer.Option(hidden=True)] = None,
+        list[str], typer.Option(metavar="NAME=FILE", help="An adapter to evaluate. Repeatable.")
+    ],
+    out: OutOption,
     round_number: RoundOption = 1,
     deadline_unix_s: DeadlineOption = None,
     policy_digest: PolicyDigestOption = None,
     purpose: PurposeOption = None,
-    exit_with_parent: ExitWithParentOption = None,
 ) -> None:
     """Evaluate adapters on the hospitals' held-out records, as a voter does; write report.json."""
-    from contracts.task.recipe import Recipe
     from tier_local.job.exchange import PARENT
     from tier_local.runners import commands
 
-    candidates = parse_named_files(candidate or [], "--candidate", reserved=[PARENT])
-    pairs = (each.split("=", 1) for each in recipe or [])
-    recipes = {name: Recipe.model_validate_json(text) for name, text in pairs}
+    candidates = parse_named_files(candidate, "--candidate", reserved=[PARENT])
     options = _build_job_options(
         spec, network, parent, out, round_number, deadline_unix_s, policy_digest, purpose
     )
     with _show_progress(out):
-        commands.evaluate(options, {**candidates, **recipes}, {each.name: each for each in proposal or []})
+        commands.evaluate(options, candidates)
 
 
 @_job_command
@@ -216,45 +206,6 @@ def network_policy(network: NetworkOption, out: OutOption) -> None:
     from tier_local.runners import commands
 
     commands.write_network_policy(network, out)
-
-
-@_job_command
-def check(
-    network: NetworkOption,
-    out: OutOption,
-    spec: Annotated[
-        Path | None, _path_option(help="Also check that the hospitals can run this task.")
-    ] = None,
-    must_run: Annotated[
-        bool, typer.Option("--must-run", help="Treat an unreachable server as a failed check.")
-    ] = False,
-    exit_with_parent: ExitWithParentOption = None,
-) -> None:
-    """Check the server and the hospitals, as `collegium node doctor` does; write checks.json."""
-    from tier_local.files import make_output_folder
-    from tier_local.network import Network
-    from tier_local.runners import commands
-    from tier_local.runners.network_checks import network_checks
-
-    settings = Network.read(network)
-    task_spec = None if spec is None else commands.read_spec(spec)
-    out = out.resolve()
-    make_output_folder(out)
-    checks = network_checks(settings, task_spec, out, must_run=must_run)
-    atomic_write(out / "checks.json", json.dumps([each.model_dump() for each in checks]).encode())
-
-
-@_job_command
-def status(network: NetworkOption, out: OutOption, exit_with_parent: ExitWithParentOption = None) -> None:
-    """Write a status file with the connected hospitals and the certificates' expiry times."""
-    from contracts.api.status import STATUS_FILE
-    from tier_local.files import make_output_folder
-    from tier_local.network import Network
-    from tier_local.runners.network_status import get_network_status
-
-    network_status = get_network_status(Network.read(network))
-    make_output_folder(out)
-    atomic_write(out / STATUS_FILE, network_status.model_dump_json().encode())
 
 
 @_job_command
@@ -382,16 +333,15 @@ def _show_progress(out_folder: Path) -> Iterator[None]:
         poller.join()
 
 
-# The subprocess interface. A custom `inner_command` in node.toml has to offer the same command names.
 # Plain tracebacks: they go to a log file, and Typer's would show local variables.
 app = typer.Typer(add_completion=False, pretty_exceptions_enable=False, rich_markup_mode=None)
-for _command in (init_adapter, template, train, evaluate, network_policy, check, status, serve):
+for _command in (init_adapter, template, train, evaluate, network_policy, serve):
     app.command()(_command)
 
-network_app = typer.Typer(help="Evaluate across a network's hospitals, and check them.", no_args_is_help=True)
+network_app = typer.Typer(
+    help="Evaluate across a network's hospitals, and list their policies.", no_args_is_help=True
+)
 network_app.command()(evaluate)
-network_app.command()(check)
-network_app.command()(status)
 network_app.command("policy")(network_policy)
 
 server_app = typer.Typer(add_completion=False)

@@ -80,3 +80,8 @@ def list_connected_sites(kit: Kit) -> tuple[str, ...]:
     # NVFlare prints while it connects.
     with contextlib.redirect_stdout(io.StringIO()), admin_session(kit) as session:
         return tuple(sorted(str(client.name) for client in session.get_connected_client_list()))
+
+
+def preload_admin_api() -> None:
+    """Import NVFlare's admin API now, so that forks of this process can log in without importing it."""
+    import nvflare.fuel.flare_api.flare_api  # noqa: F401

@@ -96,12 +96,15 @@ def test_simulating_hospitals_without_the_extra_names_the_extra(dist: Path, tmp_
     network = {"name": "aurora", "sites": [{"name": "nord", "data_folder": "."}], "model_cache": "."}
     (tmp_path / "task.json").write_text(json.dumps(spec))
     (tmp_path / "network.json").write_text(json.dumps(network))
-    role_shell("node", tmp_path).run(
-        "collegium local network check --network network.json --spec task.json --out ."
+    (tmp_path / "check.py").write_text(
+        "from pathlib import Path\n"
+        "from contracts.task import TaskSpec\n"
+        "from deploy.network.inner_backend import LocalTierBackend\n"
+        "backend = LocalTierBackend(Path('network.json'))\n"
+        "backend.preload()\n"
+        "print(backend.checks(TaskSpec.parse(Path('task.json').read_bytes()), Path(), must_run=False))\n"
     )
-    (found,) = json.loads((tmp_path / "checks.json").read_text())
-    assert found["state"] == "failed"
-    assert "install collegium[hospital]" in found["detail"]
+    assert "install collegium[hospital]" in role_shell("node", tmp_path).run("python check.py")
 
 
 def test_a_hospitals_commands_work(dist: Path, tmp_path: Path) -> None:

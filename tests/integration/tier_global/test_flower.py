@@ -4,7 +4,6 @@ import json
 import os
 import re
 import signal
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -26,7 +25,6 @@ from tests.support.certificates import self_signed
 from tests.support.flower_rig import SUPERLINK, FlowerRig, until
 from tests.support.hub_double import TOKEN_TEXT, HubDouble
 from tests.support.node_settings import set_settings
-from tests.support.paths import REPOSITORY
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import create_flower_key, read_public_flower_key
 from tier_global.node.config import NodeConfig
@@ -186,7 +184,7 @@ def write_node(consortium: Consortium, node: str, name: str = "", **settings: ob
         "rpc_url": consortium.world.anvil.rpc_url,
         "deployment_file": str(consortium.folder / "deployment.json"),
         "state_folder": "state",
-        "inner_command": [sys.executable, str(REPOSITORY / "tests/support/inner_double.py")],
+        "inner_backend": "tests.support.inner_double:InnerDouble",
         "reports_status": False,
         "allowed_bundles": [installed_bundle()],
         **settings,

@@ -367,7 +367,7 @@ def test_root_refuses_a_users_path_on_the_command_line(root_folder: Path) -> Non
     for command in (["hub", "restore", theirs], ["node", "login", "--out", theirs], job):
         result = CliRunner().invoke(app, command)
         assert (result.exit_code, "runuser -u nobody" in result.stderr) == (2, True)
-    assert run_job_command(["status", "--network", os.devnull, "--out", theirs]) == ExitCode.BAD_INPUT
+    assert run_job_command(["network-policy", "--network", os.devnull, "--out", theirs]) == ExitCode.BAD_INPUT
 
 
 def test_root_refuses_a_users_path_within_a_text_option(

@@ -63,7 +63,7 @@ class Endless:
             time.sleep(600)
 
 sys.meta_path.insert(0, Endless)
-sys.argv = ["tier_local", "train", "--exit-with-parent", str(os.getppid())]
+sys.argv = ["tier_local", "serve", "--exit-with-parent", str(os.getppid())]
 runpy.run_module("tier_local", run_name="__main__", alter_sys=True)
 """
 

@@ -127,7 +127,6 @@ def node(tmp_path: Path) -> Callable[..., tuple[Sandbox, Mapping[str, Path]]]:
             "state_folder": "state",
             "network": network,
             "hub_url": "http://localhost",
-            "inner_command": ["python", "-m", "tier_local"],
             "allowed_bundles": [installed_bundle()],
             **settings,
         }
@@ -237,7 +236,7 @@ def test_policy_file_does_not_expose_its_neighbouring_files(federation: Federati
 def test_node_temporary_files_have_short_paths_and_are_removed_on_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """NVFlare's simulator adds 60 characters to socket paths, which are limited to 107."""
+    """Socket paths are limited to 107 bytes."""
     monkeypatch.setattr("tempfile.tempdir", None)
     config: Any = SimpleNamespace(state_folder=tmp_path / ("deep" * 30))
     folder = make_scratch_folder(config)

@@ -230,7 +230,6 @@ def node_config(rig: Rig, url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPa
         "deployment_file": "deployment.json",
         "state_folder": "state",
         "hub_url": url,
-        "inner_command": ["true"],
         "allowed_bundles": [installed_bundle()],
     }
     return set_settings(folder / "node.toml", **settings)

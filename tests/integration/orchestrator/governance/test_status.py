@@ -24,17 +24,13 @@ from contracts.digests import sha256_digest
 from orchestrator.events.queries import StreamRepository
 from orchestrator.governance.members.status import load_privacy_spent
 from tests.support.databases import Databases
-from tests.support.node_settings import set_settings
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS, task_spec
 from tier_global.cli.status_reporter import (
     MAX_REFRESH_INTERVAL_S,
     POLL_INTERVAL_S,
     StatusReporter,
-    query_status_in_sandbox,
 )
-from tier_global.errors import InnerJobError
-from tier_global.node.config import NodeConfig
 from tier_global.node.heartbeat import save_heartbeats
 from tier_global.node.round_folder import RoundFolder
 from tier_global.rounds.stages import Stage
@@ -245,21 +241,3 @@ def test_running_node_reports_the_progress_of_its_job(
     assert poll() == ("pending", None)
     assert changes(rig) == before
     assert rig.admin.get("/v1/tasks/1/rounds/2/progress").json()["code"] == "not_found"
-
-
-def test_inner_tier_is_queried_and_cannot_read_the_key(tmp_path: Path) -> None:
-    network = {"name": "n", "model_cache": "models", "sites": [{"name": "one", "data_folder": "records"}]}
-    settings = {"address": NODE, "rpc_url": "http://localhost:1", "hub_url": "http://localhost:1"}
-    file = set_settings(
-        tmp_path / "node.toml",
-        **settings,
-        allowed_bundles=[sha256_digest(b"")],
-        signer_socket="signer/socket",
-        network=network,
-    )
-    for name in ("node.key", "deployment.json"):
-        (tmp_path / name).touch()
-    assert query_status_in_sandbox(NodeConfig.load(file)).sites == (SiteStatus(name="one"),)
-    set_settings(file, inner_command=["sh", "-c", f"cat {tmp_path}/node.key && exit 8; exit 7"])
-    with pytest.raises(InnerJobError, match="exit code 7"):
-        query_status_in_sandbox(NodeConfig.load(file))

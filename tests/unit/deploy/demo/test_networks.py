@@ -50,7 +50,7 @@ def make_network(layout: RunLayout, inner: InnerMode) -> Network:
         os.umask(old_mask)
     models = layout.folder / "models"
     new = build_node_options(
-        layout, HubAddresses.allocate(), Hosts(), ["one"], model_cache=models, inner=inner, inner_commands={}
+        layout, HubAddresses.allocate(), Hosts(), ["one"], model_cache=models, inner=inner, inner_backends={}
     )
     deployed = {} if new["one"].server is None else {"environment": "production", "admin_kit": "admin"}
     file = layout.node_settings("one")

@@ -1,15 +1,18 @@
 """The demo's simulated attacker behaves as documented."""
 
 import json
-import sys
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
 import pytest
 
 from contracts.adapter.manifest import FloatArray, Manifest, adapter_digest
+from contracts.digests import ZERO_DIGEST
 from contracts.task import TaskSpec
 from deploy.demo import poison
+from deploy.network.inner_backend import LocalTierBackend
+from tier_global.node.inner import InnerJob
 
 A, B = "q.lora_A.weight", "q.lora_B.weight"
 PARENT: dict[str, FloatArray] = {A: np.array([1.0, 2.0], np.float32), B: np.array([[0.5]], np.float32)}
@@ -29,34 +32,20 @@ def spec_file(tmp_path: Path) -> Path:
     return file
 
 
-NETWORK = {"name": "west", "model_cache": "models", "sites": [{"name": "one", "data_folder": "one"}]}
+@pytest.fixture
+def job(tmp_path: Path, spec_file: Path, monkeypatch: pytest.MonkeyPatch) -> InnerJob:
+    def train(_backend: object, job: InnerJob) -> None:
+        job.out.mkdir()
+        (job.out / "adapter.safetensors").write_bytes(MANIFEST.encode(TRAINED))
+        (job.out / "report.json").write_text('{"adapter_digest": "0x00", "kind": "train"}')
+
+    monkeypatch.setattr(LocalTierBackend, "train", train)
+    (tmp_path / "parent").write_bytes(MANIFEST.encode(PARENT))
+    return InnerJob(spec_file, tmp_path / "parent", tmp_path / "out", 0.0, "test", 1, ZERO_DIGEST)
 
 
-def arguments(tmp_path: Path, spec_file: Path, command: str) -> list[str]:
-    (tmp_path / "parent.safetensors").write_bytes(MANIFEST.encode(PARENT))
-    (tmp_path / "network.json").write_text(json.dumps(NETWORK))
-    return [
-        *("poison.py", "poison"),
-        command,
-        *("--spec", str(spec_file), "--network", str(tmp_path / "network.json")),
-        *("--parent", str(tmp_path / "parent.safetensors"), "--out", str(tmp_path / "out")),
-    ]
-
-
-def test_its_update_is_flipped_and_scaled_by_five(
-    tmp_path: Path, spec_file: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def train(command: list[str], check: bool) -> object:
-        assert command[1:5] == ["-P", "-m", "tier_local", "train"]
-        out = tmp_path / "out"
-        out.mkdir()
-        (out / "adapter.safetensors").write_bytes(MANIFEST.encode(TRAINED))
-        (out / "report.json").write_text('{"adapter_digest": "0x00", "kind": "train"}')
-        return type("Done", (), {"returncode": 0})()
-
-    monkeypatch.setattr(sys, "argv", arguments(tmp_path, spec_file, "train"))
-    monkeypatch.setattr("subprocess.run", train)
-    assert poison.main() == 0
+def test_its_update_is_flipped_and_scaled_by_five(tmp_path: Path, job: InnerJob) -> None:
+    poison.PoisoningBackend(tmp_path).train(job)
 
     data = (tmp_path / "out" / "adapter.safetensors").read_bytes()
     tensors = MANIFEST.decode(data)
@@ -66,25 +55,15 @@ def test_its_update_is_flipped_and_scaled_by_five(
     assert report == {"adapter_digest": adapter_digest(data), "kind": "train"}
 
 
-def test_a_failed_training_stays_failed(
-    tmp_path: Path, spec_file: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(sys, "argv", arguments(tmp_path, spec_file, "train"))
-    monkeypatch.setattr("subprocess.run", lambda *_, **__: type("Done", (), {"returncode": 4})())
-    assert poison.main() == 4
-    assert not (tmp_path / "out").exists()
+@pytest.mark.parametrize("round_number", [1, 2])
+def test_only_the_first_adapter_is_broken(tmp_path: Path, job: InnerJob, round_number: int) -> None:
+    poison.BreakingBackend(tmp_path).train(replace(job, round_number=round_number))
+    assert ((job.out / "adapter.safetensors").read_bytes() == MANIFEST.encode(TRAINED)) == (round_number > 1)
 
 
-def test_it_claims_that_every_proposal_does_eight_nats_of_harm(
-    tmp_path: Path, spec_file: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    candidate = tmp_path / "all.safetensors"
-    candidate.write_bytes(MANIFEST.encode(TRAINED))
-    argv = arguments(tmp_path, spec_file, "evaluate")
-    argv += ["--candidate", f"all={candidate}", "--candidate", f"without-0={candidate}"]
-    monkeypatch.setattr(sys, "argv", argv)
-    assert poison.main() == 0
-    losses = json.loads((tmp_path / "out" / "report.json").read_text())["losses_nats"]
+def test_it_claims_that_every_proposal_does_eight_nats_of_harm(tmp_path: Path, job: InnerJob) -> None:
+    candidates = dict.fromkeys(["all", "without-0"], job.parent)
+    losses = poison.PoisoningBackend(tmp_path).evaluate(job, candidates).losses_nats
     assert losses["without-0"] - losses["all"] == -8.0
     assert set(losses) == {"parent", "all", "without-0"}
     assert losses["all"] == losses["parent"]

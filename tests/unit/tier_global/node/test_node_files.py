@@ -23,7 +23,6 @@ CONFIG: dict[str, Any] = {
     "deployment_file": "/etc/deployment.json",
     "state_folder": "state",
     "hub_url": "https://hub.example.org",
-    "inner_command": ["python", "-m", "tier_local"],
     "allowed_bundles": ["0x" + "ab" * 32],
 }
 
@@ -120,7 +119,7 @@ def test_paths_are_relative_to_the_config_file(tmp_path: Path) -> None:
     [
         ({"address": "0x12"}, "address"),
         ({"rpc_url": "file:///etc/passwd"}, "rpc_url"),
-        ({"inner_command": []}, "inner_command"),
+        ({"inner_backend": "/bin/true"}, "inner_backend"),
         ({"allowed_bundles": []}, "allowed_bundles"),
         ({"allowed_bundles": ["ab" * 32]}, "allowed_bundles"),
         ({"private_key": "0x"}, "private_key"),

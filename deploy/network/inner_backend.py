@@ -1,0 +1,89 @@
+"""A node's built-in inner tier: implements ``tier_global``'s ``InnerBackend`` with ``tier_local``."""
+
+import math
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+
+from collegium.system.checks import Check
+from contracts.api.status import NetworkStatus
+from contracts.protocol.network_policy import NetworkPolicy
+from contracts.task import TaskSpec
+from contracts.task.recipe import Recipe
+from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError
+from tier_global.node.inner import EvaluationResult, InnerJob
+from tier_local.errors import DeadlineExceededError, InnerRoundError, PolicyRefusalError, SiteRefusalError
+from tier_local.network import Network
+from tier_local.policy.network_policy import build_network_policy
+from tier_local.provisioning.admin_session import preload_admin_api
+from tier_local.runners import commands
+from tier_local.runners.network_checks import network_checks
+from tier_local.runners.network_status import get_network_status
+
+
+class LocalTierBackend:
+    """``InnerBackend`` that runs a node's jobs at the hospitals in the ``network`` table of its settings.
+
+    Args:
+        settings_file: The node's ``node.toml``. It is read again for every call.
+    """
+
+    def __init__(self, settings_file: Path) -> None:
+        self._settings_file = settings_file
+
+    def preload(self) -> None:
+        """Import NVFlare's admin API, so that no job has to."""
+        preload_admin_api()
+
+    def train(self, job: InnerJob) -> None:
+        """Train at the hospitals, and write ``adapter.safetensors`` and ``report.json`` to ``job.out``."""
+        with _translate_errors():
+            commands.train(self._build_options(job))
+
+    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
+        """Return the loss in nats of "parent" and of each candidate on the hospitals' held-out records."""
+        with _translate_errors():
+            report = commands.evaluate(self._build_options(job), candidates, job.proposals)
+        losses_nats = {name: math.nan if loss is None else loss for name, loss in report.losses_nats.items()}
+        return EvaluationResult(losses_nats, report.traffic)
+
+    def network_policy(self) -> NetworkPolicy:
+        """Return the digest of the policy that the network approves for each hospital."""
+        with _translate_errors():
+            return build_network_policy(Network.read(self._settings_file))
+
+    def checks(self, spec: TaskSpec | None, folder: Path, *, must_run: bool) -> list[Check]:
+        """Check the NVFlare server and the sites' connections and, with ``spec``, do a dry run of a task."""
+        with _translate_errors():
+            return network_checks(Network.read(self._settings_file), spec, folder, must_run=must_run)
+
+    def status(self) -> NetworkStatus:
+        """Ask the network's NVFlare server which sites are connected."""
+        with _translate_errors():
+            return get_network_status(Network.read(self._settings_file))
+
+    def _build_options(self, job: InnerJob) -> commands.JobOptions:
+        return commands.JobOptions(
+            spec_file=job.spec,
+            network_file=self._settings_file,
+            parent_file=job.parent,
+            out_folder=job.out,
+            round_number=job.round_number,
+            requested_unix_s=time.time(),
+            deadline_unix_s=job.deadline_unix_s,
+            purpose=job.purpose,
+            policy_digest=job.policy_digest,
+        )
+
+
+@contextmanager
+def _translate_errors() -> Iterator[None]:
+    try:
+        yield
+    except (PolicyRefusalError, SiteRefusalError) as error:
+        raise InnerJobRefusedError(error.rule.value, str(error)) from error
+    except DeadlineExceededError as error:
+        raise InnerJobTimeoutError("the deadline passed", str(error)) from error
+    except InnerRoundError as error:
+        raise InnerJobError("the job failed", str(error)) from error
