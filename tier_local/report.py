@@ -70,6 +70,7 @@ class TrainReport(_Report):
     """With `epochs`, the upper limit: a site's own count would reveal its number of records."""
     epochs: float | None = None
     inner_rounds: int = 1
+    gradient_averaging: bool = False
     batch_size: int
     micro_batch_size: int
     """Examples per forward pass. Gradients are accumulated if this is less than `batch_size`."""
@@ -79,7 +80,10 @@ class TrainReport(_Report):
     trained_tokens: int
     """Completion tokens trained on at all sites; 0 with a trainer plugin, which does not report them."""
     first_loss_nats: Loss
-    """Mean training loss over the first quarter of the first inner round, equal weight per hospital."""
+    """Mean training loss over the first quarter of the first inner round, equal weight per hospital.
+
+    With gradient averaging, the quarters are those of the whole round.
+    """
     last_loss_nats: Loss
     """The same over the last quarter of the last inner round."""
     traffic: Traffic = Traffic()

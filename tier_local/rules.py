@@ -36,6 +36,7 @@ class Rule(Enum):
     DEVICE = "device"
     WORKERS = "workers"
     METRICS = "metrics"
+    GRADIENTS = "gradients"
     PRIVACY_BUDGET = "privacy_budget"
     EGRESS_LOG = "egress_log"
     CONSENT = "consent"
@@ -70,6 +71,7 @@ _PUBLIC_MESSAGES = {
     Rule.WORKERS: "the site's workers did not start, or do not support this task; the hospital's staff can "
     "run `collegium hospital doctor`",
     Rule.METRICS: "the policy withholds metrics, so the hospital cannot evaluate adapters",
+    Rule.GRADIENTS: "the policy does not permit gradient averaging, or not with batches this small",
     Rule.PRIVACY_BUDGET: "the annual privacy budget is used up",
     Rule.EGRESS_LOG: "the hospital cannot read or write its egress log",
     Rule.CONSENT: "records used by this job were withdrawn, or the hospital cannot check for withdrawals",

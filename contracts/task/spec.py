@@ -79,6 +79,12 @@ class TaskSpec(SpecModel):
             raise ValueError('full fine-tuning needs the base model in "precision": "float32"')
         if isinstance(self.adapter, PrefixTuning) and self.training.gradient_checkpointing:
             raise ValueError("prefix tuning and gradient_checkpointing do not go together")
+        training = self.training
+        if isinstance(self.adapter, FullFineTuning) and training.gradient_averaging and training.weight_decay:
+            raise ValueError(
+                "full fine-tuning with gradient_averaging needs a weight_decay of 0: "
+                "the network's server does not have the base weights"
+            )
         return self
 
     @model_validator(mode="after")

@@ -56,7 +56,10 @@ class Training(SpecModel):
             evenly among the inner rounds.
         min_inner_steps: ``epochs`` never shortens an inner round below this, because an update made of very
             few gradients reveals their examples to the network's server.
-        site_weights: Whether that average weights the sites by their number of examples, or equally.
+        gradient_averaging: Make every step an inner round, in which the sites send the gradient of one batch
+            and the network's server runs the optimiser, whose state lasts for the round. All sites then take
+            the steps of a site of average size. Each hospital's policy must allow this.
+        site_weights: Whether a network weights the sites by their number of examples, or equally.
         max_site_weight: A site with more examples is weighted as if it had this many.
     """
 
@@ -65,6 +68,7 @@ class Training(SpecModel):
     epochs: Annotated[float, Field(gt=0, le=1000)] | None = None
     inner_rounds: Annotated[int, Field(ge=1, le=100)] = 1
     min_inner_steps: Steps = 10
+    gradient_averaging: bool = False
     site_weights: Literal["examples", "equal"] = "examples"
     max_site_weight: Annotated[int, Field(ge=1, le=100_000_000)] = 10_000
     batch_size: Annotated[int, Field(ge=1, le=4096)]
@@ -83,6 +87,20 @@ class Training(SpecModel):
             raise ValueError("must not exceed steps, which are divided among the inner rounds")
         return inner_rounds
 
+    @field_validator("gradient_averaging")
+    @classmethod
+    def _check_gradient_averaging(cls, is_enabled: bool, info: ValidationInfo) -> bool:
+        if is_enabled and info.data.get("trainer", BUILTIN_TRAINER) != BUILTIN_TRAINER:
+            raise ValueError("needs the built-in trainer, because a plugin returns no gradients")
+        if is_enabled and info.data.get("inner_rounds", 1) != 1:
+            raise ValueError("averages at every step, so set inner_rounds to 1")
+        return is_enabled
+
+    @property
+    def max_inner_rounds(self) -> int:
+        """The maximum number of updates or gradients that a site sends to its network's server per round."""
+        return self.steps if self.gradient_averaging else self.inner_rounds
+
     def count_steps(self, examples: int) -> int:
         """Return the optimiser steps that a site with this many examples takes in a whole round."""
         if self.epochs is None:
@@ -93,12 +111,15 @@ class Training(SpecModel):
     def select_steps(self, examples: int, inner_round: int) -> StepRange:
         """Return the range of a round's optimiser steps that a site takes in one inner round.
 
-        An inner round is one cycle of training and averaging among a network's hospitals.
+        An inner round is one cycle of training and averaging among a network's hospitals. With gradient
+        averaging it is one step, and the total is the upper limit, because the server decides when to stop.
 
         Args:
             examples: The site's number of training examples.
             inner_round: The inner round's number, counted from 1.
         """
+        if self.gradient_averaging:
+            return StepRange(inner_round - 1, inner_round, self.steps)
         total = self.count_steps(examples)
         start, stop = (total * number // self.inner_rounds for number in (inner_round - 1, inner_round))
         return StepRange(start, stop, total)

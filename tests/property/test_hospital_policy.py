@@ -63,6 +63,7 @@ policies = st.builds(
         "min_group_records": 1,
         "max_replies_per_day": None,
         "privacy": None,
+        "share_gradients": False,
         "share_error_messages": False,
         "share_egress_summary": False,
         "kill_switch_file": "STOP",

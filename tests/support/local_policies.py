@@ -60,6 +60,7 @@ def policy_fields(folder: Path, **changes: Any) -> dict[str, Any]:
         "min_group_records": 1,
         "max_replies_per_day": None,
         "privacy": None,
+        "share_gradients": False,
         "share_error_messages": True,
         "share_egress_summary": False,
         "kill_switch_file": "STOP",

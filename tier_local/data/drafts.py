@@ -304,6 +304,9 @@ steps = {max_steps}
 # How often per round a network averages its hospitals' adapters, and the fewest steps in between.
 inner_rounds = {inner_rounds}
 min_inner_steps = {_MIN_INNER_STEPS}
+# Average gradients at every step instead; needs inner_rounds = 1. A network's server may recover records
+# from gradients, so each hospital's policy must set share_gradients.
+gradient_averaging = false
 batch_size = {_BATCH_SIZE}
 # Examples per forward pass. To save memory, lower it or enable gradient_checkpointing.
 # `collegium task init-adapter` estimates the memory and time of a step.

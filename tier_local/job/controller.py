@@ -236,7 +236,7 @@ def _share_deadline(job: JobFile, spec: TaskSpec, inner_round: int) -> float | N
     """Return when an inner round has used its share of the time that is left until the reply deadline."""
     if job.reply_deadline_unix_s is None or job.kind == "evaluate":
         return job.reply_deadline_unix_s
-    now_unix_s, rounds_left = time.time(), spec.training.inner_rounds - inner_round + 1
+    now_unix_s, rounds_left = time.time(), spec.training.max_inner_rounds - inner_round + 1
     # The first inner round also loads the model and tokenizes the records.
     shares = min(2, rounds_left) if inner_round == 1 else rounds_left
     return now_unix_s + (job.reply_deadline_unix_s - now_unix_s) / shares

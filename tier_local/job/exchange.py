@@ -114,6 +114,11 @@ class Assignment(_StrictModel):
     round_number: Annotated[int, Field(ge=1, le=MAX_ROUNDS)]
     """The task's round, which determines the learning rate."""
     inner_round: Annotated[int, Field(ge=1)] = 1
+    inner_rounds: Annotated[int, Field(ge=1, le=2**53)] = 1
+    """Number of assignments that the server plans for this job, for progress and timeouts.
+
+    With gradient averaging these are the steps; in the first assignment, their upper limit.
+    """
     average_digest: Digest | None = None
     """Digest of the previous inner round's average, which is sent in place of the parent."""
     adapters: Annotated[dict[str, FileReference], Field(max_length=MAX_CONTRIBUTIONS + 1)]
@@ -155,6 +160,7 @@ class Assignment(_StrictModel):
             spec=spec.canonical_bytes().decode(),
             parent_digest=job.parent_digest,
             round_number=job.round_number,
+            inner_rounds=spec.training.max_inner_rounds if job.kind == "train" else 1,
             adapters={},
             approved_policy_digests=job.approved_policy_digests,
             is_dry_run=job.is_dry_run,
@@ -202,7 +208,7 @@ class Reply(_StrictModel):
     """A site's successful reply. Withheld metrics appear as zero counts and no losses or device."""
 
     adapter: FileReference | None = None
-    """The trained adapter; set only in a train job."""
+    """The trained adapter, or with gradient averaging the gradient; set only in a train job."""
     records: Count = 0
     records_too_long: Count = 0
     trained_tokens: Count = 0

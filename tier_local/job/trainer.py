@@ -1,7 +1,7 @@
 """Site side of a job: trains or evaluates on the hospital's records, under its policy.
 
 This code is installed at the hospital; a job only supplies an assignment. `executor` connects it to NVFlare.
-Records never leave this process, only an adapter or loss sums do.
+Records never leave this process, only an adapter, a gradient or loss sums do.
 
 Errors, refusals and dry runs must not depend on the content of any one record (ADR 0069). So everything that
 can fail without records runs before they are read, and records that do not fit the task are skipped and
@@ -17,6 +17,7 @@ import traceback
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -52,11 +53,12 @@ from tier_local.report import Progress, Stage
 from tier_local.rules import Rule
 from tier_local.training import model_cache
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, Record, count_lines, read_records
+from tier_local.training.schedule import compute_learning_rates
 from tier_local.training.scoring import LOSS_DECIMALS, StratumSums
 from tier_local.training.trainers import TrainingContext, redact_error, require_installed, run_trainer
 
 if TYPE_CHECKING:
-    from tier_local.training.encoding import EncodedDataset, Encoder
+    from tier_local.training.encoding import EncodedDataset, Encoder, Example
     from tier_local.training.learner import Learner, TrainedAdapter
 
 _SECONDS_BETWEEN_PROGRESS = 0.5
@@ -94,6 +96,16 @@ class _ProgressFile:
         self._on_progress(progress)
 
 
+@dataclass(frozen=True)
+class _BatchStream:
+    """The remaining batches of a round with gradient averaging."""
+
+    version: tuple[object, ...]
+    """Identifies the records file, the policy and the withdrawals from which the batches were selected."""
+    encoded: "EncodedDataset"
+    batches: "Iterator[Sequence[Example]]"
+
+
 @dataclass
 class SiteCache:
     """The model and tokenized records of the latest task, kept in memory between assignments.
@@ -113,6 +125,8 @@ class SiteCache:
     """For each site's data folder, the parent digest, round and inner round of its last assignment."""
     adapters: AdapterCache = field(default_factory=AdapterCache)
     """Files on disk that hold no records. They outlast the idle timeout."""
+    streams: dict[Path, _BatchStream] = field(default_factory=dict)
+    """For each site's data folder, the batches of its round, so that a step need not read all records."""
     limits: ResourceLimits | None = None
     """The policy's limits under which the model was loaded."""
     is_mid_round: bool = False
@@ -140,7 +154,7 @@ class SiteCache:
     def free(self) -> None:
         """Return the memory of the model and the tokenized records. The progress of rounds is kept."""
         was_loaded = self.encoder is not None
-        self.datasets = {}
+        self.datasets, self.streams = {}, {}
         self.model_folder = self.encoder = self.learner = None
         if was_loaded:
             return_freed_memory()
@@ -221,9 +235,7 @@ class _SiteJob:
         self._adapters, self._aliases = loaded.distinct, loaded.aliases
         cache.advance(site, assignment)
         cache.select_limits(enforcer.resource_limits())
-        cache.is_mid_round = (
-            assignment.kind == "train" and assignment.inner_round < self._spec.training.inner_rounds
-        )
+        cache.is_mid_round = assignment.inner_round < assignment.inner_rounds
         evict_idle_models(site.state_folder)
         cache.model_folder = cache.model_folder or model_cache.find(self._spec.base_model, site.model_cache)
         self._model_folder = cache.model_folder
@@ -236,6 +248,8 @@ class _SiteJob:
     def run(self) -> Reply:
         """Train or evaluate, and return the reply that the policy permits."""
         parent = self._adapters[PARENT]
+        if self._assignment.kind == "train" and self._spec.training.gradient_averaging:
+            return self._build_reply(self._enforcer.release_result(parent, self._compute_gradient(parent)))
         if self._assignment.kind == "train" and self._enforcer.withholds_metrics():
             result, records = self._train_or_keep_parent(parent)
         else:
@@ -262,6 +276,46 @@ class _SiteJob:
             self._cache,
             strict=strict,
         )
+
+    def _compute_gradient(self, adapter: Tensors) -> SiteResult:
+        """Compute the gradient of the site's next batch, for one step with gradient averaging."""
+        assert self._learner is not None
+        step, steps = self._assignment.inner_round, self._assignment.inner_rounds
+        stream = self._open_batch_stream()
+        self._enforcer.begin_work(len(stream.encoded.records))
+        progress = _ProgressFile(
+            self._site.progress_file, Stage.TRAINING, "steps", self._enforcer, self._on_progress
+        )
+        gradient = self._learner.compute_gradient(
+            adapter, next(stream.batches), lambda *_: self._enforcer.check_still_permitted()
+        )
+        progress(step, steps)
+        return SiteResult(adapter=gradient.tensors, metrics=self._log_metrics(stream.encoded, gradient))
+
+    def _open_batch_stream(self) -> _BatchStream:
+        """Return the round's remaining batches. Reads the records in the first step and after any change."""
+        from tier_local.training.learner import infinite_batches
+
+        assignment, enforcer = self._assignment, self._enforcer
+        status = _records_file(self._site, assignment).stat()
+        version = (status.st_ino, status.st_ctime_ns, status.st_size, enforcer.hash_permissions())
+        stream = self._cache.streams.pop(self._site.data_folder, None)
+        if stream is None or stream.version != version or assignment.inner_round == 1:
+            encoded, min_records = self._encode_records(), enforcer.min_group_records()
+            enforcer.check_record_count(len(encoded.records))
+            enforcer.log_record_use(encoded.records, assignment.round_number)
+            batches = infinite_batches(encoded.examples, self._spec.training.batch_size, self._derive_seed())
+            # A batch that spans two epochs can hold an example twice.
+            permitted = (batch for batch in batches if len(set(batch)) >= min(min_records, len(batch)))
+            stream = _BatchStream(version, encoded, islice(permitted, assignment.inner_round - 1, None))
+        self._cache.streams[self._site.data_folder] = stream
+        return stream
+
+    def _derive_seed(self) -> str:
+        from tier_local.training.learner import batch_seed
+
+        assignment, seed = self._assignment, self._spec.training.seed
+        return batch_seed(seed, self._site.site, assignment.parent_digest, assignment.round_number)
 
     def _train_or_keep_parent(self, parent: Tensors) -> tuple[SiteResult, list[Record]]:
         """Train, turning any failure that a record could cause into a zero update.
@@ -293,11 +347,9 @@ class _SiteJob:
 
     def _train(self, parent: Mapping[str, FloatArray], encoded: "EncodedDataset", records: int) -> SiteResult:
         """Train for the inner round's steps, which follow from the count given to `begin_work`."""
-        from tier_local.training.learner import batch_seed
-
         assignment, training = self._assignment, self._spec.training
         trainer, min_records = training.trainer, self._enforcer.min_group_records()
-        seed = batch_seed(training.seed, self._site.site, assignment.parent_digest, assignment.round_number)
+        seed = self._derive_seed()
         steps = training.select_steps(round_down_count(records, min_records), assignment.inner_round)
         progress = _ProgressFile(
             self._site.progress_file, Stage.TRAINING, "steps", self._enforcer, self._on_progress
@@ -308,18 +360,23 @@ class _SiteJob:
         else:
             trained = self._learner.train(parent, examples, seed, assignment.round_number, progress, steps)
             adapter = trained.tensors
-            if trained.dropped_examples:
-                self._enforcer.log_locally(
-                    f"{trained.dropped_examples} examples diverged and were left out of steps"
-                )
+        return SiteResult(adapter=adapter, metrics=self._log_metrics(encoded, trained))
+
+    def _log_metrics(self, encoded: "EncodedDataset", trained: "TrainedAdapter | None") -> dict[str, float]:
+        """Write the training metrics to the site's local log, and return them."""
+        training, min_records = self._spec.training, self._enforcer.min_group_records()
+        if trained is not None and trained.dropped_examples:
+            self._enforcer.log_locally(
+                f"{trained.dropped_examples} examples diverged and were left out of steps"
+            )
         metrics = _training_metrics(encoded, trained, training.batch_size, min_records)
         metrics["on_gpu"] = int(self._device.type == "cuda")
         description = ", ".join(f"{name} {value:g}" for name, value in metrics.items())
         self._enforcer.log_locally(
-            f"trained by {trainer} on {describe_device(self._device)}, "
+            f"trained by {training.trainer} on {describe_device(self._device)}, "
             f"base model in {self._spec.base_model.precision}: {description}"
         )
-        return SiteResult(adapter=adapter, metrics=metrics)
+        return metrics
 
     def _train_with_plugin(
         self,
@@ -330,8 +387,6 @@ class _SiteJob:
         steps: StepRange,
         progress: Callable[[int, int], None],
     ) -> Tensors:
-        from tier_local.training.learner import compute_learning_rates
-
         context = TrainingContext(
             spec=self._spec,
             model_folder=self._model_folder,
@@ -411,7 +466,7 @@ class _SiteJob:
 def _admit_task(assignment: Assignment, enforcer: Enforcer) -> TaskSpec:
     """Parse the task spec, and check that the policy permits it and its trainer is installed."""
     spec = TaskSpec.parse(assignment.spec.encode())
-    if assignment.inner_round > (spec.training.inner_rounds if assignment.kind == "train" else 1):
+    if assignment.inner_round > (spec.training.max_inner_rounds if assignment.kind == "train" else 1):
         raise InvalidInputError(f"the task has no inner round {assignment.inner_round}")
     enforcer.admit(spec)
     if assignment.kind == "train":
@@ -558,8 +613,9 @@ def handle_assignment(
         if is_failure(meta):
             cache.free()
     heartbeat = SiteHeartbeat(name=site.site, certificate_expires_unix_s=site.certificate_expires_unix_s)
-    # Dry runs are not counted in the summary, so a successful one needs no new summary.
-    if is_failure(meta) or not (assignment.is_precheck or assignment.is_dry_run):
+    # Dry runs are not counted in the summary. It covers the whole log, which is too slow for every step.
+    is_due = assignment.inner_round in (1, assignment.inner_rounds)
+    if is_failure(meta) or (is_due and not (assignment.is_precheck or assignment.is_dry_run)):
         # ValueError: a value exceeds the summary's limits. The reply is already charged, so send it without a
         # summary.
         with suppress(PolicyRefusalError, ValueError):

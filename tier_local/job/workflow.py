@@ -7,6 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import chain
 from pathlib import Path
 
 import numpy as np
@@ -17,6 +18,7 @@ from contracts.buffers import split_buffer
 from contracts.digests import digest_chunks, sha256_digest
 from contracts.task import TaskSpec
 from contracts.task.parent import extract_adapter
+from contracts.task.training import StepRange, Training
 from contracts.traffic import TrafficMeter
 from tier_local.errors import PROCESS_KILLED_MESSAGE, InvalidInputError, JobFailedError, SiteRefusalError
 from tier_local.files import mmap_chunks
@@ -30,9 +32,11 @@ from tier_local.job.exchange import (
     decode_refusal_rule,
 )
 from tier_local.job.fedavg import compute_site_weights, federated_average
+from tier_local.job.server_optimizer import ServerAdamW
 from tier_local.job.site_replies import FetchedReply
 from tier_local.job.transfers import FileTransport, publish_adapter, publish_chunks
 from tier_local.report import ExclusionReason, finite_or_none
+from tier_local.training.schedule import compute_learning_rates
 from tier_local.training.scoring import StratumSums
 
 
@@ -155,40 +159,59 @@ class _Participants:
 def _train(
     sites: _Participants, assignment: Assignment, spec: TaskSpec, adapter: Tensors, result_file: Path
 ) -> Outcome:
+    training = spec.training
+    optimizer = ServerAdamW(spec, result_file.parent) if training.gradient_averaging else None
     history: list[dict[str, Reply]] = []
 
     def run_inner_round(assignment: Assignment, start: Tensors) -> Iterable[bytes | memoryview]:
         replies = sites.request(assignment, [(PARENT, start)])
         history.append({site: each.reply for site, each in replies.items()})
-        weights = compute_site_weights(spec.training, [each.reply.records for each in replies.values()])
-        adapters = [each.adapter for each in replies.values() if each.adapter is not None]
-        return federated_average(adapters, weights, spec, start)
+        weights = compute_site_weights(training, [each.reply.records for each in replies.values()])
+        tensors = [each.adapter for each in replies.values() if each.adapter is not None]
+        if optimizer is None:
+            return federated_average(tensors, weights, spec, start)
+        step = StepRange(len(history) - 1, len(history), _count_inner_rounds(training, history[0]))
+        (learning_rate,) = compute_learning_rates(training, assignment.round_number, step)
+        return optimizer.step(start, tensors, weights, learning_rate)
 
-    for next_round in range(2, spec.training.inner_rounds + 1):
-        average = mmap_chunks(run_inner_round(assignment, adapter), result_file.parent)
+    result = run_inner_round(assignment, adapter)
+    inner_rounds = _count_inner_rounds(training, history[0])
+    assignment = assignment.model_copy(update={"inner_rounds": inner_rounds})
+    for next_round in range(2, inner_rounds + 1):
+        average = mmap_chunks(result, result_file.parent)
         adapter = spec.manifest.decode(average)
         assignment = assignment.model_copy(
             update={"inner_round": next_round, "average_digest": sha256_digest(average)}
         )
-    result = run_inner_round(assignment, adapter)
+        result = run_inner_round(assignment, adapter)
     with result_file.open("wb") as file:
         file.writelines(result)
     if len(sites.active) == 1 and sites.left_out:
         # The metrics would describe a single hospital, so omit them.
         return Outcome(losses_nats={"first": None, "last": None})
-    return _aggregate_metrics([[replies[site] for site in sites.active] for replies in history])
+    # The loss of a single batch is noisy, so average a quarter of the steps, as a site does otherwise.
+    window = max(1, inner_rounds // 4) if training.gradient_averaging else 1
+    return _aggregate_metrics([[replies[site] for site in sites.active] for replies in history], window)
 
 
-def _aggregate_metrics(inner_rounds: Sequence[Sequence[Reply]]) -> Outcome:
-    first, last = inner_rounds[0], inner_rounds[-1]
+def _count_inner_rounds(training: Training, first_replies: Mapping[str, Reply]) -> int:
+    if not training.gradient_averaging:
+        return training.inner_rounds
+    # Every site contributes a batch to every step, so an epoch takes as long as at a site of average size.
+    return training.count_steps(sum(reply.records for reply in first_replies.values()) // len(first_replies))
+
+
+def _aggregate_metrics(inner_rounds: Sequence[Sequence[Reply]], window: int) -> Outcome:
+    """Sum the sites' counts, and average their losses over the first and the last `window` inner rounds."""
+    last = inner_rounds[-1]
     return Outcome(
         records=sum(reply.records for reply in last),
         records_too_long=sum(reply.records_too_long for reply in last),
         trained_tokens=sum(reply.trained_tokens for replies in inner_rounds for reply in replies),
         devices=Counter(reply.device for reply in last if reply.device is not None),
         losses_nats={
-            "first": _mean_loss_nats([reply.first_loss_nats for reply in first]),
-            "last": _mean_loss_nats([reply.last_loss_nats for reply in last]),
+            "first": _mean_loss_nats([reply.first_loss_nats for reply in chain(*inner_rounds[:window])]),
+            "last": _mean_loss_nats([reply.last_loss_nats for reply in chain(*inner_rounds[-window:])]),
         },
     )
 

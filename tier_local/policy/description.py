@@ -40,6 +40,7 @@ def _describe(policy: Policy) -> Iterator[str]:
     yield f"records per reported count or sum: at least {policy.min_group_records}"
     yield f"replies that depend on records, in 24 hours: {_format_limit(policy.max_replies_per_day)}"
     yield from _describe_privacy(policy.privacy)
+    yield f"gradients of single batches: {'shared' if policy.share_gradients else 'not shared'}"
     yield f"error messages: {'shared' if policy.share_error_messages else 'not shared'}"
     yield f"egress summary: {'shared with the hub' if policy.share_egress_summary else 'not shared'}"
     yield f"kill switch: a file {policy.kill_switch_file} next to the policy stops all work"

@@ -15,6 +15,7 @@ can rewrite the log, so the head's hash should regularly be copied off the machi
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from functools import lru_cache
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -38,6 +39,9 @@ LOG_FILE = "egress.jsonl"
 HEAD_FILE = "head.json"
 _LOCK_FILE = "lock"
 
+PayloadKind = Literal[
+    "adapter", "gradient", "metrics", "loss_sums", "dry_run", "refusal", "failure", "summary"
+]
 _Count = Annotated[int, Field(ge=0, le=MAX_SAFE_INTEGER)]
 _Positive = Annotated[float, Field(gt=0, allow_inf_nan=False)]
 
@@ -53,11 +57,11 @@ class _Entry(BaseModel):
 
 
 class Payload(BaseModel):
-    """Size and digest of one item sent: an adapter's canonical file, or else canonical JSON."""
+    """Size and digest of one item sent: an adapter's or gradient's canonical file, or else canonical JSON."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
 
-    kind: Literal["adapter", "metrics", "loss_sums", "dry_run", "refusal", "failure", "summary"]
+    kind: PayloadKind
     size_bytes: _Count
     digest: Digest
 
@@ -218,11 +222,47 @@ def _open_log(folder: Path) -> Iterator[EgressLog]:
         os.close(descriptor)
 
 
+class _IncrementalVerifier:
+    """Verifies a log, without parsing and hashing again the part that is unchanged since the last call.
+
+    A site opens its log several times per reply, and with gradient averaging it replies at every step.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        self._folder, self._data = folder, b""
+        self._rows: list[EgressRow] = []
+
+    def verify(self, data: bytes) -> tuple[list[EgressRow], tuple[Tampering, ...]]:
+        rows = self._extend(data)
+        if rows is None:
+            rows = list(_parse_rows(data))
+            if tampering := verify_log(self._folder, rows):
+                return rows, tampering
+        self._data, self._rows = data[: data.rfind(b"\n") + 1], rows
+        return rows.copy(), ()
+
+    def _extend(self, data: bytes) -> list[EgressRow] | None:
+        """Return all rows if `data` continues the verified chain up to the head file, else None."""
+        if not (self._rows and data.startswith(self._data)):
+            return None
+        rows = self._rows.copy()
+        for row in _parse_rows(data[len(self._data) :], first_line=len(rows) + 1):
+            expected = (next_number(rows[-1]), next_previous_hash(rows[-1]), row.computed_hash())
+            if (row.number, row.previous_hash, row.hash) != expected:
+                return None
+            rows.append(row)
+        return rows if _read_head(self._folder) == _Head(number=rows[-1].number, hash=rows[-1].hash) else None
+
+
+@lru_cache(maxsize=16)
+def _get_verifier(folder: Path) -> _IncrementalVerifier:
+    return _IncrementalVerifier(folder)
+
+
 def _read_verified_rows(folder: Path, descriptor: int) -> list[EgressRow]:
     try:
         data = (folder / LOG_FILE).read_bytes()
-        rows = list(_parse_rows(data))
-        tampering = verify_log(folder, rows)
+        rows, tampering = _get_verifier(folder).verify(data)
         if not tampering:
             _drop_partial_line(folder, descriptor, data)
     except (OSError, ValueError) as error:
@@ -241,8 +281,8 @@ def _drop_partial_line(folder: Path, descriptor: int, data: bytes) -> None:
         sync_folder(folder)
 
 
-def _parse_rows(data: bytes) -> Iterator[EgressRow]:
-    for number, line in enumerate(data.split(b"\n")[:-1], start=1):
+def _parse_rows(data: bytes, first_line: int = 1) -> Iterator[EgressRow]:
+    for number, line in enumerate(data.split(b"\n")[:-1], start=first_line):
         try:
             yield EgressRow.model_validate_json(line)
         except ValidationError as error:

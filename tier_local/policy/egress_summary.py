@@ -23,6 +23,7 @@ from tier_local.policy.schema import PrivacySettings
 
 _KINDS: Mapping[str, EgressKind] = {
     "adapter": "update",
+    "gradient": "update",
     "metrics": "metrics",
     "loss_sums": "scores",
     "refusal": "refusal",
@@ -91,7 +92,7 @@ def _summarize_task(digest: str, newest_first: Sequence[EgressEvent]) -> TaskEgr
 
 
 def _update_events(entries: Sequence[EgressEvent]) -> list[EgressEvent]:
-    return [entry for entry in entries if any(payload.kind == "adapter" for payload in entry.payloads)]
+    return [entry for entry in entries if any(_KINDS.get(each.kind) == "update" for each in entry.payloads)]
 
 
 def _total_privacy_cost(newest_first: Sequence[EgressEvent]) -> Privacy | None:

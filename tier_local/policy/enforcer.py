@@ -37,6 +37,7 @@ from tier_local.policy.egress import (
     EgressEvent,
     EgressLog,
     Payload,
+    PayloadKind,
     PrivacyCost,
     TrainingEvent,
     lock_egress_log,
@@ -91,7 +92,7 @@ class JobContext:
 
 @dataclass(frozen=True)
 class SiteResult:
-    """The result of a site's job: an adapter and training metrics, or loss sums per adapter."""
+    """The result of a site's job: an adapter or gradient with metrics, or loss sums per adapter."""
 
     adapter: Mapping[str, FloatArray] | None = None
     metrics: Mapping[str, float] = field(default_factory=dict)
@@ -113,6 +114,9 @@ class Enforcer(Protocol):
 
     def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
         """Return the records for which consent has not been withdrawn."""
+
+    def hash_permissions(self) -> str:
+        """Return a digest that changes whenever the hospital's policy or the withdrawals of consent do."""
 
     def check_record_count(self, records: int) -> None:
         """Raise `PolicyRefusalError` if the hospital's policy forbids running the job on this many records.
@@ -198,6 +202,10 @@ class AllowAllEnforcer:
     def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
         """Return all records; a site without a policy does not track withdrawals of consent."""
         return records
+
+    def hash_permissions(self) -> str:
+        """Return a constant digest; a site without a policy has no rules or withdrawals that could change."""
+        return ZERO_DIGEST
 
     def check_record_count(self, records: int) -> None:
         """Accept any number of records; a site without a policy has no minimum."""
@@ -318,7 +326,9 @@ class PolicyEnforcer:
         with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._checked_time(log)
             # Refuse now what could not be finished, or the earlier inner rounds would be spent in vain.
-            replies = spec.training.inner_rounds - context.inner_round + 1 if context.use == "train" else 1
+            replies = (
+                spec.training.max_inner_rounds - context.inner_round + 1 if context.use == "train" else 1
+            )
             _require_reply_quota(policy, log, now_unix_s, replies)
             if context.use == "train":
                 self._require_steps(policy, log, now_unix_s)
@@ -334,6 +344,12 @@ class PolicyEnforcer:
         with consent.open_ledger(self._state_folder) as ledger:
             self._withdrawn = ledger.withdrawn_hashes()
             return ledger.without_withdrawn(records)
+
+    def hash_permissions(self) -> str:
+        """Return a digest of the hospital's current policy and of the records that were withdrawn."""
+        policy = self._permitting_policy(self._admitted())
+        with consent.open_ledger(self._state_folder) as ledger:
+            return sha256_digest(b"".join([policy.digest.encode(), *sorted(ledger.withdrawn_hashes())]))
 
     def check_record_count(self, records: int) -> None:
         """Raise `PolicyRefusalError` if this many records are too few, or would mean too many epochs.
@@ -614,7 +630,7 @@ class PolicyEnforcer:
         # Round down like the reported count, so that probing the epoch limit reveals no exact number.
         records = round_down_count(records, policy.min_group_records)
         max_epochs = policy.work.max_epochs_per_round
-        steps = self._round_steps or spec.training.count_steps(records)
+        steps = self._round_steps or spec.training.select_steps(records, inner_round=1).total
         epochs = steps * min(spec.training.batch_size, records) / records
         if training and max_epochs is not None and epochs > max_epochs:
             raise PolicyRefusalError(
@@ -769,7 +785,8 @@ def _build_payloads(spec: TaskSpec, result: SiteResult) -> list[Payload]:
         for chunk in spec.manifest.iter_chunks(result.adapter):
             hashed.update(chunk)
         size_bytes, digest = spec.manifest.file_bytes, format_digest(hashed.digest())
-        payloads.append(Payload(kind="adapter", size_bytes=size_bytes, digest=digest))
+        kind: PayloadKind = "gradient" if spec.training.gradient_averaging else "adapter"
+        payloads.append(Payload(kind=kind, size_bytes=size_bytes, digest=digest))
     if result.metrics:
         payloads.append(
             _json_payload("metrics", {name: repr(value) for name, value in result.metrics.items()})
@@ -790,7 +807,7 @@ def _sums_as_text(sums: StratumSums) -> dict[str, list[str]]:
     }
 
 
-def _json_payload(kind: Any, body: dict[str, Any]) -> Payload:
+def _json_payload(kind: PayloadKind, body: dict[str, Any]) -> Payload:
     data = rfc8785.dumps(body)
     return Payload(kind=kind, size_bytes=len(data), digest=sha256_digest(data))
 

@@ -164,6 +164,8 @@ class Policy(_PolicyModel):
     max_replies_per_day: Annotated[int, Field(ge=1, le=10**9)] | None
     """Limit on replies that depend on records, in any 24 hours."""
     privacy: PrivacySettings | None
+    share_gradients: bool
+    """Whether a task may use gradient averaging, which sends the server the gradient of every batch."""
     share_error_messages: bool
     """Whether error messages may be sent to the server. They never are once records were opened."""
     share_egress_summary: bool
@@ -178,6 +180,14 @@ class Policy(_PolicyModel):
         folders = [dataset.folder for dataset in self.datasets]
         if len(set(folders)) != len(folders):
             raise ValueError("datasets: each folder may be listed only once")
+        return self
+
+    @model_validator(mode="after")
+    def _check_gradients_and_noise(self) -> Self:
+        if self.share_gradients and self.privacy is not None:
+            raise ValueError(
+                "share_gradients: must be false if privacy is set, because gradients get no noise"
+            )
         return self
 
     @property
@@ -214,6 +224,8 @@ class WorkRequest:
     """Training steps; 0 in an evaluation."""
     data_folder: Path | None
     """None if not known yet; any dataset of the policy then matches."""
+    gradient_batch_size: int | None = None
+    """Examples behind each gradient that is sent; None without gradient averaging."""
 
     @classmethod
     def from_spec(cls, spec: TaskSpec, use: DataUse, data_folder: Path | None) -> Self:
@@ -225,6 +237,7 @@ class WorkRequest:
             data_folder: The folder of records that the job would read, if known.
         """
         trains = use == "train"
+        sends_gradients = trains and spec.training.gradient_averaging
         return cls(
             use=use,
             task_digest=spec.digest,
@@ -233,6 +246,7 @@ class WorkRequest:
             trainer=spec.training.trainer if trains else None,
             steps=spec.training.steps if trains else 0,
             data_folder=data_folder,
+            gradient_batch_size=spec.training.batch_size if sends_gradients else None,
         )
 
 
@@ -287,6 +301,25 @@ def find_refusals(policy: Policy, request: WorkRequest, now_unix_s: float) -> It
         )
     if request.use == "evaluate" and policy.withholds_metrics:
         yield Refusal(Rule.METRICS, "an evaluation returns metrics, but privacy.metrics withholds them")
+    if request.gradient_batch_size is not None:
+        yield from _find_gradient_refusals(policy, request.gradient_batch_size, request.steps)
+
+
+def _find_gradient_refusals(policy: Policy, batch_size: int, steps: int) -> Iterator[Refusal]:
+    if not policy.share_gradients:
+        yield Refusal(Rule.GRADIENTS, "the task uses gradient averaging, but share_gradients is false")
+    if batch_size < policy.min_group_records:
+        yield Refusal(
+            Rule.GRADIENTS,
+            f"each gradient covers {batch_size} records, but min_group_records is {policy.min_group_records}",
+        )
+    # The precheck of a job is a reply too.
+    if policy.max_replies_per_day is not None and steps + 1 > policy.max_replies_per_day:
+        yield Refusal(
+            Rule.REPLIES_PER_DAY,
+            f"a round with gradient averaging takes up to {steps + 1} replies, "
+            f"but max_replies_per_day is {policy.max_replies_per_day}",
+        )
 
 
 def read_policy(path: Path) -> Policy:

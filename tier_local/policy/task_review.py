@@ -62,6 +62,9 @@ def describe_task(spec: TaskSpec) -> list[str]:
     work = f"{training.steps} steps"
     if training.epochs is not None:
         work = f"{training.epochs:g} epoch(s), in {training.count_steps(0)} to {work}"
+    sent = f"{training.inner_rounds} update(s)"
+    if training.gradient_averaging:
+        work, sent = f"up to {training.steps} steps", f"up to {training.steps} single-batch gradient(s)"
     rows += [
         ("Records", f"up to {data.max_tokens} tokens each; longer ones are {too_long}"),
         ("Each round", f"{work} of {training.batch_size} records, by {training.trainer}"),
@@ -74,7 +77,7 @@ def describe_task(spec: TaskSpec) -> list[str]:
         ),
         (
             "Sends",
-            f"to your network's server: {training.inner_rounds} update(s) of {values:,} numbers per round, "
+            f"to your network's server: {sent} of {values:,} numbers per round, "
             f"and for each vote your held-out losses, summed in up to {len(get_strata(data))} strata "
             "and a pool",
         ),
@@ -92,7 +95,13 @@ def _training_risks(spec: TaskSpec) -> Iterator[Risk]:
     batch_size, rate = training.batch_size, training.learning_rate
     # The server sees every inner round's update. A task chooses which records are usable, so assume few.
     steps = len(training.select_steps(examples=0, inner_round=1))
-    if steps < MIN_STEPS:
+    if training.gradient_averaging:
+        yield Risk(
+            "gradient_averaging",
+            "Your network's server gets the gradient of every batch, from which it may recover records word "
+            "for word. Set `share_gradients` only if you would show your records to whoever runs it.",
+        )
+    elif steps < MIN_STEPS:
         yield Risk(
             "few_steps",
             f"An update can have only {steps} step(s). So few gradients reveal records word for word.",

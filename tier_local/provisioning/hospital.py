@@ -144,6 +144,7 @@ def build_default_policy(site: str, data_folder: Path) -> dict[str, object]:
         "min_group_records": 5,
         "max_replies_per_day": 500,
         "privacy": None,
+        "share_gradients": False,
         "share_error_messages": False,
         "share_egress_summary": False,
         "kill_switch_file": "STOP",

@@ -159,6 +159,7 @@ def train(options: JobOptions) -> TrainReport:
         steps_per_site=training.steps,
         epochs=training.epochs,
         inner_rounds=training.inner_rounds,
+        gradient_averaging=training.gradient_averaging,
         batch_size=training.batch_size,
         micro_batch_size=min(training.micro_batch_size or training.batch_size, training.batch_size),
         gradient_checkpointing=training.gradient_checkpointing,

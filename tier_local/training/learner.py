@@ -25,15 +25,17 @@ from torch import Tensor
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
-from contracts.task.training import StepRange, Training
+from contracts.task.training import StepRange
 from tier_local.devices import AttnImplementation, select_device
 from tier_local.training.activation_cache import ActivationCache, Groups, group_examples
 from tier_local.training.adapters import attach
+from tier_local.training.adapters.attached import to_numpy
 from tier_local.training.adapters.blocks import get_blocks
 from tier_local.training.encoding import Batch, Encoder, Example, batches_by_length
 from tier_local.training.language_model import LanguageModel, load_model
 from tier_local.training.loss_scaling import LossScaler
 from tier_local.training.objectives import TargetPositions, build_objective, per_position_loss
+from tier_local.training.schedule import compute_learning_rates
 from tier_local.training.scoring import StratumSums, clip_losses
 
 _EVAL_BATCH_TOKENS = 2048
@@ -44,8 +46,6 @@ _LENGTH_POOL_BATCHES = 8
 """Number of batches whose shuffled examples are sorted by length together."""
 _MIN_CACHED_EPOCHS = 1 / 3
 """Training that covers less of its data in a round would cache mostly activations that it never uses."""
-_MIN_LR_RATIO = 0.1
-"""Final learning rate of a decaying schedule, as a fraction of the peak."""
 _MAX_GRADIENT_NORM = 1e15
 """A larger gradient counts as diverged. The sum of 4,096 smaller ones has a finite float32 norm."""
 
@@ -55,7 +55,7 @@ ProgressCallback = Callable[[int, int], None]
 
 @dataclass(frozen=True)
 class TrainedAdapter:
-    """A trained adapter with its training metrics.
+    """A trained adapter, or the gradient of one batch, with its training metrics.
 
     The two losses are the mean clipped loss per example, in nats, over the first and the last quarter of the
     steps.
@@ -174,15 +174,12 @@ class Learner:
             for group in optimizer.param_groups:
                 group["lr"] = rate
             optimizer.zero_grad(set_to_none=True)
-            batch, check_cancelled = next(batches), partial(progress, step, steps.total)
-            tokens = len(self._objective.target_positions(Batch.collate(batch)).targets)
-            losses_B = self._compute_gradients(batch, tokens, check_cancelled)
-            if _has_diverged(parameters):
-                losses_B = self._recompute_without_diverging(batch, tokens, check_cancelled)
-                dropped += int(np.isnan(losses_B).sum())
+            batch = next(batches)
+            loss_nats, tokens, diverged = self._backward(batch, partial(progress, step, steps.total))
             torch.nn.utils.clip_grad_norm_(parameters, training.max_grad_norm)
             optimizer.step()
-            losses.append(float(clip_losses(losses_B).mean()))
+            losses.append(loss_nats)
+            dropped += diverged
             trained_tokens += tokens
             if step < steps.start + quarter:
                 first_rows.update(batch)
@@ -199,6 +196,45 @@ class Learner:
             last_loss_nats=float(np.mean(losses[-quarter:])),
             trained_tokens=trained_tokens,
             records_per_loss=min(len(first_rows), len(last_rows)),
+            dropped_examples=dropped,
+        )
+
+    def compute_gradient(
+        self, adapter: Tensors, examples: Sequence[Example], progress: ProgressCallback
+    ) -> TrainedAdapter:
+        """Compute the unclipped gradient of one batch's mean loss per target token, without taking a step.
+
+        As in `train`, an example whose gradient diverges is dropped.
+
+        Args:
+            adapter: The adapter at which to compute the gradient.
+            examples: The batch.
+            progress: Called with `(0, 1)` before every micro-batch.
+
+        Returns:
+            The gradient in `tensors`, as float32 arrays with the adapter's names and shapes.
+        """
+        self._adapter.load(adapter)
+        self._loss_scaler.reset()
+        self._adapter.module.train(self._spec.training.gradient_checkpointing)
+        self._training_groups = None
+        rows = {example: self._objective.training_row(example) for example in examples}
+        loss_nats, tokens, dropped = self._backward(
+            [rows[each] for each in examples], partial(progress, 0, 1)
+        )
+        self._adapter.module.eval()
+        gradient = {}
+        for name, parameter in self._adapter.parameters.items():
+            gradient[name] = to_numpy(
+                torch.zeros_like(parameter) if parameter.grad is None else parameter.grad
+            )
+            parameter.grad = None
+        return TrainedAdapter(
+            tensors=gradient,
+            first_loss_nats=loss_nats,
+            last_loss_nats=loss_nats,
+            trained_tokens=tokens,
+            records_per_loss=len(rows),
             dropped_examples=dropped,
         )
 
@@ -296,6 +332,17 @@ class Learner:
         """Load an adapter (None disables it) and return the model, for example for generation."""
         self._adapter.load(tensors)
         return self._adapter.module
+
+    def _backward(
+        self, batch: Sequence[Example], check_cancelled: Callable[[], None]
+    ) -> tuple[float, int, int]:
+        """Set the gradients of a step; return its mean clipped loss, target tokens and dropped examples."""
+        tokens = len(self._objective.target_positions(Batch.collate(batch)).targets)
+        losses_B, dropped = self._compute_gradients(batch, tokens, check_cancelled), 0
+        if _has_diverged(list(self._adapter.parameters.values())):
+            losses_B = self._recompute_without_diverging(batch, tokens, check_cancelled)
+            dropped = int(np.isnan(losses_B).sum())
+        return float(clip_losses(losses_B).mean()), tokens, dropped
 
     def _compute_gradients(
         self, examples: Sequence[Example], step_tokens: int, check_cancelled: Callable[[], None]
@@ -430,30 +477,6 @@ class _MetricAccumulator:
             losses = total_B - scores_BS[np.arange(len(strata)), strata]
             correct = scores_BS.argmax(axis=1) == strata
         return PerExampleMetrics(losses, correct)
-
-
-def compute_learning_rates(training: Training, round_number: int, steps: StepRange) -> list[float]:
-    """Return the learning rate of each step: linear warmup, then constant, linear or cosine decay.
-
-    Args:
-        training: The task's training settings. Their schedule spans all rounds.
-        round_number: The round, from 1.
-        steps: The site's steps within that round.
-    """
-    earlier = (round_number - 1) * steps.total
-    return [_learning_rate(training, earlier + step, steps.total) for step in range(steps.start, steps.stop)]
-
-
-def _learning_rate(training: Training, step: int, steps_per_round: int) -> float:
-    schedule = training.schedule
-    if step < schedule.warmup_steps:
-        return training.learning_rate * (step + 1) / schedule.warmup_steps
-    if schedule.rounds is None:
-        return training.learning_rate
-    last = schedule.rounds * steps_per_round
-    fraction = min(1.0, (step - schedule.warmup_steps) / max(1, last - schedule.warmup_steps))
-    decay = (1 + np.cos(np.pi * fraction)) / 2 if schedule.shape == "cosine" else 1 - fraction
-    return float(training.learning_rate * (_MIN_LR_RATIO + (1 - _MIN_LR_RATIO) * decay))
 
 
 def batch_seed(task_seed: int, site: str, parent_digest: str, round_number: int) -> str:

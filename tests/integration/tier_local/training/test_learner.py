@@ -25,8 +25,9 @@ from tier_local.training.adapters import attach
 from tier_local.training.adapters.blocks import get_blocks
 from tier_local.training.encoding import Encoder, Example, load_tokenizer
 from tier_local.training.language_model import LanguageModel, load_model
-from tier_local.training.learner import Learner, batch_seed, compute_learning_rates, infinite_batches
+from tier_local.training.learner import Learner, batch_seed, infinite_batches
 from tier_local.training.records import Message, Record
+from tier_local.training.schedule import compute_learning_rates
 
 TOKENS_BT = torch.tensor([[5, 6, 7, 8], [9, 10, 0, 0]])
 LORA = Lora(

@@ -125,6 +125,7 @@ def test_defaults_are_frozen() -> None:
         "Training.gradient_checkpointing": False,
         "Training.epochs": None,
         "Training.inner_rounds": 1,
+        "Training.gradient_averaging": False,
         "Training.min_inner_steps": 10,
         "Training.site_weights": "examples",
         "Training.max_site_weight": 10_000,

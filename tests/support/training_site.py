@@ -1,0 +1,75 @@
+"""The first hospital of a `LocalWorld`, with a policy, to which a test sends training assignments."""
+
+import json
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from contracts.task import TaskSpec
+from tests.support.local_policies import policy_fields
+from tests.support.local_world import LocalWorld
+from tests.support.transport_double import TransportDouble
+from tier_local.job.exchange import PARENT, Assignment, Meta, SiteFile, decode_reply, encode_assignment
+from tier_local.job.trainer import SiteCache, handle_assignment
+from tier_local.job.transfers import fetch_adapter, publish_adapter
+from tier_local.policy import consent
+from tier_local.training.records import read_messages_by_line
+
+
+@dataclass
+class TrainingSite:
+    """A site in the test's process. Every inner round starts from the initial adapter."""
+
+    world: LocalWorld
+    spec: TaskSpec
+    cache: SiteCache = field(default_factory=SiteCache)
+    transport: TransportDouble = field(default_factory=TransportDouble)
+
+    @property
+    def state(self) -> Path:
+        return self.world.folder / "state"
+
+    def permit(self, **changes: Any) -> None:
+        """Write a permissive policy with `changes`; `work` needs only the limits that are set."""
+        datasets = [{"folder": str(self.world.hospital(1)), "uses": ["train", "evaluate"]}]
+        fields = policy_fields(self.world.folder, datasets=datasets)
+        fields |= changes | {"work": fields["work"] | changes.get("work", {})}
+        (self.world.folder / "policy.json").write_text(json.dumps(fields))
+
+    def request(self, inner_round: int = 1, **changes: Any) -> Meta:
+        """Send a training assignment with `changes`, and return the reply."""
+        folder, spec = self.world.folder, self.spec
+        site = SiteFile(
+            site="hospital-1",
+            data_folder=self.world.hospital(1),
+            model_cache=self.world.model_cache,
+            threads=1,
+            progress_file=folder / "progress",
+            policy_file=folder / "policy.json",
+            state_folder=self.state,
+        )
+        parent = spec.manifest.decode(self.world.initial_adapter_file.read_bytes())
+        assignment = Assignment(
+            kind="train",
+            spec=spec.canonical_bytes().decode(),
+            parent_digest=spec.initial_adapter_digest,
+            round_number=1,
+            inner_round=inner_round,
+            average_digest=spec.initial_adapter_digest if inner_round > 1 else None,
+            adapters={PARENT: publish_adapter(self.transport, spec.manifest, parent, folder)},
+        ).model_copy(update=changes)
+        return handle_assignment(site, encode_assignment(assignment), self.transport, self.cache)
+
+    def train(self, inner_round: int = 1, **changes: Any) -> tuple[bytes, dict[str, Any]]:
+        """Send a training assignment that must succeed, and return the adapter's file and the metrics."""
+        reply, manifest = decode_reply(self.request(inner_round, **changes)), self.spec.manifest
+        assert reply.adapter is not None
+        adapter = fetch_adapter(self.transport, manifest, reply.adapter, self.world.folder)
+        return manifest.encode(adapter), reply.model_dump(exclude={"adapter"})
+
+    def withdraw_first_record(self) -> set[bytes]:
+        """Withdraw consent for the first training record, and return its hash."""
+        with consent.open_ledger(self.state) as ledger:
+            hashes = ledger.hash_records([read_messages_by_line(self.world.hospital(1) / "train.jsonl")[1]])
+            ledger.withdraw(hashes, 1)
+        return hashes

@@ -1,0 +1,32 @@
+"""The learning rate schedule. The network's server uses it too, so this module does not import torch."""
+
+import numpy as np
+
+from contracts.task.training import StepRange, Training
+
+_MIN_LR_RATIO = 0.1
+"""Final learning rate of a decaying schedule, as a fraction of the peak."""
+
+
+def compute_learning_rates(training: Training, round_number: int, steps: StepRange) -> list[float]:
+    """Return the learning rate of each step: linear warmup, then constant, linear or cosine decay.
+
+    Args:
+        training: The task's training settings. Their schedule spans all rounds.
+        round_number: The round, from 1.
+        steps: The site's steps within that round.
+    """
+    earlier = (round_number - 1) * steps.total
+    return [_learning_rate(training, earlier + step, steps.total) for step in range(steps.start, steps.stop)]
+
+
+def _learning_rate(training: Training, step: int, steps_per_round: int) -> float:
+    schedule = training.schedule
+    if step < schedule.warmup_steps:
+        return training.learning_rate * (step + 1) / schedule.warmup_steps
+    if schedule.rounds is None:
+        return training.learning_rate
+    last = schedule.rounds * steps_per_round
+    fraction = min(1.0, (step - schedule.warmup_steps) / max(1, last - schedule.warmup_steps))
+    decay = (1 + np.cos(np.pi * fraction)) / 2 if schedule.shape == "cosine" else 1 - fraction
+    return float(training.learning_rate * (_MIN_LR_RATIO + (1 - _MIN_LR_RATIO) * decay))
