@@ -25,6 +25,10 @@ class JobFailedError(InnerRoundError):
     """A federated job ended without a result."""
 
 
+class ServerUnavailableError(JobFailedError):
+    """The federation's server is not responding; a retry may succeed."""
+
+
 class WorkerError(JobFailedError):
     """One of a site's worker processes failed, was killed or did not respond."""
 

@@ -72,6 +72,12 @@ def mmap_chunks(chunks: Iterable[bytes | memoryview], folder: Path | None = None
         return map_file(file)
 
 
+def mmap_file(path: Path) -> memoryview:
+    """Return a read-only memory map of a file that does not change."""
+    with path.open("rb") as file:
+        return map_file(file)
+
+
 def mmap_copy(path: Path) -> memoryview:
     """Return a memory-mapped private copy of a file, which cannot change after it is validated."""
     with path.open("rb") as file:

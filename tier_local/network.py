@@ -81,6 +81,8 @@ class Network(BaseModel):
     The inner rounds of a job share this time. Required if `min_sites` is less than the number of sites. The
     simulator waits for every site.
     """
+    standing_job_timeout_seconds: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 21_600
+    """How long a task's NVFlare job waits for more work before it ends. Later work starts a new one."""
     tracking: Annotated[
         str | None,
         Field(pattern=r"^(mlflow:https?://[^/]|tensorboard:.)", examples=["tensorboard:state/curves"]),

@@ -149,7 +149,7 @@ class Progress(BaseModel):
     stage: Stage
     done: int
     total: int
-    unit: Literal["steps", "records"]
+    unit: Literal["steps", "records", "replies"]
 
     def write(self, path: Path) -> None:
         """Write the progress to `path` as JSON, atomically."""

@@ -155,7 +155,7 @@ class HostileParticipant(HostileSite):
         """Fail every task until the job ends."""
         end = time.monotonic() + _JOB_SECONDS
         while time.monotonic() < end:
-            code, task = self.send(ServerCommandNames.GET_TASK)
+            code, task = self.send(ServerCommandNames.GET_TASK, seconds=_JOB_SECONDS)
             if code != CellReturnCode.OK or self.fail_at(task) == SpecialTaskName.END_RUN:
                 return
             time.sleep(_TRY_AGAIN_SECONDS)
@@ -260,7 +260,7 @@ def _ignore_first_task(hospital: HostileParticipant) -> None:
     """Ignore the first task and fail the next, which arrives while NVFlare waits for the first."""
     end, first = time.monotonic() + _JOB_SECONDS, None
     while time.monotonic() < end:
-        _, task = hospital.send(ServerCommandNames.GET_TASK)
+        _, task = hospital.send(ServerCommandNames.GET_TASK, seconds=_JOB_SECONDS)
         name = task.get_header(ReservedHeaderKey.TASK_ID)
         first = first or name
         if name != first:

@@ -1,4 +1,4 @@
-"""NVFlare controller that delivers a job's assignments to the sites and fetches their replies.
+"""NVFlare controller of a standing job: delivers each job's assignments to the sites and fetches the replies.
 
 A precheck comes first: no site starts until enough sites have accepted. Otherwise a hospital could spend its
 daily budget on a job that fails because another one refuses.
@@ -7,14 +7,16 @@ This runs inside NVFlare's server. It sees adapters and loss sums, never records
 `workflow` decides what to send, and aggregates the replies.
 """
 
+import os
 import queue
-import shutil
 import time
 from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from functools import partial
 from pathlib import Path
 
+from nvflare.apis.fl_constant import FLContextKey
+from nvflare.apis.job_def import JobMetaKey
 from nvflare.apis.signal import Signal
 from nvflare.app_common.abstract.fl_model import FLModel
 from nvflare.app_common.workflows.model_controller import ModelController
@@ -27,17 +29,17 @@ from tier_local.errors import (
     PROCESS_KILLED_MESSAGE,
     InnerRoundError,
     JobFailedError,
-    SiteRefusalError,
+    ServerUnavailableError,
 )
-from tier_local.files import mmap_chunks
+from tier_local.files import mmap_file
+from tier_local.job.dispatcher import INPUTS_FOLDER, LONG_POLL_S, SubmittedJob
 from tier_local.job.exchange import (
-    JOB_FILE,
     JOB_KIND_LABELS,
-    OUTCOME_FILE,
     RESULT_FILE,
     Assignment,
     DryRunFailure,
     JobFile,
+    Meta,
     Outcome,
     decode_failure,
     decode_heartbeat,
@@ -45,16 +47,17 @@ from tier_local.job.exchange import (
     encode_assignment,
     is_failure,
 )
-from tier_local.job.job_folder import CONFIG_FOLDER, EVALUATE_TASK, TRAIN_TASK
+from tier_local.job.job_folder import EVALUATE_TASK, TRAIN_TASK
 from tier_local.job.site_replies import FetchedReply, fetch_reply
 from tier_local.job.workflow import SiteRequest, run_workflow
+from tier_local.nvflare_patches.dispatcher_rpc import connect_dispatcher
 from tier_local.nvflare_patches.file_transfer import CellTransport
-
-WORK_FOLDER = "work"
-"""Subfolder of the job's run folder that holds adapters in transit, as unnamed temporary files."""
+from tier_local.report import SPEC_FILE
+from tier_local.rules import Rule
 
 _NVFLARE_TASK = {"train": TRAIN_TASK, "evaluate": EVALUATE_TASK}
-_TASK_CHECK_SECONDS = 0.1
+_RESOURCE_RULES = (Rule.MEMORY, Rule.GPU)
+"""Rules whose refusals can depend on the state of a site's process."""
 _MAX_CONCURRENT_FETCHES = 4
 _POLL_SECONDS = 0.1
 _CHUNK_TIMEOUT_SECONDS = 5.0
@@ -62,58 +65,67 @@ _CHUNK_TIMEOUT_SECONDS = 5.0
 
 
 class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare ships no types
-    """NVFlare workflow that runs one job on all sites, and finally writes an `Outcome` file."""
+    """NVFlare workflow that runs the jobs that the server's `Dispatcher` assigns to it, one at a time.
+
+    It ends after a job in which a site failed or did not reply. That stops the sites that are still working,
+    and gives every site a new process for the next job.
+    """
 
     def __init__(self) -> None:
         # Site failures are handled here, so NVFlare must not abort the job on them.
-        super().__init__(persistor_id="", ignore_result_error=True, task_check_period=_TASK_CHECK_SECONDS)
+        super().__init__(persistor_id="", ignore_result_error=True)
         self._heartbeats: dict[str, SiteHeartbeat] = {}
+        self._unfinished_assignments = 0
+        self._report_progress: Callable[[int, int], None] = lambda _done, _total: None
 
     def run(self) -> None:
-        """Send the job to the sites, aggregate their replies, and write `outcome.json` to the run folder.
-
-        A training job also writes the averaged adapter there; a dry run only collects what would stop each
-        site. Refusals and expected errors are written to the outcome instead of raised, so that the submitter
-        sees them.
-        """
-        workspace, job_id = self.engine.get_workspace(), self.fl_ctx.get_job_id()
-        # get_app_config_dir does not work here: a provisioned server has no name for that folder.
-        inputs = Path(workspace.get_app_dir(job_id)) / CONFIG_FOLDER
-        results = Path(workspace.get_run_dir(job_id))
+        """Run jobs until the dispatcher or NVFlare ends this standing job, or a site drops out of it."""
+        name = self.fl_ctx.get_prop(FLContextKey.JOB_META)[JobMetaKey.JOB_NAME]
+        dispatcher = connect_dispatcher(self.engine.get_cell(), self.abort_signal)
+        self._report_progress = partial(dispatcher.report_progress, name)
+        has_worked = False
         try:
-            outcome = self._run_round(JobFile.read(inputs / JOB_FILE), inputs, results)
-        except SiteRefusalError as error:
-            outcome = Outcome(
-                failure=str(error), exit_code=error.exit_code, refused_by=error.site, rule=error.rule.value
-            )
-        except (InnerRoundError, ProtocolError) as error:
-            code = error.exit_code if isinstance(error, InnerRoundError) else JobFailedError.exit_code
-            outcome = Outcome(failure=str(error), exit_code=code)
-        except OSError as error:
-            failure = f"the network's server: {error.strerror or type(error).__name__}"
-            outcome = Outcome(failure=failure, exit_code=JobFailedError.exit_code)
-        partial_file = results / f"{OUTCOME_FILE}.part"
-        outcome.model_copy(update={"heartbeats": tuple(self._heartbeats.values())}).write(partial_file)
-        partial_file.replace(results / OUTCOME_FILE)
+            while (submitted := dispatcher.next_job(name, LONG_POLL_S)) != "stop":
+                if self.abort_signal.triggered or (has_worked and self._has_lost_a_site()):
+                    return
+                if submitted != "idle":
+                    outcome, has_worked = self._run_job(submitted), True
+                    is_reusable = not (self._unfinished_assignments or self._is_over(submitted.job))
+                    dispatcher.finish(name, outcome, is_reusable=is_reusable)
+        except ServerUnavailableError:
+            # An abort also interrupts the calls to the dispatcher.
+            if not self.abort_signal.triggered:
+                raise
 
-    def _run_round(self, job: JobFile, inputs: Path, results: Path) -> Outcome:
-        spec = TaskSpec.parse((inputs / job.spec_file).read_bytes())
+    def _has_lost_a_site(self) -> bool:
+        return any(self.get_client_disconnect_time(client.name) for client in self.engine.get_clients())
+
+    def _run_job(self, submitted: SubmittedJob) -> Outcome:
+        """Return a job's outcome. Expected errors become part of it, so that the node sees them."""
+        self._heartbeats = {}
+        self._report_progress(0, 1)
+        try:
+            outcome = self._run_workflow(submitted.job, submitted.folder)
+        except (InnerRoundError, ProtocolError, OSError) as error:
+            outcome = Outcome.from_error(error)
+        self.cancel_all_tasks(fl_ctx=self.fl_ctx)
+        return outcome.model_copy(update={"heartbeats": tuple(self._heartbeats.values())})
+
+    def _run_workflow(self, job: JobFile, folder: Path) -> Outcome:
+        inputs, result_file = folder / INPUTS_FOLDER, folder / RESULT_FILE
+        spec = TaskSpec.parse((inputs / SPEC_FILE).read_bytes())
         if job.is_dry_run:
             return Outcome(dry_run_failures=tuple(self._dry_run(job, spec)))
-        work = results / WORK_FOLDER
-        work.mkdir()
         outcome = run_workflow(
             job,
             spec,
-            lambda name: mmap_chunks(((inputs / file).read_bytes() for file in job.adapters[name]), work),
-            partial(self._collect_replies, job, spec, work),
-            results / RESULT_FILE,
+            lambda name: mmap_file(inputs / job.get_file_name(name)),
+            partial(self._collect_replies, job, spec, folder),
+            result_file,
         )
-        # NVFlare sends the remaining files to the submitter, who already has the inputs.
-        shutil.rmtree(work, ignore_errors=True)
-        for files in job.adapters.values():
-            for file in files:
-                (inputs / file).unlink()
+        if job.kind == "train":
+            with result_file.open("rb") as file:
+                os.fsync(file.fileno())
         return outcome
 
     def _dry_run(self, job: JobFile, spec: TaskSpec) -> Iterator[DryRunFailure]:
@@ -155,6 +167,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                 fetches[_site_name(response)] = pool.submit(
                     fetch_reply, response.meta, job, spec, work, transport
                 )
+                self._report_progress(*_count_replies(job, request.assignment, len(fetches)))
                 remaining -= is_failure(response.meta)
                 if remaining < job.min_sites:
                     # Too few sites remain. Fail early, so that the submitter can retry.
@@ -208,6 +221,8 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         # NVFlare requires parameters or metrics in every message.
         task = FLModel(metrics={}, meta=encode_assignment(assignment))
         self.send_model(_NVFLARE_TASK[assignment.kind], task, targets, callback=received.put)
+        if not assignment.is_precheck:
+            self._unfinished_assignments += len(targets)
         count = 0
         while count < len(targets) and not should_stop():
             # Check this before reading the queue, so that a last-moment reply is not lost.
@@ -219,6 +234,8 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                     return
             else:
                 count += 1
+                if not assignment.is_precheck and not _needs_restart(response.meta):
+                    self._unfinished_assignments -= 1
                 self._record_heartbeat(response)
                 yield response
 
@@ -240,6 +257,20 @@ def _share_deadline(job: JobFile, spec: TaskSpec, inner_round: int) -> float | N
     # The first inner round also loads the model and tokenizes the records.
     shares = min(2, rounds_left) if inner_round == 1 else rounds_left
     return now_unix_s + (job.reply_deadline_unix_s - now_unix_s) / shares
+
+
+def _count_replies(job: JobFile, assignment: Assignment, received: int) -> tuple[int, int]:
+    """Return a job's progress in replies. Sites do not report their steps, which would reveal their size."""
+    sites = len(job.sites)
+    return (assignment.inner_round - 1) * sites + received, assignment.inner_rounds * sites
+
+
+def _needs_restart(reply: Meta) -> bool:
+    """Return whether a site failed in a way that can outlast the job, such as an error of its GPU."""
+    try:
+        return decode_failure(reply) is not None and decode_refusal_rule(reply) in (None, *_RESOURCE_RULES)
+    except JobFailedError:
+        return True
 
 
 def _site_name(response: FLModel) -> str:

@@ -70,11 +70,10 @@ class _JsonFile(_StrictModel):
         path.write_text(self.model_dump_json(indent=2))
 
 
-class JobFile(_JsonFile):
-    """The server's description of a job. File names are relative to this file's folder."""
+class JobFile(_StrictModel):
+    """The description of a job, which the node sends to the network's server."""
 
     kind: JobKind
-    spec_file: str
     parent_digest: Digest
     round_number: Annotated[int, Field(ge=1)]
     sites: tuple[SiteName, ...]
@@ -82,14 +81,18 @@ class JobFile(_JsonFile):
     """Number of successful replies that the job needs."""
     reply_deadline_unix_s: float | None
     """Sites that have not replied by then are left out. None waits for all sites."""
-    adapters: dict[str, tuple[str, ...]]
-    """Chunk file names by adapter name: `parent` and, in an evaluate job, the candidates."""
+    adapters: tuple[str, ...]
+    """Names of the job's input files: `parent` and, in an evaluate job, the candidates or proposals."""
     approved_policy_digests: dict[SiteName, Digest] = {}
     """The policy digests with which the network approved the task, for sites that have one."""
     is_dry_run: bool = False
     """Whether the sites only report what would prevent them from training or voting."""
     recipes: dict[str, Recipe] = {}
     """Candidates that the sites compute, by name. Their proposals are in `adapters`, named by digest."""
+
+    def get_file_name(self, name: str) -> str:
+        """Return the name under which the server stores one of `adapters`, whose own name may be any text."""
+        return f"adapter-{self.adapters.index(name)}"
 
     @property
     def whole_adapters(self) -> list[str]:
@@ -279,8 +282,6 @@ class SiteFile(_JsonFile):
 SITE_FILES_VARIABLE = "COLLEGIUM_SITE_FILES"
 """Environment variable that tells a site's processes which folder holds their `SiteFile`."""
 
-JOB_FILE = "job.json"
-OUTCOME_FILE = "outcome.json"
 RESULT_FILE = "adapter.safetensors"
 
 
@@ -293,8 +294,8 @@ class DryRunFailure(_StrictModel):
     rule: Rule | None = None
 
 
-class Outcome(_JsonFile):
-    """The result file of a job: the network's aggregate metrics, or the reason for failure."""
+class Outcome(_StrictModel):
+    """The result of a job: the network's aggregate metrics, or the reason for failure."""
 
     failure: str | None = None
     exit_code: ExitCode = ExitCode.OK
@@ -320,8 +321,10 @@ class Outcome(_JsonFile):
     """The status of every site that replied, even if the job failed."""
 
     @classmethod
-    def from_error(cls, error: InnerRoundError | ProtocolError) -> Self:
+    def from_error(cls, error: InnerRoundError | ProtocolError | OSError) -> Self:
         """Build the outcome of a job that failed with `error`; for a refusal, with the site and the rule."""
+        if isinstance(error, OSError):
+            error = JobFailedError(f"the network's server: {error.strerror or type(error).__name__}")
         code = error.exit_code if isinstance(error, InnerRoundError) else JobFailedError.exit_code
         if isinstance(error, SiteRefusalError):
             return cls(failure=str(error), exit_code=code, refused_by=error.site, rule=error.rule.value)

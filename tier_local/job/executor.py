@@ -21,7 +21,7 @@ _CHUNK_TIMEOUT_SECONDS = 30.0
 
 
 class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
-    """NVFlare executor that runs every task of a job at a hospital."""
+    """NVFlare executor that runs every assignment of a standing job at a hospital, and keeps its model."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -29,9 +29,10 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
         self._cache = trainer.SiteCache()
 
     def handle_event(self, event_type: str, fl_ctx: Any) -> None:
-        """At the end of NVFlare's job, close the adapter files that this site offered for download."""
+        """At the end of the standing job, free the model and close the files offered for download."""
         if event_type == EventType.END_RUN:
             self._close_transport()
+            self._cache.close()
 
     def execute(self, task_name: str, shareable: Any, fl_ctx: Any, abort_signal: Any) -> Any:
         """Train or evaluate under the hospital's policy, as the server's message requests.

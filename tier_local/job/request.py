@@ -1,6 +1,6 @@
 """The request for one job, independent of the runner that executes it.
 
-Every runner uses the same job folder and site code, and aggregates replies in order of site name. Without
+Every runner uses the same server and site code, and aggregates replies in order of site name. Without
 noise, equal inputs therefore give identical results.
 """
 
@@ -13,10 +13,8 @@ from contracts.adapter.manifest import Buffer
 from contracts.task.recipe import Recipe
 from tier_local.errors import DeadlineExceededError
 from tier_local.job.exchange import JobFile, JobKind
-from tier_local.job.job_folder import chunk_file_names, write_job_folder
 from tier_local.network import Network
 
-LOG_FILE = "job.log"
 _ABANDONED_SECONDS = 10.0
 
 
@@ -59,29 +57,23 @@ class JobRequest:
             return None
         return min(self.requested_unix_s + self.network.reply_timeout_seconds, self.deadline_unix_s)
 
-    def write_folder(self, parent: Path) -> Path:
-        """Write this request as an NVFlare job folder inside `parent`, and return its path.
+    def describe(self) -> JobFile:
+        """Build the job's description for the network's server.
 
-        The folder holds the configuration, the task spec and the adapters. Without a reply timeout in the
-        network's settings, the server stops waiting for sites shortly after the request's deadline.
+        Without a reply timeout in the network's settings, the server stops waiting for sites shortly after
+        the request's deadline.
         """
         network = self.network
-        files = {
-            name: chunk_file_names(f"adapter-{number}", self.adapters[name])
-            for number, name in enumerate(sorted(self.adapters))
-        }
-        job = JobFile(
+        return JobFile(
             kind=self.kind,
-            spec_file="spec.json",
             parent_digest=self.parent_digest,
             round_number=self.round_number,
             sites=tuple(sorted(site.name for site in network.sites)),
             min_sites=network.required_sites,
-            # Always set a deadline: if the submitter dies before aborting the job, it would block later jobs.
+            # Always set a deadline: if the submitter dies before aborting the job, the sites would work on.
             reply_deadline_unix_s=self.reply_deadline_unix_s or self.deadline_unix_s + _ABANDONED_SECONDS,
-            adapters=files,
+            adapters=tuple(sorted(self.adapters)),
             approved_policy_digests=network.approved_policy_digests,
             is_dry_run=self.is_dry_run,
             recipes=dict(self.recipes),
         )
-        return write_job_folder(parent, job, self.spec, self.adapters)

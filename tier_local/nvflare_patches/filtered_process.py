@@ -8,6 +8,7 @@ Tests: `tests/integration/tier_local/runners/test_production.py`.
 """
 
 import argparse
+import gc
 import sys
 from pathlib import Path
 
@@ -25,6 +26,18 @@ def load_kit_from_arguments() -> Kit:
     return Kit.load(folder)
 
 
+def tune_garbage_collector() -> None:
+    """Make full garbage collections frequent and cheap, to keep a server process's memory small.
+
+    A sent message and its future form a reference cycle that holds an adapter chunk until the next full
+    collection. Freezing excludes everything imported so far from those collections.
+    """
+    gc.freeze()
+    # A full collection needs 25% growth. This one resets the baseline to exclude frozen objects.
+    gc.collect()
+    gc.set_threshold(300, 2, 2)
+
+
 def main() -> int:
     """Apply Collegium's security patches to NVFlare, run its server or site, and return the exit code.
 
@@ -34,6 +47,8 @@ def main() -> int:
     apply_patches(kit)
     if kit.role is Role.SERVER:
         from nvflare.private.fed.app.server import server_train as process
+
+        tune_garbage_collector()
     else:
         from nvflare.private.fed.app.client import client_train as process
     arguments = process.parse_arguments()

@@ -2,7 +2,7 @@
 
 Replaces: running NVFlare's `runner_process` or `worker_process` module directly.
 
-Why: each job process needs the patches too. This also saves seconds per round: it skips NVFlare's
+Why: each job process needs the patches too. This also saves seconds per task: it skips NVFlare's
 three-second sleep at exit, and a site imports torch while it connects. On the server it blocks the import of
 torch and collects garbage more often, to keep memory small.
 
@@ -11,7 +11,6 @@ Tests: `tests/unit/tier_local/nvflare_patches/test_server_memory.py` and
 """
 
 import argparse
-import gc
 import os
 import sys
 import threading
@@ -22,7 +21,7 @@ from nvflare.fuel.f3.mpm import MainProcessMonitor
 from tier_local.errors import InnerRoundError
 from tier_local.job.exchange import load_site_file
 from tier_local.nvflare_patches.filtered_cell import apply_patches
-from tier_local.nvflare_patches.filtered_process import load_kit_from_arguments
+from tier_local.nvflare_patches.filtered_process import load_kit_from_arguments, tune_garbage_collector
 from tier_local.policy.resources import hide_gpus
 from tier_local.policy.schema import read_policy
 
@@ -48,25 +47,16 @@ def main() -> int:
         sys.modules["torch"] = None  # type: ignore[assignment]
         from nvflare.private.fed.app.server import runner_process as process
 
-        _tune_garbage_collector()
+        from tier_local.nvflare_patches.long_polling import enable_long_polling
+
+        enable_long_polling()
+        tune_garbage_collector()
     arguments = process.parse_arguments()
     run_folder = os.path.join(arguments.workspace, arguments.job_id)
     code = MainProcessMonitor.run(
         main_func=process.main, run_dir=run_folder, shutdown_grace_time=0, args=arguments
     )
     return int(code or 0)
-
-
-def _tune_garbage_collector() -> None:
-    """Make full collections frequent and cheap.
-
-    A sent message and its future form a reference cycle that holds an adapter chunk until the next full
-    collection. Freezing excludes everything imported so far from those collections.
-    """
-    gc.freeze()
-    # A full collection needs 25% growth. This one resets the baseline to exclude frozen objects.
-    gc.collect()
-    gc.set_threshold(300, 2, 2)
 
 
 def _site_name() -> str:

@@ -50,6 +50,8 @@ _NEIGHBOURS = (
 
 ADMIN_CHANNEL = "admin"
 """Channel of the server's admin commands to a site. Their topic is in the payload, not the headers."""
+DISPATCHER_CHANNEL = "dispatcher"
+"""Collegium's own channel. Its topics are the methods of `tier_local.job.dispatcher.Dispatcher`."""
 STREAM = "sm__STREAM"
 STREAM_DATA = "sm__DATA"
 """Carries chunks of messages of other channels. The rule of the carried message applies."""
@@ -206,6 +208,16 @@ MESSAGE_RULES: tuple[MessageRule, ...] = (
     MessageRule("download_service__", "download_service__source_failure", "reports that a download failed"),
     MessageRule("hci_channel", "command", "sends an admin command from the node", (_NODE_TO_SERVER,)),
     MessageRule("hci_channel", "SESSION_EXPIRED", "ends the node's session", ((Party.SERVER, Party.NODE),)),
+    MessageRule(DISPATCHER_CHANNEL, "upload", "uploads a chunk of an input file", (_NODE_TO_SERVER,)),
+    MessageRule(DISPATCHER_CHANNEL, "submit", "requests training or an evaluation", (_NODE_TO_SERVER,)),
+    MessageRule(DISPATCHER_CHANNEL, "wait", "waits for its progress or outcome", (_NODE_TO_SERVER,)),
+    MessageRule(
+        DISPATCHER_CHANNEL, "download", "requests a chunk of the trained adapter", (_NODE_TO_SERVER,)
+    ),
+    MessageRule(DISPATCHER_CHANNEL, "cancel", "cancels the request", (_NODE_TO_SERVER,)),
+    MessageRule(DISPATCHER_CHANNEL, "next_job", "waits for the node's next request", (_OWN_JOB_TO_SERVER,)),
+    MessageRule(DISPATCHER_CHANNEL, "report_progress", "reports progress on it", (_OWN_JOB_TO_SERVER,)),
+    MessageRule(DISPATCHER_CHANNEL, "finish", "reports its outcome", (_OWN_JOB_TO_SERVER,)),
     MessageRule(STREAM, STREAM_DATA, "carries a chunk of another message, whose own rule applies", _STREAMS),
     MessageRule(STREAM, STREAM_ACK, "acknowledges received chunks", _STREAMS),
     MessageRule(STREAM, STREAM_ERROR, "reports a stream error", _UNDELIVERED),

@@ -2,10 +2,11 @@
 
 import contextlib
 import io
+import logging
 from collections.abc import Iterator
 from typing import Any
 
-from tier_local.errors import InvalidInputError, JobFailedError
+from tier_local.errors import InvalidInputError, JobFailedError, ServerUnavailableError
 from tier_local.provisioning.kit import Kit, Role
 
 CONNECT_SECONDS = 10.0
@@ -13,8 +14,8 @@ _COMMAND_SECONDS = 30.0
 """Timeout of one command. NVFlare's default of five seconds is too short for a busy server."""
 
 
-class ServerUnavailableError(JobFailedError):
-    """The federation's server is not responding; a retry may succeed."""
+# NVFlare logs every failed connection attempt. Without a handler, Python would print those to stderr.
+logging.getLogger("nvflare").addHandler(logging.NullHandler())
 
 
 @contextlib.contextmanager
@@ -38,9 +39,11 @@ def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterato
         raise InvalidInputError(f"{kit.folder} is the kit of a {kit.role}, not of an admin")
     host, port = kit.server_address()
     try:
-        session = new_secure_session(
-            kit.name, str(kit.folder), timeout=connect_seconds, command_timeout=_COMMAND_SECONDS
-        )
+        # NVFlare prints while it connects.
+        with contextlib.redirect_stdout(io.StringIO()):
+            session = new_secure_session(
+                kit.name, str(kit.folder), timeout=connect_seconds, command_timeout=_COMMAND_SECONDS
+            )
         try:
             yield session
         finally:
@@ -77,8 +80,7 @@ def list_connected_sites(kit: Kit) -> tuple[str, ...]:
         ServerUnavailableError: The server does not respond.
         JobFailedError: The server rejects the login or the request.
     """
-    # NVFlare prints while it connects.
-    with contextlib.redirect_stdout(io.StringIO()), admin_session(kit) as session:
+    with admin_session(kit) as session:
         return tuple(sorted(str(client.name) for client in session.get_connected_client_list()))
 
 

@@ -21,6 +21,7 @@ from cryptography.x509.oid import NameOID
 from collegium.system.files import atomic_write
 from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder, read_input, read_user_text
+from tier_local.job.dispatcher import MAX_STANDING_JOBS
 from tier_local.job.exchange import SiteFile
 from tier_local.job.job_folder import CONTROLLER_CLASS, EXECUTOR_CLASS
 
@@ -47,8 +48,9 @@ _RIGHTS = {
 _LOG_STREAMER = "site_log_streamer"
 _LAUNCHER = "process_launcher"
 _SCHEDULER_CLASS = "tier_local.nvflare_patches.scheduler.InnerJobScheduler"
-_JOB_POLL_SECONDS = 0.5
-"""How often the server's job process checks whether the job has ended; NVFlare's default is 3 s."""
+_DISPATCHER_CLASS = "tier_local.nvflare_patches.dispatcher_rpc.DispatcherService"
+_REQUEST_TIMEOUT_SECONDS = 45.0
+"""How long a site waits for a response to its task request, if that is lost; NVFlare's default is 300 s."""
 _ADMIN_TIMEOUT_SECONDS = 5.0
 """How long the server waits for a site, such as a frozen one, at each step of starting a job."""
 _SCHEDULE = {"min_schedule_interval": 1.0, "max_schedule_interval": 5.0, "max_schedule_count": 1000}
@@ -260,11 +262,11 @@ class Kit:
         resources = self._default_resources()
         resources["class_allow_list"] = [CONTROLLER_CLASS]
         resources["servers"][0]["admin_timeout"] = _ADMIN_TIMEOUT_SECONDS
-        resources["servers"][0]["check_engine_frequency"] = _JOB_POLL_SECONDS
+        resources["components"].append({"id": "dispatcher", "path": _DISPATCHER_CLASS, "args": {}})
         for component in resources["components"]:
             if component["id"] == "job_scheduler":
                 component["path"] = _SCHEDULER_CLASS
-                component["args"] |= _SCHEDULE
+                component["args"] |= _SCHEDULE | {"max_jobs": MAX_STANDING_JOBS}
             elif component["id"] == _LAUNCHER:
                 component["path"] = _LAUNCHER_CLASS[Role.SERVER]
         return self._with_local_storage(resources)
@@ -281,6 +283,7 @@ class Kit:
     def _site_resources(self) -> Mapping[str, Any]:
         resources = self._default_resources()
         resources["class_allow_list"] = [EXECUTOR_CLASS]
+        resources["client"]["communication_timeout"] = _REQUEST_TIMEOUT_SECONDS
         # Keep logs at the hospital: by default NVFlare streams errors to the server.
         resources["allow_log_streaming"] = False
         resources["components"] = [c for c in resources["components"] if c["id"] != _LOG_STREAMER]

@@ -21,7 +21,7 @@ from tier_local.data.task_files import read_draft
 from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError
 from tier_local.files import make_output_folder, mmap_chunks, mmap_copy, read_user_text
 from tier_local.job.exchange import PARENT, JobKind, Outcome
-from tier_local.job.request import LOG_FILE, JobRequest
+from tier_local.job.request import JobRequest
 from tier_local.job.tracking import log_round_metrics
 from tier_local.network import Network
 from tier_local.policy.network_policy import build_network_policy, pin_approved_policies
@@ -47,7 +47,7 @@ class JobOptions:
         spec_file: The task spec.
         network_file: The network's configuration.
         parent_file: The adapter from which the round starts.
-        out_folder: Receives the adapter, report, progress file and log.
+        out_folder: Receives the adapter, report and progress file.
         round_number: The round, from 1.
         requested_unix_s: When the job was requested; the reply timeout counts from here.
         deadline_unix_s: When the job is aborted.
@@ -294,8 +294,7 @@ def run_job(request: JobRequest) -> JobResult:
         )
     started = time.monotonic()
     request.check_deadline()
-    for name in (LOG_FILE, HEARTBEATS_FILE):
-        request.out_folder.joinpath(name).unlink(missing_ok=True)
+    request.out_folder.joinpath(HEARTBEATS_FILE).unlink(missing_ok=True)
     run = run_deployed if request.network.environment == "production" else run_in_process
     outcome, adapter = run(request)
     names = {site.name for site in request.network.sites}

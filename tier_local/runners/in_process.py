@@ -65,19 +65,7 @@ def run_in_process(request: JobRequest) -> tuple[Outcome, memoryview | None]:
         DeadlineExceededError: The deadline passed. It is checked between steps.
     """
     network, spec = request.network, TaskSpec.parse(request.spec)
-    job = JobFile(
-        kind=request.kind,
-        spec_file="",
-        parent_digest=request.parent_digest,
-        round_number=request.round_number,
-        sites=tuple(sorted(site.name for site in network.sites)),
-        min_sites=network.required_sites,
-        reply_deadline_unix_s=None,
-        adapters=dict.fromkeys(request.adapters, ()),
-        approved_policy_digests=network.approved_policy_digests,
-        is_dry_run=request.is_dry_run,
-        recipes=dict(request.recipes),
-    )
+    job = request.describe()
     work, monitor = request.out_folder / _WORK_FOLDER, _JobMonitor(request)
     work.mkdir(mode=0o700, exist_ok=True)
     files = {site.name: _build_site_file(network, site, work) for site in network.sites}
@@ -162,13 +150,12 @@ class InProcessNetwork:
         adapters = {**inputs, PARENT: parent.data}
         job = JobFile(
             kind=kind,
-            spec_file="",
             parent_digest=parent.digest,
             round_number=round_number,
             sites=tuple(self.data_folders),
             min_sites=len(self.data_folders),
             reply_deadline_unix_s=None,
-            adapters=dict.fromkeys(adapters, ()),
+            adapters=tuple(adapters),
             recipes=recipes,
         )
         files = {

@@ -34,7 +34,7 @@ def network_checks(
     Args:
         network: The network's configuration.
         spec: A task that the sites check in a dry run, or None to skip this.
-        out_folder: Receives the dry run's log.
+        out_folder: Receives the dry run's progress file.
         must_run: Whether an unreachable server counts as a failure.
     """
     found: list[Check] = []

@@ -32,7 +32,6 @@ from tests.support.hostile_participant import ATTACKS, FORGED
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, run, start
 from tests.support.task_specs import changed
 from tier_local.errors import InvalidInputError
-from tier_local.job.exchange import JobFile
 from tier_local.job.job_folder import write_job_folder
 from tier_local.network import Network
 from tier_local.nvflare_patches.message_rules import is_listed
@@ -95,6 +94,19 @@ def simulated(world: LocalWorld, tmp_path_factory: pytest.TempPathFactory) -> Pa
     return out
 
 
+@pytest.fixture
+def cold_start(federation: Federation) -> None:
+    """Ends the standing jobs. The sites then take seconds to load, in which a test can interrupt them."""
+    with federation.session() as session:
+        for job_id in list_active_jobs(session):
+            session.abort_job(job_id)
+        wait_until(lambda: not list_active_jobs(session), "all jobs end")
+
+
+def list_active_jobs(session: Any) -> list[str]:
+    return [job["job_id"] for job in session.list_jobs() if not job["status"].startswith("FINISHED")]
+
+
 def arguments(federation: Federation, out: Path, purpose: str, network_file: Path | None = None) -> list[str]:
     found = federation.world.job("train", out, "--purpose", purpose)
     found[found.index("--network") + 1] = str(network_file or federation.network_file("deployed.json"))
@@ -117,6 +129,35 @@ def test_a_deployed_round_gives_the_bytes_of_a_simulated_one(
     assert deployed["sites_left_out"] == {}
 
 
+def test_rounds_and_votes_of_a_task_run_in_the_same_processes(
+    federation: Federation, simulated: Path, tmp_path: Path
+) -> None:
+    assert run(*arguments(federation, tmp_path, "warm-1")).returncode == 0
+    processes = [federation.find_job_process(name) for name in ("server", *SITES)]
+    vote = arguments(federation, tmp_path / "vote", "warm-2")
+    vote[vote.index("train")] = "evaluate"
+    voted = run(*vote, "--candidate", f"trained={simulated / 'adapter.safetensors'}")
+    assert (voted.returncode, voted.stderr) == (0, "")
+    assert run(*arguments(federation, tmp_path, "warm-3")).returncode == 0
+    assert (tmp_path / "adapter.safetensors").read_bytes() == (simulated / "adapter.safetensors").read_bytes()
+    assert [federation.find_job_process(name) for name in ("server", *SITES)] == processes
+
+
+@pytest.mark.fault
+@pytest.mark.parametrize("settings", [{}, {"min_sites": 1, "reply_timeout_seconds": 200}])
+def test_site_that_restarts_between_rounds_takes_part_in_the_next(
+    federation: Federation, tmp_path: Path, settings: dict[str, int]
+) -> None:
+    network = federation.network_file("restart.json", **settings)
+    assert run(*arguments(federation, tmp_path, "before-restart", network)).returncode == 0
+    connections = federation.connection_count("hospital-2")
+    federation.freeze("hospital-2", signal.SIGKILL)
+    wait_until(lambda: federation.connection_count("hospital-2") > connections, "hospital-2 is back")
+    done = run(*arguments(federation, tmp_path, "after-restart", network))
+    assert (done.returncode, done.stderr) == (0, "")
+    assert report_in(tmp_path)["sites"] == 2
+
+
 def test_deployed_sites_log_one_update_for_each_inner_round(federation: Federation, tmp_path: Path) -> None:
     spec = federation.world.spec
     spec = changed(spec, training=spec.training.model_dump(mode="json") | {"inner_rounds": 3})
@@ -137,6 +178,7 @@ def test_deployed_sites_log_one_update_for_each_inner_round(federation: Federati
 
 
 @pytest.mark.fault
+@pytest.mark.usefixtures("cold_start")
 def test_a_round_is_picked_up_after_a_crash_and_not_run_twice(
     federation: Federation, simulated: Path, tmp_path: Path
 ) -> None:
@@ -162,6 +204,7 @@ def test_a_round_is_picked_up_after_a_crash_and_not_run_twice(
 
 
 @pytest.mark.fault
+@pytest.mark.usefixtures("cold_start")
 def test_round_survives_the_death_of_a_site_and_of_the_server(federation: Federation, tmp_path: Path) -> None:
     """Both lose their jobs, which NVFlare would otherwise treat as running forever."""
     without = start(arguments(federation, tmp_path / "without", "round-8"))
@@ -174,7 +217,7 @@ def test_round_survives_the_death_of_a_site_and_of_the_server(federation: Federa
     assert again.wait(DEADLINE_SECONDS) == 0, again.stderr and again.stderr.read()
     assert report_in(tmp_path / "again")["sites"] == 2
     with federation.session() as session:
-        assert all(job["status"].startswith("FINISHED") for job in session.list_jobs())
+        assert len(list_active_jobs(session)) == 1
 
 
 def kill_during_job(federation: Federation, name: str) -> None:
@@ -187,7 +230,7 @@ def kill_during_job(federation: Federation, name: str) -> None:
 
 def test_a_job_that_brings_code_is_refused_by_the_sites(federation: Federation, tmp_path: Path) -> None:
     marker = tmp_path / "was-here"
-    status, detail = _submit(federation, with_code(_job(federation, tmp_path), marker))
+    status, detail = _submit(federation, with_code(write_job_folder(tmp_path, "intruder", SITES, 2), marker))
     assert status != "FINISHED:COMPLETED"
     for site in ("hospital-1", "hospital-2"):
         assert re.search(f"{site}: [^:]*something other", detail)
@@ -195,6 +238,7 @@ def test_a_job_that_brings_code_is_refused_by_the_sites(federation: Federation, 
 
 
 @pytest.mark.fault
+@pytest.mark.usefixtures("cold_start")
 def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: Path) -> None:
     network = federation.network_file("patient.json", min_sites=1, reply_timeout_seconds=90)
     progress_file = federation.site_file("hospital-2").progress_file
@@ -219,6 +263,7 @@ def test_a_frozen_site_is_left_out_and_named(federation: Federation, tmp_path: P
 
 
 @pytest.mark.fault
+@pytest.mark.usefixtures("cold_start")
 def test_site_whose_job_process_dies_is_left_out_of_that_job(federation: Federation, tmp_path: Path) -> None:
     """NVFlare would abort the job, although the other site can finish it alone."""
     network = federation.network_file("patient.json", min_sites=1, reply_timeout_seconds=90)
@@ -238,10 +283,9 @@ def test_site_whose_job_process_dies_is_left_out_of_that_job(federation: Federat
 
 @pytest.mark.fault
 def test_finished_job_whose_files_are_lost_is_run_again(federation: Federation, tmp_path: Path) -> None:
-    """NVFlare reports a job as finished even when it could not store the results."""
     first = run(*arguments(federation, tmp_path / "first", "lost-1"))
     assert (first.returncode, first.stderr) == (0, "")
-    stored = [path for path in federation.kits["server"].folder.rglob("workspace") if path.is_file()]
+    stored = list(federation.kits["server"].workspace.rglob("adapter.safetensors"))
     assert stored
     for path in stored:
         path.unlink()
@@ -342,14 +386,13 @@ def test_unreachable_server_gives_a_one_line_error(world: LocalWorld, tmp_path: 
     assert "does not respond" in done.stderr
 
 
+@pytest.mark.usefixtures("cold_start")
 def test_a_job_is_aborted_at_its_deadline(federation: Federation, tmp_path: Path) -> None:
     done = run(*arguments(federation, tmp_path, "round-5"), "--deadline-unix-s", str(time.time() + 8))
     assert done.returncode == 4
     assert "the deadline passed" in done.stderr
     with federation.session() as session:
-        wait_until(
-            lambda: all(job["status"].startswith("FINISHED") for job in session.list_jobs()), "all jobs end"
-        )
+        wait_until(lambda: not list_active_jobs(session), "all jobs end")
 
 
 def test_kit_cannot_be_served_twice_at_once(federation: Federation) -> None:
@@ -385,6 +428,7 @@ def test_a_certificate_is_renewed_with_a_new_key(federation: Federation, world: 
     assert Kit.load(kit.folder) == kit
 
 
+@pytest.mark.usefixtures("cold_start")
 def test_hostile_hospital_is_refused_and_cannot_abort_a_round(
     federation: Federation, simulated: Path, tmp_path: Path
 ) -> None:
@@ -438,6 +482,7 @@ def hostile_participant(federation: Federation) -> Kit:
 
 @pytest.mark.fault
 @pytest.mark.parametrize("attack", ATTACKS)
+@pytest.mark.usefixtures("cold_start")
 def test_hostile_participant_cannot_abort_its_round(
     federation: Federation, hostile_participant: Kit, simulated: Path, tmp_path: Path, attack: str
 ) -> None:
@@ -491,20 +536,6 @@ def test_nvflare_handles_only_allowlisted_messages(federation: Federation) -> No
         "refused from (hospital-[34]: |.*: no request is waiting)|refused: the job contains something other"
     )
     assert {line for line in refusals if not expected.match(line)} == set()
-
-
-def _job(federation: Federation, folder: Path) -> Path:
-    job = JobFile(
-        kind="train",
-        spec_file="spec.json",
-        parent_digest=federation.world.spec.initial_adapter_digest,
-        round_number=1,
-        sites=("hospital-1", "hospital-2"),
-        min_sites=2,
-        reply_deadline_unix_s=None,
-        adapters={},
-    )
-    return write_job_folder(folder, job, federation.world.spec_file.read_bytes(), {})
 
 
 def _submit(federation: Federation, job: Path) -> tuple[str, str]:

@@ -18,8 +18,8 @@ from tier_local.errors import (
     PolicyRefusalError,
 )
 from tier_local.job.controller import InnerRoundController
+from tier_local.job.dispatcher import SubmittedJob
 from tier_local.job.exchange import (
-    OUTCOME_FILE,
     Assignment,
     JobFile,
     Meta,
@@ -37,13 +37,12 @@ from tier_local.rules import Rule
 def make_job(min_sites: int) -> JobFile:
     return JobFile(
         kind="train",
-        spec_file="spec.json",
         parent_digest=ZERO_DIGEST,
         round_number=1,
         sites=("one", "two", "three"),
         min_sites=min_sites,
         reply_deadline_unix_s=None,
-        adapters={},
+        adapters=(),
     )
 
 
@@ -126,20 +125,31 @@ def test_frozen_site_leaves_time_for_the_later_inner_rounds(
     assert 300 <= next(clock) < 600
 
 
-def test_full_server_disk_ends_the_job_with_a_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without an outcome, the node would submit the job again."""
-    folders = SimpleNamespace(get_app_dir=lambda _: tmp_path, get_run_dir=lambda _: tmp_path)
-    controller = InnerRoundController()
-    controller.engine = SimpleNamespace(get_workspace=lambda: folders)
-    controller.fl_ctx = SimpleNamespace(get_job_id=lambda: "job")
-    (tmp_path / "config").mkdir()
-    make_job(1).write(tmp_path / "config" / "job.json")
+@pytest.mark.parametrize(
+    ("third", "is_reusable"),
+    [
+        ([("three", AGREES)], True),
+        ([("three", REFUSES)], True),
+        ([("three", encode_failure(PolicyRefusalError(Rule.MEMORY, "over the limit")))], False),
+        ([("three", FAILS)], False),
+        ([("three", {"failure": 7})], False),
+        ([], False),
+    ],
+)
+def test_standing_job_ends_if_a_site_failed_or_may_still_be_working(
+    tmp_path: Path, third: list[tuple[str, Meta]], is_reusable: bool
+) -> None:
+    controller = ScriptedController([[("one", AGREES), ("two", AGREES), *third]])
+    controller.collect(make_job(2), tmp_path, inner_round=2)
+    assert (controller._unfinished_assignments == 0) == is_reusable
 
+
+def test_full_server_disk_ends_the_job_with_a_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(*_: object) -> Outcome:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr(controller, "_run_round", full)
-    controller.run()
-    outcome = Outcome.read(tmp_path / OUTCOME_FILE)
+    controller = ScriptedController([])
+    monkeypatch.setattr(controller, "_run_workflow", full)
+    outcome = controller._run_job(SubmittedJob("key", make_job(1), tmp_path, ZERO_DIGEST, 1))
     assert outcome.exit_code == JobFailedError.exit_code
     assert str(outcome.failure).endswith(f"server: {os.strerror(errno.ENOSPC)}")

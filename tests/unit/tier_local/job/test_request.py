@@ -1,4 +1,4 @@
-"""Tests for a job request's deadlines and files."""
+"""Tests for a job request's deadlines."""
 
 import time
 from dataclasses import replace
@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from tier_local.errors import DeadlineExceededError
-from tier_local.job.exchange import JobFile
 from tier_local.job.request import JobRequest
 from tier_local.network import Network, Site
 from tier_local.runners.commands import run_job
@@ -36,19 +35,6 @@ def test_reply_timeout_counts_from_the_request(request_: JobRequest) -> None:
     timed_request = replace(request_, network=with_timeout, requested_unix_s=1000.0)
     assert timed_request.reply_deadline_unix_s == 1040.0
     assert replace(timed_request, deadline_unix_s=1020.0).reply_deadline_unix_s == 1020.0
-
-
-def test_an_adapter_of_any_size_fits_into_a_job(request_: JobRequest, tmp_path: Path) -> None:
-    """NVFlare refuses larger files than 10 MiB."""
-    adapters = {"parent": bytes(range(256)) * 81920, "candidate": b"small"}
-    folder = replace(request_, kind="evaluate", adapters=adapters).write_folder(tmp_path)
-    config = folder / "server" / "config"
-    job = JobFile.read(config / "job.json")
-    assert {len(files) for files in job.adapters.values()} == {1, 3}
-    for name, files in job.adapters.items():
-        chunks = [(config / file).read_bytes() for file in files]
-        assert max(map(len, chunks)) <= 10 << 20
-        assert b"".join(chunks) == adapters[name]
 
 
 def test_a_deadline_in_the_past_starts_nothing(request_: JobRequest) -> None:

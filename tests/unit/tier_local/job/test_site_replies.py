@@ -40,13 +40,12 @@ SUMS = LossSums.from_stratum_sums(StratumSums.zeros(len(SPEC.data.labels)))
 def make_job(kind: JobKind) -> JobFile:
     return JobFile(
         kind=kind,
-        spec_file="spec.json",
         parent_digest=ZERO_DIGEST,
         round_number=1,
         sites=("one",),
         min_sites=1,
         reply_deadline_unix_s=None,
-        adapters={"parent": ("a",), "without-0": ("b",)},
+        adapters=("parent", "without-0"),
     )
 
 

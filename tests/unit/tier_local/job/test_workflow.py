@@ -58,13 +58,12 @@ class Sites:
         """Run a job from an adapter of zeros; return the outcome and the value of the result."""
         job = JobFile(
             kind="train",
-            spec_file="",
             parent_digest=ZERO_DIGEST,
             round_number=1,
             sites=tuple(SHIFTS),
             min_sites=min_sites,
             reply_deadline_unix_s=deadline_unix_s,
-            adapters={PARENT: ()},
+            adapters=(PARENT,),
         )
         result = self.folder / "result"
         outcome = run_workflow(

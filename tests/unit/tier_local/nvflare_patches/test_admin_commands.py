@@ -10,8 +10,6 @@ import pytest
 from nvflare.fuel.utils.zip_utils import zip_directory_to_bytes
 from nvflare.private.admin_defs import Message
 
-from tests.support.local_policies import PARENT_DIGEST
-from tier_local.job.exchange import JobFile
 from tier_local.job.job_folder import SITE_CONFIG, write_job_folder
 from tier_local.nvflare_patches.admin_commands import check_admin_command
 from tier_local.nvflare_patches.message_filter import MessageRefusedError
@@ -35,17 +33,7 @@ def pack_job(files: dict[str, bytes], compression: int = zipfile.ZIP_STORED) -> 
 
 
 def test_job_written_by_this_package_is_accepted(tmp_path: Path) -> None:
-    job = JobFile(
-        kind="train",
-        spec_file="spec.json",
-        parent_digest=PARENT_DIGEST,
-        round_number=1,
-        sites=("one",),
-        min_sites=1,
-        reply_deadline_unix_s=None,
-        adapters={},
-    )
-    site = write_job_folder(tmp_path, job, b"{}", {}) / "site"
+    site = write_job_folder(tmp_path, "task", ["one"], 1) / "site"
     for folder in (site, site / "config"):
         (folder / ".__nvfl_sig.json").write_text("{}")
         (folder / ".__nvfl_submitter.crt").write_text("certificate")

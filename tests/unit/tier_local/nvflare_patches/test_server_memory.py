@@ -13,7 +13,7 @@ from tier_local.runners.participant import build_environment
 
 _GARBAGE = """
 import collections, gc, json, weakref
-from tier_local.nvflare_patches.job_process import _tune_garbage_collector
+from tier_local.nvflare_patches.filtered_process import tune_garbage_collector
 
 class Message:
     def __init__(self):
@@ -42,9 +42,7 @@ def peak_uncollected_messages(often: str) -> int:
 
 def test_messages_with_reference_cycles_are_collected_promptly() -> None:
     """A hundred are in flight at any time, so they survive the youngest generation's collection."""
-    assert (
-        peak_uncollected_messages("_tune_garbage_collector()") < 400 < 1_000 < peak_uncollected_messages("")
-    )
+    assert peak_uncollected_messages("tune_garbage_collector()") < 400 < 1_000 < peak_uncollected_messages("")
 
 
 def test_server_returns_freed_memory_to_the_os_and_a_site_keeps_it(tmp_path: Path) -> None:
