@@ -1,8 +1,8 @@
-"""Baseline for ``inner``: runs each hospital's training steps in one process, without a federation.
+"""Baseline for ``inner``: runs one hospital's training steps in a single-threaded process.
 
-    python -m tests.bench._baseline_steps SPEC PARENT MODEL_CACHE THREADS DATA_FOLDER…
+    python -m tests.bench._baseline_steps SPEC PARENT MODEL_CACHE DATA_FOLDER ROUNDS
 
-Prints the durations of the imports, the model loading and the steps as JSON.
+Prints the durations of the imports, the model loading and each round's steps as JSON.
 """
 
 import json
@@ -16,8 +16,8 @@ from tier_local.training import model_cache as cache
 from tier_local.training.records import TRAINING_FILE, read_records
 
 
-def main(spec_file: str, parent_file: str, model_cache: str, threads: str, *data_folders: str) -> None:
-    """Train on each data folder in turn and print the durations."""
+def main(spec_file: str, parent_file: str, model_cache: str, data_folder: str, rounds: str) -> None:
+    """Train on the batches that the site draws in each round, and print the durations."""
     start_s = time.perf_counter()
 
     from tier_local.training.encoding import Encoder, load_tokenizer
@@ -30,14 +30,14 @@ def main(spec_file: str, parent_file: str, model_cache: str, threads: str, *data
     start_s = time.perf_counter()
     base = cache.find(spec.base_model, Path(model_cache))
     encoder = Encoder(load_tokenizer(base), spec.data)
-    learner = Learner(base, spec, encoder, int(threads))
+    learner = Learner(base, spec, encoder, 1)
     model_s = time.perf_counter() - start_s
     steps_s = []
-    for number, folder in enumerate(data_folders, start=1):
-        examples = encoder.encode(read_records(Path(folder) / TRAINING_FILE, spec.data)).examples
-        seed = batch_seed(spec.training.seed, f"hospital-{number}", spec.initial_adapter_digest, 1)
+    examples = encoder.encode(read_records(Path(data_folder) / TRAINING_FILE, spec.data)).examples
+    for number in range(1, int(rounds) + 1):
+        seed = batch_seed(spec.training.seed, Path(data_folder).name, spec.initial_adapter_digest, number)
         start_s = time.perf_counter()
-        learner.train(parent, examples, seed, 1, lambda _done, _total: None)
+        learner.train(parent, examples, seed, number, lambda _done, _total: None)
         steps_s.append(time.perf_counter() - start_s)
     sys.stdout.write(json.dumps({"imports_s": imports_s, "model_s": model_s, "steps_s": steps_s}) + "\n")
 

@@ -1,10 +1,11 @@
 """Measures inner rounds in a real deployment: overhead, the cost of a failed site, and server memory.
 
 Three federations are provisioned and started in turn, with real server and site processes over TLS on this
-machine. Each round is started as a node starts it, with ``python -m tier_local train``.
+machine. Each round is started as a node starts it, through the inner tier's Python API.
 """
 
 import json
+import os
 import random
 import shutil
 import signal
@@ -13,9 +14,11 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from statistics import median
 
 import numpy as np
 
@@ -25,27 +28,32 @@ from contracts.task.base_model import parse_source
 from deploy.demo import icd10
 from deploy.demo.custom_data import DEMO_MODEL
 from tests.bench import _adapters
-from tests.bench._inner_monitors import MemoryWatch, RoundWatch
+from tests.bench._inner_monitors import MemoryWatch
 from tests.bench._rows import Row
+from tests.bench._size import TINY
 from tests.support.federation import Federation, provision
-from tests.support.local_world import REPOSITORY, LocalWorld, make_world, start, write_records
+from tests.support.local_world import REPOSITORY, LocalWorld, make_world, write_records
 from tests.support.local_world import run as run_command
+from tier_local.report import TrainReport
+from tier_local.runners import commands
+from tier_local.runners.environment import SITE_ENVIRONMENT
 from tier_local.runners.participant import get_running_pid
 from tier_local.training import model_cache
 
-MAX_OVERHEAD_S = 15.0
+MAX_OVERHEAD_S = 3.0
 MAX_MODEL_LOAD_S = 2.0
 MAX_ADAPTERS = 3.0
 MAX_OVER_DEADLINE_S = 5.0
 
-ROUNDS = 3
-MEMORY_SITES = 16
-FAILURE_SITES = 4
-REPLY_TIMEOUT_S = 60.0
+ROUNDS = 2 if TINY else 4
+MEMORY_SITES = 2 if TINY else 16
+FAILURE_SITES = 2 if TINY else 4
+REPLY_TIMEOUT_S = 30.0 if TINY else 60.0
 """Long enough for the healthy sites, which share two cores, to start, train and reply."""
 MODEL_CACHE = Path("var/models")
 _NETWORKS = ("aurora", "boreas", "cygnus", "draco")
 _READY_S = 180.0
+_ROUND_TIMEOUT_S = 600.0
 _ADAPTER_BYTES = 2 * _adapters.PAIRS * _adapters.RANK * _adapters.WIDTH * 4
 
 
@@ -60,35 +68,37 @@ def run() -> Iterator[Row]:
 
 
 def _overhead(folder: Path) -> list[Row]:
-    """Compare rounds of the demo's task at two hospitals with the same steps in a single process."""
-    world = _demo_world(folder)
-    baselines = [_run_baseline(world) for _ in range(ROUNDS)]
+    """Compare rounds of the demo's task at two hospitals with the same steps outside a federation."""
+    world = make_world(folder) if TINY else _demo_world(folder)
+    with ThreadPoolExecutor() as pool:
+        baselines = list(pool.map(lambda number: _run_baseline(world, number), (1, 2)))
+    steps_s = [max(times) for times in zip(*(each.steps_s for each in baselines), strict=True)]
+    walls_s = []
     with _running(world, ("hospital-1", "hospital-2")) as federation:
-        # The first round warms up bytecode and the page cache.
-        rounds = [_watched_round(federation, f"overhead-{number}") for number in range(ROUNDS + 1)][1:]
-    steps_s = min(sum(each.steps_s) for each in baselines)
+        network = federation.network_file("network.json")
+        for number in range(1, ROUNDS + 1):
+            start_s = time.monotonic()
+            _train(federation, network, number)
+            walls_s.append(time.monotonic() - start_s)
+    first_s, *later_s = (wall - steps for wall, steps in zip(walls_s, steps_s, strict=True))
     training = world.spec.training
-    model_s = min(each.model_s for each in baselines)
-    fastest = min(rounds, key=lambda each: each.wall_s)
-    parts = ", ".join(f"{name} {seconds:.2f}" for name, seconds in fastest.parts_s.items())
-    summary = ", ".join(f"{each.wall_s:.1f}" for each in rounds)
+    summary = ", ".join(f"{wall:.1f} - {steps:.1f}" for wall, steps in zip(walls_s, steps_s, strict=True))
     how = (
-        f"best of {ROUNDS} rounds of the demo's task (SmolLM2-135M, {training.steps} steps of "
-        f"{training.batch_size} records) at two single-threaded sites, {fastest.wall_s:.1f} s, "
-        f"minus the pure training time, which is the lower of {steps_s:.1f} s (both sites' steps in one "
-        f"process with two threads, best of {ROUNDS}) and {fastest.steps_s:.1f} s (that round's slowest "
-        f"site); all rounds: {summary} s; stages of the best round, in s: {parts}"
+        f"median from round 2 of {world.spec.name} ({training.steps} steps of {training.batch_size} "
+        f"records in {training.inner_rounds} inner rounds) at two single-threaded sites: the time from the "
+        f"node's request to its result, minus that of the same steps in two plain processes: {summary} s"
     )
     return [
-        Row.at_most(
-            "inner.overhead_s", fastest.wall_s - min(steps_s, fastest.steps_s), "s", MAX_OVERHEAD_S, how
+        Row.at_most("inner.overhead_s", median(later_s), "s", MAX_OVERHEAD_S, how),
+        Row.without_target(
+            "inner.first_overhead_s", first_s, "s", "the same for round 1, which starts the standing job"
         ),
         Row.at_most(
             "inner.model_load_s",
-            model_s,
+            min(each.model_s for each in baselines),
             "s",
             MAX_MODEL_LOAD_S,
-            f"SmolLM2-135M from the cache, with tokenizer and adapter, ready to train, best of {ROUNDS} new "
+            "the base model from the cache, with tokenizer and adapter, ready to train, best of two new "
             f"processes; preceding imports {min(each.imports_s for each in baselines):.1f} s",
         ),
     ]
@@ -120,12 +130,19 @@ class _Baseline:
     steps_s: list[float]
 
 
-def _run_baseline(world: LocalWorld) -> _Baseline:
-    files = [str(world.spec_file), str(world.initial_adapter_file), str(world.model_cache), "2"]
-    folders = [str(world.hospital(number)) for number in (1, 2)]
+def _run_baseline(world: LocalWorld, hospital: int) -> _Baseline:
+    files = [str(world.spec_file), str(world.initial_adapter_file), str(world.model_cache)]
     done = subprocess.run(
-        [sys.executable, "-m", "tests.bench._baseline_steps", *files, *folders],
+        [
+            sys.executable,
+            "-m",
+            "tests.bench._baseline_steps",
+            *files,
+            str(world.hospital(hospital)),
+            str(ROUNDS),
+        ],
         cwd=REPOSITORY,
+        env=os.environ | SITE_ENVIRONMENT,
         capture_output=True,
         text=True,
         check=False,
@@ -134,65 +151,45 @@ def _run_baseline(world: LocalWorld) -> _Baseline:
     return _Baseline(**json.loads(done.stdout))
 
 
-@dataclass(frozen=True)
-class _Round:
-    """Timings of one round."""
-
-    wall_s: float
-    steps_s: float
-    """Duration of all steps at the slowest site."""
-    parts_s: dict[str, float]
-
-
-def _watched_round(federation: Federation, purpose: str) -> _Round:
-    with RoundWatch(federation) as watch:
-        command = _start_round(federation, purpose, federation.network_file("network.json"))
-        _require(command.wait() == 0, command)
-        watch.ended()
-    steps = federation.world.spec.training.steps
-    # The first step cannot be timed from outside, so extrapolate from the others.
-    return _Round(watch.wall_s, watch.steps_s * steps / (steps - 1), watch.parts_s())
-
-
 # --- frozen and killed sites -------------------------------------------------------------------------
 
 
 def _frozen_site(folder: Path) -> list[Row]:
-    """Run rounds in which one of four sites is frozen mid-job, frozen beforehand, or killed mid-job."""
+    """Run rounds in which one site is frozen mid-job, frozen beforehand, or killed mid-job."""
     world = make_world(folder)
     _write_site_data(world, FAILURE_SITES)
     sites = tuple(f"hospital-{number}" for number in range(1, FAILURE_SITES + 1))
-    frozen, killed = sites[2], sites[3]
+    site = sites[-1]
     over_s: dict[str, float] = {}
     with _running(world, sites) as federation:
         network = federation.network_file(
             "with-timeout.json", min_sites=FAILURE_SITES - 1, reply_timeout_seconds=REPLY_TIMEOUT_S
         )
 
-        def measure(what: str, site: str, act: Callable[[], object] | None) -> None:
+        def run_round(what: str, interrupt: signal.Signals | None) -> None:
             progress_file = federation.site_file(site).progress_file
             progress_file.unlink(missing_ok=True)
             start_s = time.monotonic()
-            command = _start_round(federation, what.replace(" ", "-"), network)
-            if act is not None:
-                _wait_for(progress_file.exists, f"{site} works")
-                act()
-            _require(command.wait() == 0, command)
+            with ThreadPoolExecutor() as pool:
+                report = pool.submit(_train, federation, network, len(over_s) + 1)
+                if interrupt is not None:
+                    _wait_for(progress_file.exists, f"{site} works")
+                    federation.freeze(site, interrupt)
             over_s[what] = time.monotonic() - start_s - REPLY_TIMEOUT_S
-            _require(_left_out(federation, what) == {site: "no reply"}, f"{site} is the one left out")
+            _require(report.result().sites_left_out == {site: "no reply"}, f"{site} is the one left out")
 
-        measure("frozen mid-job", frozen, lambda: federation.freeze(frozen))
-        measure("frozen before", frozen, None)
-        federation.freeze(frozen, signal.SIGCONT)
-        measure("killed mid-job", killed, lambda: federation.freeze(killed, signal.SIGKILL))
+        run_round("killed mid-job", signal.SIGKILL)
         # The kit's supervisor survives and restarts the site.
-        _wait_for(lambda: federation.connection_count(killed) > 1, f"{killed} is back")
-        again = _start_round(federation, "all-are-back", federation.network_file("all.json"))
-        _require(again.wait() == 0, again)
+        _wait_for(lambda: federation.connection_count(site) > 1, f"{site} is back")
+        if not TINY:
+            run_round("frozen mid-job", signal.SIGSTOP)
+            run_round("frozen before", None)
+            federation.freeze(site, signal.SIGCONT)
+        _train(federation, federation.network_file("all.json"), len(over_s) + 1)
     summary = ", ".join(f"{what} {seconds:+.1f} s" for what, seconds in over_s.items())
     how = (
         f"one of {FAILURE_SITES} sites fails and {FAILURE_SITES - 1} must reply within "
-        f"{REPLY_TIMEOUT_S:.0f} s; duration of the node's command minus that timeout: {summary}; "
+        f"{REPLY_TIMEOUT_S:.0f} s; duration of the node's request minus that timeout: {summary}; "
         "the report names the failed site, which takes part again after it recovers"
     )
     return [
@@ -200,37 +197,30 @@ def _frozen_site(folder: Path) -> list[Row]:
     ]
 
 
-def _left_out(federation: Federation, what: str) -> dict[str, str]:
-    report = json.loads((_out(federation, what.replace(" ", "-")) / "report.json").read_bytes())
-    found: dict[str, str] = report["sites_left_out"]
-    return found
-
-
 # --- memory ------------------------------------------------------------------------------------------
 
 
 def _server_memory(folder: Path) -> list[Row]:
-    """Measure the server's peak memory with 16 large adapters, above its peak with tiny ones."""
+    """Measure the server's peak memory with many large adapters, above its memory with tiny ones."""
     world = make_world(folder)
     _write_site_data(world, MEMORY_SITES)
     sites = tuple(f"hospital-{number}" for number in range(1, MEMORY_SITES + 1))
     with _running(world, sites, prepared=True) as federation:
-        peaks: dict[str, MemoryWatch] = {}
+        # The first standing job must be gone before the second one is measured.
+        network = federation.network_file("network.json", standing_job_timeout_seconds=1)
+        idle_processes, peaks_bytes = len(federation.find_processes("server")), []
         tiny = {f"layer.lora_{factor}.weight": np.eye(11, dtype=np.float32) for factor in "AB"}
-        # The first round warms up whatever the server loads once.
-        for name, adapter in (("first", tiny), ("tiny", tiny), ("large", _adapters.adapter(0))):
+        for adapter in (tiny, _adapters.adapter(0)):
+            _wait_for(lambda: len(federation.find_processes("server")) == idle_processes, "no job runs")
             _set_adapter(world, adapter)
-            with MemoryWatch(federation) as peaks[name]:
-                command = _start_round(federation, name, federation.network_file("network.json"))
-                _require(command.wait() == 0, command)
-    large, low = peaks["large"], peaks["tiny"]
-    adapters = (large.peak_while_aggregating_bytes - low.peak_while_aggregating_bytes) / _ADAPTER_BYTES
-    at_any_time = (large.peak_bytes - low.peak_bytes) / _ADAPTER_BYTES
+            with MemoryWatch(federation) as watch:
+                _train(federation, network, 1)
+            peaks_bytes.append(watch.peak_bytes)
+    low, large = peaks_bytes
+    adapters = (large - low) / _ADAPTER_BYTES
     how = (
-        "peak resident memory of all server processes from sending the task to the end "
-        f"of aggregation ({large.peak_while_aggregating_bytes / 1e6:.0f} MB), minus that with 1 kB adapters "
-        f"({low.peak_while_aggregating_bytes / 1e6:.0f} MB), in adapters of {_ADAPTER_BYTES / 1e6:.1f} MB; "
-        f"over the whole round, including job submission and result packaging, {at_any_time:.1f}; "
+        f"peak resident memory of all server processes during a round ({large / 1e6:.0f} MB), minus that "
+        f"with 1 kB adapters ({low / 1e6:.0f} MB), in adapters of {_ADAPTER_BYTES / 1e6:.1f} MB; "
         f"{MEMORY_SITES} sites reply simultaneously over TLS with random adapters and no "
         "model; the adapters take the real path through NVFlare, the controller and the disk"
     )
@@ -285,15 +275,21 @@ def _write_site_data(world: LocalWorld, sites: int) -> None:
         write_records(world.hospital(number) / "heldout.jsonl", 8, draw)
 
 
-def _start_round(federation: Federation, purpose: str, network_file: Path) -> "subprocess.Popen[str]":
-    """Start a training round as a node does."""
-    arguments = federation.world.job("train", _out(federation, purpose), "--purpose", purpose)
-    arguments[arguments.index("--network") + 1] = str(network_file)
-    return start(arguments)
-
-
-def _out(federation: Federation, purpose: str) -> Path:
-    return federation.world.folder / "out" / purpose
+def _train(federation: Federation, network_file: Path, round_number: int) -> TrainReport:
+    """Run a training round. Each needs its own number, or the sites would reuse their checkpoints."""
+    world, now_unix_s = federation.world, time.time()
+    return commands.train(
+        commands.JobOptions(
+            spec_file=world.spec_file,
+            network_file=network_file,
+            parent_file=world.initial_adapter_file,
+            out_folder=world.folder / "out",
+            round_number=round_number,
+            requested_unix_s=now_unix_s,
+            deadline_unix_s=now_unix_s + _ROUND_TIMEOUT_S,
+            purpose="benchmark",
+        )
+    )
 
 
 def _wait_for(condition: Callable[[], object], what: str) -> None:
@@ -303,9 +299,7 @@ def _wait_for(condition: Callable[[], object], what: str) -> None:
         time.sleep(0.02)
 
 
-def _require(condition: bool, what: "str | subprocess.Popen[str]") -> None:
+def _require(condition: bool, what: str) -> None:
     """Raise unless the condition holds, because a broken scenario gives meaningless results."""
     if not condition:
-        raise RuntimeError(
-            what if isinstance(what, str) else (what.stderr and what.stderr.read()) or "it failed"
-        )
+        raise RuntimeError(what)
