@@ -179,8 +179,12 @@ test-contracts: setup ## run the Solidity tests (Forge, with fuzzing)
 	cd $(EVM) && $(FORGE) test --offline
 
 .PHONY: bench
-bench: setup ## run the benchmarks and compare them with their targets; ONLY=gas,incentives,aggregation,verify,api,artifacts,chain,sse,pages,scale,start,inner,demo,training; DATA=folder for training; writes var/bench/NAME.json
+bench: setup ## run the benchmarks and compare them with their targets; ONLY=gas,incentives,aggregation,verify,api,artifacts,chain,sse,pages,scale,start,inner,learning,rivals,training; DATA=folder of MedQuAD; SEEDS=n; writes var/bench/NAME.json
 	DATA=$(DATA) $(BIN)/python -m tests.bench $(if $(ONLY),--only $(ONLY))
+
+.PHONY: rivals-plot
+rivals-plot: setup ## draw docs/figures/rivals.png from the result of `make bench ONLY=rivals`
+	$(BIN)/python -m tests.bench._rivals_plot var/bench/rivals.json docs/figures/rivals.png
 
 .PHONY: check
 check: setup ## check formatting, lint, types and import rules

@@ -17,9 +17,14 @@ class Schedule(SpecModel):
     """Learning rate schedule over the whole task: warmup from 0 over ``warmup_steps``, then ``shape``.
 
     ``cosine`` and ``linear`` decay to 10% of the learning rate over ``rounds`` rounds and stay there.
+
+    A fresh Adam optimiser moves every weight by the full learning rate, however small its gradient. The first
+    ``restart_warmup_steps`` after each reset are therefore shorter, as in ReLoRA (arXiv:2307.05695).
     """
 
     warmup_steps: Annotated[int, Field(ge=0, le=100_000)] = 0
+    # Few, so that a task cannot use them to hide a tiny learning rate from a hospital's review.
+    restart_warmup_steps: Annotated[int, Field(ge=0, le=5)] = 0
     shape: Literal["constant", "cosine", "linear"] = "constant"
     rounds: Annotated[int, Field(ge=1, le=100_000)] | None = None
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from contracts.adapter.manifest import FloatArray, adapter_digest
+from contracts.adapter.manifest import FloatArray, Tensors, adapter_digest
 from contracts.task import TaskSpec
 from contracts.task.parent import extract_adapter
 from contracts.task.recipe import Recipe
@@ -48,16 +48,22 @@ class BreakingBackend(LocalTierBackend):
             _scale_update(job, "break")
 
 
+def poison_adapter(parent: Tensors, trained: Tensors, attack: str = "poison") -> Tensors:
+    """Return the adapter that an attacker submits for ``trained``; ``attack`` is a key of ``SCALES``."""
+    poisoned = {name: _scaled(parent[name], trained[name], SCALES[attack]) for name in parent}
+    if attack == "poison":
+        # The model uses B · A. If both factors were flipped, part of the update would keep its sign and help.
+        poisoned |= {name: tensor for name, tensor in trained.items() if ".lora_A." in name}
+    return poisoned
+
+
 def _scale_update(job: InnerJob, attack: str) -> None:
     spec = TaskSpec.parse(job.spec.read_bytes())
     manifest = spec.manifest
     parent = extract_adapter(spec, job.parent.read_bytes())
     adapter_file = job.out / ADAPTER_FILE
     trained = manifest.decode(adapter_file.read_bytes())
-    poisoned = {name: _scaled(parent[name], trained[name], SCALES[attack]) for name in parent}
-    if attack == "poison":
-        # The model uses B · A. If both factors were flipped, part of the update would keep its sign and help.
-        poisoned |= {name: tensor for name, tensor in trained.items() if ".lora_A." in name}
+    poisoned = poison_adapter(parent, trained, attack)
     data = manifest.encode(poisoned)
     adapter_file.write_bytes(data)
     report_file = job.out / REPORT_FILE

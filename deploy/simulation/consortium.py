@@ -1,7 +1,7 @@
 """The outer rounds of a simulation, built from the nodes' scoring and the contracts' reference rules."""
 
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -72,6 +72,21 @@ def simulate_rounds(
             return
 
 
+def draw_networks(
+    spec: TaskSpec, terms: Terms, round_number: int, networks: Iterable[str]
+) -> tuple[list[str], list[str]]:
+    """Draw a simulated round's proposers and voters from the task's seed, and return their sorted names."""
+    names = _assign_addresses(networks)
+    seed = sha256_digest(f"{spec.training.seed} {round_number}".encode())
+    proposers, voters = settlement.draw(seed, names, {}, terms.proposers, terms.voters)
+    return sorted(names[node] for node in proposers), sorted(names[node] for node in voters)
+
+
+def _assign_addresses(networks: Iterable[str]) -> dict[str, str]:
+    """Return the names by ascending node address, by which the protocol identifies and orders networks."""
+    return {f"0x{number:040x}": name for number, name in enumerate(sorted(networks), 1)}
+
+
 @dataclass
 class _Round:
     spec: TaskSpec
@@ -84,14 +99,12 @@ class _Round:
     """By voter and adapter digest."""
 
     def __post_init__(self) -> None:
-        # The protocol identifies and orders networks by their nodes' addresses.
-        self._names = {f"0x{number:040x}": name for number, name in enumerate(sorted(self.networks), 1)}
+        self._names = _assign_addresses(self.networks)
         self.files.write_bytes(bytes(self.parent.data))
 
     def play(self) -> SimulatedRound:
-        seed = sha256_digest(f"{self.spec.training.seed} {self.number}".encode())
-        drawn = settlement.draw(seed, self._names, {}, self.terms.proposers, self.terms.voters)
-        proposers, voters = map(settlement.sort_addresses, drawn)
+        drawn = draw_networks(self.spec, self.terms, self.number, self.networks)
+        proposers, voters = ([node for node, name in self._names.items() if name in each] for each in drawn)
         entries = [self._propose(node) for node in proposers]
         reveals = {node: self._vote(node, entries) for node in voters}
         tallies = settlement.tally(proposers, voters, reveals, self.terms.tolerance_micronats)

@@ -1,4 +1,4 @@
-"""Measures the cost and the quality of training.
+"""Measures the cost of training.
 
 Most rows need medical texts that are not in this repository. Set ``DATA`` to a folder with MedQuAD's nine
 ``.jsonl.gz`` files, one per institute, with the fields ``question`` and ``answer``.
@@ -8,7 +8,7 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.bench import _federation, _one_site, _refit
+from tests.bench import _one_site, _refit
 from tests.bench._rows import Row
 
 MODEL_CACHE = Path("var/models")
@@ -19,4 +19,3 @@ def run() -> Iterator[Row]:
     yield from _refit.rows()
     if data := os.environ.get("DATA"):
         yield from _one_site.rows(Path(data), MODEL_CACHE)
-        yield from _federation.rows(Path(data), MODEL_CACHE)

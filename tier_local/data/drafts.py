@@ -50,7 +50,8 @@ _TOKENS_STEP = 64
 _MAX_COMPLETION_TOKENS = 1024
 """Completion tokens that a draft leaves room for. Memory grows with length; the rest is truncated."""
 _MIN_COVERAGE = 0.9
-_BATCH_SIZE = 16
+_MIN_BATCH_SIZE, _MAX_BATCH_SIZE = 10, 16
+"""With a smaller batch, an update would mix so few examples that hospitals are warned about the task."""
 _MIN_INNER_STEPS = 10
 _MAX_INNER_ROUNDS = 10
 _MAX_STEPS = 1000
@@ -251,7 +252,11 @@ def render_draft(
         records: Records at a typical hospital, which set the amount of training and voting.
     """
     preset = select_preset(parameters)
-    epoch_steps = math.ceil(records / _BATCH_SIZE)
+    # With little data, smaller batches leave room for more inner rounds, which lower the loss.
+    batch_size = int(
+        np.clip(records // (_MAX_INNER_ROUNDS * _MIN_INNER_STEPS), _MIN_BATCH_SIZE, _MAX_BATCH_SIZE)
+    )
+    epoch_steps = math.ceil(records / batch_size)
     # Leave room for hospitals that are larger than the sample.
     max_steps = int(np.clip(2 * epoch_steps, _MIN_INNER_STEPS, _MAX_STEPS))
     inner_rounds = int(np.clip(epoch_steps // _MIN_INNER_STEPS, 1, _MAX_INNER_ROUNDS))
@@ -307,7 +312,7 @@ min_inner_steps = {_MIN_INNER_STEPS}
 # Average gradients at every step instead; needs inner_rounds = 1. A network's server may recover records
 # from gradients, so each hospital's policy must set share_gradients.
 gradient_averaging = false
-batch_size = {_BATCH_SIZE}
+batch_size = {batch_size}
 # Examples per forward pass. To save memory, lower it or enable gradient_checkpointing.
 # `collegium task init-adapter` estimates the memory and time of a step.
 micro_batch_size = {suggest_micro_batch_size(max_tokens)}
@@ -315,8 +320,8 @@ gradient_checkpointing = {_toml(preset.gradient_checkpointing)}
 seed = 1
 
 [training.schedule]
-# Linear warmup, then decay to 10% of the peak over this many rounds.
-warmup_steps = 10
+# A short warmup in every inner round, and a decay to 10% of the peak over this many rounds.
+restart_warmup_steps = 3
 shape = "cosine"
 rounds = 5
 

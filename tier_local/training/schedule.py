@@ -17,7 +17,13 @@ def compute_learning_rates(training: Training, round_number: int, steps: StepRan
         steps: The site's steps within that round.
     """
     earlier = (round_number - 1) * steps.total
-    return [_learning_rate(training, earlier + step, steps.total) for step in range(steps.start, steps.stop)]
+    # With gradient averaging, the server keeps one optimizer for the whole round.
+    restart = 0 if training.gradient_averaging else steps.start
+    return [
+        _learning_rate(training, earlier + step, steps.total)
+        * min(1.0, (step - restart + 1) / (training.schedule.restart_warmup_steps + 1))
+        for step in range(steps.start, steps.stop)
+    ]
 
 
 def _learning_rate(training: Training, step: int, steps_per_round: int) -> float:

@@ -377,6 +377,19 @@ def test_learning_rate_schedule_spans_the_whole_task() -> None:
     assert cosine == pytest.approx([0.05, 0.1, 0.1, 0.055, 0.01, 0.01])
 
 
+@pytest.mark.parametrize(
+    ("mode", "expected"),
+    [({"inner_rounds": 2}, [0.5, 1, 1, 0.5, 1, 1]), ({"gradient_averaging": True}, [0.5, 1, 1, 1, 1, 1])],
+)
+def test_learning_rate_warms_up_after_each_optimizer_reset(
+    mode: dict[str, object], expected: list[float]
+) -> None:
+    settings = {"steps": 6, "batch_size": 1, "learning_rate": 1.0, "seed": 1}
+    training = Training.model_validate(settings | mode | {"schedule": Schedule(restart_warmup_steps=1)})
+    parts = [training.select_steps(100, number + 1) for number in range(training.max_inner_rounds)]
+    assert [rate for steps in parts for rate in compute_learning_rates(training, 2, steps)] == expected
+
+
 def test_full_fine_tuning_frees_gradients_and_does_not_overwrite_results(
     folder: Path, spec: TaskSpec
 ) -> None:

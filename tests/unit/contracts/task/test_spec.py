@@ -117,6 +117,7 @@ def test_defaults_are_frozen() -> None:
         "Schedule.rounds": None,
         "Schedule.shape": "constant",
         "Schedule.warmup_steps": 0,
+        "Schedule.restart_warmup_steps": 0,
         "TaskSpec.compression": NoCompression(),
         "TaskSpec.example": None,
         "TaskSpec.early_stopping": None,

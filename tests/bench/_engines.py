@@ -1,0 +1,74 @@
+"""Runs a rival's engine in a process and a network namespace of its own, because both open many ports."""
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
+
+from contracts.adapter.manifest import Tensors
+from tests.bench._engine_job import RESULT_FILE, TRAFFIC_FILE, EngineJob
+from tests.bench._methods import select_clients
+from tests.bench._tasks import Task
+from tests.support.paths import REPOSITORY
+
+TIMEOUT_S = 7200
+# All processes of a PID namespace end with its first one.
+_ISOLATED = (
+    *("unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child"),
+    *("sh", "-c", 'PATH="$PATH:/usr/sbin" ip link set lo up && "$@"; exit', "sh"),
+)
+_ENVIRONMENT = {
+    "FLWR_TELEMETRY_ENABLED": "0",
+    "OMP_NUM_THREADS": "1",
+    "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+    "PYTHONPATH": str(REPOSITORY),
+    # Despite its name, this keeps Ray on the loopback interface on Linux too.
+    "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0",
+    "RAY_USAGE_STATS_ENABLED": "0",
+}
+
+
+@dataclass(frozen=True)
+class EngineRun:
+    """A rival's final adapter, the lifetime of its process, and (Flower only) each round's traffic."""
+
+    adapter: Tensors
+    wall_s: float
+    round_bytes: list[int]
+
+
+def run_engine(engine: Literal["flower", "nvflare"], task: Task) -> EngineRun:
+    """Train a task by flat FedAvg in a rival's engine."""
+    with tempfile.TemporaryDirectory() as name:
+        work = Path(name)
+        EngineJob(
+            spec_json=task.spec.canonical_bytes().decode(),
+            folder=task.folder,
+            model_cache=task.model_cache,
+            terms=task.term_overrides,
+            clients=len(select_clients(task, 1)),
+        ).write(work)
+        start_s = time.monotonic()
+        run_process(
+            [*_ISOLATED, sys.executable, "-m", f"tests.bench._{engine}", name],
+            os.environ | _ENVIRONMENT | {"RAY_TMPDIR": name, "FLWR_HOME": name},
+        )
+        wall_s = time.monotonic() - start_s
+        traffic = json.loads((work / TRAFFIC_FILE).read_bytes()) if engine == "flower" else []
+        return EngineRun(task.spec.manifest.decode((work / RESULT_FILE).read_bytes()), wall_s, traffic)
+
+
+def run_process(command: list[str], environment: dict[str, str] | None = None) -> None:
+    """Run a command, and show its output only if it fails or is interrupted."""
+    with tempfile.TemporaryFile("w+") as log:
+        try:
+            subprocess.run(command, env=environment, stdout=log, stderr=log, timeout=TIMEOUT_S, check=True)
+        except (subprocess.SubprocessError, KeyboardInterrupt):
+            log.seek(0)
+            sys.stderr.write(log.read())
+            raise

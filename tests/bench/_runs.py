@@ -1,0 +1,106 @@
+"""Evaluation of training runs, stored so that an interrupted benchmark resumes, and learning rate tuning."""
+
+import json
+import os
+import sys
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, dataclass
+from functools import cache
+from importlib.metadata import version
+from pathlib import Path
+from statistics import fmean
+
+from collegium.system.files import atomic_write
+from contracts.adapter.manifest import Tensors
+from contracts.digests import sha256_digest
+from tests.bench._size import TINY
+from tests.bench._tasks import TEST_FILE, Task, make_scratch_folder
+from tests.support.paths import REPOSITORY
+from tier_local.training.records import HELDOUT_FILE
+
+SEEDS = range(1, 1 + (1 if TINY else int(os.environ.get("SEEDS") or 3)))
+_STORE = make_scratch_folder() if TINY else Path("var/bench/runs")
+_LIBRARIES = ("flwr", "numpy", "peft", "torch", "transformers")
+_SOURCES = (
+    *(f"contracts/{package}/*.py" for package in ("adapter", "aggregation", "task")),
+    "contracts/protocol/settlement.py",
+    "contracts/protocol/terms.py",
+    "deploy/demo/poison.py",
+    "deploy/simulation/consortium.py",
+    *(f"tests/bench/{module}.py" for module in ("_flower", "_methods", "_runs", "_tasks")),
+    "tier_global/rounds/scoring.py",
+    "tier_local/job/*.py",
+    "tier_local/training/**/*.py",
+)
+"""The code that can affect a run's arithmetic."""
+
+
+@dataclass(frozen=True)
+class Result:
+    """An adapter's mean loss on all hospitals' held-out records, and its metrics on the test set."""
+
+    validation_nats: float
+    test_nats: float
+    test_accuracy: float
+
+
+def evaluate(task: Task, adapter: Tensors) -> Result:
+    """Evaluate an adapter on the validation data and on the test set."""
+    learner = task.load_learner()
+    *validation, test = (
+        learner.evaluate_per_example({"": adapter}, task.read_examples(file), lambda *_: None)[""]
+        for file in (*sorted(task.data.rglob(HELDOUT_FILE)), task.data / TEST_FILE)
+    )
+    validation_nats = fmean(loss for each in validation for loss in each.losses_nats)
+    return Result(validation_nats, float(test.losses_nats.mean()), float(test.is_correct.mean()))
+
+
+def measure(method: Callable[..., Tensors], task: Task, *arguments: str) -> Result:
+    """Train with `method(task, *arguments)` and evaluate, unless this code has stored that run's result."""
+    name = " ".join([method.__name__, *arguments])
+    settings = {"method": name, "code": _digest_code(), **task.describe()}
+    file = _STORE / f"{sha256_digest(json.dumps(settings, sort_keys=True).encode())[2:18]}.json"
+    if not file.exists():
+        start_s, training = time.process_time(), task.spec.training
+        result = evaluate(task, method(task, *arguments))
+        _STORE.mkdir(parents=True, exist_ok=True)
+        atomic_write(file, json.dumps(settings | {"result": asdict(result)}, indent=2).encode())
+        sys.stderr.write(
+            f"{name}, seed {training.seed}, learning rate {training.learning_rate:g}: validation loss "
+            f"{result.validation_nats:.3f} ({time.process_time() - start_s:.0f} CPU seconds)\n"
+        )
+    return Result(**json.loads(file.read_bytes())["result"])
+
+
+def tune_learning_rate(method: Callable[[Task], Tensors], task: Task) -> float:
+    """Return a learning rate whose validation loss is no higher than that of half and of twice the rate."""
+
+    def validate(rate: float) -> float:
+        return measure(method, task.with_training(learning_rate=rate)).validation_nats
+
+    rate = task.spec.training.learning_rate
+    for factor in (0.5,) if TINY else (0.5, 2.0):
+        while validate(rate) > validate(rate * factor):
+            rate *= factor
+    return rate
+
+
+def mean_loss(results: Sequence[Result]) -> float:
+    """Return the mean test loss of several seeds' results."""
+    return fmean(each.test_nats for each in results)
+
+
+def format_losses(**runs: Sequence[Result]) -> str:
+    """Describe the number of seeds and each seed's test loss, for a result row."""
+    losses = (
+        f"{name} {' '.join(f'{each.test_nats:.3f}' for each in results)}" for name, results in runs.items()
+    )
+    return f"mean of {len(SEEDS)} seed(s); test losses: {', '.join(losses)}"
+
+
+@cache
+def _digest_code() -> str:
+    files = sorted(file for pattern in _SOURCES for file in REPOSITORY.glob(pattern))
+    versions = " ".join(map(version, _LIBRARIES)).encode()
+    return sha256_digest(b"\0".join([versions, *(file.read_bytes() for file in files)]))

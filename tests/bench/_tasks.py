@@ -1,0 +1,253 @@
+"""The tasks on which `learning` and `rivals` compare ways of training: their data, settings and model."""
+
+import copy
+import json
+import tempfile
+import tomllib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cache, lru_cache
+from pathlib import Path
+from typing import Any, Self
+
+import numpy as np
+import torch
+
+from contracts.digests import sha256_digest
+from contracts.protocol.terms import DEFAULT_TERMS, Terms
+from contracts.task import TaskSpec
+from contracts.task.parent import Parent, read_parent
+from deploy.demo import icd10, profile, random_llama, toy_data
+from deploy.demo.custom_data import SampledRows
+from deploy.simulation.data import find_hospitals
+from tests.bench._size import TINY
+from tests.support.task_specs import changed
+from tier_local.data.check import DataChecker, record_text
+from tier_local.data.drafts import render_draft
+from tier_local.data.layouts import Layout
+from tier_local.data.model_size import count_parameters
+from tier_local.data.split import split_records
+from tier_local.data.task_files import read_draft
+from tier_local.policy.resources import restore_memory_limit
+from tier_local.report import ADAPTER_FILE
+from tier_local.runners.commands import init_adapter
+from tier_local.training import model_cache
+from tier_local.training.activation_cache import ActivationCache
+from tier_local.training.encoding import Encoder, Example, load_tokenizer
+from tier_local.training.learner import Learner
+from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, count_lines, read_records
+
+PROFILE = profile.TINY if TINY else profile.DEMO
+TEST_FILE = "test.jsonl"
+_CACHE_BYTES = 2 << 30
+"""Holds the activations of all hospitals' data for three seeds."""
+_MEDQUAD_SAMPLE, _MEDQUAD_TRAINING, _MEDQUAD_HELDOUT, _MEDQUAD_TEST = 400, 96, 6, 20
+"""Records per hospital."""
+
+
+@dataclass(frozen=True)
+class Task:
+    """Everything that determines a run.
+
+    Attributes:
+        spec: The task spec.
+        folder: Holds the initial adapter, and in `data` the test set and the `NETWORK/HOSPITAL` folders.
+        model_cache: Holds the base model.
+        term_overrides: The terms that differ from the defaults.
+        poisoner: The network that poisons its updates and votes, if any.
+        absent: The network that does not take part, if any.
+    """
+
+    spec: TaskSpec
+    folder: Path
+    model_cache: Path
+    term_overrides: Mapping[str, int]
+    poisoner: str | None = None
+    absent: str | None = None
+
+    @property
+    def terms(self) -> Terms:
+        """The task's complete terms."""
+        digests = {
+            "spec_digest": self.spec.digest,
+            "initial_adapter_digest": self.spec.initial_adapter_digest,
+        }
+        return Terms.parse({**DEFAULT_TERMS, **digests, **self.term_overrides})
+
+    @property
+    def data(self) -> Path:
+        """The folder with all records."""
+        return self.folder / "data"
+
+    @property
+    def model(self) -> Path:
+        """The base model's folder."""
+        return model_cache.model_path(self.spec.base_model.digest, self.model_cache)
+
+    @property
+    def networks(self) -> dict[str, dict[str, Path]]:
+        """The hospitals' data folders, by network name and then by hospital name."""
+        return {name: sites for name, sites in find_hospitals(self.data).items() if name != self.absent}
+
+    def describe(self) -> dict[str, object]:
+        """Return the settings and the digest of the records as JSON values, without any path."""
+        records = b"\0".join(file.read_bytes() for file in sorted(self.data.rglob("*.jsonl")))
+        return {
+            "spec": self.spec.digest,
+            "training": self.spec.training.model_dump(mode="json", exclude_unset=True),
+            "records": sha256_digest(records),
+            "terms": dict(self.term_overrides),
+            "poisoner": self.poisoner,
+            "absent": self.absent,
+        }
+
+    def with_spec(self, **sections: Any) -> Self:
+        """Return a copy with whole sections of the spec replaced."""
+        return replace(self, spec=changed(self.spec, **sections))
+
+    def with_training(self, **settings: Any) -> Self:
+        """Return a copy with some training settings replaced."""
+        return self.with_spec(
+            training=self.spec.training.model_dump(mode="json", exclude_unset=True) | settings
+        )
+
+    def read_initial_adapter(self) -> Parent:
+        """Read the adapter from which every run starts."""
+        return read_parent(
+            self.spec, self.spec.initial_adapter_digest, (self.folder / ADAPTER_FILE).read_bytes()
+        )
+
+    def read_examples(self, *files: Path) -> list[Example]:
+        """Read and tokenize the records of some files."""
+        records = [record for file in files for record in read_records(file, self.spec.data)]
+        return Encoder(_load_tokenizer(self.model), self.spec.data).encode(records).examples
+
+    def load_learner(self) -> Learner:
+        """Return a learner for this task, which shares its model and cached activations with other runs."""
+        # Of the spec, a learner's constructor needs only the model, the adapter's shape and the data format.
+        shared = changed(
+            self.spec,
+            training={"steps": 1, "batch_size": 1, "learning_rate": 1.0, "seed": 0},
+            compression={"method": "none"},
+            initial_adapter_digest=self.spec.base_model.digest,
+        )
+        return _load_learner(self.model, shared.canonical_bytes()).with_spec(self.spec)
+
+
+class _SharedLearner(Learner):
+    """A learner that serves all hospitals and runs of a process."""
+
+    def with_spec(self, spec: TaskSpec) -> Self:
+        learner = copy.copy(self)
+        learner._spec = spec
+        return learner
+
+    def _create_cache(self, frozen_blocks: Sequence[torch.nn.Module]) -> ActivationCache:
+        return ActivationCache(self._model, frozen_blocks, self.device, _CACHE_BYTES)
+
+
+_load_tokenizer = cache(load_tokenizer)
+
+
+@lru_cache(maxsize=1)
+def _load_learner(model: Path, spec_json: bytes) -> _SharedLearner:
+    spec = TaskSpec.parse(spec_json)
+    return _SharedLearner(model, spec, Encoder(_load_tokenizer(model), spec.data), threads=1)
+
+
+@cache
+def build_demo_task(seed: int) -> Task:
+    """Build the demo's task. The seed selects the records, the initial adapter, the batches and the draws."""
+    task = _initialize(json.loads(PROFILE.draft.read_bytes()), seed, PROFILE.terms)
+    (toy_data if TINY else icd10).build(seed, task.data, PROFILE.networks, profile.HOSPITALS_PER_NETWORK)
+    return task
+
+
+def build_default_task(seed: int) -> Task:
+    """Build the demo's task with default terms and the training settings of a draft for its hospitals."""
+    task = build_demo_task(seed)
+    spec, records = task.spec, min(map(count_lines, task.data.rglob(TRAINING_FILE)))
+    draft = tomllib.loads(
+        render_draft(
+            spec.base_model.source, spec.data, count_parameters(task.model), spec.data.max_tokens, 1, records
+        )
+    )
+    task = task.with_spec(**{name: draft[name] for name in ("training", "aggregation", "compression")})
+    # Whole batches are faster, and differ only by rounding.
+    task = task.with_training(seed=seed, micro_batch_size=None)
+    return replace(task, term_overrides={"rounds": PROFILE.terms["rounds"]})
+
+
+def build_medquad_task(source: Path, seed: int) -> Task:
+    """Build a question-answering task for three networks, in which each file of `source` is a hospital."""
+    files = sorted(source.glob("*.jsonl*"))
+    if len(files) != 9:
+        raise ValueError(f"{source} has {len(files)} record files, but MedQuAD has 9")
+    rounds = PROFILE.terms["rounds"]
+    draft = json.loads(PROFILE.draft.read_bytes())
+    template = draft["data"].get("template", "model")
+    draft["data"] = {
+        "kind": "chat",
+        "template": template,
+        "max_tokens": 128,
+        "too_long": "cut",
+        "min_stratum_records": 2,
+    }
+    schedule = {"warmup_steps": 2, "shape": "cosine", "rounds": rounds}
+    draft["training"] = {
+        "steps": 1 if TINY else 8,
+        "batch_size": 4,
+        "learning_rate": 1e-3,
+        "schedule": schedule,
+    }
+    task = _initialize(draft, seed, {"rounds": rounds})
+    checker = DataChecker(task.spec.data, _load_tokenizer(task.model))
+    test = []
+    for number, file in enumerate(files):
+        sample = SampledRows.sample(file, _MEDQUAD_SAMPLE)
+        checked = checker.check({sample: Layout.detect(sample, {})}, lambda _done: None)
+        # Keeps near-duplicates of training records out of the test set.
+        split = split_records([record_text(line) for line in checked.lines], np.array(checked.strata))
+        training, heldout = (
+            [checked.lines[index] + b"\n" for index in np.flatnonzero(mask)]
+            for mask in (~split.is_held_out, split.is_held_out)
+        )
+        hospital = task.data / f"network-{number // 3 + 1}" / f"hospital-{number % 3 + 1}"
+        hospital.mkdir(parents=True)
+        (hospital / TRAINING_FILE).write_bytes(b"".join(training[:_MEDQUAD_TRAINING]))
+        voting = min(_MEDQUAD_HELDOUT, len(heldout) // 2)
+        (hospital / HELDOUT_FILE).write_bytes(b"".join(heldout[:voting]))
+        test += heldout[voting:][:_MEDQUAD_TEST]
+    (task.data / TEST_FILE).write_bytes(b"".join(test))
+    return task
+
+
+def make_scratch_folder() -> Path:
+    """Create an empty folder that is removed when this process exits."""
+    return Path(tempfile.mkdtemp(dir=_scratch().name))
+
+
+@cache
+def _scratch() -> tempfile.TemporaryDirectory[str]:
+    return tempfile.TemporaryDirectory()
+
+
+@cache
+def _add_model() -> Path:
+    """Put the base model into a model cache, and return the cache."""
+    source = read_draft(PROFILE.draft).base_model.source
+    if TINY:
+        folder, made = make_scratch_folder(), make_scratch_folder() / "model"
+        random_llama.write(made)
+        model_cache.add(source, folder, made)
+    else:
+        folder = Path("var/models").resolve()
+        model_cache.add(source, folder)
+    return folder
+
+
+def _initialize(draft: dict[str, Any], seed: int, terms: Mapping[str, int]) -> Task:
+    folder = make_scratch_folder()
+    (folder / "draft.json").write_text(json.dumps(draft | {"training": draft["training"] | {"seed": seed}}))
+    with restore_memory_limit():
+        return Task(init_adapter(folder / "draft.json", _add_model(), folder), folder, _add_model(), terms)
