@@ -91,7 +91,7 @@ def test_neither_parent_nor_result_is_in_memory(options: commands.JobOptions) ->
         {
             "micro_batch_size": 2,
             "gradient_checkpointing": True,
-            "schedule": {"warmup_steps": 3, "shape": "cosine", "rounds": 5},
+            "schedule": {"warmup_steps": 3, "restart_warmup_steps": 0, "shape": "cosine", "rounds": 5},
         },
     ],
 )
@@ -108,7 +108,7 @@ def test_report_records_the_training_settings(
         "micro_batch_size": 8,
         "gradient_checkpointing": False,
         "learning_rate": 0.1,
-        "schedule": {"warmup_steps": 0, "shape": "constant", "rounds": None},
+        "schedule": {"warmup_steps": 0, "restart_warmup_steps": 0, "shape": "constant", "rounds": None},
     } | expected
     assert {name: report[name] for name in wanted} == wanted
 
