@@ -48,6 +48,7 @@ class TaskTemplateResponse(ResponseModel):
     steps: int
     epochs: float | None
     inner_rounds: int
+    gradient_averaging: bool
     batch_size: int
     learning_rate: float
     rule: str
@@ -90,6 +91,7 @@ class TaskDraft(BaseModel):
     steps: StrictInteger | None = None
     epochs: Annotated[float, Field(strict=True, allow_inf_nan=False)] | None = None
     inner_rounds: StrictInteger | None = None
+    gradient_averaging: Annotated[bool, Field(strict=True)] | None = None
     batch_size: StrictInteger | None = None
     learning_rate: Annotated[float, Field(strict=True, allow_inf_nan=False)] | None = None
     rule: SimpleRule | None = None

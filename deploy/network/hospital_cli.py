@@ -234,6 +234,7 @@ def revoke(
     DIGEST is the SHA-256 of the task's spec, as listed by `collegium hospital tasks`.
     """
     from deploy.network.machine import exit_on_error
+    from tier_local.job.checkpoints import delete_checkpoints
     from tier_local.policy.approval import revoke_task
 
     with exit_on_error(as_json):
@@ -241,6 +242,7 @@ def revoke(
         hospital, _ = _load_hospital(config)
         _read_policy(hospital)
         revoke_task(hospital.policy_file, digest)
+        delete_checkpoints(hospital.state_folder, digest)
         message = f"{digest} is no longer approved.{_restart_hint(hospital)}"
     print_result({"digest": digest}, message, as_json)
 
@@ -340,6 +342,7 @@ def withdraw(
     """Exclude records from future training and voting, and list the rounds that used them. Irreversible."""
     from deploy.network.machine import MachineCommandError, exit_on_error
     from tier_local.errors import PolicyRefusalError
+    from tier_local.job.checkpoints import delete_checkpoints
     from tier_local.policy import consent
     from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, read_messages_by_line
 
@@ -364,6 +367,8 @@ def withdraw(
                 found = book.find_uses(hashes)
         except PolicyRefusalError as error:
             raise MachineCommandError(error.detail, ExitCode.FAILED) from error
+        if not dry_run:
+            delete_checkpoints(hospital.state_folder)
     unused = len(hashes.difference(*(each.hashes for each in found)))
     commands = [
         f"collegium node withdraw --task {each.round_info.task_digest} "

@@ -149,7 +149,8 @@ def _format_row(row: "EgressRow") -> str:
     stamp = datetime.fromtimestamp(entry.time_unix_s, tz=UTC).strftime("%Y-%m-%d %H:%M:%S")
     prefix = f"{row.number}  {stamp}  task {entry.task_digest[:10]}"
     if isinstance(entry, TrainingEvent):
-        return f"{prefix}  started {entry.steps} training steps"
+        work = f"started {entry.steps} training steps" if entry.steps else "resumed earlier training"
+        return f"{prefix}  {work}"
     payloads = ", ".join(
         f"{payload.kind} of {payload.size_bytes} bytes {payload.digest}" for payload in entry.payloads
     )

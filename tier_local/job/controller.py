@@ -151,7 +151,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         stop = Signal(parent=self.abort_signal)
         transport = CellTransport(self.engine.get_cell(), stop, _CHUNK_TIMEOUT_SECONDS, request.meter)
         fetches: dict[str, Future[FetchedReply]] = {}
-        share_deadline_unix_s = _share_deadline(job, spec, request.assignment.inner_round)
+        share_deadline_unix_s = _share_deadline(job, request.assignment)
 
         def should_stop() -> bool:
             # A frozen site that is not needed must not use up the time of the later inner rounds.
@@ -249,13 +249,13 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         )
 
 
-def _share_deadline(job: JobFile, spec: TaskSpec, inner_round: int) -> float | None:
+def _share_deadline(job: JobFile, assignment: Assignment) -> float | None:
     """Return when an inner round has used its share of the time that is left until the reply deadline."""
     if job.reply_deadline_unix_s is None or job.kind == "evaluate":
         return job.reply_deadline_unix_s
-    now_unix_s, rounds_left = time.time(), spec.training.max_inner_rounds - inner_round + 1
+    now_unix_s, rounds_left = time.time(), assignment.inner_rounds - assignment.inner_round + 1
     # The first inner round also loads the model and tokenizes the records.
-    shares = min(2, rounds_left) if inner_round == 1 else rounds_left
+    shares = min(2, rounds_left) if assignment.inner_round == 1 else rounds_left
     return now_unix_s + (job.reply_deadline_unix_s - now_unix_s) / shares
 
 

@@ -243,7 +243,9 @@ class SiteFile(_JsonFile):
     policy_file: Path | None = None
     """The hospital's own policy."""
     state_folder: Path | None = None
-    """Holds the egress log. Always set together with `policy_file`."""
+    """Holds the egress log and the checkpoints. Always set together with `policy_file`."""
+    checkpoint_folder: Path | None = None
+    """Holds the checkpoints of a site without a state folder. If both are None, it saves none."""
     certificate_expires_unix_s: int | None = None
     """Expiry of the site's TLS certificate, if it has one. The server sees it on every connection anyway."""
 

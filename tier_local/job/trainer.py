@@ -29,6 +29,7 @@ from contracts.task.data import get_strata
 from contracts.task.training import BUILTIN_TRAINER, StepRange
 from tier_local.devices import DeviceType, describe_device, require_attention
 from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
+from tier_local.job.checkpoints import open_checkpoints
 from tier_local.job.exchange import (
     PARENT,
     Assignment,
@@ -100,7 +101,7 @@ class _ProgressFile:
 class _BatchStream:
     """The remaining batches of a round with gradient averaging."""
 
-    version: tuple[object, ...]
+    version: str
     """Identifies the records file, the policy and the withdrawals from which the batches were selected."""
     encoded: "EncodedDataset"
     batches: "Iterator[Sequence[Example]]"
@@ -222,7 +223,8 @@ class _SiteJob:
     ) -> None:
         self._on_progress = on_progress
         self._site, self._assignment, self._enforcer, self._transport = site, assignment, enforcer, transport
-        self._spec = _admit_task(assignment, enforcer)
+        self._spec = _admit_task(site, assignment, enforcer)
+        self._checkpoints = open_checkpoints(site, self._spec, assignment, enforcer.log_locally)
         self._work_folder = site.progress_file.parent
         self._trainers_folder = self._work_folder / f"trainer-{site.site}"
         # A killed trainer may have left records in its folder.
@@ -250,12 +252,17 @@ class _SiteJob:
         parent = self._adapters[PARENT]
         if self._assignment.kind == "train" and self._spec.training.gradient_averaging:
             return self._build_reply(self._enforcer.release_result(parent, self._compute_gradient(parent)))
+        if self._checkpoints is not None and self._assignment.kind == "train":
+            self._checkpoints.prepare(parent, self._read_records_version())
+        elif self._checkpoints is not None:
+            # A round's vote begins when its training is over.
+            self._checkpoints.delete()
         if self._assignment.kind == "train" and self._enforcer.withholds_metrics():
             result, records = self._train_or_keep_parent(parent)
         else:
             encoded = self._encode_records()
             records = encoded.records
-            self._enforcer.begin_work(len(records))
+            self._begin_work(len(records))
             if self._assignment.kind == "train":
                 result = self._train(parent, encoded, len(records))
             else:
@@ -263,6 +270,29 @@ class _SiteJob:
                 result, records = self._evaluate(encoded, selected), [records[index] for index in selected]
         self._enforcer.log_record_use(records, self._assignment.round_number)
         return self._build_reply(self._enforcer.release_result(parent, result))
+
+    def _begin_work(self, records: int) -> None:
+        """Check the policy for this many records, and charge the steps unless an earlier attempt has."""
+        if self._checkpoints is None or self._assignment.kind != "train":
+            self._enforcer.begin_work(records)
+        else:
+            steps = len(self._select_steps(records))
+            self._checkpoints.begin(
+                steps, lambda is_paid: self._enforcer.begin_work(records, is_paid=is_paid)
+            )
+
+    def _select_steps(self, records: int) -> StepRange:
+        rounded = round_down_count(records, self._enforcer.min_group_records())
+        return self._spec.training.select_steps(rounded, self._assignment.inner_round)
+
+    def _read_records_version(self) -> str:
+        """Return a text that changes with the records file, the policy and the withdrawals of consent."""
+        version = self._enforcer.hash_permissions()
+        # Reading the records reports a missing file.
+        with suppress(OSError):
+            status = _records_file(self._site, self._assignment).stat()
+            version += f" {status.st_size} {status.st_mtime_ns}"
+        return version
 
     def _encode_records(self) -> "EncodedDataset":
         # Without a policy the whole network is one machine, and an error is more useful than a skipped line.
@@ -297,8 +327,7 @@ class _SiteJob:
         from tier_local.training.learner import infinite_batches
 
         assignment, enforcer = self._assignment, self._enforcer
-        status = _records_file(self._site, assignment).stat()
-        version = (status.st_ino, status.st_ctime_ns, status.st_size, enforcer.hash_permissions())
+        version = self._read_records_version()
         stream = self._cache.streams.pop(self._site.data_folder, None)
         if stream is None or stream.version != version or assignment.inner_round == 1:
             encoded, min_records = self._encode_records(), enforcer.min_group_records()
@@ -325,7 +354,7 @@ class _SiteJob:
         """
         # Count lines, so that the steps are charged regardless of the records' content.
         lines = count_lines(_records_file(self._site, self._assignment))
-        self._enforcer.begin_work(lines)
+        self._begin_work(lines)
         try:
             encoded = self._encode_records()
             self._enforcer.check_record_count(len(encoded.records))
@@ -347,20 +376,35 @@ class _SiteJob:
 
     def _train(self, parent: Mapping[str, FloatArray], encoded: "EncodedDataset", records: int) -> SiteResult:
         """Train for the inner round's steps, which follow from the count given to `begin_work`."""
-        assignment, training = self._assignment, self._spec.training
-        trainer, min_records = training.trainer, self._enforcer.min_group_records()
-        seed = self._derive_seed()
-        steps = training.select_steps(round_down_count(records, min_records), assignment.inner_round)
+        assignment, trainer, checkpoints = self._assignment, self._spec.training.trainer, self._checkpoints
+        seed, steps = self._derive_seed(), self._select_steps(records)
         progress = _ProgressFile(
             self._site.progress_file, Stage.TRAINING, "steps", self._enforcer, self._on_progress
         )
         examples, trained = encoded.examples, None
+        saved = None if checkpoints is None else checkpoints.load(examples)
+        if isinstance(saved, SiteResult):
+            self._enforcer.log_locally(
+                f"inner round {assignment.inner_round} is replayed from its checkpoint"
+            )
+            progress(steps.stop, steps.total)
+            return saved
+        if saved is not None:
+            self._enforcer.log_locally(
+                f"resuming after step {steps.start + len(saved.losses_nats)} of {steps.total}"
+            )
         if self._learner is None:
             adapter = self._train_with_plugin(trainer, parent, encoded, seed, steps, progress)
         else:
-            trained = self._learner.train(parent, examples, seed, assignment.round_number, progress, steps)
+            save = None if checkpoints is None else checkpoints.save_state
+            trained = self._learner.train(
+                parent, examples, seed, assignment.round_number, progress, steps, resume=saved, save=save
+            )
             adapter = trained.tensors
-        return SiteResult(adapter=adapter, metrics=self._log_metrics(encoded, trained))
+        metrics = self._log_metrics(encoded, trained)
+        if checkpoints is not None:
+            checkpoints.save_result(adapter, metrics)
+        return SiteResult(adapter=adapter, metrics=metrics)
 
     def _log_metrics(self, encoded: "EncodedDataset", trained: "TrainedAdapter | None") -> dict[str, float]:
         """Write the training metrics to the site's local log, and return them."""
@@ -463,12 +507,13 @@ class _SiteJob:
         )
 
 
-def _admit_task(assignment: Assignment, enforcer: Enforcer) -> TaskSpec:
+def _admit_task(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> TaskSpec:
     """Parse the task spec, and check that the policy permits it and its trainer is installed."""
     spec = TaskSpec.parse(assignment.spec.encode())
     if assignment.inner_round > (spec.training.max_inner_rounds if assignment.kind == "train" else 1):
         raise InvalidInputError(f"the task has no inner round {assignment.inner_round}")
-    enforcer.admit(spec)
+    checkpoints = open_checkpoints(site, spec, assignment, enforcer.log_locally)
+    enforcer.admit(spec, paid_steps=0 if checkpoints is None else checkpoints.count_paid_steps())
     if assignment.kind == "train":
         require_installed(spec.training.trainer)
     return spec
@@ -556,7 +601,7 @@ def check_records(site: SiteFile, assignment: Assignment, enforcer: Enforcer) ->
     Raises:
         InnerRoundError: The policy refuses, the base model is missing, or a record does not fit the task.
     """
-    spec = _admit_task(assignment, enforcer)
+    spec = _admit_task(site, assignment, enforcer)
     encoder = _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
     encoded = _encode(site, assignment, spec, encoder, enforcer, SiteCache(), strict=True)
     enforcer.check_record_count(len(encoded.examples))
@@ -565,7 +610,7 @@ def check_records(site: SiteFile, assignment: Assignment, enforcer: Enforcer) ->
 
 def _dry_run(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> None:
     """Raise if the site could not do the work. Counts the lines of the records file but parses none."""
-    spec = _admit_task(assignment, enforcer)
+    spec = _admit_task(site, assignment, enforcer)
     if assignment.is_dry_run:
         _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
         require_attention(site.attn_implementation, enforcer.select_device(site.device))

@@ -3,6 +3,7 @@
 Replies are aggregated in order of site name, so the result does not depend on arrival order.
 """
 
+import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
@@ -102,7 +103,9 @@ def run_workflow(
         update={"adapter_digests": digests, "recipes": job.recipes}
     )
     if job.kind == "train":
-        outcome = _train(sites, assignment, spec, adapters[PARENT], result_file)
+        with tempfile.TemporaryFile(dir=result_file.parent) as moments_file:
+            optimizer = ServerAdamW(spec, moments_file) if spec.training.gradient_averaging else None
+            outcome = _train(sites, assignment, spec, adapters[PARENT], optimizer, result_file)
     else:
         replies = sites.request(assignment, adapters.items())
         outcome = _aggregate_losses(spec, list(replies.values()))
@@ -157,10 +160,14 @@ class _Participants:
 
 
 def _train(
-    sites: _Participants, assignment: Assignment, spec: TaskSpec, adapter: Tensors, result_file: Path
+    sites: _Participants,
+    assignment: Assignment,
+    spec: TaskSpec,
+    adapter: Tensors,
+    optimizer: ServerAdamW | None,
+    result_file: Path,
 ) -> Outcome:
     training = spec.training
-    optimizer = ServerAdamW(spec, result_file.parent) if training.gradient_averaging else None
     history: list[dict[str, Reply]] = []
 
     def run_inner_round(assignment: Assignment, start: Tensors) -> Iterable[bytes | memoryview]:

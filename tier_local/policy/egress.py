@@ -84,7 +84,8 @@ class TrainingEvent(_Entry):
     """Log entry for training that was started."""
 
     kind: Literal["training"] = "training"
-    steps: Annotated[int, Field(ge=1, le=MAX_SAFE_INTEGER)]
+    steps: _Count
+    """0 for a retry, whose steps an earlier row counts."""
 
 
 class EgressEvent(_Entry):

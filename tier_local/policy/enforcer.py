@@ -106,10 +106,11 @@ class Enforcer(Protocol):
     and `log_locally` never do.
     """
 
-    def admit(self, spec: TaskSpec) -> None:
+    def admit(self, spec: TaskSpec, paid_steps: int = 0) -> None:
         """Check that the hospital's policy permits the task, and apply its memory limit to this process.
 
-        Call before opening any record.
+        Call before opening any record. `paid_steps` of the round's remaining steps were charged by an earlier
+        attempt, and need no budget.
         """
 
     def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
@@ -144,10 +145,11 @@ class Enforcer(Protocol):
     def trainable_mask(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
         """Return for each completion length, in tokens, whether the policy permits training on it."""
 
-    def begin_work(self, records: int) -> None:
+    def begin_work(self, records: int, *, is_paid: bool = False) -> None:
         """Check that the hospital's policy permits the job on this many records, just before it starts.
 
-        A training job's steps are counted against the policy's daily and per-task limits.
+        A training job's steps are counted against the policy's daily and per-task limits, unless an earlier
+        attempt at the same work was charged for them (`is_paid`).
         """
 
     def select_device(self, setting: DeviceSetting) -> "torch.device":
@@ -196,7 +198,7 @@ class Enforcer(Protocol):
 class AllowAllEnforcer:
     """Enforcer for a simulated site without a policy: permits everything and logs nothing."""
 
-    def admit(self, spec: TaskSpec) -> None:
+    def admit(self, spec: TaskSpec, paid_steps: int = 0) -> None:
         """Accept any task without checks, as a simulated site without a policy does."""
 
     def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
@@ -232,7 +234,7 @@ class AllowAllEnforcer:
         """Return True for every record: without a policy, no completion is too long to train on."""
         return [True] * len(completion_lengths)
 
-    def begin_work(self, records: int) -> None:
+    def begin_work(self, records: int, *, is_paid: bool = False) -> None:
         """Let the job start; a site without a policy has no limits on records or training steps."""
 
     def select_device(self, setting: DeviceSetting) -> "torch.device":
@@ -268,7 +270,7 @@ class AllowAllEnforcer:
 class DenyAllEnforcer(AllowAllEnforcer):
     """Enforcer for a deployed site without a policy: refuses everything."""
 
-    def admit(self, spec: TaskSpec) -> None:
+    def admit(self, spec: TaskSpec, paid_steps: int = 0) -> None:
         """Raise `PolicyRefusalError` for any task, because this deployed site has no policy."""
         raise PolicyRefusalError(Rule.POLICY_FILE, "no policy is configured for this site")
 
@@ -304,24 +306,24 @@ class PolicyEnforcer:
         self._job_context, self._policy_file, self._state_folder = job_context, policy_file, state_folder
         self._now_unix_s, self._ignore_hours = now_unix_s, ignore_hours
         self._spec: TaskSpec | None = None
-        self._records = 0
+        self._records = self._paid_steps = 0
         self._round_steps: int | None = None
         """Fixed by `begin_work`, even if fewer records then prove usable."""
         self._withdrawn: set[bytes] = set()
         self._has_read_records = False
         self._next_check_s = 0.0
 
-    def admit(self, spec: TaskSpec) -> None:
+    def admit(self, spec: TaskSpec, paid_steps: int = 0) -> None:
         """Check that the policy permits the task now, and apply its memory limit to this process.
 
         Call this first, before opening any record. No budget is spent yet. GPUs are hidden from the process
-        if the policy permits none.
+        if the policy permits none. `paid_steps` were charged by an earlier attempt, and need no budget.
 
         Raises:
             PolicyRefusalError: A rule or the kill switch forbids the task, a reply, step or privacy budget is
                 used up, or the policy or egress log is unusable.
         """
-        self._spec = spec
+        self._spec, self._paid_steps = spec, paid_steps
         policy, context = self._permitting_policy(spec), self._job_context
         with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._checked_time(log)
@@ -414,10 +416,11 @@ class PolicyEnforcer:
         limit = self._permitting_policy(self._admitted()).max_completion_tokens
         return [limit is None or tokens <= limit for tokens in completion_lengths]
 
-    def begin_work(self, records: int) -> None:
+    def begin_work(self, records: int, *, is_paid: bool = False) -> None:
         """Re-check the policy for this many records, and count a training job's steps against its limits.
 
         The steps about to run are written to the egress log first, so they count even if training fails.
+        If an earlier attempt at the same work was charged for them (`is_paid`), the row has 0 steps.
 
         Raises:
             PolicyRefusalError: The policy now forbids the job, there are too few records, or an epoch or step
@@ -429,6 +432,9 @@ class PolicyEnforcer:
         self._require_records(policy, records)
         if self._job_context.use != "train":
             return
+        if not is_paid:
+            # Admission could not know yet that this request differs from the earlier attempt.
+            self._paid_steps = 0
         with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._checked_time(log)
             steps = self._require_steps(policy, log, now_unix_s)
@@ -439,7 +445,7 @@ class PolicyEnforcer:
                     task_digest=spec.digest,
                     parent_digest=self._job_context.start_digest,
                     policy_digest=policy.digest,
-                    steps=len(steps),
+                    steps=0 if is_paid else len(steps),
                 )
             )
 
@@ -643,7 +649,9 @@ class PolicyEnforcer:
         spec = self._admitted()
         records = round_down_count(self._records, policy.min_group_records)
         steps = spec.training.select_steps(records, self._job_context.inner_round)
-        _require_step_budget(policy, spec, steps.total - steps.start, log, now_unix_s)
+        _require_step_budget(
+            policy, spec, max(0, steps.total - steps.start - self._paid_steps), log, now_unix_s
+        )
         return steps
 
     def _checked_time(self, log: EgressLog) -> int:

@@ -51,6 +51,8 @@ from tier_local.report import PROGRESS_FILE, Loss, Progress, Stage
 
 _WORK_FOLDER = ".simulator"
 """Subfolder of a job's output folder. The name is fixed, so that a job removes what a killed one left."""
+_CHECKPOINTS_FOLDER = ".checkpoints"
+"""Subfolder of a job's output folder, for sites without a state folder. Removed once training succeeds."""
 
 
 def run_in_process(request: JobRequest) -> tuple[Outcome, memoryview | None]:
@@ -74,6 +76,7 @@ def run_in_process(request: JobRequest) -> tuple[Outcome, memoryview | None]:
         outcome = sites.run(request.adapters.__getitem__)
         if job.kind == "train" and not job.is_dry_run:
             adapter = mmap_copy(work / RESULT_FILE)
+            shutil.rmtree(request.out_folder / _CHECKPOINTS_FOLDER, ignore_errors=True)
         monitor.finish()
     except _Cancelled as cancelled:
         raise DeadlineExceededError(str(cancelled)) from None
@@ -196,6 +199,7 @@ def _build_site_file(network: Network, site: Site, work: Path) -> SiteFile:
         is_simulated=True,
         policy_file=site.policy_file,
         state_folder=site.state_folder,
+        checkpoint_folder=work.with_name(_CHECKPOINTS_FOLDER) / site.name,
     )
 
 

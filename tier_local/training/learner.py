@@ -37,6 +37,13 @@ from tier_local.training.loss_scaling import LossScaler
 from tier_local.training.objectives import TargetPositions, build_objective, per_position_loss
 from tier_local.training.schedule import compute_learning_rates
 from tier_local.training.scoring import StratumSums, clip_losses
+from tier_local.training.training_state import (
+    CheckpointTimer,
+    SaveCallback,
+    TrainingState,
+    capture_optimizer,
+    restore_optimizer,
+)
 
 _EVAL_BATCH_TOKENS = 2048
 """Tokens per evaluation batch. Large batches use a GPU well and give packing more to share."""
@@ -134,6 +141,9 @@ class Learner:
         round_number: int,
         progress: ProgressCallback,
         steps: StepRange | None = None,
+        *,
+        resume: TrainingState | None = None,
+        save: SaveCallback | None = None,
     ) -> TrainedAdapter:
         """Train an adapter with AdamW, from fresh optimizer state. Equal arguments give identical weights.
 
@@ -147,6 +157,9 @@ class Learner:
             round_number: The round, from 1. Sets the position in the learning rate schedule.
             progress: Called with `(steps done, total steps)`, counted over the whole round.
             steps: The part of the round to train. Default: all of it.
+            resume: A checkpoint from a call with the same other arguments. Its steps are not repeated, and
+                the result is identical.
+            save: Called with a checkpoint between steps, so rarely that it takes about 2 % of the time.
         """
         training = self._spec.training
         if steps is None:
@@ -162,29 +175,44 @@ class Learner:
         self._training_groups = self._group_for_cache(rows, steps)
         # An inner round continues the batch order of the one before, so an epoch uses each example once.
         batches = islice(infinite_batches(rows, training.batch_size, seed), steps.start, None)
-        losses: list[float] = []
         quarter = max(1, len(steps) // 4)
         first_rows: set[Example] = set()
         last_rows: set[Example] = set()
-        trained_tokens = dropped = 0
+        if resume is not None:
+            restore_optimizer(resume, self._adapter.parameters, optimizer)
+            self._loss_scaler.load_state_dict(resume.loss_scaler)
+        past = resume or TrainingState()
+        losses, trained_tokens, dropped = list(past.losses_nats), past.trained_tokens, past.dropped_examples
+        timer = CheckpointTimer(sum(each.nbytes for each in parameters))
+
+        def capture() -> TrainingState:
+            state = capture_optimizer(self._adapter.parameters, optimizer)
+            state.loss_scaler, state.losses_nats = self._loss_scaler.state_dict(), losses.copy()
+            state.trained_tokens, state.dropped_examples = trained_tokens, dropped
+            return state
+
         # Gradient checkpointing is active only in training mode. Dropout is off, so the mode changes nothing
         # else.
         self._adapter.module.train(training.gradient_checkpointing)
         for step, rate in enumerate(compute_learning_rates(training, round_number, steps), steps.start):
+            batch = next(batches)
+            if step < steps.start + quarter:
+                first_rows.update(batch)
+            if step >= steps.stop - quarter:
+                last_rows.update(batch)
+            if step < steps.start + len(past.losses_nats):
+                continue
             for group in optimizer.param_groups:
                 group["lr"] = rate
             optimizer.zero_grad(set_to_none=True)
-            batch = next(batches)
             loss_nats, tokens, diverged = self._backward(batch, partial(progress, step, steps.total))
             torch.nn.utils.clip_grad_norm_(parameters, training.max_grad_norm)
             optimizer.step()
             losses.append(loss_nats)
             dropped += diverged
             trained_tokens += tokens
-            if step < steps.start + quarter:
-                first_rows.update(batch)
-            if step >= steps.stop - quarter:
-                last_rows.update(batch)
+            if save is not None and step + 1 < steps.stop:
+                timer.save_if_due(lambda: save(capture()))
             progress(step + 1, steps.total)
         self._adapter.module.eval()
         # Free the gradients and Adam moments, which are three times the adapter's size.

@@ -1,6 +1,6 @@
 """Dynamic loss scaling, which keeps small gradients from underflowing in float16 (arXiv:1710.03740)."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 import numpy as np
 import torch
@@ -33,6 +33,14 @@ class LossScaler:
     def reset(self) -> None:
         """Return to the initial scale, so that a training run does not depend on earlier ones."""
         self._scale, self._successes = self._max_scale, 0
+
+    def state_dict(self) -> dict[str, float]:
+        """Return the current loss scale and the number of gradients since it changed, for a checkpoint."""
+        return {"scale": self._scale, "successes": self._successes}
+
+    def load_state_dict(self, state: Mapping[str, float]) -> None:
+        """Restore the loss scale from the result of `state_dict`."""
+        self._scale, self._successes = state["scale"], int(state["successes"])
 
     def compute_gradients(self, backward: Callable[[float], NDArray[np.float64]]) -> NDArray[np.float64]:
         """Run `backward` with loss scaling, leave the unscaled gradients in `.grad`, and return its losses.

@@ -61,6 +61,8 @@ class ModelCard:
             ("adapter", f"{spec.adapter.method}{', merged into the model' if self.is_merged else ''}"),
             ("task", f"`{spec.name}`, digest `{spec.digest}`"),
         ]
+        if spec.training.gradient_averaging:
+            rows.append(("gradient averaging", "each network's server saw the gradient of every batch"))
         table = "\n".join(f"| {name} | {value} |" for name, value in rows)
         return (
             f"# {spec.name}\n\nTrained by networks of hospitals with Collegium{rounds}; no record left a "

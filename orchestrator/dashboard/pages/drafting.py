@@ -22,7 +22,15 @@ router = APIRouter(route_class=HtmlRoute, include_in_schema=False)
 STEPS = {
     "model": ("name", "purpose", "task_template"),
     "records": ("kind", "system", "prompt", "labels", "example_text", "example_completion"),
-    "training": ("steps", "epochs", "inner_rounds", "batch_size", "learning_rate", "rule"),
+    "training": (
+        "steps",
+        "epochs",
+        "inner_rounds",
+        "gradient_averaging",
+        "batch_size",
+        "learning_rate",
+        "rule",
+    ),
     "rounds": (
         *("rounds", "proposers", "voters", "min_seats", "with_money"),
         *("early_stopping_rounds", "min_improvement_micronats"),
@@ -112,6 +120,7 @@ def _merge_step(ctx: PageContext, step: str) -> dict[str, Any]:
             "labels": lines,
             "requested_nodes": ctx.form.getlist("requested_nodes"),
             "with_money": bool(text),
+            "gradient_averaging": bool(text),
         }
         values[name] = special.get(name, text.replace(",", ".") if name == "learning_rate" else text)
     return values

@@ -26,7 +26,7 @@ from contracts.task.adapter import Lora
 
 _FIELDS = tuple(TaskDraft.model_fields)
 _DATA_FIELDS = {"kind", "system", "prompt", "labels", "label_words", "strata", "max_tokens", "too_long"}
-_TRAINING_FIELDS = {"steps", "epochs", "inner_rounds", "batch_size", "learning_rate"}
+_TRAINING_FIELDS = {"steps", "epochs", "inner_rounds", "gradient_averaging", "batch_size", "learning_rate"}
 _TERMS_FIELDS = DEFAULT_TERMS.keys() - {"gate"}
 _FIELD_AT = {"text": "example_text", "completion": "example_completion", "gate": "notice_s"}
 """Maps spec and terms keys to the draft fields that have a different name."""

@@ -156,3 +156,11 @@ def test_purpose_is_shown_without_control_characters() -> None:
 def test_early_stopping_is_shown_before_approval() -> None:
     spec, terms = build_task(make_draft(min_improvement_micronats=4_321))
     assert "4,321" in TaskReview(1, spec.name, terms, None, spec).describe()
+
+
+def test_draft_enables_gradient_averaging_only_with_one_inner_round() -> None:
+    assert not build_task(make_draft())[0].training.gradient_averaging
+    assert build_task(make_draft(gradient_averaging=True))[0].training.gradient_averaging
+    with pytest.raises(InvalidDraftError) as caught:
+        build_task(make_draft(gradient_averaging=True, inner_rounds="2"))
+    assert caught.value.problem.field == "gradient_averaging"

@@ -138,3 +138,12 @@ def test_site_that_disappears_early_is_reported_as_probably_out_of_memory(
     with pytest.raises(JobFailedError, match=r"from b\b") as caught:
         Sites(tmp_path, failures={("b", 1): None}).train(deadline_unix_s=deadline_unix_s)
     assert ("out of memory" in str(caught.value)) == is_reported
+
+
+def test_gradient_averaging_finishes_the_planned_steps_after_a_dropout(tmp_path: Path) -> None:
+    sites = Sites(tmp_path, records=(8, 8, 80), failures={("c", 3): None})
+    outcome, value = sites.train(2, gradient_averaging=True, steps=50, epochs=1, min_inner_steps=1)
+    assert [request.assignment.inner_rounds for request in sites.requests] == [50] + [8] * 7
+    # The clipped gradient is constant, so each step of Adam has the length of the learning rate.
+    assert value == pytest.approx(-8 * 0.1, rel=1e-3)
+    assert (outcome.sites, outcome.losses_nats) == (("a", "b"), {"first": 1.5, "last": 7.5})

@@ -98,3 +98,14 @@ def test_review_judges_the_shortest_possible_update(
 ) -> None:
     risks = find_risks(make_spec(steps=100, **settings), read_policy(hospital.permit().policy_file))
     assert ("few_steps" in {risk.code for risk in risks}) == is_risky
+
+
+def test_review_warns_about_gradient_averaging(hospital: Hospital) -> None:
+    risks = find_risks(make_spec(gradient_averaging=True), read_policy(hospital.permit().policy_file))
+    assert "gradient_averaging" in {risk.code for risk in risks}
+
+
+def test_policy_with_noise_cannot_share_gradients(hospital: Hospital) -> None:
+    with pytest.raises(PolicyRefusalError) as caught:
+        read_policy(hospital.permit(share_gradients=True, privacy=FLOOR).policy_file)
+    assert caught.value.rule is Rule.POLICY_FILE
