@@ -121,7 +121,7 @@ def test_killed_command_resumes_in_its_output_folder(world: LocalWorld, steps: S
     out = tmp_path / "out"
     with start(world.with_steps(60).job("train", out)) as process:
         try:
-            until(lambda: any(out.rglob("*.checkpoint")))
+            until(lambda: any(out.rglob("*.checkpoint")) or process.poll() is not None, 300)
         finally:
             process.kill()
     files = world.spec_file, world.network_file, world.initial_adapter_file

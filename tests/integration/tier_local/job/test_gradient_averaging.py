@@ -50,7 +50,8 @@ def test_result_matches_central_training_on_the_joined_batches(
     joined = [[*large, *large, *small] for large, small in zip(batches[::2], batches[1::2], strict=True)]
     monkeypatch.setattr(learner, "infinite_batches", lambda *_: iter(joined))
     assert network.cache.learner is not None
-    central = network.cache.learner.train(parent.adapter, joined[0], "", 2, lambda *_: None).tensors
+    examples = list(dict.fromkeys(example for batch in joined for example in batch))
+    central = network.cache.learner.train(parent.adapter, examples, "", 2, lambda *_: None).tensors
     for name, expected in central.items():
         moved = np.linalg.norm(expected - parent.adapter[name])
         assert np.linalg.norm(federated[name] - expected) < 1e-3 * moved

@@ -11,6 +11,7 @@ from typer.testing import CliRunner
 from deploy.network.hospital_cli import app
 from tests.support.local_policies import Hospital
 from tier_local.errors import PolicyRefusalError
+from tier_local.job.checkpoints import CHECKPOINTS_FOLDER
 from tier_local.policy.consent import KEY_FILE, LEDGER_FILE
 from tier_local.policy.enforcer import PolicyEnforcer
 from tier_local.policy.schema import DataUse
@@ -92,6 +93,15 @@ def test_withdrawal_during_a_job_blocks_its_result(hospital: Hospital) -> None:
         enforcer.log_record_use(records, 1)
     assert refused.value.rule is Rule.CONSENT
     assert enforcer.drop_withdrawn(RECORDS[2:]) == []
+
+
+def test_withdrawal_deletes_the_checkpoints(hospital: Hospital) -> None:
+    folder = hospital.state / CHECKPOINTS_FOLDER / hospital.spec.digest
+    folder.mkdir(parents=True)
+    withdraw(hospital, "--line", "1", "--dry-run")
+    assert folder.exists()
+    withdraw(hospital, "--line", "1")
+    assert not folder.exists()
 
 
 def test_missing_ledger_key_permits_nothing(hospital: Hospital) -> None:
