@@ -58,6 +58,7 @@ nav:
           - how-to/deploy-network.md
           - how-to/containers.md
           - how-to/gpus.md
+          - how-to/clusters.md
           - how-to/chains.md
       - Operate:
           - how-to/operations.md

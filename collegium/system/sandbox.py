@@ -60,6 +60,8 @@ _SYSTEM_READ_PATHS = (
     *("/etc/pki/ca-trust", "/etc/pki/tls/certs", "/etc/ssl/certs", "/etc/ssl/openssl.cnf"),
 )
 """Readable in every sandbox: programs, libraries, name resolution and CA certificates, but no keys."""
+_PACKAGES = ("collegium", "contracts", "deploy", "orchestrator", "tier_global", "tier_local")
+"""Named here, because a sandbox that starts inside another cannot list their folder."""
 _DEVICES = ("/dev/full", "/dev/null", "/dev/random", "/dev/urandom", "/dev/zero")
 _GPU_DEVICES = ("nvidia*", "dri/render*", "kfd")
 _NCCL_READ_PATHS = ("/etc/nccl.conf", "/etc/libibverbs.d")
@@ -265,7 +267,7 @@ def interpreter_folders() -> list[Path]:
     root = Path(__file__).resolve().parents[2]
     if not any(root.is_relative_to(folder) for folder in folders):
         # An editable install: allow only the packages, because the checkout may contain other files.
-        folders += [module.parent for module in root.glob("*/__init__.py")]
+        folders += [root / name for name in _PACKAGES]
     return folders
 
 

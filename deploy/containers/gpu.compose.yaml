@@ -3,8 +3,11 @@
 
 services:
   hospital:
+    # With several GPUs, NCCL needs more than the default of 64 MB.
+    shm_size: 1g
     devices: ["nvidia.com/gpu=${GPU:-all}"]
 
   # For `hospital doctor`.
   hospital-admin:
+    shm_size: 1g
     devices: ["nvidia.com/gpu=${GPU:-all}"]

@@ -8,6 +8,7 @@ result is kept or sent. Without `task.json`, it checks only the site's device.
 import sys
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -25,6 +26,7 @@ from tier_local.policy.enforcer import PolicyEnforcer
 from tier_local.policy.resources import limit_to_free_memory, select_permitted_device, to_memory_refusal
 from tier_local.policy.schema import read_policy
 from tier_local.training import model_cache
+from tier_local.workers.group import WorkerGroup
 
 if TYPE_CHECKING:
     import torch
@@ -32,16 +34,31 @@ if TYPE_CHECKING:
     from tier_local.training.encoding import Example
 
 
-def _check_device(site: SiteFile) -> Check:
+@contextmanager
+def _open_device(site: SiteFile) -> "Iterator[torch.device | WorkerGroup]":
+    """Select the site's device, or run its workers for the duration of the block."""
     assert site.policy_file is not None
-    try:
-        device = select_permitted_device(site.device, read_policy(site.policy_file).resources)
+    limits = read_policy(site.policy_file).resources
+    evict_idle_models(site.state_folder)
+    if site.worker_plan is None:
+        device = select_permitted_device(site.device, limits)
         require_attention(site.attn_implementation, device)
+        yield device
+    else:
+        with closing(WorkerGroup(site.worker_plan, limits, lambda: None)) as group:
+            yield group
+
+
+def _check_device(site: SiteFile) -> Check:
+    try:
+        with _open_device(site) as device:
+            return ok(
+                "device", device.description if isinstance(device, WorkerGroup) else describe_device(device)
+            )
     except PolicyRefusalError as error:
         return failed("device", error.detail)
     except InnerRoundError as error:
         return failed("device", str(error))
-    return ok("device", describe_device(device))
 
 
 def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
@@ -85,9 +102,15 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
         )
     if len(examples["evaluate"]) < (min_records := enforcer.min_group_records()):
         yield note("voting", f"with fewer than {min_records} held-out records, this site adds none to votes")
-    device = enforcer.select_device(site.device)
     try:
-        yield ok("trial round", _run_trial_round(site, spec, device, examples["train"], examples["evaluate"]))
+        with _open_device(site) as device:
+            if isinstance(device, WorkerGroup):
+                yield ok("device", device.description)
+            yield ok(
+                "trial round", _run_trial_round(site, spec, device, examples["train"], examples["evaluate"])
+            )
+    except PolicyRefusalError as error:
+        yield failed("trial round", f"{error.detail}: {error}")
     except InnerRoundError as error:
         yield failed("trial round", str(error))
     except (MemoryError, RuntimeError) as error:
@@ -99,28 +122,27 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
 def _run_trial_round(
     site: SiteFile,
     spec: TaskSpec,
-    device: "torch.device",
+    device: "torch.device | WorkerGroup",
     train_examples: "Sequence[Example]",
     heldout_examples: "Sequence[Example]",
 ) -> str:
     from tier_local.training.encoding import Encoder, load_tokenizer
     from tier_local.training.learner import Learner
+    from tier_local.workers.remote_learner import RemoteLearner
 
     training = spec.training
     batch_size = min(training.micro_batch_size or training.batch_size, training.batch_size)
     one_step = training.model_copy(update={"steps": 1, "batch_size": batch_size})
     folder = model_cache.find(spec.base_model, site.model_cache)
     encoder = Encoder(load_tokenizer(folder), spec.data)
-    evict_idle_models(site.state_folder)
+    trial, attention = spec.model_copy(update={"training": one_step}), site.attn_implementation
     limit_to_free_memory()
-    learner = Learner(
-        folder,
-        spec.model_copy(update={"training": one_step}),
-        encoder,
-        site.threads,
-        device,
-        site.attn_implementation,
-    )
+    learner: Learner | RemoteLearner
+    if isinstance(device, WorkerGroup):
+        assert site.workers is not None
+        learner = RemoteLearner(device, folder, trial, site.workers.strategy, attention, lambda: None)
+    else:
+        learner = Learner(folder, trial, encoder, site.threads, device, attention)
     # The initial adapter is not available here. Zeros need the same time and memory.
     parent = {tensor.name: np.zeros(tensor.shape, tensor.numpy_dtype) for tensor in spec.manifest.tensors}
     learner.evaluate({"parent": parent}, heldout_examples[:batch_size], lambda _done, _total: None)

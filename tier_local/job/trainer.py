@@ -1,7 +1,7 @@
 """Site side of a job: trains or evaluates on the hospital's records, under its policy.
 
 This code is installed at the hospital; a job only supplies an assignment. `executor` connects it to NVFlare.
-Records never leave this process, only an adapter, a gradient or loss sums do.
+Records stay in this process and its `workers`; only an adapter, a gradient or loss sums leave.
 
 Errors, refusals and dry runs must not depend on the content of any one record (ADR 0069). So everything that
 can fail without records runs before they are read, and records that do not fit the task are skipped and
@@ -27,7 +27,7 @@ from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
 from contracts.task.training import BUILTIN_TRAINER, StepRange
-from tier_local.devices import DeviceType, describe_device, require_attention
+from tier_local.devices import DeviceType, describe_device, may_use_gpu, require_attention
 from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
 from tier_local.job.checkpoints import open_checkpoints
 from tier_local.job.exchange import (
@@ -48,7 +48,13 @@ from tier_local.job.site_adapters import AdapterCache, AdapterLoader
 from tier_local.job.transfers import FileTransport, publish_adapter
 from tier_local.policy.approval import store_offered_task
 from tier_local.policy.enforcer import Enforcer, JobContext, SiteResult, create_enforcer, round_down_count
-from tier_local.policy.resources import limit_to_free_memory, restore_memory_limit, to_memory_refusal
+from tier_local.policy.resources import (
+    has_lost_gpus,
+    limit_to_free_memory,
+    require_gpu_permission,
+    restore_memory_limit,
+    to_memory_refusal,
+)
 from tier_local.policy.schema import ResourceLimits
 from tier_local.report import Progress, Stage
 from tier_local.rules import Rule
@@ -57,10 +63,14 @@ from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, Record, cou
 from tier_local.training.schedule import compute_learning_rates
 from tier_local.training.scoring import LOSS_DECIMALS, StratumSums
 from tier_local.training.trainers import TrainingContext, redact_error, require_installed, run_trainer
+from tier_local.workers.agent import WorkerPlan
+from tier_local.workers.group import WorkerGroup
+from tier_local.workers.settings import WorkerSettings
 
 if TYPE_CHECKING:
     from tier_local.training.encoding import EncodedDataset, Encoder, Example
     from tier_local.training.learner import Learner, TrainedAdapter
+    from tier_local.workers.remote_learner import RemoteLearner
 
 _SECONDS_BETWEEN_PROGRESS = 0.5
 _MAX_LOGGED_REASONS = 3
@@ -119,7 +129,9 @@ class SiteCache:
     model_folder: Path | None = None
     """Set once the model's files have been hashed and found unchanged."""
     encoder: "Encoder | None" = None
-    learner: "Learner | None" = None
+    learner: "Learner | RemoteLearner | None" = None
+    workers: WorkerGroup | None = None
+    """The processes that hold the model, unless this one does."""
     datasets: "dict[Path, tuple[Sequence[Record], EncodedDataset]]" = field(default_factory=dict)
     """For each file, the records that were last tokenized and the result."""
     positions: dict[Path, tuple[str, int, int]] = field(default_factory=dict)
@@ -156,9 +168,16 @@ class SiteCache:
         """Return the memory of the model and the tokenized records. The progress of rounds is kept."""
         was_loaded = self.encoder is not None
         self.datasets, self.streams = {}, {}
-        self.model_folder = self.encoder = self.learner = None
+        self.model_folder = self.encoder = None
+        self.drop_learner()
         if was_loaded:
             return_freed_memory()
+
+    def drop_learner(self) -> None:
+        """Forget the loaded model, and stop the site's workers if it has any."""
+        if self.workers is not None:
+            self.workers.close()
+        self.learner = self.workers = None
 
     def close(self) -> None:
         """Free the model and records now, or when a running assignment ends. Any thread may call this."""
@@ -242,10 +261,13 @@ class _SiteJob:
         cache.model_folder = cache.model_folder or model_cache.find(self._spec.base_model, site.model_cache)
         self._model_folder = cache.model_folder
         self._encoder = cache.encoder = cache.encoder or _load_encoder(self._spec, self._model_folder)
-        self._device = enforcer.select_device(site.device)
-        limit_to_free_memory()
+        plan = _select_workers(site, assignment, self._spec)
+        self._device = enforcer.select_device(site.device if plan is None else "cpu")
         is_builtin = assignment.kind == "evaluate" or self._spec.training.trainer == BUILTIN_TRAINER
-        self._learner = cache.learner = (cache.learner or self._load_learner()) if is_builtin else None
+        if not is_builtin or (cache.workers is not None and not cache.workers.is_usable()):
+            cache.drop_learner()
+        limit_to_free_memory()
+        self._learner = cache.learner = (cache.learner or self._load_learner(plan)) if is_builtin else None
 
     def run(self) -> Reply:
         """Train or evaluate, and return the reply that the policy permits."""
@@ -414,10 +436,12 @@ class _SiteJob:
                 f"{trained.dropped_examples} examples diverged and were left out of steps"
             )
         metrics = _training_metrics(encoded, trained, training.batch_size, min_records)
-        metrics["on_gpu"] = int(self._device.type == "cuda")
+        workers = self._cache.workers
+        metrics["on_gpu"] = int((workers.device_type if workers else self._device.type) == "cuda")
+        device = workers.description if workers else describe_device(self._device)
         description = ", ".join(f"{name} {value:g}" for name, value in metrics.items())
         self._enforcer.log_locally(
-            f"trained by {training.trainer} on {describe_device(self._device)}, "
+            f"trained by {training.trainer} on {device}, "
             f"base model in {self._spec.base_model.precision}: {description}"
         )
         return metrics
@@ -456,17 +480,24 @@ class _SiteJob:
         finally:
             shutil.rmtree(self._trainers_folder, ignore_errors=True)
 
-    def _load_learner(self) -> "Learner":
-        from tier_local.training.learner import Learner
+    def _check_while_loading(self) -> None:
+        self._enforcer.check_still_permitted()
+        unit: Literal["steps", "records"] = "steps" if self._assignment.kind == "train" else "records"
+        self._on_progress(Progress(stage=Stage.LOADING, done=0, total=1, unit=unit))
 
-        learner = Learner(
-            self._model_folder,
-            self._spec,
-            self._encoder,
-            self._site.threads,
-            self._device,
-            self._site.attn_implementation,
-        )
+    def _load_learner(self, plan: WorkerPlan | None) -> "Learner | RemoteLearner":
+        from tier_local.training.learner import Learner
+        from tier_local.workers.remote_learner import RemoteLearner
+
+        folder, spec, attention = self._model_folder, self._spec, self._site.attn_implementation
+        learner: Learner | RemoteLearner
+        if plan is None:
+            learner = Learner(folder, spec, self._encoder, self._site.threads, self._device, attention)
+        else:
+            self._enforcer.log_locally(f"waiting for {plan.settings.world_size} workers to start")
+            check = self._check_while_loading
+            group = self._cache.workers = WorkerGroup(plan, self._cache.limits, check)
+            learner = RemoteLearner(group, folder, spec, plan.settings.strategy, attention, check)
         # Raises if the manifest does not fit the model. No record is open yet, so the cause can still be
         # reported.
         learner.with_adapter(self._adapters[PARENT])
@@ -539,6 +570,15 @@ def _training_metrics(
     return metrics
 
 
+def _select_workers(site: SiteFile, assignment: Assignment, spec: TaskSpec) -> WorkerPlan | None:
+    """Return the workers for an assignment, or None to work in this process. Raises if they cannot do it."""
+    if site.workers is not None:
+        site.workers.check_task(spec, is_training=assignment.kind == "train")
+    elif has_lost_gpus() and may_use_gpu(site.device) and spec.training.trainer == BUILTIN_TRAINER:
+        site = site.model_copy(update={"workers": WorkerSettings()})
+    return site.worker_plan
+
+
 def _records_file(site: SiteFile, assignment: Assignment) -> Path:
     return site.data_folder / (TRAINING_FILE if assignment.kind == "train" else HELDOUT_FILE)
 
@@ -602,6 +642,7 @@ def check_records(site: SiteFile, assignment: Assignment, enforcer: Enforcer) ->
         InnerRoundError: The policy refuses, the base model is missing, or a record does not fit the task.
     """
     spec = _admit_task(site, assignment, enforcer)
+    _select_workers(site, assignment, spec)
     encoder = _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
     encoded = _encode(site, assignment, spec, encoder, enforcer, SiteCache(), strict=True)
     enforcer.check_record_count(len(encoded.examples))
@@ -611,9 +652,14 @@ def check_records(site: SiteFile, assignment: Assignment, enforcer: Enforcer) ->
 def _dry_run(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> None:
     """Raise if the site could not do the work. Counts the lines of the records file but parses none."""
     spec = _admit_task(site, assignment, enforcer)
+    plan = _select_workers(site, assignment, spec)
     if assignment.is_dry_run:
         _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
-        require_attention(site.attn_implementation, enforcer.select_device(site.device))
+        # Workers are not started: they might have to wait in a queue.
+        if plan is None:
+            require_attention(site.attn_implementation, enforcer.select_device(site.device))
+        elif (limits := enforcer.resource_limits()) is not None:
+            require_gpu_permission(site.device, limits)
     enforcer.check_record_count(count_lines(_records_file(site, assignment)))
     enforcer.log_dry_run()
 

@@ -54,7 +54,8 @@ def hospital_checks(
         _run_check("records for training", lambda: _check_records(hospital, TRAINING_FILE)),
         _run_check("records for voting", lambda: _check_records(hospital, HELDOUT_FILE)),
     ]
-    if all_pass([sandbox, policy, egress_log]):
+    # A trial round checks the workers itself, which saves a second wait in Slurm's queue.
+    if all_pass([sandbox, policy, egress_log]) and (hospital.workers is None or spec is None):
         own += _check_device(hospital)
     approvals = [_check_approvals(hospital)] if all_pass([policy]) else []
     found = [

@@ -46,7 +46,6 @@ from tier_local.job.site_replies import FetchedReply, fetch_reply
 from tier_local.job.trainer import SiteCache, handle_assignment
 from tier_local.job.workflow import SiteRequest, run_workflow
 from tier_local.network import Network, Site
-from tier_local.policy.resources import restore_memory_limit
 from tier_local.report import PROGRESS_FILE, Loss, Progress, Stage
 
 _WORK_FOLDER = ".simulator"
@@ -253,8 +252,7 @@ class _LocalSites:
 
     def _deliver(self, site: str, assignment: Assignment, transport: "_LocalTransport") -> Meta:
         task, on_progress = encode_assignment(assignment), partial(self.on_progress, site)
-        with restore_memory_limit():
-            meta = handle_assignment(self.files[site], task, transport, self.cache, on_progress)
+        meta = handle_assignment(self.files[site], task, transport, self.cache, on_progress)
         earlier = self.heartbeats.get(site)
         heartbeat = decode_heartbeat(site, meta).merge(earlier)
         # In a dry run, accepting the vote must not clear an earlier refusal to train.

@@ -184,6 +184,19 @@ def _configure_4bit_layer(layer: Any) -> None:
         layer.compute_dtype = torch.float32
 
 
+def get_decoder(model: PreTrainedModel) -> nn.Module:
+    """Return the part of a language model below its LM head. Raises `InvalidInputError` if it has none."""
+    decoder: nn.Module = model.get_decoder()
+    if decoder is model:
+        # Llama 4's `get_decoder` looks up the wrong attribute.
+        decoder = getattr(model, "model", model)
+    if decoder is model:
+        raise InvalidInputError(
+            f"cannot separate the decoder of this {model.config.model_type} model from its LM head"
+        )
+    return decoder
+
+
 class LanguageModel:
     """A causal language model whose decoder and LM head run separately.
 
@@ -195,14 +208,7 @@ class LanguageModel:
     def __init__(self, model: PreTrainedModel, module: nn.Module | None = None) -> None:
         self._model = model
         self._module = model if module is None else module
-        self._decoder = model.get_decoder()
-        if self._decoder is model:
-            # Llama 4's `get_decoder` looks up the wrong attribute.
-            self._decoder = getattr(model, "model", model)
-        if self._decoder is model:
-            raise InvalidInputError(
-                f"cannot separate the decoder of this {model.config.model_type} model from its LM head"
-            )
+        self._decoder = get_decoder(model)
         self._output_type: type[Any] | None = None
         self._max_packed_tokens = 0
         self._hidden_size: int = model.config.get_text_config().hidden_size

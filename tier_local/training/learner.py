@@ -18,7 +18,7 @@ import numpy as np
 import torch
 
 # Preloaded: this import dominates model loading, and a site imports this module while it connects.
-import transformers.modeling_utils  # noqa: F401
+import transformers.modeling_utils
 from numpy.typing import NDArray
 from torch import Tensor
 
@@ -28,7 +28,7 @@ from contracts.task.data import get_strata
 from contracts.task.training import StepRange
 from tier_local.devices import AttnImplementation, select_device
 from tier_local.training.activation_cache import ActivationCache, Groups, group_examples
-from tier_local.training.adapters import attach
+from tier_local.training.adapters import AttachedAdapter, attach
 from tier_local.training.adapters.attached import to_numpy
 from tier_local.training.adapters.blocks import get_blocks
 from tier_local.training.encoding import Batch, Encoder, Example, batches_by_length
@@ -123,10 +123,7 @@ class Learner:
         self.device = device or select_device("auto")
         self._spec = spec
         self._objective = build_objective(encoder)
-        model = load_model(model_folder, spec.base_model.precision, self.device, attn_implementation)
-        if spec.training.gradient_checkpointing:
-            model.activation_checkpointing_enable({"use_reentrant": False})
-        self._adapter = attach(model, spec.adapter)
+        model, self._adapter = self._load(model_folder, self.device, attn_implementation)
         self._model = LanguageModel(model, self._adapter.module)
         self._model.enable_packing()
         self._activations = self._create_cache(list(get_blocks(model))[: self._adapter.first_block])
@@ -471,6 +468,14 @@ class Learner:
             losses.append(per_position_loss(scores_N, chunk_targets_N).double().cpu().numpy())
             correct.append((scores_N.argmax(dim=1) == chunk_targets_N).cpu().numpy())
         metrics.add(np.array(indices)[target_positions.rows], np.concatenate(losses), np.concatenate(correct))
+
+    def _load(
+        self, folder: Path, device: torch.device, attn_implementation: AttnImplementation | None
+    ) -> tuple[transformers.PreTrainedModel, AttachedAdapter]:
+        model = load_model(folder, self._spec.base_model.precision, device, attn_implementation)
+        if self._spec.training.gradient_checkpointing:
+            model.activation_checkpointing_enable({"use_reentrant": False})
+        return model, attach(model, self._spec.adapter)
 
     def _input_ids(self, batch: Batch) -> Tensor:
         return torch.from_numpy(batch.input_ids).to(self.device)

@@ -91,7 +91,8 @@ class WorkerGroup:
             method: The method's name.
             arguments: Its keyword arguments.
             check_cancelled: Called at least twice a second while waiting. May raise.
-            **callbacks: Handlers for the events that the workers send meanwhile, by name.
+            **callbacks: Handlers for the events that the workers send meanwhile, by name. A result other than
+                None is sent back.
 
         Raises:
             WorkerError: A worker failed, died or timed out.
@@ -119,7 +120,8 @@ class WorkerGroup:
                     case ["failure", detail]:
                         raise WorkerError(f"{self._workers[worker]}: {detail}")
                     case [event, *values]:
-                        callbacks[event](*values)
+                        if (response := callbacks[event](*values)) is not None:
+                            wire.send(worker, response)
         return [results[worker] for worker in self._workers]
 
     def close(self) -> None:

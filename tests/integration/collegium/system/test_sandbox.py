@@ -178,6 +178,17 @@ def test_cudas_type_of_socket_reaches_no_service_on_recent_kernels(
     assert int(ended.stdout) == (code if sandbox.landlock_version() >= since else 0)
 
 
+@pytest.mark.parametrize("nccl", [False, True])
+def test_nccl_gets_shared_memory_and_datagrams_but_no_stream_socket(machine: Machine, nccl: bool) -> None:
+    def works(script: str) -> bool:
+        command = sys.executable, "-c", f"from socket import *; import tempfile; {script}"
+        return machine.run(Sandbox(gpus=True, nccl=nccl), *command).returncode == 0
+
+    assert works("tempfile.NamedTemporaryFile(dir='/dev/shm').truncate(4096)") == nccl
+    assert works("s = socket(AF_UNIX, SOCK_DGRAM); s.bind(''); s.sendto(b'x', s.getsockname())") == nccl
+    assert not works("socket(AF_UNIX, SOCK_STREAM)")
+
+
 def test_missing_allowed_path_is_reported(machine: Machine) -> None:
     missing = machine.folder / "missing"
     ended = machine.run(Sandbox(read=(missing,)), "true")

@@ -1,0 +1,99 @@
+"""Two sandboxed Gloo ranks give the results of one process."""
+
+from collections.abc import Iterator
+from contextlib import closing
+
+import numpy as np
+import pytest
+
+from tests.support.trainer_plugins import build_training_context
+from tests.support.workers import CASES, Comparison, assert_close, find_workers, ignore, start_two_workers
+from tier_local.errors import WorkerError
+from tier_local.training.trainers import TrainingContext
+from tier_local.training.training_state import TrainingState
+from tier_local.workers.group import WorkerGroup
+from tier_local.workers.settings import Strategy
+
+pytestmark = pytest.mark.slow
+both_strategies = pytest.mark.parametrize("strategy", ["ddp", "fsdp"])
+
+
+@pytest.fixture(scope="module")
+def context(tmp_path_factory: pytest.TempPathFactory) -> TrainingContext:
+    return build_training_context(tmp_path_factory.mktemp("training"))
+
+
+@pytest.fixture(scope="module")
+def group(context: TrainingContext) -> Iterator[WorkerGroup]:
+    with closing(start_two_workers(context, "cpu")) as started:
+        yield started
+
+
+@both_strategies
+@pytest.mark.parametrize("case", CASES)
+def test_two_ranks_match_one(
+    group: WorkerGroup, context: TrainingContext, strategy: Strategy, case: str
+) -> None:
+    Comparison(group, context, strategy, **CASES[case]).check()
+
+
+def test_full_fine_tuning_matches(group: WorkerGroup, context: TrainingContext) -> None:
+    Comparison(group, context, "ddp", {"method": "full"}).check()
+
+
+@pytest.mark.parametrize(
+    ("strategy", "precision"), [("fsdp", "float16"), ("fsdp", "bfloat16"), ("ddp", "nf4")]
+)
+def test_low_precision_matches(
+    group: WorkerGroup, context: TrainingContext, strategy: Strategy, precision: str
+) -> None:
+    Comparison(group, context, strategy, precision=precision).check(tolerance=0.2)
+
+
+@both_strategies
+def test_ranks_stay_in_step_when_examples_diverge(
+    group: WorkerGroup, context: TrainingContext, strategy: Strategy
+) -> None:
+    both = Comparison(group, context, strategy, steps=1)
+    hostile = {name: np.full_like(tensor, 1e30) for name, tensor in both.parent.items()}
+    assert both.workers.train(hostile, both.examples, "seed", 1, ignore).dropped_examples == 5
+    both.check_vote({"hostile": hostile, "parent": both.parent}, both.examples[:3])
+
+
+@both_strategies
+def test_training_resumes_on_any_number_of_ranks(
+    group: WorkerGroup, context: TrainingContext, strategy: Strategy
+) -> None:
+    # The smaller the adapter, the sooner the first checkpoint is due.
+    smallest = {"method": "lora", "rank": 1, "alpha": 2, "target_modules": ["v_proj"]}
+    both = Comparison(group, context, strategy, smallest, steps=8)
+    arguments = both.parent, both.examples, "seed", 1, ignore
+    saved: list[TrainingState] = []
+    expected = both.workers.train(*arguments, save=saved.append).tensors
+    # Only a resumed run ignores the parent.
+    arguments = expected, *arguments[1:]
+    np.testing.assert_equal(both.workers.train(*arguments, resume=saved[-1]).tensors, expected)
+    assert_close(both.alone.train(*arguments, resume=saved[-1]).tensors, expected, both.parent)
+
+
+def test_ranks_of_one_machine_listen_only_on_loopback(group: WorkerGroup, context: TrainingContext) -> None:
+    processes = find_workers(context.model_folder.parent)
+    assert {each.laddr.ip for process in processes for each in process.net_connections()} <= {
+        "127.0.0.1",
+        "::ffff:127.0.0.1",
+    }
+
+
+def test_dead_rank_fails_the_call_and_leaves_no_process(group: WorkerGroup, context: TrainingContext) -> None:
+    # This ends the shared workers, so it must come last.
+    both = Comparison(group, context, "fsdp", steps=10_000)
+    victims = find_workers(context.model_folder.parent)[-1:]
+
+    def kill_a_rank(done: int, _total: int) -> None:
+        if done and victims:
+            victims.pop().kill()
+
+    with pytest.raises(WorkerError):
+        both.workers.train(both.parent, both.examples, "seed", 1, kill_a_rank)
+    assert not group.is_usable()
+    assert find_workers(context.model_folder.parent) == []

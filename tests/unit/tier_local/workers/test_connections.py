@@ -1,0 +1,80 @@
+"""Authentication and encoding between a site, its supervisor and its workers."""
+
+import json
+import socket
+import ssl
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from tier_local.workers import wire
+from tier_local.workers.agent import WorkerPlan
+from tier_local.workers.launcher import LAUNCHER_VARIABLE, launch, serve_launches
+from tier_local.workers.settings import WorkerSettings
+
+CREDENTIAL = wire.create_credential()
+
+
+def deliver(value: object, credential: str | None) -> Any:
+    """Send a value as a worker with this credential, or with none, and return what the site receives."""
+
+    def send(address: tuple[str, int]) -> None:
+        plain = socket.create_connection(address, 60)
+        if credential is None:
+            context = ssl.create_default_context(cadata=CREDENTIAL)
+            context.check_hostname = False
+            connection = context.wrap_socket(plain)
+        else:
+            connection = wire.wrap_socket(plain, credential, server_side=False)
+        with connection:
+            wire.send(connection, value)
+            connection.recv(1)
+
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:
+        pool.submit(send, listener.getsockname())
+        with wire.wrap_socket(listener.accept()[0], CREDENTIAL, server_side=True) as connection:
+            return wire.receive(connection)
+
+
+def test_values_arrive_unchanged() -> None:
+    large = np.arange(600_000, dtype=np.float32).reshape(3, -1).T
+    value = {
+        "arrays": [large, np.zeros((0, 2)), np.array(True)],
+        "others": [None, np.nan, "é", np.int64(3), {}],
+    }
+    np.testing.assert_equal(deliver(value, CREDENTIAL), value)
+
+
+@pytest.mark.parametrize("credential", [None, wire.create_credential()], ids=["none", "other"])
+def test_peer_without_the_credential_is_refused(credential: str | None) -> None:
+    with pytest.raises((ssl.SSLError, ConnectionError)):
+        deliver("hello", credential)
+
+
+def test_array_of_objects_is_refused() -> None:
+    header, (ours, theirs) = json.dumps(["array", "O", [1], 8]).encode(), socket.socketpair()
+    with ours, theirs:
+        theirs.sendall(len(header).to_bytes(4) + header + bytes(8))
+        with pytest.raises(ValueError, match=r"(?i)object"):
+            wire.receive(ours)
+
+
+@pytest.mark.parametrize("has_token", [True, False])
+def test_supervisor_runs_only_its_own_command_and_only_for_its_site(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_token: bool
+) -> None:
+    def build_plan(name: str) -> WorkerPlan:
+        command = "sh", "-c", f"touch {tmp_path / name}"
+        settings = WorkerSettings(hosts=("gpu-1",), ssh_command=command, site_address="127.0.0.1")
+        return WorkerPlan(settings=settings, device="cpu", threads=1, model_cache=tmp_path)
+
+    with serve_launches(build_plan("fixed")) as environment:
+        address = environment[LAUNCHER_VARIABLE]
+        monkeypatch.setenv(LAUNCHER_VARIABLE, address if has_token else address[:-1] + "x")
+        with launch(build_plan("chosen"), b"{}\n") as output, suppress(ConnectionError):
+            output.recv(1)
+    assert [file.name for file in tmp_path.iterdir()] == ["fixed"] * has_token

@@ -1,0 +1,66 @@
+"""The `[workers]` table: examples, unsupported combinations, and the sandboxes that follow from it."""
+
+import tomllib
+from typing import Any
+
+import pytest
+from pydantic import ValidationError
+
+from tests.support.paths import REPOSITORY
+from tests.support.task_specs import task_spec
+from tier_local.errors import PolicyRefusalError
+from tier_local.provisioning.hospital import HospitalSettings
+from tier_local.rules import Rule
+from tier_local.runners.sandbox_profiles import build_site_profile
+from tier_local.workers.settings import WorkerSettings
+
+REQUIRED = {"name": "hospital-1", "network": "aurora", "ca_fingerprint": "00" * 32, "data_folder": "records"}
+FSDP = {"strategy": "fsdp", "per_machine": 2}
+
+
+@pytest.mark.parametrize(
+    ("name", "workers", "is_local"), [("one-machine", 4, True), ("ssh", 8, False), ("slurm", 8, False)]
+)
+def test_examples_get_only_the_access_that_they_need(name: str, workers: int, is_local: bool) -> None:
+    example = tomllib.loads((REPOSITORY / f"examples/cluster-site/{name}.toml").read_text())
+    site = HospitalSettings.model_validate(REQUIRED | example).site_file()
+    assert site.worker_plan is not None
+    assert site.worker_plan.settings.world_size == workers
+    own, theirs = build_site_profile(site), site.worker_plan.build_sandbox()
+    assert (own.gpus, own.nccl, own.unix_sockets) == (is_local, is_local, False)
+    assert (theirs.gpus, theirs.nccl, theirs.unix_sockets, theirs.read) == (
+        True,
+        True,
+        False,
+        (site.model_cache,),
+    )
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"device": "auto", "workers": {}},
+        {"device": "cuda:1", "workers": {}},
+        {"device": "cpu", "workers": {"site_address": "a", "slurm": {"gpu_type": "a100"}}},
+        {"workers": {"strategy": "fsdp"}},
+        {"workers": FSDP, "attn_implementation": "flash_attention_2"},
+        {"workers": {"slurm": {}}},
+        {"workers": {"site_address": "a"}},
+        {"workers": {"site_address": "a", "hosts": ["b"], "slurm": {}}},
+        {"workers": {"site_address": "a", "hosts": ["-oProxyCommand"]}},
+    ],
+)
+def test_unsupported_settings_are_rejected(settings: dict[str, Any]) -> None:
+    with pytest.raises(ValidationError):
+        HospitalSettings.model_validate(REQUIRED | {"device": "cuda"} | settings)
+
+
+def test_unsupported_tasks_are_refused() -> None:
+    fields, sharded = task_spec().model_dump(mode="json"), WorkerSettings.model_validate(FSDP)
+    plugin = task_spec(training=fields["training"] | {"trainer": "trl"})
+    quantized = task_spec(base_model=fields["base_model"] | {"precision": "nf4"})
+    sharded.check_task(plugin, is_training=False)
+    for spec in (plugin, quantized, task_spec(adapter={"method": "full"})):
+        with pytest.raises(PolicyRefusalError) as refusal:
+            sharded.check_task(spec, is_training=True)
+        assert refusal.value.rule is Rule.WORKERS

@@ -1,0 +1,175 @@
+"""Data parallelism for the built-in training loop, with a replicated (DDP) or a sharded (FSDP) base model.
+
+Every rank runs `Learner`'s loop with the same arguments, but computes only its share of each batch. Gradients
+and losses are summed over the ranks. All ranks therefore take the same decisions about loss scaling and
+diverging examples, and hold the same adapter and optimizer state.
+
+Shapes: B examples, A adapters.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from itertools import chain
+from math import ceil
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+import torch
+from accelerate import PartialState
+from numpy.typing import NDArray
+from torch import Tensor, distributed
+from torch.distributed.device_mesh import init_device_mesh
+from torch.distributed.fsdp import fully_shard
+
+from contracts.adapter.manifest import Tensors
+from tier_local.devices import AttnImplementation
+from tier_local.training.adapters import AttachedAdapter
+from tier_local.training.adapters.blocks import get_blocks
+from tier_local.training.encoding import Example
+from tier_local.training.language_model import get_decoder
+from tier_local.training.learner import Learner, PerExampleMetrics, ProgressCallback
+
+if TYPE_CHECKING:
+    from transformers import PreTrainedModel
+
+_BUCKET_BYTES = 25 << 20
+"""Gradients per all-reduce; the default of `DistributedDataParallel`."""
+
+
+class ReplicatedLearner(Learner):
+    """One rank's `Learner` under DDP, with its own copy of the model. Needs Accelerate's `PartialState`.
+
+    All ranks must make the same calls. Each then gets the result of a single `Learner`, within rounding.
+    """
+
+    def evaluate_per_example(
+        self,
+        adapters: Mapping[str, Tensors | None],
+        examples: Sequence[Example],
+        progress: ProgressCallback,
+        *,
+        separately: bool = False,
+    ) -> dict[str, PerExampleMetrics]:
+        """Evaluate adapters on this rank's share of the examples, and return the results of all ranks."""
+        own, total = _select_share(len(examples)), len(examples)
+        losses_AB, correct_AB = np.zeros((2, len(adapters), total))
+        with self._uneven_forward_passes():
+            if own:
+                metrics = super().evaluate_per_example(
+                    adapters,
+                    [examples[index] for index in own],
+                    lambda done, _: progress(done * total // len(own), total),
+                    separately=separately,
+                )
+                losses_AB[:, own] = [metrics[name].losses_nats for name in adapters]
+                correct_AB[:, own] = [metrics[name].is_correct for name in adapters]
+        losses_AB, correct_AB = self._sum_over_ranks(np.stack([losses_AB, correct_AB]))
+        return {name: PerExampleMetrics(losses_AB[a], correct_AB[a] > 0) for a, name in enumerate(adapters)}
+
+    def _add_gradients(
+        self,
+        examples: Sequence[Example],
+        step_tokens: int,
+        check_cancelled: Callable[[], None],
+        loss_scale: float,
+    ) -> NDArray[np.float64]:
+        own, losses_B = _select_share(len(examples)), np.zeros(len(examples))
+        if own:
+            # The loss is divided by the whole step's tokens, so shares of any size simply add up.
+            share = [examples[index] for index in own]
+            losses_B[own] = super()._add_gradients(share, step_tokens, check_cancelled, loss_scale)
+        for _ in range(self._count_padding_passes(len(own), len(examples))):
+            super()._add_gradients(examples[:1], step_tokens, check_cancelled, 0.0)
+        self._sum_gradients()
+        return self._sum_over_ranks(losses_B)
+
+    def _count_padding_passes(self, own: int, total: int) -> int:
+        """Return how many micro-batches of weight zero this rank must add to keep in step with the others."""
+        return 0
+
+    @contextmanager
+    def _uneven_forward_passes(self) -> Iterator[None]:
+        """Let the ranks run different numbers of forward passes in the block."""
+        yield
+
+    def _sum_gradients(self) -> None:
+        parameters = list(self._adapter.parameters.values())
+        users = self._sum_over_ranks(np.array([each.grad is not None for each in parameters], np.float64))
+        buckets: list[list[Tensor]] = []
+        size_bytes = _BUCKET_BYTES
+        # A parameter that no rank used keeps no gradient, so that AdamW skips it as on one device.
+        for parameter in (parameters[index] for index in np.flatnonzero(users)):
+            if parameter.grad is None:
+                parameter.grad = torch.zeros_like(parameter)
+            if (size_bytes := size_bytes + parameter.nbytes) > _BUCKET_BYTES:
+                buckets.append([])
+                size_bytes = parameter.nbytes
+            buckets[-1].append(parameter.grad)
+        for bucket in buckets:
+            flat = torch.cat([each.flatten() for each in bucket])
+            distributed.all_reduce(flat)
+            for gradient, total in zip(
+                bucket, flat.split_with_sizes([each.numel() for each in bucket]), strict=True
+            ):
+                gradient.copy_(total.view_as(gradient))
+
+    def _sum_over_ranks(self, values: NDArray[np.float64]) -> NDArray[np.float64]:
+        total = torch.tensor(values, device=self.device)
+        distributed.all_reduce(total)
+        return total.cpu().numpy()
+
+
+class ShardedLearner(ReplicatedLearner):
+    """One rank's `Learner` under FSDP, which keeps only a shard of each frozen transformer block.
+
+    The adapter, the embeddings and the LM head are replicated. Every pass gathers the blocks from all ranks,
+    so a rank that has run out of examples runs passes whose results it discards.
+    """
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        # The trial of packing may have abandoned a forward pass.
+        self._root.reset_iter_state()
+
+    def _load(
+        self, folder: Path, device: torch.device, attn_implementation: AttnImplementation | None
+    ) -> tuple[PreTrainedModel, AttachedAdapter]:
+        # `fully_shard` moves one block at a time, so the device never holds the whole model.
+        model, adapter = super()._load(folder, torch.device("cpu"), attn_implementation)
+        blocks, mesh = get_blocks(model), init_device_mesh(device.type, (distributed.get_world_size(),))
+        sharded = {each for each in blocks.parameters() if each.ndim and not each.requires_grad}
+        replicated = set(adapter.module.parameters()) - sharded
+        for tensor in chain(replicated, adapter.module.buffers()):
+            tensor.data = tensor.data.to(device)
+        del sharded
+        for block in blocks:
+            fully_shard(block, mesh=mesh, reshard_after_forward=True, ignored_params=replicated)
+        self._root: Any = fully_shard(get_decoder(model), mesh=mesh, ignored_params=replicated)
+        # Skipping the blocks below the adapter would leave the other ranks waiting for this one's shards.
+        adapter.first_block = 0
+        self._lowest_block = blocks[0]
+        return model, adapter
+
+    def _count_padding_passes(self, own: int, total: int) -> int:
+        size = self._spec.training.micro_batch_size or total
+        return ceil(ceil(total / distributed.get_world_size()) / size) - ceil(own / size)
+
+    @contextmanager
+    def _uneven_forward_passes(self) -> Iterator[None]:
+        def announce(*_: object) -> None:
+            self._sum_over_ranks(np.ones(1))
+
+        with self._lowest_block.register_forward_pre_hook(announce, prepend=True):
+            yield
+        with torch.no_grad():
+            while self._sum_over_ranks(np.zeros(1)).any():
+                self._model.hidden_states(torch.ones((1, 2), dtype=torch.long, device=self.device))
+
+
+def _select_share(count: int) -> list[int]:
+    """Return this rank's indices among `count` examples. The ranks' shares differ by at most one example."""
+    with PartialState().split_between_processes(list(range(count))) as share:
+        return list(share)

@@ -1,0 +1,264 @@
+"""The worker processes of one machine, which `agent` starts inside their sandbox.
+
+Each connects to the site, executes its calls on a `Worker`, and exits when the connection closes. A worker
+holds tokenized records in memory only, and sends results to no one but the site and the other ranks.
+"""
+
+import json
+import multiprocessing.connection
+import os
+import secrets
+import select
+import socket
+import ssl
+import sys
+import threading
+import traceback
+from datetime import timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import psutil
+
+from contracts.adapter.manifest import Tensors
+from contracts.task import TaskSpec
+from contracts.task.training import StepRange
+from tier_local.devices import AttnImplementation, describe_device, select_device
+from tier_local.errors import InnerRoundError, InvalidInputError, PolicyRefusalError
+from tier_local.policy import resources
+from tier_local.policy.schema import ResourceLimits
+from tier_local.training import model_cache
+from tier_local.training.encoding import Encoder, Example, load_tokenizer
+from tier_local.training.trainers import redact_error
+from tier_local.training.training_state import TrainingState
+from tier_local.workers import wire
+from tier_local.workers.agent import WorkerPlan
+from tier_local.workers.settings import Strategy
+
+if TYPE_CHECKING:
+    from torch.distributed import TCPStore
+
+    from tier_local.training.learner import Learner
+
+_CONNECT_SECONDS = 120.0
+
+
+class Worker:
+    """One rank of a site's workers. The site calls `start`, `join` and `load`, then the other methods.
+
+    Args:
+        plan: The hospital's settings.
+        site: The connection to the site.
+        machine: The id that the workers of this machine share.
+        local_rank: This worker's index among them, and that of its GPU.
+    """
+
+    _learner: "Learner"
+
+    def __init__(self, plan: WorkerPlan, site: socket.socket, machine: str, local_rank: int) -> None:
+        self._plan, self._site, self._machine, self._local_rank = plan, site, machine, local_rank
+        self._world_size = plan.settings.world_size
+        self._timeout = timedelta(seconds=plan.settings.timeout_seconds)
+        is_one_machine = self._world_size == plan.settings.per_machine
+        self._address: str = "127.0.0.1" if is_one_machine else site.getsockname()[0]
+        self._store: TCPStore | None = None
+        self._examples: dict[str, list[Example]] = {}
+
+    def start(self, machines: list[str], limits: str | None) -> dict[str, object]:
+        """Apply the policy's limits and select the device; return it and, from rank 0, where ranks meet."""
+        from torch.distributed import TCPStore
+
+        # Imported before the memory limit applies, as in a site's own process.
+        import tier_local.training.learner  # noqa: F401
+
+        self._rank = machines.index(self._machine) * self._plan.settings.per_machine + self._local_rank
+        setting = f"cuda:{self._local_rank}" if self._plan.device == "cuda" else self._plan.device
+        if limits is None:
+            self._device = select_device(setting)
+        else:
+            resources.limit_memory(parsed := ResourceLimits.model_validate_json(limits))
+            self._device = resources.select_permitted_device(setting, parsed)
+        address = None
+        if self._rank == 0 and self._world_size > 1:
+            # On its own, the store would listen on every interface.
+            listener = socket.create_server((self._address, 0))
+            host, port = address = listener.getsockname()
+            self._store = TCPStore(
+                host, port, is_master=True, timeout=self._timeout, master_listen_fd=listener.detach()
+            )
+        return {
+            "device": describe_device(self._device),
+            "device_type": self._device.type,
+            "store_address": address,
+        }
+
+    def join(self, store_address: tuple[str, int] | None) -> None:
+        """Join the other ranks' process group, with NCCL on GPUs and Gloo on CPUs, and test it."""
+        import torch
+        from accelerate import PartialState
+        from accelerate.utils import check_cuda_p2p_ib_support
+
+        if store_address is None:
+            return
+        os.environ.update(
+            RANK=str(self._rank),
+            WORLD_SIZE=str(self._world_size),
+            LOCAL_RANK=str(self._local_rank),
+            LOCAL_WORLD_SIZE=str(self._plan.settings.per_machine),
+            MASTER_ADDR=store_address[0],
+        )
+        for interface, addresses in psutil.net_if_addrs().items():
+            if any(each.address == self._address for each in addresses):
+                os.environ.setdefault("GLOO_SOCKET_IFNAME", interface)
+                os.environ.setdefault("NCCL_SOCKET_IFNAME", f"={interface}")
+        is_cpu = self._device.type == "cpu"
+        if not is_cpu and not check_cuda_p2p_ib_support():
+            # As `accelerate launch` does for consumer GPUs with an old driver.
+            os.environ.update(NCCL_P2P_DISABLE="1", NCCL_IB_DISABLE="1")
+        PartialState(
+            cpu=is_cpu,
+            backend="gloo" if is_cpu else "nccl",
+            store=self._store or torch.distributed.TCPStore(*store_address, timeout=self._timeout),
+            rank=self._rank,
+            world_size=self._world_size,
+            timeout=self._timeout,
+        )
+        # NCCL connects only on first use.
+        torch.distributed.all_reduce(probe := torch.ones(1, device=self._device))
+        probe.item()
+
+    def load(
+        self, folder: str, spec: str, strategy: Strategy, attn_implementation: AttnImplementation | None
+    ) -> None:
+        """Load the base model in `folder` for the task whose JSON is `spec`."""
+        from tier_local.training.learner import Learner
+        from tier_local.training.parallel import ReplicatedLearner, ShardedLearner
+
+        task, path = TaskSpec.model_validate_json(spec), Path(folder)
+        if self._plan.settings.is_remote and self._local_rank == 0:
+            # This machine may have its own copy, which the site has not verified.
+            model_cache.find(task.base_model, self._plan.model_cache)
+        parallel = ShardedLearner if strategy == "fsdp" else ReplicatedLearner
+        learner: type[Learner] = parallel if self._world_size > 1 else Learner
+        encoder = Encoder(load_tokenizer(path), task.data)
+        self._learner = learner(path, task, encoder, self._plan.threads, self._device, attn_implementation)
+
+    def with_adapter(self, tensors: Tensors) -> None:
+        """Load an adapter, which raises `InvalidInputError` if it does not fit the model."""
+        self._learner.with_adapter(tensors)
+
+    def set_examples(self, method: str, examples: list[dict[str, Any]]) -> None:
+        """Replace the tokenized records that one of the methods below works on."""
+        self._examples[method] = [Example(**each) for each in examples]
+
+    def train(
+        self,
+        steps: dict[str, int] | None,
+        resume: dict[str, Any] | None,
+        wants_checkpoints: bool,
+        **arguments: Any,
+    ) -> object:
+        """Run `Learner.train` on the training examples. Only rank 0 returns the common result."""
+        trained = self._learner.train(
+            examples=self._examples["train"],
+            progress=self._report_progress,
+            steps=None if steps is None else StepRange(**steps),
+            resume=None if resume is None else TrainingState(**resume),
+            save=self._save_checkpoint if wants_checkpoints and self._rank == 0 else None,
+            **arguments,
+        )
+        return trained if self._rank == 0 else None
+
+    def compute_gradient(self, adapter: Tensors) -> object:
+        """Run `Learner.compute_gradient` on the current batch. Only rank 0 returns the common result."""
+        gradient = self._learner.compute_gradient(
+            adapter, self._examples["compute_gradient"], self._report_progress
+        )
+        return gradient if self._rank == 0 else None
+
+    def evaluate(self, **arguments: Any) -> object:
+        """Run `Learner.evaluate` on the held-out examples, and return the loss sums."""
+        return self._learner.evaluate(
+            examples=self._examples["evaluate"], progress=self._report_progress, **arguments
+        )
+
+    def _save_checkpoint(self, state: TrainingState) -> None:
+        wire.send(self._site, ["checkpoint", state])
+        # Wait for the site's disk: the time that saving takes decides how often it happens.
+        wire.receive(self._site)
+
+    def _report_progress(self, done: int, total: int) -> None:
+        # The other ranks only show that they are working: in a vote, rank 0 may finish long before them.
+        wire.send(self._site, ["progress", [done, total] if self._rank == 0 else None])
+
+
+def _describe_error(error: Exception, *, has_examples: bool) -> list[object]:
+    error = resources.to_memory_refusal(error) or error
+    if isinstance(error, PolicyRefusalError):
+        return ["refusal", error.rule.value, error.detail]
+    if isinstance(error, InvalidInputError):
+        return ["invalid", str(error)]
+    if isinstance(error, InnerRoundError) or not has_examples:
+        return ["failure", f"{type(error).__name__}: {error}"]
+    # The message may quote a record.
+    traceback.print_tb(error.__traceback__, limit=-4)
+    return ["failure", str(redact_error("the work", error))]
+
+
+def _serve(plan: WorkerPlan, ticket: dict[str, Any], machine: str, local_rank: int) -> None:
+    address = plan.settings.listen_address, ticket["port"]
+    try:
+        plain = socket.create_connection(address, _CONNECT_SECONDS)
+        site = wire.wrap_socket(plain, ticket["credential"], server_side=False)
+    except OSError as error:
+        sys.exit(f"cannot connect to the site at {address}: {error}; check site_address and the firewall")
+    # The site decides how long a worker stays idle, and TCP's keepalive notices if it vanishes.
+    site.settimeout(None)
+    threading.Thread(target=_exit_on_hangup, args=(site,), daemon=True).start()
+    wire.send(site, [socket.gethostname(), machine, local_rank])
+    worker, has_examples = Worker(plan, site, machine, local_rank), False
+    while True:
+        try:
+            method, arguments = wire.receive(site)
+            has_examples |= method == "set_examples"
+            resources.limit_to_free_memory()
+            wire.send(site, ["result", getattr(worker, method)(**arguments)])
+            del arguments
+        except (ConnectionError, ssl.SSLError):
+            os._exit(0)
+        except Exception as error:  # Libraries can raise anything.
+            wire.send(site, _describe_error(error, has_examples=has_examples))
+            # Exiting now would make the other ranks fail, and their errors could hide this one.
+            while site.recv(1 << 20):
+                pass
+
+
+def _exit_on_hangup(site: socket.socket) -> None:
+    """End the process when the site hangs up, even if it is computing or waiting for another rank."""
+    hangup = select.poll()
+    hangup.register(site, select.POLLRDHUP)
+    hangup.poll()
+    os._exit(0)
+
+
+def _main(plan: WorkerPlan) -> None:
+    ticket, machine = json.loads(sys.stdin.readline()), secrets.token_hex(8)
+    # Forking is safe, because torch is not imported yet.
+    ranks = [
+        multiprocessing.get_context("fork").Process(
+            target=_serve, args=(plan, ticket, machine, index), daemon=True
+        )
+        for index in range(plan.settings.per_machine)
+    ]
+    for rank in ranks:
+        rank.start()
+    ended = multiprocessing.connection.wait([rank.sentinel for rank in ranks])
+    for index, rank in enumerate(ranks):
+        if rank.sentinel in ended:
+            rank.join()
+            if rank.exitcode:
+                sys.exit(f"worker {index} on {socket.gethostname()} ended with exit code {rank.exitcode}")
+
+
+if __name__ == "__main__":
+    _main(WorkerPlan.model_validate_json(sys.argv[1]))

@@ -1,0 +1,134 @@
+"""A stand-in for `Learner` in a site's process, which forwards each call to the site's workers."""
+
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from contracts.adapter.manifest import Tensors
+from contracts.task import TaskSpec
+from contracts.task.training import StepRange
+from tier_local.devices import AttnImplementation
+from tier_local.training.encoding import Example
+from tier_local.training.learner import ProgressCallback, TrainedAdapter
+from tier_local.training.scoring import StratumSums
+from tier_local.training.training_state import SaveCallback, TrainingState
+from tier_local.workers.group import WorkerGroup
+from tier_local.workers.settings import Strategy
+
+
+class RemoteLearner:
+    """Trains and evaluates adapters on a group of workers, with the arguments and results of `Learner`.
+
+    Progress callbacks run in this process, at least twice a second. If one raises, the workers are stopped.
+    All methods raise the errors of `WorkerGroup.call`.
+
+    Args:
+        group: The workers, which load the model now.
+        model_folder: Folder of the base model; the same path on every machine.
+        spec: The task.
+        strategy: Whether to replicate or to shard the model.
+        attn_implementation: How to compute attention, or None for Transformers' choice.
+        check_cancelled: Called while the model loads. May raise.
+    """
+
+    def __init__(
+        self,
+        group: WorkerGroup,
+        model_folder: Path,
+        spec: TaskSpec,
+        strategy: Strategy,
+        attn_implementation: AttnImplementation | None,
+        check_cancelled: Callable[[], None],
+    ) -> None:
+        self._group, self._training = group, spec.training
+        self._examples: dict[str, list[Example]] = {}
+        arguments = {
+            "folder": str(model_folder),
+            "spec": spec.canonical_bytes().decode(),
+            "strategy": strategy,
+            "attn_implementation": attn_implementation,
+        }
+        group.call("load", arguments, check_cancelled)
+
+    def with_adapter(self, tensors: Tensors) -> None:
+        """Load an adapter in the workers, which raises `InvalidInputError` if it does not fit the model."""
+        self._group.call("with_adapter", {"tensors": tensors}, lambda: None)
+
+    def train(
+        self,
+        parent: Tensors,
+        examples: Sequence[Example],
+        seed: str,
+        round_number: int,
+        progress: ProgressCallback,
+        steps: StepRange | None = None,
+        *,
+        resume: TrainingState | None = None,
+        save: SaveCallback | None = None,
+    ) -> TrainedAdapter:
+        """Train an adapter like `Learner.train`, with each batch divided among the workers.
+
+        Checkpoints are saved by this process, so the workers need no access to the site's disk.
+        """
+
+        def on_checkpoint(fields: dict[str, Any]) -> str:
+            assert save is not None
+            save(TrainingState(**fields))
+            return "saved"
+
+        start = (
+            (0, self._training.count_steps(len(examples))) if steps is None else (steps.start, steps.total)
+        )
+        arguments = {
+            "parent": parent,
+            "seed": seed,
+            "round_number": round_number,
+            "steps": steps,
+            "resume": resume,
+            "wants_checkpoints": save is not None,
+        }
+        return TrainedAdapter(
+            **self._call("train", examples, arguments, progress, start, checkpoint=on_checkpoint)
+        )
+
+    def compute_gradient(
+        self, adapter: Tensors, examples: Sequence[Example], progress: ProgressCallback
+    ) -> TrainedAdapter:
+        """Compute one batch's gradient like `Learner.compute_gradient`, divided among the workers."""
+        fields = self._call("compute_gradient", examples, {"adapter": adapter}, progress, (0, 1))
+        # An example that the batch holds twice reaches the workers as two distinct ones.
+        return TrainedAdapter(**fields | {"records_per_loss": len(set(examples))})
+
+    def evaluate(
+        self,
+        adapters: Mapping[str, Tensors | None],
+        examples: Sequence[Example],
+        progress: ProgressCallback,
+        is_pooled: Sequence[bool] | None = None,
+    ) -> dict[str, StratumSums]:
+        """Sum each adapter's losses like `Learner.evaluate`, with the examples divided among the workers."""
+        arguments = {"adapters": adapters, "is_pooled": is_pooled}
+        sums = self._call("evaluate", examples, arguments, progress, (0, len(examples)))
+        return {name: StratumSums(**fields) for name, fields in sums.items()}
+
+    def _call(
+        self,
+        method: str,
+        examples: Sequence[Example],
+        arguments: Mapping[str, object],
+        progress: ProgressCallback,
+        position: tuple[int, int],
+        **callbacks: Callable[..., object],
+    ) -> Any:
+        """Send the examples unless the workers have them, call the method, and return rank 0's result."""
+
+        def report(new_position: tuple[int, int] | None = None) -> None:
+            nonlocal position
+            position = new_position or position
+            progress(*position)
+
+        # Examples compare by identity, and the site tokenizes anew when a record is changed or withdrawn.
+        if self._examples.get(method) != list(examples):
+            self._group.call("set_examples", {"method": method, "examples": examples}, report)
+            self._examples[method] = list(examples)
+        return self._group.call(method, arguments, report, progress=report, **callbacks)[0]
