@@ -23,7 +23,7 @@ def find_medquad() -> Iterator[Path | None]:
     with tempfile.TemporaryDirectory() as folder:
         for number in range(9):
             with gzip.open(Path(folder, f"{number}.jsonl.gz"), "wt") as file:
-                for _ in range(60):
+                for _ in range(150):
                     question, answer = (
                         "".join(generator.choices(string.ascii_lowercase, k=12)) for _ in range(2)
                     )

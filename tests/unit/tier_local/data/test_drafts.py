@@ -170,5 +170,5 @@ def test_step_memory_is_estimated_in_advance(tmp_path: Path) -> None:
 
     memory_bytes, core_s = estimate_memory()
     assert estimate_memory(micro_batch_size=1) == (memory_bytes / 2, core_s)
-    assert estimate_memory(batch_size=32) == (memory_bytes, 2 * core_s)
+    assert estimate_memory(batch_size=2 * spec.training.batch_size) == (memory_bytes, 2 * core_s)
     assert estimate_memory(gradient_checkpointing=True)[0] < memory_bytes
