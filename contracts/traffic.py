@@ -1,9 +1,15 @@
 """Counts of the bytes of files that a server and its clients transfer."""
 
 import threading
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
+
+Tier = Literal["outer", "inner"]
+Activity = Literal["training", "voting"]
+"""Voting includes attesting."""
+
+_ByteCount = Annotated[int, Field(ge=0, le=1 << 50, strict=True)]
 
 
 class Traffic(BaseModel):
@@ -11,8 +17,8 @@ class Traffic(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    sent_bytes: Annotated[int, Field(ge=0)] = 0
-    received_bytes: Annotated[int, Field(ge=0)] = 0
+    sent_bytes: _ByteCount = 0
+    received_bytes: _ByteCount = 0
 
     @property
     def total_bytes(self) -> int:
@@ -24,6 +30,24 @@ class Traffic(BaseModel):
             sent_bytes=self.sent_bytes + other.sent_bytes,
             received_bytes=self.received_bytes + other.received_bytes,
         )
+
+
+class TierTraffic(BaseModel):
+    """One network's bytes in one tier of a round. Voting includes attesting."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    training: Traffic = Traffic()
+    voting: Traffic = Traffic()
+
+
+class Communication(BaseModel):
+    """One network's bytes in a round so far: with the hub (`outer`), and with its hospitals (`inner`)."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    outer: TierTraffic = TierTraffic()
+    inner: TierTraffic = TierTraffic()
 
 
 class TrafficMeter:

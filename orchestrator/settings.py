@@ -61,7 +61,7 @@ class Settings(BaseSettings):
     """S3 bucket for artifacts, as `https://SERVER/BUCKET`. The folder then only stages uploads."""
     artifact_credentials_file: Path | None = None
     """AWS credentials file for the bucket. Defaults to the standard AWS lookup."""
-    artifact_limit_bytes: Annotated[int, Field(ge=1)] = 1 << 30
+    artifact_limit_bytes: Annotated[int, Field(ge=1)] = 5 << 30
     """Maximum size of one artifact."""
     artifact_quota_bytes: Annotated[int, Field(ge=0)] = 0
     """Maximum total size of all artifacts; 0 for no quota."""

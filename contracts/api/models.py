@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 from pydantic import Field, computed_field
 
 from contracts.api.base import Name, ResponseModel
+from contracts.api.communication import CommunicationResponse
 from contracts.api.confidence_intervals import wilson
 
 _Count = Annotated[int, Field(ge=0, lt=1 << 53)]
@@ -162,6 +163,7 @@ class ModelCardResponse(ResponseModel):
 
     `lineage` runs from the initial adapter to this model, and `evaluations` cover the task up to this model.
     `results` are this model's own evaluations, largest test set first. `limits` lists the caveats.
+    `communication` covers the task's rounds up to this model's, including rejected and aborted ones.
     """
 
     model: ModelResponse
@@ -179,4 +181,5 @@ class ModelCardResponse(ResponseModel):
     networks: tuple[ContributorResponse, ...]
     evaluations: tuple[EvaluationResponse, ...]
     results: tuple[ResultsResponse, ...]
+    communication: CommunicationResponse
     limits: tuple[CardLimitation, ...]

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from contracts.api.communication import CommunicationResponse
 from contracts.api.models import AccuracyResponse, CardLimitation, ModelCardResponse
 
 LIMITS: dict[CardLimitation, str] = {
@@ -67,10 +68,24 @@ def render_markdown(card: ModelCardResponse) -> str:
         _table(("round", "test set", *_ACCURACY, "loss (nats)"), evaluations),
         "## Results by stratum",
         _table(("test set", "stratum", *_ACCURACY), strata),
+        "## Communication cost, as reported by the networks",
+        _communication(card.communication),
         "## Limits",
         "".join(f"* {LIMITS[each]}\n" for each in card.limits),
     )
     return "\n\n".join(paragraphs)
+
+
+def _communication(cost: CommunicationResponse) -> str:
+    if not cost.networks:
+        return "Not reported."
+    rows = (
+        (name, activity, traffic.sent_bytes, traffic.received_bytes)
+        for name, tier in (("hub and networks", cost.outer), ("networks and hospitals", cost.inner))
+        for activity, traffic in (("training", tier.training), ("voting", tier.voting))
+    )
+    table = _table(("between", "for", "downloaded (bytes)", "uploaded (bytes)"), rows)
+    return f"{cost.total_bytes} bytes in all rounds up to this model's.\n\n{table}"
 
 
 def _accuracy(each: AccuracyResponse) -> tuple[object, ...]:

@@ -29,6 +29,7 @@ from orchestrator.common.errors import NotFoundError
 from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.models.queries import EvaluationRepository
+from orchestrator.rounds.communication.queries import load_communication
 from orchestrator.rounds.reports import read_report
 
 
@@ -144,6 +145,7 @@ def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) ->
             if each.round <= state.round
         ),
         results=results,
+        communication=load_communication(unit, state.task, 1, state.round),
         limits=tuple(_limits(networks, results)),
     )
 

@@ -1,5 +1,6 @@
 """Compressed proposals through real nodes, hub, contracts and verifier. Only training is simulated."""
 
+import shutil
 import struct
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
@@ -121,7 +122,9 @@ class Consortium:
             node = Node(signer, chain, self.inner, store, database, folder, SystemClock())
             reply = node.handle(kind(task=TASK, round=number, **grant))
         assert not isinstance(reply, RefusalReply), reply
-        self.fetched_bytes[number, address] += reply.fetched_bytes if isinstance(reply, WorkReply) else 0
+        if isinstance(reply, WorkReply):
+            self.fetched_bytes[number, address] += reply.fetched_bytes
+            self.api.report_communication(TASK, number, address, reply.communication)
         return reply
 
     def await_phase(self, number: int, phase: Phase) -> None:
@@ -175,6 +178,11 @@ def test_rounds_verify_and_voters_download_only_proposals(consortium: Consortium
     for node in world.nodes:
         assert consortium.fetched_bytes[1, node] == 2 * PROPOSAL_BYTES + task_bytes
         assert consortium.fetched_bytes[2, node] == 2 * PROPOSAL_BYTES
+    outer = hub.request("GET", f"/v1/tasks/{TASK}/communication").json()["outer"]
+    assert (outer["training"]["sent_bytes"], outer["voting"]["sent_bytes"]) == (
+        3 * task_bytes,
+        12 * PROPOSAL_BYTES,
+    )
     transfers = hub.request("GET", f"/v1/tasks/{TASK}/processing-record").json()["transfers"]
     assert [each["size_bytes"] for each in transfers if each["kind"] == "adapter"] == [6 * PROPOSAL_BYTES]
     assert verify_task(
@@ -185,6 +193,20 @@ def test_rounds_verify_and_voters_download_only_proposals(consortium: Consortium
     options = [f"--{name}={tmp_path / name}" for name in ("bundle", "deployment")]
     result = CliRunner().invoke(verify_app, [*options, f"--task={TASK}", f"--rpc-url={world.anvil.rpc_url}"])
     assert result.exit_code == 0, result.output
+
+
+def test_node_without_the_parent_takes_the_smaller_download(consortium: Consortium) -> None:
+    consortium.play(1)
+    behind, newcomer, _ = consortium.world.nodes
+    for file in (consortium.folder / behind / "rounds/1-1/files").iterdir():
+        if file.name not in (SPEC.digest, SPEC.initial_adapter_digest):
+            file.unlink()
+    shutil.rmtree(consortium.folder / newcomer / "rounds")
+
+    consortium.ask_all(TrainRequest, 2, Phase.TRAINING)
+
+    assert consortium.fetched_bytes[2, behind] == 3 * PROPOSAL_BYTES
+    assert consortium.fetched_bytes[2, newcomer] == len(SPEC.canonical_bytes()) + len(INITIAL_ADAPTER)
 
 
 def test_hub_refuses_malformed_and_uncompressed_proposals(consortium: Consortium) -> None:

@@ -44,7 +44,7 @@ from contracts.protocol.views import (
 from contracts.task import TaskSpec
 from contracts.task.proposal import get_proposal_format
 from contracts.task.recipe import Recipe
-from contracts.traffic import Traffic
+from contracts.traffic import Communication, Traffic
 from tests.chain.wallets import recover_account
 from tests.support.api_examples import build_round_response
 from tests.support.candidates import build_adapters
@@ -318,9 +318,10 @@ class SimStore:
         self.fetched.append(digest)
         atomic_write(file, self.artifacts[digest])
 
-    def upload(self, digest: str, file: Path) -> None:
+    def upload(self, digest: str, file: Path) -> int:
         self._require_grant()
         self.artifacts[digest] = file.read_bytes()
+        return len(self.artifacts[digest])
 
     def _require_grant(self) -> None:
         if not self.is_granted:
@@ -336,6 +337,7 @@ class SimHub:
         self.held: dict[str, Opening] = {}
         """The openings that the hub holds, and submits for the nodes."""
         self.absences: dict[Phase, dict[str, AbsenceReason]] = {}
+        self.communication: dict[str, Communication] = {}
         self.grants = chain.grants
         self._numbers = count()
 
@@ -366,8 +368,8 @@ class SimHub:
     def download(self, digest: str, file: Path, max_bytes: int) -> None:
         SimStore(self.chain.artifacts).download(digest, file, max_bytes)
 
-    def upload(self, digest: str, file: Path) -> None:
-        SimStore(self.chain.artifacts).upload(digest, file)
+    def upload(self, digest: str, file: Path) -> int:
+        return SimStore(self.chain.artifacts).upload(digest, file)
 
     def propose(self, proposal: Proposal, signature: str, opening: Opening) -> None:
         if not {opening.adapter_digest, opening.report_digest} <= self.chain.artifacts.keys():
@@ -400,6 +402,9 @@ class SimHub:
         self, task: int, round_number: int, phase: Phase, notes: Sequence[NodeAbsence]
     ) -> None:
         self.absences[phase] = {note.node: note.reason for note in notes}
+
+    def report_communication(self, task: int, round_number: int, node: str, report: Communication) -> None:
+        self.communication[node] = report
 
     def _take(self, phase: Phase, message: Proposal | Opening | Commit | Reveal | Attestation) -> None:
         if self.chain.phase is not phase:

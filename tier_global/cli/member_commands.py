@@ -173,10 +173,10 @@ def fetch(
     with handle_errors(as_json):
         from collegium.http.ca_bundle import load_ssl_context
         from collegium.system.privileges import create_folders, require_root_only
+        from contracts.task import MAX_SPEC_BYTES, TaskSpec
         from tier_global.cli.hub_link import connect_hub
         from tier_global.node.factory import read_deployment
         from tier_global.rounds.chain_view import JsonRpcChainView
-        from tier_global.rounds.files import MAX_ARTIFACT_BYTES
 
         with _signed_in(config) as (settings, token):
             state = JsonRpcChainView(settings.rpc_url, read_deployment(settings)).task(task)
@@ -189,8 +189,10 @@ def fetch(
         spec, adapter = out / "task.json", out / "adapter.safetensors"
         create_folders(out)
         require_root_only(out)
-        hub.download(state.terms.spec_digest, spec, MAX_ARTIFACT_BYTES)
-        hub.download(state.parent_digest, adapter, MAX_ARTIFACT_BYTES)
+        hub.download(state.terms.spec_digest, spec, MAX_SPEC_BYTES)
+        hub.download(
+            state.parent_digest, adapter, TaskSpec.parse(spec.read_bytes()).parent_manifest.file_bytes
+        )
     print_result(
         {
             "task": str(spec),

@@ -27,6 +27,7 @@ from contracts.protocol.messages import Domain
 from contracts.protocol.phase import Phase
 from tier_global.coordinator.absences import AbsenceReporter
 from tier_global.coordinator.aggregates import AggregatePublisher
+from tier_global.coordinator.communication import CommunicationReporter
 from tier_global.coordinator.journal import Journal, JournalEntry
 from tier_global.coordinator.mailbox import Delivery, Mailbox
 from tier_global.coordinator.node_id_cache import NodeIdCache
@@ -149,6 +150,7 @@ class Coordinator:
         )
         self._aggregates = AggregatePublisher(hub, folder, clock)
         self._absences = AbsenceReporter(hub, clock)
+        self._communication = CommunicationReporter(hub, clock)
         self._relay = Relay(hub, domain, clock, signers, self._absences)
         self._waiting: dict[str, _PendingRequest] = {}
         self._last_sent_s: dict[tuple[str, Stage], float] = {}
@@ -221,6 +223,8 @@ class Coordinator:
         self._roster.identify_new_connections()
         for delivery in self._mailbox.collect():
             self._handle_delivery(delivery)
+        # Report first: the last attestation ends the round and this process.
+        self._communication.report(view)
         self._relay.submit_ready(view)
         for stage, nodes in self._missing(view):
             for node in nodes:
@@ -333,6 +337,8 @@ class Coordinator:
                 log.warning("%s: the reply for %s came from a different node", pending.stage, pending.node)
             case reply if reply.stage == pending.stage:
                 self._relay.add(NodeReply(pending.node, pending.stage, reply))
+                if isinstance(reply, WorkReply):
+                    self._communication.record(pending.node, reply.communication)
             case reply:
                 log.warning(
                     "%s: %s replied with the wrong stage: %s", pending.stage, pending.node, reply.stage

@@ -30,7 +30,9 @@ from contracts.protocol.views import RoundView
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent
 from contracts.task.recipe import list_proposals
+from contracts.traffic import Activity, Tier, Traffic
 from tier_global.errors import ChainUnavailableError, InnerJobError, NodeRefusalError
+from tier_global.node.catch_up import rebuild_parent
 from tier_global.node.database import NodeDatabase, StoredAttestation, StoredProposal, StoredVote
 from tier_global.node.inner import InnerJob, InnerTier
 from tier_global.node.round_folder import RoundFolder
@@ -111,6 +113,7 @@ class Node:
         self._signer = signer
         self._address = signer.node
         self._checks = NodeChecks(self._address, chain, clock)
+        self._chain = chain
         self._inner = inner
         self._store_factory = store_factory
         self._database = database
@@ -174,8 +177,27 @@ class Node:
 
     def _folder(self, request: WorkRequest) -> RoundFolder:
         return RoundFolder(
-            self._state_folder, request.task, request.round, self._store_factory(request.grant)
+            self._state_folder,
+            request.task,
+            request.round,
+            self._store_factory(request.grant),
+            partial(self._count, request, "outer"),
         )
+
+    def _count(self, request: WorkRequest, tier: Tier, traffic: Traffic) -> None:
+        activity: Activity = "training" if isinstance(request, TrainRequest | OpenRequest) else "voting"
+        with _ignore_database_errors():
+            self._database.add_traffic(request.task, request.round, tier, activity, traffic)
+
+    def _work_reply_fields(self, request: WorkRequest, files: RoundFiles) -> dict[str, Any]:
+        """Return the fields common to every ``WorkReply``."""
+        return {
+            "task": request.task,
+            "round": request.round,
+            "fetched_bytes": files.fetched_bytes,
+            "stored_bytes": files.stored_bytes,
+            "communication": self._database.communication(request.task, request.round),
+        }
 
     @contextmanager
     def _stage_context(
@@ -185,9 +207,18 @@ class Node:
         stage, spec_digest = Stage(request.stage), self._checks.approved_spec_digest(request.task)
         deadline_unix_s = self._checks.work_deadline_unix_s(view)
         with folder.stage_lock(stage, deadline_unix_s, self._clock):
-            folder.prune_earlier_rounds((spec_digest, view.parent_digest))
             folder.files.remove_partial()
+            folder.adopt(spec_digest)
             spec = folder.files.spec(spec_digest)
+            try:
+                if not folder.adopt(view.parent_digest):
+                    earlier = (
+                        self._chain.round(request.task, each) for each in range(request.round - 1, 0, -1)
+                    )
+                    rebuild_parent(folder, spec, view.parent_digest, earlier)
+            finally:
+                # Also after an error, which may be a full disk.
+                folder.prune_earlier_rounds()
             parent = folder.files.parent(spec, view.parent_digest)
             yield _StageContext(stage, request, view, folder, spec, spec_digest, parent, deadline_unix_s)
 
@@ -231,7 +262,7 @@ class Node:
         signature = self._signer.sign(proposal)
         _upload_sealed_files(stored, folder.files)
         return TrainReply(
-            **_work_reply_fields(request, folder.files),
+            **self._work_reply_fields(request, folder.files),
             proposal=proposal,
             signature=signature,
             opening=stored.opening,
@@ -242,6 +273,7 @@ class Node:
         started_unix_s = self._clock.now_unix_s()
         with work.folder.work_folder(Stage.TRAIN) as out:
             trained = self._inner.train(self._build_job(work, out))
+        self._count(work.request, "inner", trained.traffic)
         try:
             adapter = work.spec.manifest.decode(trained.adapter)
             report = trained.report.decode("utf-8")
@@ -266,7 +298,7 @@ class Node:
             raise NodeRefusalError("not_sealed", "this node has no sealed proposal in this round")
         files = self._folder(request).files
         _upload_sealed_files(stored, files)
-        return OpenReply(**_work_reply_fields(request, files), opening=stored.opening)
+        return OpenReply(**self._work_reply_fields(request, files), opening=stored.opening)
 
     # Voting
 
@@ -281,7 +313,7 @@ class Node:
                     self._run_scoring(work), *key
                 )
         return CommitReply(
-            **_work_reply_fields(request, folder.files),
+            **self._work_reply_fields(request, folder.files),
             commit=stored.commit,
             signature=self._signer.sign(stored.commit),
             seconds=stored.seconds,
@@ -328,6 +360,7 @@ class Node:
                 replace(job, proposals={digest: files.path(digest) for digest in digests}),
                 {each.name: each.recipe or files.path(each.digest) for each in others},
             )
+        self._count(work.request, "inner", result.traffic)
         parent = Candidate(PARENT, work.parent.digest)
         return {each.digest: result.losses_nats[each.name] for each in (parent, *others)}
 
@@ -355,7 +388,7 @@ class Node:
                 stored = self._database.find(StoredAttestation, *key)
                 stored = stored or self._database.store(self._build_attestation(work), *key)
         return AttestReply(
-            **_work_reply_fields(request, folder.files),
+            **self._work_reply_fields(request, folder.files),
             attestation=stored.attestation,
             signature=self._signer.sign(stored.attestation),
             seconds=stored.seconds,
@@ -420,9 +453,3 @@ def _upload_sealed_files(stored: StoredProposal, files: RoundFiles) -> None:
         )
     files.upload(stored.opening.adapter_digest)
     files.upload(files.write_bytes(stored.report.encode("utf-8")))
-
-
-def _work_reply_fields(request: WorkRequest, files: RoundFiles) -> dict[str, Any]:
-    """Return the fields common to every ``WorkReply``."""
-    transferred = {"fetched_bytes": files.fetched_bytes, "stored_bytes": files.stored_bytes}
-    return {"task": request.task, "round": request.round, **transferred}

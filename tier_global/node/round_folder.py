@@ -6,12 +6,13 @@ begins.
 
 import shutil
 import tempfile
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from collegium.system.clock import Clock
 from collegium.system.files import try_lock
+from contracts.traffic import Traffic
 from tier_global.errors import NodeRefusalError
 from tier_global.rounds.files import RoundFiles, Store
 from tier_global.rounds.stages import Stage
@@ -28,27 +29,41 @@ class RoundFolder:
         task: The task's number.
         round_number: The round's number within the task.
         store: Where missing files are downloaded from.
+        on_transfer: Called with the bytes of each download and upload.
     """
 
-    def __init__(self, state_folder: Path, task: int, round_number: int, store: Store) -> None:
+    def __init__(
+        self,
+        state_folder: Path,
+        task: int,
+        round_number: int,
+        store: Store,
+        on_transfer: Callable[[Traffic], None] = lambda _: None,
+    ) -> None:
         self._rounds = state_folder / "rounds"
         self._task = task
         self._round = round_number
         self.path = self._rounds / f"{task}-{round_number}"
-        self.files = RoundFiles(self.path / _FILES, store)
+        self.files = RoundFiles(self.path / _FILES, store, on_transfer)
 
-    def prune_earlier_rounds(self, digests: Collection[str]) -> None:
-        """Delete the node's local folders for this task's earlier rounds.
+    def adopt(self, digest: str) -> bool:
+        """Move a file here from an earlier round's folder, if any; return whether an intact one is here."""
+        for folder in self._iter_earlier_folders():
+            with suppress(FileNotFoundError):
+                if not self.files.has(digest):
+                    (folder / _FILES / digest).replace(self.path / _FILES / digest)
+        return self.files.has(digest)
 
-        Files with one of these ``digests`` are first moved into this round's folder.
-        """
+    def prune_earlier_rounds(self) -> None:
+        """Delete the node's local folders for this task's earlier rounds."""
+        for folder in self._iter_earlier_folders():
+            shutil.rmtree(folder, ignore_errors=True)
+
+    def _iter_earlier_folders(self) -> Iterator[Path]:
         for folder in self._rounds.glob(f"{self._task}-*"):
             _, _, number = folder.name.partition("-")
             if number.isdecimal() and int(number) < self._round:
-                for digest in digests:
-                    with suppress(FileNotFoundError):
-                        (folder / _FILES / digest).replace(self.path / _FILES / digest)
-                shutil.rmtree(folder, ignore_errors=True)
+                yield folder
 
     @contextmanager
     def work_folder(self, stage: Stage) -> Iterator[Path]:

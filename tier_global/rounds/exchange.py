@@ -22,6 +22,7 @@ from contracts.protocol.messages import (
     TaskNumber,
 )
 from contracts.sanitize import sanitize_line
+from contracts.traffic import Communication
 
 Code = Annotated[str, StringConstraints(pattern=r"^[a-z][a-z_]{0,63}$")]
 ReasonText = Annotated[str, Field(max_length=500), AfterValidator(sanitize_line)]
@@ -47,6 +48,8 @@ class WorkReply(_Exchange):
 
     fetched_bytes: ByteCount = 0
     stored_bytes: ByteCount = 0
+    communication: Communication = Communication()
+    """The whole round's bytes so far, so that a lost or repeated reply does not distort the totals."""
 
 
 class IdentifyRequest(_Exchange):

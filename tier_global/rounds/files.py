@@ -4,7 +4,7 @@ Each file is verified against its digest on first use, so the hub and any cache 
 are validated and aggregated from disk; only data passed to ``write_bytes`` is held in memory in full.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Protocol
 
@@ -17,8 +17,8 @@ from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import Parent, open_parent
 from contracts.task.proposal import get_proposal_format, iter_proposal_chunks, open_proposal
+from contracts.traffic import Traffic
 
-MAX_ARTIFACT_BYTES = 1 << 30
 _MISSING_FILE_CODES = ("not_found", "wrong_bytes", "artifact_too_large")
 """Refusals that concern the file itself, as opposed to the caller or the timing."""
 
@@ -35,8 +35,8 @@ class Store(Protocol):
             max_bytes: Larger artifacts are refused.
         """
 
-    def upload(self, digest: str, file: Path) -> None:
-        """Upload a file to the artifact store unless it is already there, resuming an interrupted upload."""
+    def upload(self, digest: str, file: Path) -> int:
+        """Upload a file, resuming an interrupted upload, and return how many of its bytes had to be sent."""
 
 
 class RoundFileMissingError(HubRejectedError):
@@ -51,12 +51,16 @@ class RoundFiles:
     Args:
         folder: The local folder, created if missing.
         store: Where files are downloaded from and uploaded to.
+        on_transfer: Called with the bytes of each completed transfer, as seen from the hub.
     """
 
-    def __init__(self, folder: Path, store: Store) -> None:
+    def __init__(
+        self, folder: Path, store: Store, on_transfer: Callable[[Traffic], None] = lambda _: None
+    ) -> None:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._folder = folder
         self._store = store
+        self._on_transfer = on_transfer
         self._checked: set[str] = set()
         self.fetched_bytes = self.stored_bytes = 0
 
@@ -67,8 +71,10 @@ class RoundFiles:
             self._checked.add(digest)
         return digest in self._checked
 
-    def path(self, digest: str, max_bytes: int = MAX_ARTIFACT_BYTES) -> Path:
+    def path(self, digest: str, max_bytes: int = MAX_SPEC_BYTES) -> Path:
         """Return the local path of the file with this SHA-256, downloading it if it is missing or corrupt.
+
+        The default limit suits a spec. Load larger files with ``parent`` or ``proposal`` first.
 
         Raises:
             RoundFileMissingError: The hub lacks the file, serves other bytes, or it exceeds ``max_bytes``.
@@ -85,7 +91,8 @@ class RoundFiles:
                     ) from refusal
                 raise
             self._checked.add(digest)
-            self.fetched_bytes += path.stat().st_size
+            self.fetched_bytes += (size_bytes := path.stat().st_size)
+            self._on_transfer(Traffic(sent_bytes=size_bytes))
         return path
 
     def spec(self, digest: str) -> TaskSpec:
@@ -164,8 +171,9 @@ class RoundFiles:
 
     def upload(self, digest: str) -> None:
         """Upload the round's local file with this digest to the hub's artifact store."""
-        self._store.upload(digest, self._folder / digest)
-        self.stored_bytes += (self._folder / digest).stat().st_size
+        size_bytes = self._store.upload(digest, self._folder / digest)
+        self.stored_bytes += size_bytes
+        self._on_transfer(Traffic(received_bytes=size_bytes))
 
     def remove_partial(self) -> None:
         """Delete the half-written files that a killed process left in the round's local folder."""

@@ -33,6 +33,7 @@ from orchestrator.reports.overview.consortium import Consortium
 from orchestrator.reports.progress.estimates import load_progress
 from orchestrator.rounds.absences.responses import build_absences, load_absence_notes
 from orchestrator.rounds.comments.service import CommentRequest, CommentService, load_comments
+from orchestrator.rounds.communication.queries import load_communication
 from orchestrator.rounds.responses import build_round_response
 from orchestrator.tasks.responses import build_improvement_responses
 from orchestrator.web.paths import TaskInPath
@@ -87,6 +88,7 @@ def show_task(task: TaskInPath, ctx: PageContextDep, before: Before = NEWEST) ->
             curve=load_accuracy_curve(consortium, found),
             improvements={each.round: each for each in build_improvement_responses(require_task(unit, task))},
             progress=load_progress(unit, states[::-1], consortium.now_unix_s) if states else [],
+            communication=load_communication(unit, task, 1, found.rounds_requested),
             approvals=consortium.chain.approvals(task),
             refusals={each.node: each for each in load_comments(unit, ctx.session, [(task, 0)])},
         )

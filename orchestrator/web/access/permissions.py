@@ -41,7 +41,9 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "get_node": _ALL,
     "get_overview": _USERS,
     "get_round": _ALL,
+    "get_round_communication": _ALL,
     "get_task": _ALL,
+    "get_task_communication": _ALL,
     "list_absences": _ALL,
     "list_approvals": _ALL,
     "list_events": _ALL,
@@ -74,6 +76,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "reveal": _ROUNDS,
     "attest": _ROUNDS,
     "report_absences": _ROUNDS,
+    "report_communication": _ROUNDS,
     # Consortium administration.
     "admit_node": _ADMIN,
     "create_task": _ADMIN,

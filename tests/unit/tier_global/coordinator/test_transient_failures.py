@@ -106,7 +106,7 @@ def test_request_timeout_is_retried(sim: Sim, monkeypatch: pytest.MonkeyPatch) -
     )
     http, upload, times = HttpHub("http://hub", None, slow), SimStore.upload, []
 
-    def once_slow(store: SimStore, digest: str, file: Path) -> None:
+    def once_slow(store: SimStore, digest: str, file: Path) -> int:
         times.append(1)
         return http.upload(digest, file) if len(times) == 1 else upload(store, digest, file)
 
@@ -181,11 +181,11 @@ def test_coordinator_keeps_running_until_the_last_aggregate_is_stored(
 ) -> None:
     upload, tried = sim.hub.upload, list[Phase]()
 
-    def busy(digest: str, file: Path) -> None:
+    def busy(digest: str, file: Path) -> int:
         tried.append(sim.chain.phase)
         if tried.count(Phase.FINAL) < 2:
             raise HubRejectedError("another chunk is being uploaded", 409, "upload_under_way")
-        upload(digest, file)
+        return upload(digest, file)
 
     monkeypatch.setattr(sim.hub, "upload", busy)
     assert sim.coordinate() is Phase.FINAL

@@ -183,7 +183,7 @@ def test_stored_reply_is_signed_again_with_a_new_key(sim: Sim) -> None:
 
 def comparable(reply: Reply) -> dict[str, Any]:
     """Return the reply's content without its transfer statistics."""
-    return reply.model_dump(exclude={"fetched_bytes", "stored_bytes"})
+    return reply.model_dump(exclude={"fetched_bytes", "stored_bytes", "communication"})
 
 
 def test_repeated_request_does_not_retrain(sim: Sim) -> None:

@@ -60,7 +60,7 @@ def test_only_earlier_rounds_of_the_task_are_deleted(tmp_path: Path) -> None:
         key: make_round_folder(tmp_path, *key).path for key in ((1, 1), (1, 2), (1, 10), (11, 1), (2, 1))
     }
 
-    make_round_folder(tmp_path, 1, 2).prune_earlier_rounds([PARENT])
+    make_round_folder(tmp_path, 1, 2).prune_earlier_rounds()
 
     assert {key for key, path in folders.items() if path.exists()} == {(1, 2), (1, 10), (11, 1), (2, 1)}
 
