@@ -97,6 +97,7 @@ nav:
   - Explanation:
       - explanation/architecture.md
       - explanation/inner-tier.md
+      - explanation/communication.md
       - security.md
       - explanation/threat-model.md
       - explanation/node-trust.md

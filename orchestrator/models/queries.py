@@ -3,7 +3,7 @@
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from sqlalchemy import Select, func, select, tuple_
+from sqlalchemy import Select, case, func, select, tuple_
 from sqlalchemy.orm import undefer
 
 from contracts.api.models import EvaluationResponse, ResultsResponse
@@ -90,6 +90,29 @@ class EvaluationRepository(Repository):
         """Return an adapter's evaluations, including metrics per data subset, largest test set first."""
         query = self._largest_first([digest]).options(undefer(EvaluationRecord.strata)).limit(MAX_RESULTS)
         return tuple(map(ResultsResponse.model_validate, self._session.scalars(query)))
+
+    def list_for_card(
+        self, task: int, round_number: int, digest: str
+    ) -> tuple[tuple[EvaluationResponse, ...], tuple[ResultsResponse, ...]]:
+        """Return a task's evaluations up to a model's round, and that model's `list_results`, in one query.
+
+        Args:
+            task: Task number.
+            round_number: The model's round.
+            digest: The model's adapter digest.
+        """
+        record = EvaluationRecord
+        is_own, is_earlier = record.digest == digest, (record.task == task) & (record.round <= round_number)
+        query = select(record, case((is_own, record.strata))).where(is_own | is_earlier)
+        history, results = [], []
+        for each, strata in self._session.execute(query):
+            if each.task == task and each.round <= round_number:
+                history.append(EvaluationResponse.from_source(each))
+            if each.digest == digest:
+                results.append(ResultsResponse.from_source(each, strata=strata))
+        history.sort(key=lambda each: (each.round, each.name))
+        results.sort(key=lambda each: (-each.records, each.name, each.task, each.round))
+        return tuple(history), tuple(results[:MAX_RESULTS])
 
     def _largest_first(self, digests: Collection[str]) -> Select[Any]:
         record, name = EvaluationRecord, collate_binary(self._session, EvaluationRecord.name)

@@ -106,7 +106,8 @@ def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) ->
     state = _final_round(unit, digest)
     terms, names = require_task(unit, state.task).terms, unit[NameRepository].names()
     ancestors = [each for each in projection.final_rounds(state.task) if each.round <= state.round]
-    spec, results = load_spec(artifacts, terms.spec_digest), evaluations.list_results(digest)
+    spec = load_spec(artifacts, terms.spec_digest)
+    history, results = evaluations.list_for_card(state.task, state.round, digest)
     networks = tuple(_contributors(ancestors, names, artifacts))
     return ModelCardResponse(
         model=_model_views(
@@ -139,11 +140,7 @@ def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) ->
             for proposal in _accepted(each)
         ),
         networks=networks,
-        evaluations=tuple(
-            EvaluationResponse.model_validate(each)
-            for each in evaluations.list_for_task(state.task)
-            if each.round <= state.round
-        ),
+        evaluations=history,
         results=results,
         communication=load_communication(unit, state.task, 1, state.round),
         limits=tuple(_limits(networks, results)),

@@ -1,21 +1,27 @@
-"""A site that replies with a random adapter instead of training; everything else is real.
+"""A site that replies without a model; everything else is real.
 
-The benchmark copies this file into its sites' kits. ``Launcher`` starts it as a script, which runs
+``install`` copies this file into a site's kit. ``Launcher`` starts it as a script, which runs
 ``tier_local.nvflare_patches.job_process`` with the trainer replaced.
 """
 
+import json
 import shlex
+import shutil
 import sys
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 from nvflare.apis.fl_context import FLContext
 
+from contracts.adapter.slices import iter_named_slices
 from contracts.task import TaskSpec
+from contracts.task.data import get_strata
 from tier_local.job import trainer
-from tier_local.job.exchange import PARENT, Meta, Reply, SiteFile, decode_assignment, encode_reply
-from tier_local.job.transfers import FileTransport, fetch_adapter, publish_adapter
+from tier_local.job.exchange import PARENT, LossSums, Meta, Reply, SiteFile, decode_assignment, encode_reply
+from tier_local.job.site_adapters import AdapterLoader
+from tier_local.job.transfers import FileTransport, publish_chunks
 from tier_local.nvflare_patches import job_process
 from tier_local.nvflare_patches.launchers import SiteJobLauncher
 
@@ -30,22 +36,45 @@ class Launcher(SiteJobLauncher):
         )
 
 
+def install(kit: Path) -> None:
+    """Make the site with this kit run its jobs through this module."""
+    resources = kit / "local" / "resources.json"
+    # A sandboxed site cannot read the tests, but NVFlare imports from this folder of its kit.
+    (custom := resources.with_name("custom")).mkdir(exist_ok=True)
+    shutil.copy(__file__, custom)
+    fields = json.loads(resources.read_bytes())
+    for component in fields["components"]:
+        if component["id"] == "process_launcher":
+            component["path"] = "_prepared_site.Launcher"
+    resources.write_text(json.dumps(fields))
+
+
 def _handle_assignment(
-    site: SiteFile, task: Mapping[str, Any], transport: FileTransport, cache: trainer.SiteCache | None = None
+    site: SiteFile,
+    task: Mapping[str, Any],
+    transport: FileTransport,
+    cache: trainer.SiteCache | None = None,
+    *_: object,
+    **__: object,
 ) -> Meta:
-    """Reply with random tensors of the parent's shapes, seeded by the site's name."""
+    """Train by adding random values from [0, 1). The loss is |1 - mean| of the first slice."""
     assignment = decode_assignment(task)
     if assignment.is_precheck:
         return encode_reply(Reply())
-    manifest = TaskSpec.parse(assignment.spec.encode()).manifest
-    random = np.random.default_rng(sum(site.site.encode()))
-    adapter = {
-        name: random.standard_normal(tensor.shape, dtype=np.float32)
-        for name, tensor in fetch_adapter(
-            transport, manifest, assignment.adapters[PARENT], site.progress_file.parent
-        ).items()
-    }
-    reference = publish_adapter(transport, manifest, adapter, site.progress_file.parent)
+    spec, cache = TaskSpec.parse(assignment.spec.encode()), cache or trainer.SiteCache()
+    adapters = AdapterLoader(site, assignment, spec, transport, cache.adapters).load(lambda: None)
+    if assignment.kind == "evaluate":
+        sums, strata = {}, len(get_strata(spec.data))
+        for name, alias in adapters.aliases.items():
+            loss_nats = abs(1 - float(next(iter_named_slices(adapters.distinct[alias or PARENT]))[1].mean()))
+            sums[name] = LossSums(loss_sums_nats=(loss_nats,) * strata, records=(1,) * strata)
+        return encode_reply(Reply(sums=sums))
+    random = np.random.default_rng(list(bytes(site.data_folder)))
+    slices = (
+        (name, values + random.random(values.shape, np.float32))
+        for name, values in iter_named_slices(adapters.distinct[PARENT])
+    )
+    reference = publish_chunks(transport, spec.manifest.encode_slices(slices), site.progress_file.parent)
     return encode_reply(Reply(adapter=reference, records=1, first_loss_nats=1.0, last_loss_nats=1.0))
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import numpy as np
 
+from contracts.task.recipe import Recipe
 from tier_global.node.inner import EvaluationResult, InnerBackend, InnerJob
 
 _CHUNK_BYTES = 1 << 22
@@ -26,8 +27,15 @@ class ScaleBackend(InnerBackend):
                 trained.write((np.frombuffer(chunk, np.float32) + self._step).data)
         (job.out / "report.json").write_text("{}")
 
-    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path]) -> EvaluationResult:
-        files = {"parent": job.parent, **candidates}
+    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
+        def compute_loss(adapter: Path | Recipe) -> float:
+            files = (
+                [adapter]
+                if isinstance(adapter, Path)
+                else [job.proposals[each] for each in adapter.proposals]
+            )
+            return abs(1 - float(np.mean([np.memmap(path, np.float32, "r")[-1] for path in files])))
+
         return EvaluationResult(
-            {name: abs(1 - float(np.memmap(path, np.float32, "r")[-1])) for name, path in files.items()}
+            {name: compute_loss(each) for name, each in {"parent": job.parent, **candidates}.items()}
         )

@@ -105,6 +105,8 @@ class Consortium:
     """Process IDs of ``serve`` and ``worker``."""
     times: Times = field(default_factory=Times)
     sent: list[MessageKey] = field(default_factory=list)
+    policy_digests: dict[str, str] = field(default_factory=dict)
+    """The network policy with which each node approves tasks, if it has real hospitals."""
 
     def get(self, path: str) -> Any:
         """Return the resource, or None on 404."""
@@ -268,7 +270,7 @@ def submit_task(
     terms = build_terms(
         spec,
         rounds=rounds,
-        min_seats=voters,
+        min_seats=min(voters, drawn),
         proposers=proposers,
         voters=voters,
         **dict.fromkeys(("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s"), PHASE_S),
@@ -279,7 +281,14 @@ def submit_task(
     expiry_unix_s = int(time.time()) + 24 * 3600
 
     def approve(network: Network) -> None:
-        approval = network.approval(consortium.deployment, task, terms_digest, expiry_unix_s, nonce=task - 1)
+        approval = network.approval(
+            consortium.deployment,
+            task,
+            terms_digest,
+            expiry_unix_s,
+            nonce=task - 1,
+            policy_digest=consortium.policy_digests.get(network.address),
+        )
         consortium.post(f"/v1/tasks/{task}/approvals", approval)
 
     list(consortium.clients.map(approve, consortium.networks.values()))

@@ -27,7 +27,7 @@ from contracts.digests import sha256_digest
 from contracts.task.base_model import parse_source
 from deploy.demo import icd10
 from deploy.demo.custom_data import DEMO_MODEL
-from tests.bench import _adapters
+from tests.bench import _adapters, _prepared_site
 from tests.bench._inner_monitors import MemoryWatch
 from tests.bench._rows import Row
 from tests.bench._size import TINY
@@ -246,15 +246,7 @@ def _running(world: LocalWorld, sites: tuple[str, ...], *, prepared: bool = Fals
     federation = provision(world, sites)
     if prepared:
         for site in sites:
-            resources = federation.kits[site].folder / "local" / "resources.json"
-            # A sandboxed site cannot read the tests, but NVFlare imports from this folder of its kit.
-            (custom := resources.with_name("custom")).mkdir(exist_ok=True)
-            shutil.copy(Path(__file__).with_name("_prepared_site.py"), custom)
-            fields = json.loads(resources.read_bytes())
-            for component in fields["components"]:
-                if component["id"] == "process_launcher":
-                    component["path"] = "_prepared_site.Launcher"
-            resources.write_text(json.dumps(fields))
+            _prepared_site.install(federation.kits[site].folder)
     try:
         for name in ("server", *sites):
             federation.start(name)

@@ -22,25 +22,16 @@ from pathlib import Path
 import numpy as np
 import psutil
 
-from collegium.client import artifacts
-from collegium.client.session import Session
-from contracts.adapter.adapter_file import write_tensors
 from contracts.adapter.manifest import Manifest, TensorSpec
-from contracts.digests import file_digest
 from contracts.task import TaskSpec
-from orchestrator.common.clock import SystemClock
-from orchestrator.database import connect_database
-from orchestrator.identity.tokens import TokenService
-from tests.bench import _large_model
+from tests.bench import _large_model, _large_update
 from tests.bench._hub import peak_resident_bytes, resident_bytes
+from tests.bench._outer_tier import build_coordinator_environment, upload_adapter, write_node
 from tests.bench._rows import Row
 from tests.bench._size import TINY
 from tests.bench.chain import Consortium, set_up, submit_task
 from tests.support.flower_rig import START_TIMEOUT_S, SUPERLINK, FlowerRig, until
-from tests.support.node_settings import set_settings
-from tests.support.orchestrator_rig import Network
 from tests.support.task_specs import task_spec
-from tier_global.flower.bundle import installed_bundle
 
 PROPOSERS, VOTERS = (2, 3) if TINY else (4, 8)
 MAX_MEMORY_MB = 300
@@ -83,12 +74,20 @@ def _measure_hub() -> list[Row]:
         api_port = hub.session.base_url.port or 0
         coordinator_proxy = stack.enter_context(_counting_proxy(api_port))
         rig = stack.enter_context(
-            FlowerRig.running(folder / "flower", _coordinator_environment(hub, folder, coordinator_proxy))
+            FlowerRig.running(
+                folder / "flower", build_coordinator_environment(hub, folder, coordinator_proxy.url)
+            )
         )
         to_api = {node: stack.enter_context(_counting_proxy(api_port)) for node in hub.networks}
         to_link = {node: stack.enter_context(_counting_proxy(rig.port)) for node in hub.networks}
         for node, network in hub.networks.items():
-            config = _write_node(hub, folder, network)
+            config = write_node(
+                hub,
+                folder,
+                network,
+                inner_backend="tests.bench._scale_network:ScaleBackend",
+                network={"step": 0.1 + network.value / 1e6},
+            )
             rig.start_node(node, config, hub_url=to_api[node].url, superlink_url=to_link[node].url)
         until(lambda: all(map(rig.message_handler_pids, hub.networks)), 4 * START_TIMEOUT_S, "the nodes")
 
@@ -140,7 +139,7 @@ def _measure_hub() -> list[Row]:
     ]
 
 
-PARTS = {"hub": _measure_hub, "large_model": _large_model.rows}
+PARTS = {"hub": _measure_hub, "large_update": _large_update.rows, "large_model": _large_model.rows}
 
 
 def _traffic(*proxies: CountingProxy) -> str:
@@ -183,45 +182,9 @@ def _store_task(hub: Consortium, folder: Path) -> TaskSpec:
     manifest = Manifest(
         tensors=tuple(TensorSpec(name=name, dtype="F32", shape=shapes[name]) for name in sorted(shapes))
     )
-    random, initial_adapter = np.random.default_rng(1), folder / "initial-adapter"
+    random = np.random.default_rng(1)
     tensors = ((name, random.random(shape, np.float32) / math.sqrt(4096)) for name, shape in shapes.items())
-    write_tensors(manifest, tensors, initial_adapter)
-    token = hub.session.headers["Authorization"].removeprefix("Bearer ")
-    with Session(str(hub.session.base_url), token) as session:
-        artifacts.upload(session, digest := file_digest(initial_adapter), initial_adapter)
-    initial_adapter.unlink()
-    return task_spec(manifest, initial_adapter_digest=digest)
-
-
-def _coordinator_environment(hub: Consortium, folder: Path, proxy: CountingProxy) -> dict[str, str]:
-    database = connect_database(hub.database_url)
-    (folder / "coordinator-token").write_text(
-        TokenService(database, SystemClock()).issue("coordinator", "coordinator")
-    )
-    database.close()
-    return {
-        "COLLEGIUM_URL": proxy.url,
-        "COLLEGIUM_COORDINATOR_TOKEN_FILE": str(folder / "coordinator-token"),
-        "COLLEGIUM_DEPLOYMENT_FILE": str(folder / "deployment.json"),
-    }
-
-
-def _write_node(hub: Consortium, folder: Path, network: Network) -> Path:
-    config = folder / "nodes" / network.address / "node.toml"
-    config.parent.mkdir(parents=True)
-    config.with_name("node.key").touch(mode=0o600)
-    config.with_name("node.key").write_text("0x" + network.key.hex())
-    set_settings(
-        config,
-        address=network.address,
-        rpc_url=hub.anvil.rpc_url,
-        deployment_file=str(folder / "deployment.json"),
-        inner_backend="tests.bench._scale_network:ScaleBackend",
-        reports_status=False,
-        allowed_bundles=[installed_bundle()],
-        network={"step": 0.1 + network.value / 1e6},
-    )
-    return config
+    return task_spec(manifest, initial_adapter_digest=upload_adapter(hub, folder, manifest, tensors))
 
 
 @contextmanager

@@ -141,14 +141,20 @@ class Network:
         return self.value + 10.0 * round_number
 
     def approval(
-        self, deployment: Deployment, task: int, terms_digest: str, expiry_unix_s: int, nonce: int = 0
+        self,
+        deployment: Deployment,
+        task: int,
+        terms_digest: str,
+        expiry_unix_s: int,
+        nonce: int = 0,
+        policy_digest: str | None = None,
     ) -> dict[str, Any]:
         """A signed approval, as the API takes it."""
         message = Approval(
             node=self.address,
             task=task,
             terms_digest=terms_digest,
-            policy_digest=sha256_digest(b"policy"),
+            policy_digest=policy_digest or sha256_digest(b"policy"),
             nonce=nonce,
             expiry_unix_s=expiry_unix_s,
         )

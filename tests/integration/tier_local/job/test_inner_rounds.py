@@ -7,9 +7,13 @@ from typing import Any
 
 import pytest
 
-from contracts.digests import ZERO_DIGEST
+from contracts.aggregation import Contribution
+from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.task import TaskSpec
-from contracts.task.parent import Parent, read_parent
+from contracts.task.parent import Parent, next_parent, read_parent
+from contracts.task.proposal import decode_proposal, encode_proposal
+from contracts.task.recipe import Recipe
+from contracts.traffic import Traffic
 from tests.support.local_world import LocalWorld, make_world, run, write_records
 from tests.support.task_specs import changed
 from tests.support.transport_double import TransportDouble
@@ -133,3 +137,23 @@ def test_site_accepts_only_the_next_inner_round_with_true_digests(world: LocalWo
     assert not is_accepted(2, average_digest=ZERO_DIGEST)
     cache.free()
     assert is_accepted(2)
+
+
+def test_vote_from_proposals_gives_the_losses_of_whole_adapters(world: LocalWorld) -> None:
+    spec = changed(world.spec, compression={"method": "quantized_delta"})
+    network, parent = build_network(world, spec)
+    files = [encode_proposal(spec, parent.adapter, network.train(parent, number)) for number in (1, 2)]
+    proposals = {sha256_digest(data): data for data in files}
+    contributions = [
+        Contribution(digest, digest, decode_proposal(spec, parent.adapter, data))
+        for digest, data in proposals.items()
+    ]
+
+    losses = network.evaluate(parent, {"all": Recipe.from_contributions(contributions)}, proposals)
+
+    # Each of the two sites downloads the parent once, and uploads an update in each round.
+    assert network.traffic == {
+        "train": Traffic(sent_bytes=2 * len(parent.data), received_bytes=4 * len(parent.data)),
+        "evaluate": Traffic(sent_bytes=2 * sum(map(len, files))),
+    }
+    assert losses == network.evaluate(parent, {"all": next_parent(spec, parent, contributions).adapter})
