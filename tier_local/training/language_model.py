@@ -276,7 +276,7 @@ class LanguageModel:
             patches.enter_context(patch_forward(self._decoder, lambda *_args, **_options: output))
             # A subclass, such as a quantized layer, may store its weights differently.
             if token_ids_S is not None and type(head) is torch.nn.Linear:
-                needed_S = token_ids_S.unique().to(hidden_NH.device)
+                needed_S = torch.unique(token_ids_S).to(hidden_NH.device)
                 patches.enter_context(patch_forward(head, partial(_project_onto, head, needed_S)))
             # The model requires input ids, but the stubbed decoder ignores them.
             token = torch.zeros((1, 1), dtype=torch.long, device=hidden_NH.device)
