@@ -5,6 +5,7 @@ reporter would have that key in its memory. Queries are therefore forked from a 
 before the key is read and sleeps between them.
 """
 
+import gc
 import multiprocessing
 import os
 import signal
@@ -66,6 +67,9 @@ def _serve(config: NodeConfig, connection: socket.socket, reporter: int) -> None
 def _query_in_sandbox(config: NodeConfig) -> NetworkStatus:
     backend = load_inner_backend(config)
     backend.preload()
+    if not gc.get_freeze_count():
+        # A garbage collection in a fork would otherwise visit, and so copy, everything that is imported.
+        gc.freeze()
     config.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as scratch:
 

@@ -35,6 +35,9 @@ def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterato
     from nvflare.fuel.flare_api import api_spec
     from nvflare.fuel.flare_api.flare_api import new_secure_session
 
+    from tier_local.nvflare_patches.admin_client import skip_config_search
+
+    skip_config_search()
     if kit.role is not Role.ADMIN:
         raise InvalidInputError(f"{kit.folder} is the kit of a {kit.role}, not of an admin")
     host, port = kit.server_address()
@@ -82,8 +85,3 @@ def list_connected_sites(kit: Kit) -> tuple[str, ...]:
     """
     with admin_session(kit) as session:
         return tuple(sorted(str(client.name) for client in session.get_connected_client_list()))
-
-
-def preload_admin_api() -> None:
-    """Import NVFlare's admin API now, so that forks of this process can log in without importing it."""
-    import nvflare.fuel.flare_api.flare_api  # noqa: F401

@@ -42,14 +42,17 @@ def test_an_unusable_backend_is_refused(config: NodeConfig, name: str) -> None:
         load_inner_backend(NodeConfig.load(set_settings(config.file, inner_backend=name)))
 
 
-def test_preloading_starts_no_thread_and_imports_no_torch() -> None:
+def test_preloading_starts_no_thread_and_imports_neither_torch_nor_planted_code(tmp_path: Path) -> None:
+    (tmp_path / "drivers").mkdir()
+    (tmp_path / "drivers" / "planted.py").write_text("raise SystemExit(1)")
+    (tmp_path / "drivers" / "comm_config.json").write_text('{"comm_driver_path": "drivers"}')
     script = """
 import sys, threading
 from deploy.network.inner_backend import LocalTierBackend
 LocalTierBackend(None).preload()
 assert (threading.active_count(), "nvflare" in sys.modules, "torch" in sys.modules) == (1, True, False)
 """
-    subprocess.run([sys.executable, "-c", script], check=True, timeout=300)
+    subprocess.run([sys.executable, "-c", script], cwd=tmp_path, check=True, timeout=300)
 
 
 def test_a_job_under_another_policy_is_refused_by_rule(config: NodeConfig, tmp_path: Path) -> None:
