@@ -6,7 +6,7 @@ processes. The sites download and aggregate as usual, but have no model (``_prep
 update is one tensor, like the embedding matrix of Qwen3-0.6B.
 
 Memory is each process's peak resident set (VmHWM), which includes the pages of mapped files but not the rest
-of the page cache. It is read four times per second. A process that ran before the task counts above what it
+of the page cache. It is read ten times per second. A process that ran before the task counts above what it
 had then; one that started later, such as a fork, counts in full. Sites and Anvil are not counted.
 
 ``COLLEGIUM_BENCH_UPDATE_MB`` sets another size. The temporary folder needs room for 24 times the size.
@@ -60,11 +60,15 @@ class _MemoryPeaks:
                 self._idle_bytes[pid] = resident_bytes(pid)
         self.above_idle_mb = dict.fromkeys(roots, 0.0)
 
-    def sample(self) -> None:
-        for name, pid in self._iter_processes():
-            with suppress(OSError, RuntimeError):  # The process has exited.
-                above_mb = (peak_resident_bytes(pid) - self._idle_bytes.get(pid, 0)) / _MB
-                self.above_idle_mb[name] = max(self.above_idle_mb[name], above_mb)
+    def sample_for_a_second(self) -> None:
+        # Listing the processes costs far more than reading their memory.
+        processes = list(self._iter_processes())
+        for _ in range(10):
+            time.sleep(0.1)
+            for name, pid in processes:
+                with suppress(OSError, RuntimeError):  # The process has exited.
+                    above_mb = (peak_resident_bytes(pid) - self._idle_bytes.get(pid, 0)) / _MB
+                    self.above_idle_mb[name] = max(self.above_idle_mb[name], above_mb)
 
     def _iter_processes(self) -> Iterator[tuple[str, int]]:
         for name, roots in self._roots.items():
@@ -172,7 +176,5 @@ def _watch(hub: Consortium, rig: FlowerRig, memory: _MemoryPeaks) -> Any:
         if any(each["reason"] != "not_connected" for each in absences) or time.monotonic() > deadline_s:
             logs = "\n".join(rig.read_log(name)[-3000:] for name in rig.daemons)
             raise RuntimeError(f"the round failed or did not finish in time: {absences}\n{logs}")
-        for _ in range(4):
-            time.sleep(0.25)
-            memory.sample()
+        memory.sample_for_a_second()
     return state

@@ -170,7 +170,7 @@ class AdapterLoader:
         return file
 
     def _fetch(self, reference: FileReference, size_bytes: int, digest: str | None) -> _File:
-        if digest in self._files:
+        if digest is not None and digest in self._files:
             return self._keep(self._files[digest])
         data = fetch_file(self._transport, reference, size_bytes, self._folder)
         file = _File(sha256_digest(data), data)
