@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.base_model import parse_source
+from deploy.demo import random_llama
 from deploy.demo.custom_data import DEMO_MODEL
 from tests.bench._rows import Row
 from tests.bench._size import TINY
@@ -48,7 +49,23 @@ LOW_MEMORY_SPEC = changed(SPEC, training=TRAINING | {"micro_batch_size": 1, "gra
 def rows(data_folder: Path, cache: Path) -> list[Row]:
     """Return ``training.tokens_vs_trainer`` and ``training.copy_overhead`` for the folder's fourth file."""
     model = model_cache.model_path(model_cache.add(parse_source(DEMO_MODEL), cache), cache)
-    file = sorted(data_folder.glob("*.jsonl.gz"))[3]
+    return _measure(model, sorted(data_folder.glob("*.jsonl.gz"))[3])
+
+
+def tiny_rows() -> list[Row]:
+    """Return the rows of `rows` for a tiny random model and synthetic records."""
+    with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder:
+        model, file = Path(folder, "model"), Path(folder, "records.jsonl.gz")
+        random_llama.write(model)
+        (model / "chat_template.jinja").write_text(
+            "{% for message in messages %}{{ message.content }}{{ eos_token }}{% endfor %}"
+        )
+        records = ({"question": f"Twice {number}?", "answer": str(2 * number)} for number in range(RECORDS))
+        file.write_bytes(gzip.compress("\n".join(map(json.dumps, records)).encode()))
+        return _measure(model, file)
+
+
+def _measure(model: Path, file: Path) -> list[Row]:
     ours, theirs = zip(
         *(
             (
@@ -138,6 +155,7 @@ def _trainer_throughput(model: Path, file: Path) -> float:
 
     torch.set_num_threads(THREADS)
     tokenizer = load_tokenizer(model)
+    tokenizer.pad_token = tokenizer.pad_token or tokenizer.eos_token
     target_tokens: list[int] = []
 
     class Counting(DataCollatorForSeq2Seq):  # type: ignore[misc]

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from tests.bench import _one_site, _refit
 from tests.bench._rows import Row
+from tests.bench._size import TINY
 
 MODEL_CACHE = Path("var/models")
 
@@ -17,5 +18,7 @@ MODEL_CACHE = Path("var/models")
 def run() -> Iterator[Row]:
     """Yield the rows of ``training``; without ``DATA``, only those that need no data."""
     yield from _refit.rows()
-    if data := os.environ.get("DATA"):
+    if TINY:
+        yield from _one_site.tiny_rows()
+    elif data := os.environ.get("DATA"):
         yield from _one_site.rows(Path(data), MODEL_CACHE)
