@@ -30,6 +30,7 @@ RESOURCES = {
     "class_allow_list": ["nvflare.app_common.np.np_trainer.NPTrainer"],
     "allow_log_streaming": True,
     "servers": [{"admin_timeout": 10.0}],
+    "client": {},
     "snapshot_persistor": {"args": {"storage": {"args": {"root_dir": "/shared/snapshots"}}}},
     "components": [
         {"id": "job_scheduler", "path": "x", "args": {"max_jobs": 4}},
