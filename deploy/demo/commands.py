@@ -3,13 +3,11 @@
 import json
 import subprocess
 import sys
-import threading
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from multiprocessing.connection import wait
 from pathlib import Path
 from typing import Any
 
+from collegium.system.warm_process import WarmProcess
 from deploy.demo.hosts import THIS_MACHINE, Host
 from deploy.demo.supervisor import DemoError, DemoTimeoutError, tail
 
@@ -126,8 +124,7 @@ class CommandRunner:
 class WarmCommandRunner(CommandRunner):
     """Runs Collegium's commands one at a time in a shared process, which imports their libraries only once.
 
-    Other programs, and commands for other hosts, each get their own process. A library that reads an
-    environment variable when it is imported sees the first command's value. Thread-safe.
+    Other programs, and commands for other hosts, each get their own process. Thread-safe.
 
     Args:
         log_folder: Receives one log file per command name.
@@ -136,15 +133,11 @@ class WarmCommandRunner(CommandRunner):
 
     def __init__(self, log_folder: Path, environment: Mapping[str, str]) -> None:
         super().__init__(log_folder, environment)
-        self._lock = threading.Lock()
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process = WarmProcess()
 
     def close(self) -> None:
         """Kill the shared process, which fails a running command. A later command starts a new one."""
-        if (process := self._process) is not None:
-            process.kill()
-        with self._lock:
-            self._discard_process()
+        self._process.close()
 
     def _execute(
         self, command: list[str], environment: dict[str, str], log_file: Path, timeout_s: float
@@ -152,39 +145,7 @@ class WarmCommandRunner(CommandRunner):
         program = next((each for each in _ENTRY_POINTS if tuple(command[: len(each)]) == each), None)
         if program is None:
             return super()._execute(command, environment, log_file, timeout_s)
-        request = {
-            "entry_point": _ENTRY_POINTS[program],
-            "arguments": command[len(program) :],
-            "environment": environment,
-            "log_file": str(log_file),
-        }
-        with self._lock:
-            process = self._process = self._process or self._start_process()
-            assert process.stdin is not None
-            assert process.stdout is not None
-            with suppress(BrokenPipeError):  # reported below, with the exit code
-                process.stdin.write(json.dumps(request).encode() + b"\n")
-                process.stdin.flush()
-            if not wait([process.stdout.fileno()], timeout_s):
-                self._discard_process()
-                raise subprocess.TimeoutExpired(command, timeout_s)
-            if not (line := process.stdout.readline()):
-                self._discard_process()
-                return process.returncode or 1, b""
-        exit_code, stdout = json.loads(line)
-        return exit_code, stdout.encode()
-
-    def _start_process(self) -> "subprocess.Popen[bytes]":
-        return subprocess.Popen(
-            [*_PYTHON_MODULE, "deploy.demo.command_process"],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            env=self._environment,
-            process_group=0,
+        exit_code, stdout = self._process.run(
+            _ENTRY_POINTS[program], command[len(program) :], environment, log_file, timeout_s
         )
-
-    def _discard_process(self) -> None:
-        if self._process is not None:
-            self._process.kill()
-            self._process.communicate()
-            self._process = None
+        return exit_code, stdout.encode()

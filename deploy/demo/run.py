@@ -61,6 +61,7 @@ from deploy.demo.supervisor import DemoError, Supervisor
 from deploy.demo.treasury import create_funder, fund_task, wait_for_payout
 from deploy.hub.ports import is_port_in_use
 from deploy.hub.proxy import find_nginx
+from tier_local.provisioning.provision import shared_nvflare_process
 from tier_local.training.model_cache import model_path
 from tier_local.training.records import HELDOUT_FILE, count_lines
 
@@ -265,6 +266,7 @@ class DemoRun:
         plot_learning_curve(test_set, self._layout.learning_curve)
         return report
 
+    @shared_nvflare_process()
     def start(self) -> list[NetworkNode]:
         """Prepare the data, start the whole consortium without a task, and return the enrolled nodes.
 

@@ -22,6 +22,7 @@ from orchestrator.common.clock import Clock
 from orchestrator.common.errors import OrchestratorError
 from orchestrator.database import Database
 from orchestrator.database.alerts.tables import AlertRecord, load_alerts
+from orchestrator.events.queries import StreamRepository
 from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.identity.tokens import TokenService
 from orchestrator.rounds.flower.ports import FlowerError
@@ -37,6 +38,9 @@ _INTERVALS_S = {
     "certificates": 60,
     "disk": 3600,
 }
+_ROUND_CHECKS = ("coordinator", "nodes", "approvals")
+_IDLE_INTERVAL_S = 30
+"""Interval of the ``_ROUND_CHECKS`` while no task can start a round. Any event makes them due."""
 _REGISTRATION_RETRY_S = 60
 _ROUNDS_PAUSED = "rounds are paused"
 
@@ -60,6 +64,8 @@ class Maintenance:
     _nodes: SuperLinkNodes | None = None
     """None while no round coordinator can run."""
     _has_gas: bool = False
+    _has_active_task: bool = False
+    _last_event: int = 0
     _next_due_s: dict[str, float] = field(default_factory=dict)
     _thread: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(1, "maintenance"))
     _current_run: Future[None] | None = None
@@ -70,7 +76,7 @@ class Maintenance:
         Does not block. If the previous run raised an exception, it is re-raised here.
         """
         last = self._current_run
-        if last is None or last.done():
+        if (last is None or last.done()) and self._is_due("any check", 1):
             self._current_run = self._thread.submit(self.run_due_checks)
             if last is not None:
                 last.result()
@@ -86,6 +92,12 @@ class Maintenance:
         check connected nodes, gas, disk space and the expiry of tokens and certificates. A job that fails
         sets an alert and is retried within 10 s; database errors propagate.
         """
+        with self.database.read() as unit:
+            last_event = unit[StreamRepository].last_id()
+        if last_event != self._last_event:
+            self._last_event = last_event
+            for subject in _ROUND_CHECKS:
+                self._next_due_s.pop(subject, None)
         for subject, interval_s in _INTERVALS_S.items():
             if self._is_due(subject, interval_s):
                 try:
@@ -97,6 +109,8 @@ class Maintenance:
                     self._next_due_s[subject] = time.monotonic() + min(interval_s, 10)
                 else:
                     self._set_alert(subject, message)
+                    if subject in _ROUND_CHECKS and self._nodes is not None and not self._has_active_task:
+                        self._next_due_s[subject] = time.monotonic() + _IDLE_INTERVAL_S
 
     def _is_due(self, what: str, interval_s: float) -> bool:
         if is_due := time.monotonic() >= self._next_due_s.get(what, 0):
@@ -108,6 +122,7 @@ class Maintenance:
             tasks = unit[ProjectionRepository].tasks()
             stopped = unit[SpecRepository].find_stopped_early(tasks)
             tasks = [task for task in tasks if task.task not in stopped]
+            self._has_active_task = any(task.may_open_rounds for task in tasks)
             if subject == "tokens":
                 return expiry_checks.check_token_expiry(unit, now_unix_s)
         match subject:

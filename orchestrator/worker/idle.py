@@ -14,7 +14,9 @@ from orchestrator.database import Database
 from orchestrator.events.tables import StreamRow
 
 IDLE_AFTER_S = 15.0
-"""Time without events or unmined calls after which the worker is idle. Longer than a usual block interval."""
+"""How long the worker stays busy after an event of a task. Longer than a usual block interval."""
+_FOLLOW_UP_S = 2.0
+"""How long it stays busy after any other event or call, such as the anchoring of the audit log."""
 
 _UNMINED = sorted(status.value for status in {IntentStatus.QUEUED, *IN_FLIGHT})
 _ACTIVITY = select(
@@ -49,9 +51,14 @@ class IdleSchedule:
         """Return whether the worker is busy, the API has changed something, or the idle interval is over."""
         with self._database.read() as unit:
             has_unmined_calls, event, audit_row = unit.connection().execute(_ACTIVITY).one()
+            is_new = event != self._last_event
+            has_task_event = is_new and unit.scalar(
+                select(exists().where(StreamRow.id > (self._last_event or 0), StreamRow.task.is_not(None)))
+            )
         now_s = self._monotonic_s()
-        if has_unmined_calls or event != self._last_event:
-            self._busy_until_s = now_s + IDLE_AFTER_S
+        if has_unmined_calls or is_new:
+            busy_s = IDLE_AFTER_S if has_task_event else _FOLLOW_UP_S
+            self._busy_until_s = max(self._busy_until_s, now_s + busy_s)
         is_due = now_s < self._busy_until_s or now_s >= self._due_s or audit_row != self._last_audit_row
         self._last_event, self._last_audit_row = event, audit_row
         if is_due:

@@ -27,7 +27,7 @@ from contracts.digests import sha256_digest
 from contracts.task.base_model import parse_source
 from deploy.demo import icd10
 from deploy.demo.custom_data import DEMO_MODEL
-from tests.bench import _adapters, _prepared_site
+from tests.bench import _adapters, _idle, _prepared_site
 from tests.bench._inner_monitors import MemoryWatch
 from tests.bench._rows import Row
 from tests.bench._size import TINY
@@ -62,6 +62,7 @@ def run() -> Iterator[Row]:
     for measure in (_overhead, _frozen_site, _server_memory):
         with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder:
             yield from measure(Path(folder))
+    yield from _idle.run()
 
 
 # --- overhead ----------------------------------------------------------------------------------------

@@ -18,9 +18,11 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 import zipfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass
 from pathlib import Path
 from site import getuserbase
@@ -28,6 +30,7 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
+from collegium.system.warm_process import WarmProcess
 from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
 from tier_local.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
@@ -47,6 +50,7 @@ _CA_FILE = "ca.json"
 _REQUEST_FILE = "request.json"
 _KIND = {Role.SERVER: "server", Role.SITE: "client", Role.ADMIN: "admin"}
 _ROLE = {"server": Role.SERVER, "site": Role.SITE, "user": Role.ADMIN}
+_shared_process: ContextVar[WarmProcess | None] = ContextVar("nvflare_process", default=None)
 _MAX_REQUEST_BYTES = 1 << 20
 
 
@@ -315,6 +319,21 @@ class LocalFederation:
     kits: dict[str, Kit]
 
 
+@contextmanager
+def shared_nvflare_process() -> Iterator[None]:
+    """Run this thread's `nvflare` commands in one process, which saves about a second for each.
+
+    That process sees every participant's key, so use it only where one user provisions all of them.
+    """
+    with closing(WarmProcess()) as process:
+        token = _shared_process.set(process)
+        try:
+            yield
+        finally:
+            _shared_process.reset(token)
+
+
+@shared_nvflare_process()
 def provision_locally(
     folder: Path, network: str, host: str, port: int, sites: Sequence[str]
 ) -> LocalFederation:
@@ -393,15 +412,7 @@ def _run_nvflare(home: Path, *arguments: str) -> dict[str, Any]:
     # PYTHONUSERBASE keeps Python's user site-packages from moving to `home` along with HOME.
     environment = os.environ | {"HOME": str(home.resolve()), "PYTHONUSERBASE": getuserbase()}
     try:
-        done = subprocess.run(
-            [sys.executable, "-P", "-m", "nvflare.cli", "--format", "json", *arguments],
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=_NVFLARE_TIMEOUT_S,
-            check=False,
-        )
+        done = _execute_nvflare(["--format", "json", *arguments], environment)
     except subprocess.TimeoutExpired as error:
         raise InvalidInputError(f"nvflare {arguments[0]} timed out; run the command again") from error
     try:
@@ -412,6 +423,24 @@ def _run_nvflare(home: Path, *arguments: str) -> dict[str, Any]:
         raise InvalidInputError(f"nvflare {arguments[0]}: {output.get('message', 'refused')}")
     data: dict[str, Any] = output["data"]
     return data
+
+
+def _execute_nvflare(arguments: list[str], environment: dict[str, str]) -> subprocess.CompletedProcess[str]:
+    if (process := _shared_process.get()) is None:
+        return subprocess.run(
+            [sys.executable, "-P", "-m", "nvflare.cli", *arguments],
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=_NVFLARE_TIMEOUT_S,
+            check=False,
+        )
+    with tempfile.NamedTemporaryFile("r") as stderr:
+        exit_code, stdout = process.run(
+            "nvflare.cli:main", arguments, environment, Path(stderr.name), _NVFLARE_TIMEOUT_S
+        )
+        return subprocess.CompletedProcess(arguments, exit_code, stdout, stderr.read())
 
 
 def _normalize_fingerprint(fingerprint: str) -> str:

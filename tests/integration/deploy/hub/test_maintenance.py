@@ -195,7 +195,7 @@ def test_a_flower_key_is_registered_once_when_the_council_has_admitted_its_node(
 
     with monkeypatch.context() as patch:
         patch.setattr(service, "register_node", refuse)
-        patch.setitem(service._INTERVALS_S, "nodes", 0)
+        patch.setattr(service, "_IDLE_INTERVAL_S", 0)
         assert maintenance_rig.run_due_checks() == []
         maintenance_rig.upkeep.run_due_checks()
     assert sum("not be registered" in line for line in caplog.messages) == 1, "not again at once"
