@@ -138,7 +138,7 @@ class Settings(BaseSettings):
     lease_s: Annotated[int, Field(ge=3)] = 15
     """Seconds until a standby worker takes over from one that has stopped."""
     poll_s: Annotated[float, Field(gt=0, le=10)] = 0.25
-    """Interval at which the worker polls for outbox entries and, unless it is idle, for new blocks."""
+    """Interval at which the worker polls for new blocks and outbox entries. An idle one polls less often."""
 
     trusted_proxies: str = ""
     """Comma-separated addresses of proxies whose `X-Forwarded-For` header is trusted."""

@@ -10,6 +10,7 @@ from contracts.api.ledger import IntentStatus
 from orchestrator.audit.tables import AuditLogRow
 from orchestrator.chain.outbox.rules import IN_FLIGHT
 from orchestrator.chain.outbox.tables import IntentRow
+from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.database import Database
 from orchestrator.events.tables import StreamRow
 
@@ -17,6 +18,8 @@ IDLE_AFTER_S = 15.0
 """How long the worker stays busy after an event of a task. Longer than a usual block interval."""
 _FOLLOW_UP_S = 2.0
 """How long it stays busy after any other event or call, such as the anchoring of the audit log."""
+_QUERIES_PER_INTERVAL = 5
+"""How often an idle worker looks for work while no round is open."""
 
 _UNMINED = sorted(status.value for status in {IntentStatus.QUEUED, *IN_FLIGHT})
 _ACTIVITY = select(
@@ -45,17 +48,22 @@ class IdleSchedule:
         self._last_event: int | None = None
         self._last_audit_row: int | None = None
         self._busy_until_s = monotonic_s() + IDLE_AFTER_S
-        self._due_s = -math.inf
+        self._due_s = self._next_query_s = -math.inf
+        self._has_open_round = False
 
     def is_due(self) -> bool:
         """Return whether the worker is busy, the API has changed something, or the idle interval is over."""
+        now_s = self._monotonic_s()
+        if now_s < min(self._next_query_s, self._due_s):
+            return False
         with self._database.read() as unit:
             has_unmined_calls, event, audit_row = unit.connection().execute(_ACTIVITY).one()
             is_new = event != self._last_event
             has_task_event = is_new and unit.scalar(
                 select(exists().where(StreamRow.id > (self._last_event or 0), StreamRow.task.is_not(None)))
             )
-        now_s = self._monotonic_s()
+            if is_new:
+                self._has_open_round = any(task.has_open_round for task in unit[ProjectionRepository].tasks())
         if has_unmined_calls or is_new:
             busy_s = IDLE_AFTER_S if has_task_event else _FOLLOW_UP_S
             self._busy_until_s = max(self._busy_until_s, now_s + busy_s)
@@ -63,4 +71,6 @@ class IdleSchedule:
         self._last_event, self._last_audit_row = event, audit_row
         if is_due:
             self._due_s = now_s + self._interval_s
+        elif not self._has_open_round:
+            self._next_query_s = now_s + self._interval_s / _QUERIES_PER_INTERVAL
         return is_due

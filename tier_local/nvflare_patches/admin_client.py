@@ -12,7 +12,8 @@ Tests: `tests/integration/deploy/network/test_inner_backend.py`.
 from importlib import import_module
 
 from nvflare.fuel.f3.comm_config import CommConfigurator
-from nvflare.fuel.f3.communicator import load_comm_drivers
+
+from tier_local.nvflare_patches.drivers import load_only_tcp_driver
 
 
 def skip_config_search() -> None:
@@ -21,8 +22,8 @@ def skip_config_search() -> None:
 
 
 def preload_admin_api() -> None:
-    """Import NVFlare's admin API and transport drivers, and the client of standing jobs. Starts no thread."""
+    """Import NVFlare's admin API and TCP driver, and the client of standing jobs. Starts no thread."""
     skip_config_search()
     import_module("nvflare.fuel.flare_api.flare_api")
     import_module("tier_local.nvflare_patches.dispatcher_rpc")
-    load_comm_drivers()
+    load_only_tcp_driver()

@@ -42,6 +42,7 @@ from nvflare.private.defs import ERROR_MSG_PREFIX, CellChannel, new_cell_message
 
 from contracts.sanitize import sanitize_excerpt, sanitize_line, truncate_middle
 from tier_local.nvflare_patches.admin_commands import check_admin_command
+from tier_local.nvflare_patches.drivers import load_only_tcp_driver
 from tier_local.nvflare_patches.inbound_limiter import (
     MAX_FRAME_BYTES,
     InboundLimiter,
@@ -180,6 +181,7 @@ def apply_patches(kit: Kit) -> None:
             admin_reply.body, reply.payload = body, admin_reply
 
     escape_log_records()
+    load_only_tcp_driver()
     cell_module.CoreCell = FilteredCell
     tcp_driver.TcpStreamServer = ConcurrentHandshakeServer
     reject_file_references()

@@ -11,6 +11,7 @@ Tests: `tests/unit/tier_local/nvflare_patches/test_server_memory.py` and
 """
 
 import argparse
+import gc
 import os
 import sys
 import threading
@@ -79,7 +80,13 @@ def _preload_learner(site: str) -> None:
 
 
 def _load_learner() -> None:
-    import tier_local.training.learner  # noqa: F401 # the trainer imports it again
+    # Postpone full garbage collections, which would scan the growing libraries again and again.
+    thresholds = gc.get_threshold()
+    gc.set_threshold(thresholds[0], thresholds[1], 10_000)
+    try:
+        import tier_local.training.learner  # noqa: F401 # the trainer imports it again
+    finally:
+        gc.set_threshold(*thresholds)
 
 
 if __name__ == "__main__":

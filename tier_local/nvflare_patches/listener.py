@@ -44,6 +44,15 @@ class ConcurrentHandshakeServer(TcpStreamServer):  # type: ignore[misc] # NVFlar
         super().__init__(*args)
         self.socket.do_handshake_on_connect = False
 
+    def serve_forever(self, poll_interval: float = 60.0) -> None:
+        """Accept connections until `shutdown`, without waking twice per second to check for it."""
+        super().serve_forever(poll_interval)
+
+    def shutdown(self) -> None:
+        """Stop accepting connections, and wait until `serve_forever` has returned."""
+        _shut_down(self.socket)  # wakes the accept loop
+        super().shutdown()
+
     def finish_request(self, request: Any, client_address: Any) -> None:
         """Perform the TLS handshake with a timeout, then serve the connection, in its own thread.
 

@@ -171,6 +171,7 @@ def test_idle_worker_skips_iterations_until_its_interval_ends_or_work_arrives(ri
     assert poll_twice() == [True, False]
 
     rig.execute_admission(0)
+    now_s += interval_s / 2
     assert schedule.is_due()
     rig.worker.run_once()
     for _ in range(2):  # for as long as the call is not mined

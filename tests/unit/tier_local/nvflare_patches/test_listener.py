@@ -51,7 +51,7 @@ def port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ListenerRi
     monkeypatch.setattr(tcp_driver, "TcpStreamServer", listener.ConcurrentHandshakeServer)
     monkeypatch.setattr(socket_conn, "SocketConnection", listener.QueuedConnection)
     opened = ListenerRig(*self_signed(tmp_path))
-    thread = threading.Thread(target=opened.server.serve_forever, kwargs={"poll_interval": 0.01}, daemon=True)
+    thread = threading.Thread(target=opened.server.serve_forever, daemon=True)
     thread.start()
     yield opened
     opened.server.shutdown()
