@@ -18,6 +18,7 @@ import threading
 from contextlib import suppress
 
 from nvflare.fuel.f3.mpm import MainProcessMonitor
+from nvflare.fuel.utils import waiter_utils
 
 from tier_local.errors import InnerRoundError
 from tier_local.job.exchange import load_site_file
@@ -25,6 +26,9 @@ from tier_local.nvflare_patches.filtered_cell import apply_patches
 from tier_local.nvflare_patches.filtered_process import load_kit_from_arguments, tune_garbage_collector
 from tier_local.policy.resources import hide_gpus
 from tier_local.policy.schema import read_policy
+
+_ABORT_CHECK_SECONDS = 1.0
+"""How often a pending request, such as a long poll, checks whether the job was aborted. Default: 0.1 s."""
 
 
 def main() -> int:
@@ -35,6 +39,7 @@ def main() -> int:
     """
     role = sys.argv.pop(1)
     apply_patches(load_kit_from_arguments())
+    waiter_utils._SMALL_WAIT = _ABORT_CHECK_SECONDS
     if role == "site":
         from nvflare.private.fed.app.client import worker_process as process
 

@@ -192,7 +192,7 @@ def get_decoder(model: PreTrainedModel) -> nn.Module:
         decoder = getattr(model, "model", model)
     if decoder is model:
         raise InvalidInputError(
-            f"cannot separate the decoder of this {model.config.model_type} model from its LM head"
+            f"cannot separate the decoder of this {type(model).__name__} from its LM head"
         )
     return decoder
 

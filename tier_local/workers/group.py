@@ -99,7 +99,7 @@ class WorkerGroup:
             PolicyRefusalError: A worker reached a memory limit, or cannot use its GPU.
             InvalidInputError: The task does not fit the model.
         """
-        results = {}
+        results: dict[socket.socket, Any] = {}
         with self._closing_on_error():
             for chunk in wire.encode([method, arguments]):
                 check_cancelled()

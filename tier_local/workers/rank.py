@@ -36,7 +36,7 @@ from tier_local.workers.agent import WorkerPlan
 from tier_local.workers.settings import Strategy
 
 if TYPE_CHECKING:
-    from torch.distributed import TCPStore
+    from torch.distributed import TCPStore  # type: ignore[attr-defined] # public, but not in __all__
 
     from tier_local.training.learner import Learner
 
@@ -66,7 +66,7 @@ class Worker:
 
     def start(self, machines: list[str], limits: str | None) -> dict[str, object]:
         """Apply the policy's limits and select the device; return it and, from rank 0, where ranks meet."""
-        from torch.distributed import TCPStore
+        from torch.distributed import TCPStore  # type: ignore[attr-defined] # public, but not in __all__
 
         # Imported before the memory limit applies, as in a site's own process.
         import tier_local.training.learner  # noqa: F401
@@ -118,7 +118,7 @@ class Worker:
         PartialState(
             cpu=is_cpu,
             backend="gloo" if is_cpu else "nccl",
-            store=self._store or torch.distributed.TCPStore(*store_address, timeout=self._timeout),
+            store=self._store or torch.distributed.TCPStore(*store_address, timeout=self._timeout),  # type: ignore[attr-defined]
             rank=self._rank,
             world_size=self._world_size,
             timeout=self._timeout,
