@@ -56,7 +56,7 @@ from tier_local.report import SPEC_FILE
 from tier_local.rules import Rule
 
 _NVFLARE_TASK = {"train": TRAIN_TASK, "evaluate": EVALUATE_TASK}
-_RESOURCE_RULES = (Rule.MEMORY, Rule.GPU)
+_RESOURCE_RULES = (Rule.MEMORY, Rule.GPU, Rule.DEVICE)
 """Rules whose refusals can depend on the state of a site's process."""
 _MAX_CONCURRENT_FETCHES = 4
 _POLL_SECONDS = 0.1

@@ -167,6 +167,7 @@ class Dispatcher:
             if self._get_status(key).state == "unknown":
                 task_digest = sha256_digest((folder / INPUTS_FOLDER / SPEC_FILE).read_bytes())
                 (folder / RESULT_FILE).unlink(missing_ok=True)
+                self._cancel_abandoned_jobs()
                 self._assign(SubmittedJob(key, job, folder, task_digest, idle_timeout_s))
                 self._delete_old_jobs()
             return self._get_status(key)
@@ -270,6 +271,14 @@ class Dispatcher:
         name = f"task-{submitted.task_digest[2:10]}-{secrets.token_hex(8)}"
         self._standing[name] = _StandingJob(name, submitted, self._now_unix_s())
         self._make_room()
+
+    def _cancel_abandoned_jobs(self) -> None:
+        """Cancel overdue jobs whose standing job never started, as when their node was killed."""
+        for submitted in [each.latest for each in self._standing.values() if each.idle_since_unix_s is None]:
+            deadline_unix_s = submitted.job.reply_deadline_unix_s
+            is_overdue = deadline_unix_s is not None and deadline_unix_s < self._now_unix_s()
+            if is_overdue and self._get_status(submitted.key).state == "starting":
+                self.cancel(submitted.key)
 
     def _make_room(self) -> None:
         """End the least recently used idle standing jobs while another one has no place."""

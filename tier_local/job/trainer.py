@@ -135,7 +135,7 @@ class SiteCache:
     datasets: "dict[Path, tuple[Sequence[Record], EncodedDataset]]" = field(default_factory=dict)
     """For each file, the records that were last tokenized and the result."""
     positions: dict[Path, tuple[str, int, int]] = field(default_factory=dict)
-    """For each site's data folder, the parent digest, round and inner round of its last assignment."""
+    """For each site's data folder, the parent digest, round and inner round of its last training."""
     adapters: AdapterCache = field(default_factory=AdapterCache)
     """Files on disk that hold no records. They outlast the idle timeout."""
     streams: dict[Path, _BatchStream] = field(default_factory=dict)
@@ -225,7 +225,9 @@ class SiteCache:
         outer, inner = (assignment.parent_digest, assignment.round_number), assignment.inner_round
         if inner > 1 and self.positions.get(site.data_folder) != (*outer, inner - 1):
             raise InvalidInputError(f"inner round {inner} does not follow this site's last one")
-        self.positions[site.data_folder] = (*outer, inner)
+        # A vote logs no use of the training records, so it must not stand in for inner round 1.
+        if assignment.kind == "train":
+            self.positions[site.data_folder] = (*outer, inner)
 
 
 class _SiteJob:
@@ -342,6 +344,9 @@ class _SiteJob:
             adapter, next(stream.batches), lambda *_: self._enforcer.check_still_permitted()
         )
         progress(step, steps)
+        if self._read_records_version() != stream.version:
+            # Raises if a record was withdrawn during the step.
+            self._enforcer.log_record_use(stream.encoded.records, self._assignment.round_number)
         return SiteResult(adapter=gradient.tensors, metrics=self._log_metrics(stream.encoded, gradient))
 
     def _open_batch_stream(self) -> _BatchStream:

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import tier_local
 from tier_local.job.exchange import SITE_FILES_VARIABLE
+from tier_local.workers.agent import LAUNCH_CREDENTIALS
 
 _COMMON_ENVIRONMENT = {
     # Never contact the Hugging Face Hub, and use no threads beyond the site's limit.
@@ -39,7 +40,7 @@ SITE_ENVIRONMENT = {
 }
 """glibc malloc settings for training processes ("Memory Allocation Tunables" in the glibc manual)."""
 
-_NOT_INHERITED = ("NVFLARE_SIMULATOR_WORKSPACE_ROOT", "NVFL_WORKSPACE")
+_NOT_INHERITED = ("NVFLARE_SIMULATOR_WORKSPACE_ROOT", "NVFL_WORKSPACE", *LAUNCH_CREDENTIALS)
 
 
 def build_federation_environment(threads: int, site_files: Path) -> dict[str, str]:

@@ -23,6 +23,8 @@ from tier_local.workers.settings import WorkerSettings
 
 MAX_TICKET_BYTES = 4096
 """Size limit of the ticket: the line that tells workers the site's port and their credential."""
+LAUNCH_CREDENTIALS = ("SLURM_JWT", "SSHPASS")
+"""Variables that no sandbox may inherit: with them, a process could run commands outside it over TCP."""
 _POLL_SECONDS = 0.5
 
 
@@ -56,6 +58,7 @@ def _main(plan: WorkerPlan) -> int:
         tempfile.TemporaryDirectory(prefix="collegium-workers-") as scratch,
         ProcessTree.create(scratch_folder=Path(scratch)) as tree,
     ):
+        inherited = {name: value for name, value in os.environ.items() if name not in LAUNCH_CREDENTIALS}
         own = {
             "TMPDIR": scratch,
             "HOME": scratch,
@@ -65,7 +68,7 @@ def _main(plan: WorkerPlan) -> int:
         # One sandbox for all, because NCCL's ranks open each other's sockets and memory.
         ranks = tree.start(
             plan.build_sandbox(Path(scratch)).command(plan.build_command("rank")),
-            env=os.environ | plan.settings.environment | own,
+            env=inherited | plan.settings.environment | own,
             stdin=subprocess.PIPE,
         )
         assert ranks.stdin is not None

@@ -117,3 +117,26 @@ def test_withdrawal_edit_and_policy_change_apply_from_the_next_step(
     with consent.open_ledger(site.state) as ledger:
         (use,) = ledger.find_uses(hashes)
     assert use.round_info.parent_digest == site.spec.initial_adapter_digest
+
+
+def test_withdrawal_during_a_step_keeps_its_gradient_at_the_site(
+    world: LocalWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    site = TrainingSite(world, with_training(world, gradient_averaging=True))
+    site.permit(share_gradients=True)
+    compute_gradient = Learner.compute_gradient
+
+    def withdraw_and_compute(*arguments: Any) -> object:
+        site.withdraw_first_record()
+        return compute_gradient(*arguments)
+
+    monkeypatch.setattr(Learner, "compute_gradient", withdraw_and_compute)
+    assert decode_refusal_rule(site.request(1)) is Rule.CONSENT
+
+
+def test_vote_does_not_let_the_server_continue_training_in_an_unlogged_round(world: LocalWorld) -> None:
+    site = TrainingSite(world, with_training(world, gradient_averaging=True))
+    site.permit(share_gradients=True)
+    assert not is_failure(site.request(1))
+    assert not is_failure(site.request(1, kind="evaluate", round_number=2))
+    assert is_failure(site.request(2, round_number=2))

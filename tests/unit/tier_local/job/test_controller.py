@@ -131,6 +131,7 @@ def test_frozen_site_leaves_time_for_the_later_inner_rounds(
         ([("three", AGREES)], True),
         ([("three", REFUSES)], True),
         ([("three", encode_failure(PolicyRefusalError(Rule.MEMORY, "over the limit")))], False),
+        ([("three", encode_failure(PolicyRefusalError(Rule.DEVICE, "CUDA failed to start")))], False),
         ([("three", FAILS)], False),
         ([("three", {"failure": 7})], False),
         ([], False),

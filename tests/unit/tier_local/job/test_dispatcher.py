@@ -170,3 +170,13 @@ def test_remote_caller_cannot_name_files_outside_the_folder(server: Server, name
     for arguments in ((name, "file"), ("key", name)):
         with pytest.raises(ValidationError):
             validate_call(server.dispatcher.upload)(*arguments, 0, b"x")
+
+
+def test_jobs_that_never_start_free_their_places_and_files(server: Server, tmp_path: Path) -> None:
+    job = JOB.model_copy(update={"reply_deadline_unix_s": server.now_unix_s + 10})
+    for number in range(MAX_STANDING_JOBS):
+        server.submit(f"abandoned-{number}", job=job)
+    assert server.status("abandoned-0").state == "starting"
+    server.now_unix_s += 11
+    assert server.work(server.submit("first")) == server.submit("second")
+    assert not list(tmp_path.glob("abandoned-*"))

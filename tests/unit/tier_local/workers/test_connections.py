@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 import pytest
 
+from tier_local.runners.environment import build_federation_environment
 from tier_local.workers import wire
 from tier_local.workers.agent import WorkerPlan
 from tier_local.workers.launcher import LAUNCHER_VARIABLE, launch, serve_launches
@@ -78,3 +79,8 @@ def test_supervisor_runs_only_its_own_command_and_only_for_its_site(
         with launch(build_plan("chosen"), b"{}\n") as output, suppress(ConnectionError):
             output.recv(1)
     assert [file.name for file in tmp_path.iterdir()] == ["fixed"] * has_token
+
+
+def test_site_does_not_inherit_the_slurm_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SLURM_JWT", "token")
+    assert "SLURM_JWT" not in build_federation_environment(1, tmp_path)
