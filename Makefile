@@ -18,7 +18,6 @@ VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' pyproject.toml)
 WHEEL := dist/collegium-$(VERSION)-py3-none-any.whl
 
 SEED ?= 1
-INNER ?=
 # Settable only on make's command line: many environments define PROXY for another purpose.
 PROXY :=
 FOLDER ?= var/demo

@@ -61,7 +61,7 @@ _SYSTEM_READ_PATHS = (
 )
 """Readable in every sandbox: programs, libraries, name resolution and CA certificates, but no keys."""
 _PACKAGES = ("collegium", "contracts", "deploy", "orchestrator", "tier_global", "tier_local")
-"""Named here, because a sandbox that starts inside another cannot list their folder."""
+"""Collegium's top-level packages. A nested sandbox cannot list the checkout to discover them."""
 _DEVICES = ("/dev/full", "/dev/null", "/dev/random", "/dev/urandom", "/dev/zero")
 _GPU_DEVICES = ("nvidia*", "dri/render*", "kfd")
 _NCCL_READ_PATHS = ("/etc/nccl.conf", "/etc/libibverbs.d")

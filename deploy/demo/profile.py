@@ -63,7 +63,7 @@ DEMO = Profile(
     },
 )
 
-# Fewer rounds and roles, because starting NVFlare for each inner job takes longer than the tiny model.
+# Fewer rounds and roles, because starting a site's job process takes longer than training the tiny model.
 TINY = replace(DEMO, name="tiny", draft=_HERE / "tiny_task.json").with_terms(
     rounds=1, proposers=2, voters=3, training_s=300, committing_s=300, revealing_s=300, attesting_s=300
 )

@@ -26,7 +26,7 @@ READY_TIMEOUT_S = 600.0
 RPC_TIMEOUT_S = 60.0
 SECONDS_PER_BLOCK = 1
 CHAIN_SAVE_INTERVAL_S = 60
-"""Long, because Anvil writes every block each time."""
+"""Interval at which Anvil saves its state. Each save rewrites all blocks, so it is expensive."""
 AUDIT_EPOCH_ROWS = 16
 GAS_ALLOWANCE_WEI = 1_000 * 10**18
 

@@ -17,9 +17,9 @@ from orchestrator.events.tables import StreamRow
 IDLE_AFTER_S = 15.0
 """How long the worker stays busy after an event of a task. Longer than a usual block interval."""
 _FOLLOW_UP_S = 2.0
-"""How long it stays busy after any other event or call, such as the anchoring of the audit log."""
+"""How long the worker stays busy after a contract call, or an event that belongs to no task."""
 _QUERIES_PER_INTERVAL = 5
-"""How often an idle worker looks for work while no round is open."""
+"""Number of database queries for new work per idle interval, while no round is open."""
 
 _UNMINED = sorted(status.value for status in {IntentStatus.QUEUED, *IN_FLIGHT})
 _ACTIVITY = select(

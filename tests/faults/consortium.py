@@ -76,7 +76,6 @@ def consortium(snapshot: Snapshot, name: str) -> Iterator[Consortium]:
     """Start a fault case with hub, Flower daemons and nodes running."""
     settings = {
         "COLLEGIUM_FLOWER_HOME": str(snapshot.folder / "flower"),
-        # Each status poll runs a command that costs two seconds of CPU time.
         "COLLEGIUM_POLL_S": str(TICK_S),
     }
     with snapshot.case(name, **settings) as hub:

@@ -23,7 +23,7 @@ _WORK_S = 300.0
 def attack(target: Target, log: AttemptLog, _times: int) -> None:
     """Send every NVFlare message to a neighbour, the server, and their job processes.
 
-    Runs only once, because the jobs of one round leave no time for more.
+    Runs only once, because one pass already sends over a thousand messages.
     """
     network, job = _running_job(target)
     federation = target.layout.federation(network)

@@ -5,6 +5,7 @@ printed. ``tests/e2e`` has a shorter version.
 """
 
 import json
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -14,7 +15,7 @@ import pytest
 
 from deploy.demo.layout import RunLayout
 from tests.hostile.attack import ALL_ATTACKERS, attack
-from tests.hostile.target import running_demo, wait_for_hub
+from tests.hostile.target import read_until, running_demo, wait_for_hub
 
 TIMES = 3
 MAX_MEMORY_MB, MAX_ROWS, MAX_GAS = 100, 2_000, 3_000_000
@@ -23,7 +24,8 @@ MAX_MEMORY_MB, MAX_ROWS, MAX_GAS = 100, 2_000, 3_000_000
 
 @pytest.fixture
 def demo(tmp_path: Path) -> Iterator["subprocess.Popen[bytes]"]:
-    with running_demo(tmp_path, "--proxy") as process:
+    # With --keep, the hub and the standing jobs stay up if the round ends before the attacks do.
+    with running_demo(tmp_path, "--proxy", "--keep") as process:
         yield process
 
 
@@ -38,8 +40,9 @@ def test_round_completes_under_attack(
     cost = target.resource_usage() - before
     with capsys.disabled():
         sys.stdout.write("\n".join(("", *log.lines(), str(cost), "")))
-    output = demo.communicate()[0].decode()
-    assert demo.returncode == 0, output
+    output = read_until(demo.stdout, "Ctrl-C")
+    demo.send_signal(signal.SIGINT)
+    assert demo.wait(timeout=60) == 0, output
     report = json.loads((tmp_path / "run" / "report.json").read_text())
     assert [entry["phase"] for entry in report["rounds"]] == ["final"]
     assert all(

@@ -53,7 +53,7 @@ from tier_global.rounds.stages import STAGE_PHASES, Stage
 
 TICK_S = 0.25
 REPLY_WAIT_S = 2
-"""Longest wait for a reply between two ticks, and so the delay of retries while a node is working."""
+"""Timeout of the long poll for replies between two ticks. Retries can be delayed by this much."""
 HUB_TIMEOUT_S = 120.0
 """Hub downtime after which the coordinator exits, but never before the phase's deadline.
 

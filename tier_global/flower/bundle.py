@@ -1,6 +1,6 @@
 """Pinning of the Flower app bundle (FAB) by its SHA-256.
 
-``flwr run`` sends a bundle with every run, and a node handles a run's messages only if its operator allows
+The hub sends a bundle with every run, and a node handles a run's messages only if its operator allows
 that bundle. Ours contains only a ``pyproject.toml`` that names installed modules. Flower builds identical
 bytes from it on every machine.
 """

@@ -42,7 +42,7 @@ from tier_global.flower_patches.long_polling import MAX_WAIT_S, set_wait
 _MIN_POLL_INTERVAL_S = 0.2
 """Limits the request rate while Flower's daemon is down."""
 _BUSY_WAIT_S = 2
-"""Length of a long poll while a task runs, and so the time until a killed task is noticed."""
+"""Timeout of a long poll while a task runs. A killed task is noticed only between polls."""
 
 log = logging.getLogger("collegium.node")
 

@@ -150,7 +150,7 @@ class InnerProcess:
         return TrainingResult(adapter, report, _parse_traffic(report))
 
     def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
-        """Evaluate the job's parent and the candidate adapter files at the hospitals.
+        """Evaluate the job's parent and the candidates, given as files or recipes, at the hospitals.
 
         Returns:
             The held-out loss in nats, under "parent" and under each candidate's name.

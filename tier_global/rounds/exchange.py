@@ -49,7 +49,7 @@ class WorkReply(_Exchange):
     fetched_bytes: ByteCount = 0
     stored_bytes: ByteCount = 0
     communication: Communication = Communication()
-    """The whole round's bytes so far, so that a lost or repeated reply does not distort the totals."""
+    """Bytes transferred in the round so far. Cumulative, so lost or repeated replies do no harm."""
 
 
 class IdentifyRequest(_Exchange):
