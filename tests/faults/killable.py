@@ -23,6 +23,7 @@ from sqlalchemy import Connection, Engine, event
 from sqlalchemy.orm import Session
 
 import orchestrator.app  # noqa: F401 (imported once, before the children are forked)
+from deploy.hub.superlink_client import SuperLinkRuns
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.common.clock import SystemClock
 from orchestrator.settings import Settings
@@ -181,7 +182,8 @@ def run_worker(
         for name in ("open_reader", "open_lane"):
             setattr(worker, name, partial(getattr(worker, name), timeout_s=rpc_timeout_s))
     Commits(Steps("commit", kill_point, folder / "commits")).watch()
-    worker.run(settings)
+    flower = None if settings.flower_home is None else SuperLinkRuns(settings.flower_home)
+    worker.run(settings, partial(worker.build_worker, flower=flower))
 
 
 def serve_api(
