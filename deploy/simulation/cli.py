@@ -27,7 +27,7 @@ from tier_local.data.task_files import read_draft
 from tier_local.errors import InvalidInputError
 from tier_local.files import mmap_copy
 from tier_local.job.exchange import JOB_KIND_LABELS, JobKind
-from tier_local.job.trainer import SiteCache
+from tier_local.job.site_cache import SiteCache
 from tier_local.report import ADAPTER_FILE, REPORT_FILE
 from tier_local.runners.commands import init_adapter
 from tier_local.runners.in_process import InProcessNetwork

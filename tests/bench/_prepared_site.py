@@ -21,6 +21,7 @@ from contracts.task.data import get_strata
 from tier_local.job import trainer
 from tier_local.job.exchange import PARENT, LossSums, Meta, Reply, SiteFile, decode_assignment, encode_reply
 from tier_local.job.site_adapters import AdapterLoader
+from tier_local.job.site_cache import SiteCache
 from tier_local.job.transfers import FileTransport, publish_chunks
 from tier_local.nvflare_patches import job_process
 from tier_local.nvflare_patches.launchers import SiteJobLauncher
@@ -53,7 +54,7 @@ def _handle_assignment(
     site: SiteFile,
     task: Mapping[str, Any],
     transport: FileTransport,
-    cache: trainer.SiteCache | None = None,
+    cache: SiteCache | None = None,
     *_: object,
     **__: object,
 ) -> Meta:
@@ -61,7 +62,7 @@ def _handle_assignment(
     assignment = decode_assignment(task)
     if assignment.is_precheck:
         return encode_reply(Reply())
-    spec, cache = TaskSpec.parse(assignment.spec.encode()), cache or trainer.SiteCache()
+    spec, cache = TaskSpec.parse(assignment.spec.encode()), cache or SiteCache()
     adapters = AdapterLoader(site, assignment, spec, transport, cache.adapters).load(lambda: None)
     if assignment.kind == "evaluate":
         sums, strata = {}, len(get_strata(spec.data))

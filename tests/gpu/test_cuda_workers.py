@@ -14,7 +14,7 @@ from tests.support.trainer_plugins import build_training_context
 from tests.support.workers import CASES, Comparison, make_hospital_with_workers, start_two_workers, wait_until
 from tier_local.job.exchange import decode_reply
 from tier_local.job.idle import return_freed_memory
-from tier_local.job.trainer import SiteCache
+from tier_local.job.site_cache import SiteCache
 from tier_local.provisioning.hospital import write_policy
 from tier_local.training.trainers import TrainingContext
 from tier_local.workers.group import WorkerGroup

@@ -24,7 +24,8 @@ from tier_local.job.exchange import (
     decode_reply,
     encode_assignment,
 )
-from tier_local.job.trainer import SiteCache, handle_assignment
+from tier_local.job.site_cache import SiteCache
+from tier_local.job.trainer import handle_assignment
 from tier_local.job.transfers import publish_adapter
 from tier_local.runners import commands
 from tier_local.training.model_cache import add

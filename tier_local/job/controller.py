@@ -42,10 +42,10 @@ from tier_local.job.exchange import (
     Meta,
     Outcome,
     decode_failure,
-    decode_heartbeat,
     decode_refusal_rule,
     encode_assignment,
     is_failure,
+    update_heartbeat,
 )
 from tier_local.job.job_folder import EVALUATE_TASK, TRAIN_TASK
 from tier_local.job.site_replies import FetchedReply, fetch_reply
@@ -241,12 +241,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
 
     def _record_heartbeat(self, response: FLModel) -> None:
         site = _site_name(response)
-        earlier = self._heartbeats.get(site)
-        heartbeat = decode_heartbeat(site, response.meta).merge(earlier)
-        # In a dry run, accepting the vote must not clear an earlier refusal to train.
-        self._heartbeats[site] = heartbeat.model_copy(
-            update={"problem": heartbeat.problem or (earlier and earlier.problem)}
-        )
+        self._heartbeats[site] = update_heartbeat(self._heartbeats.get(site), site, response.meta)
 
 
 def _share_deadline(job: JobFile, assignment: Assignment) -> float | None:

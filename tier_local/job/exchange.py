@@ -443,6 +443,19 @@ def decode_heartbeat(site: str, meta: Mapping[str, Any]) -> SiteHeartbeat:
     return reported.model_copy(update={"name": site, "problem": _decode_site_issue(meta)})
 
 
+def update_heartbeat(earlier: SiteHeartbeat | None, site: str, meta: Mapping[str, Any]) -> SiteHeartbeat:
+    """Return a site's status after another of its replies in the same job.
+
+    Args:
+        earlier: Its status after its previous reply, if any.
+        site: The site's name.
+        meta: The metadata of the new reply.
+    """
+    heartbeat = decode_heartbeat(site, meta).merge(earlier)
+    # In a dry run, accepting the vote must not clear an earlier refusal to train.
+    return heartbeat.model_copy(update={"problem": heartbeat.problem or (earlier and earlier.problem)})
+
+
 def _decode_site_issue(meta: Mapping[str, Any]) -> SiteProblem | None:
     match meta.get(_FAILURE):
         case None:

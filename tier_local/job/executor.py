@@ -13,6 +13,7 @@ from nvflare.app_common.utils.fl_model_utils import FLModelUtils
 from tier_local.errors import InvalidInputError
 from tier_local.job import trainer
 from tier_local.job.exchange import Meta, encode_failure, load_site_file
+from tier_local.job.site_cache import SiteCache
 from tier_local.nvflare_patches.file_transfer import CellTransport
 from tier_local.policy.enforcer import strip_error_details
 
@@ -26,7 +27,7 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
     def __init__(self) -> None:
         super().__init__()
         self._transport: CellTransport | None = None
-        self._cache = trainer.SiteCache()
+        self._cache = SiteCache()
 
     def handle_event(self, event_type: str, fl_ctx: Any) -> None:
         """At the end of the standing job, free the model and close the files offered for download."""

@@ -11,12 +11,10 @@ logged locally.
 import hashlib
 import logging
 import shutil
-import threading
 import time
 import traceback
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
@@ -43,8 +41,9 @@ from tier_local.job.exchange import (
     encode_reply,
     is_failure,
 )
-from tier_local.job.idle import IdleTimer, evict_idle_models, return_freed_memory
-from tier_local.job.site_adapters import AdapterCache, AdapterLoader
+from tier_local.job.idle import evict_idle_models
+from tier_local.job.site_adapters import AdapterLoader
+from tier_local.job.site_cache import BatchStream, SiteCache
 from tier_local.job.transfers import FileTransport, publish_adapter
 from tier_local.policy.approval import store_offered_task
 from tier_local.policy.enforcer import Enforcer, JobContext, SiteResult, create_enforcer, round_down_count
@@ -52,10 +51,8 @@ from tier_local.policy.resources import (
     has_lost_gpus,
     limit_to_free_memory,
     require_gpu_permission,
-    restore_memory_limit,
     to_memory_refusal,
 )
-from tier_local.policy.schema import ResourceLimits
 from tier_local.report import Progress, Stage
 from tier_local.rules import Rule
 from tier_local.training import model_cache
@@ -68,14 +65,12 @@ from tier_local.workers.group import WorkerGroup
 from tier_local.workers.settings import WorkerSettings
 
 if TYPE_CHECKING:
-    from tier_local.training.encoding import EncodedDataset, Encoder, Example
+    from tier_local.training.encoding import EncodedDataset, Encoder
     from tier_local.training.learner import Learner, TrainedAdapter
     from tier_local.workers.remote_learner import RemoteLearner
 
 _SECONDS_BETWEEN_PROGRESS = 0.5
 _MAX_LOGGED_REASONS = 3
-_MID_ROUND_GRACE_SECONDS = 60.0
-"""How long a model is safe from eviction within a round, or two tasks would reload theirs at every turn."""
 _DEVICE_TYPES: Mapping[float | None, DeviceType] = {0: "cpu", 1: "cuda"}
 """The device by the value of the metric `on_gpu`, which a policy may withhold."""
 _RECORD_DEPENDENT_RULES = (Rule.MIN_RECORDS, Rule.EPOCHS_PER_ROUND, Rule.MEMORY, Rule.GPU)
@@ -105,129 +100,6 @@ class _ProgressFile:
         progress = Progress(stage=self._stage, done=done, total=total, unit=self._unit)
         progress.write(self._path)
         self._on_progress(progress)
-
-
-@dataclass(frozen=True)
-class _BatchStream:
-    """The remaining batches of a round with gradient averaging."""
-
-    version: str
-    """Identifies the records file, the policy and the withdrawals from which the batches were selected."""
-    encoded: "EncodedDataset"
-    batches: "Iterator[Sequence[Example]]"
-
-
-@dataclass
-class SiteCache:
-    """The model and tokenized records of the latest task, kept in memory between assignments.
-
-    They are freed after the site's idle timeout, when another task's process starts to work, and when an
-    assignment fails. Call `close` at the end.
-    """
-
-    task_digest: str | None = None
-    model_folder: Path | None = None
-    """Set once the model's files have been hashed and found unchanged."""
-    encoder: "Encoder | None" = None
-    learner: "Learner | RemoteLearner | None" = None
-    workers: WorkerGroup | None = None
-    """The processes that hold the model, unless this one does."""
-    datasets: "dict[Path, tuple[Sequence[Record], EncodedDataset]]" = field(default_factory=dict)
-    """For each file, the records that were last tokenized and the result."""
-    positions: dict[Path, tuple[str, int, int]] = field(default_factory=dict)
-    """For each site's data folder, the parent digest, round and inner round of its last training."""
-    adapters: AdapterCache = field(default_factory=AdapterCache)
-    """Files on disk that hold no records. They outlast the idle timeout."""
-    streams: dict[Path, _BatchStream] = field(default_factory=dict)
-    """For each site's data folder, the batches of its round, so that a step need not read all records."""
-    limits: ResourceLimits | None = None
-    """The policy's limits under which the model was loaded."""
-    is_mid_round: bool = False
-    """Whether the last assignment will be followed by another of the same round."""
-    _in_use: threading.Lock = field(default_factory=threading.Lock)
-    _timer: IdleTimer | None = None
-    _is_closed: bool = False
-
-    @contextmanager
-    def use(self, site: SiteFile) -> Iterator[None]:
-        """Keep the model and records in memory during the block, and start the site's idle timer after it."""
-        try:
-            with self._in_use:
-                self._cancel_timer()
-                try:
-                    # A limit must not outlast its assignment: the policy may be relaxed before the next.
-                    with restore_memory_limit():
-                        yield
-                finally:
-                    self._start_timer(site)
-        finally:
-            if self._is_closed:
-                self.close()
-
-    def free(self) -> None:
-        """Return the memory of the model and the tokenized records. The progress of rounds is kept."""
-        was_loaded = self.encoder is not None
-        self.datasets, self.streams = {}, {}
-        self.model_folder = self.encoder = None
-        self.drop_learner()
-        if was_loaded:
-            return_freed_memory()
-
-    def drop_learner(self) -> None:
-        """Forget the loaded model, and stop the site's workers if it has any."""
-        if self.workers is not None:
-            self.workers.close()
-        self.learner = self.workers = None
-
-    def close(self) -> None:
-        """Free the model and records now, or when a running assignment ends. Any thread may call this."""
-        self._is_closed = True
-        if self._in_use.acquire(blocking=False):
-            try:
-                self._cancel_timer()
-                self.free()
-            finally:
-                self._in_use.release()
-
-    def _start_timer(self, site: SiteFile) -> None:
-        if self.encoder is not None and site.idle_timeout_seconds is not None and not self._is_closed:
-            grace_s = _MID_ROUND_GRACE_SECONDS if self.is_mid_round else 0.0
-            self._timer = IdleTimer(self.free, site.idle_timeout_seconds, site.state_folder, grace_s)
-
-    def _cancel_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-
-    def select_limits(self, limits: ResourceLimits | None) -> None:
-        """Free the model if the policy's memory or GPU limits changed; they bind only new allocations."""
-        if limits != self.limits:
-            self.free()
-            self.limits = limits
-
-    def select_task(self, digest: str) -> None:
-        """Clear the cached model, records and round progress, unless they are for this task spec digest."""
-        if digest != self.task_digest:
-            self.free()
-            self.task_digest, self.positions, self.adapters = digest, {}, AdapterCache()
-
-    def advance(self, site: SiteFile, assignment: Assignment) -> None:
-        """Record the inner round that the server requests from a site, and check that it comes in order.
-
-        An inner round is one cycle of training and aggregation among a network's hospitals.
-
-        A site can verify the parent adapter's digest only in inner round 1, so it must not join later:
-        withdrawals of consent are traced to models by that digest.
-
-        Raises:
-            InvalidInputError: It is neither inner round 1 nor the site's next one in the same round.
-        """
-        outer, inner = (assignment.parent_digest, assignment.round_number), assignment.inner_round
-        if inner > 1 and self.positions.get(site.data_folder) != (*outer, inner - 1):
-            raise InvalidInputError(f"inner round {inner} does not follow this site's last one")
-        # A vote logs no use of the training records, so it must not stand in for inner round 1.
-        if assignment.kind == "train":
-            self.positions[site.data_folder] = (*outer, inner)
 
 
 class _SiteJob:
@@ -349,7 +221,7 @@ class _SiteJob:
             self._enforcer.log_record_use(stream.encoded.records, self._assignment.round_number)
         return SiteResult(adapter=gradient.tensors, metrics=self._log_metrics(stream.encoded, gradient))
 
-    def _open_batch_stream(self) -> _BatchStream:
+    def _open_batch_stream(self) -> BatchStream:
         """Return the round's remaining batches. Reads the records in the first step and after any change."""
         from tier_local.training.learner import infinite_batches
 
@@ -363,7 +235,7 @@ class _SiteJob:
             batches = infinite_batches(encoded.examples, self._spec.training.batch_size, self._derive_seed())
             # A batch that spans two epochs can hold an example twice.
             permitted = (batch for batch in batches if len(set(batch)) >= min(min_records, len(batch)))
-            stream = _BatchStream(version, encoded, islice(permitted, assignment.inner_round - 1, None))
+            stream = BatchStream(version, encoded, islice(permitted, assignment.inner_round - 1, None))
         self._cache.streams[self._site.data_folder] = stream
         return stream
 

@@ -36,14 +36,15 @@ from tier_local.job.exchange import (
     Outcome,
     SiteFile,
     decode_failure,
-    decode_heartbeat,
     decode_refusal_rule,
     encode_assignment,
     is_failure,
+    update_heartbeat,
 )
 from tier_local.job.request import JobRequest
+from tier_local.job.site_cache import SiteCache
 from tier_local.job.site_replies import FetchedReply, fetch_reply
-from tier_local.job.trainer import SiteCache, handle_assignment
+from tier_local.job.trainer import handle_assignment
 from tier_local.job.workflow import SiteRequest, run_workflow
 from tier_local.network import Network, Site
 from tier_local.report import PROGRESS_FILE, Loss, Progress, Stage
@@ -253,12 +254,7 @@ class _LocalSites:
     def _deliver(self, site: str, assignment: Assignment, transport: "_LocalTransport") -> Meta:
         task, on_progress = encode_assignment(assignment), partial(self.on_progress, site)
         meta = handle_assignment(self.files[site], task, transport, self.cache, on_progress)
-        earlier = self.heartbeats.get(site)
-        heartbeat = decode_heartbeat(site, meta).merge(earlier)
-        # In a dry run, accepting the vote must not clear an earlier refusal to train.
-        self.heartbeats[site] = heartbeat.model_copy(
-            update={"problem": heartbeat.problem or (earlier and earlier.problem)}
-        )
+        self.heartbeats[site] = update_heartbeat(self.heartbeats.get(site), site, meta)
         return meta
 
 

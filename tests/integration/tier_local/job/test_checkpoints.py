@@ -21,7 +21,7 @@ from tests.support.training_site import TrainingSite
 from tests.support.waiting import until
 from tier_local.job.checkpoints import CHECKPOINTS_FOLDER, MAX_FREE_RETRIES, MAX_TASKS, delete_checkpoints
 from tier_local.job.exchange import decode_refusal_rule, is_failure
-from tier_local.job.trainer import SiteCache
+from tier_local.job.site_cache import SiteCache
 from tier_local.policy import budgets
 from tier_local.policy.egress import read_rows
 from tier_local.rules import Rule

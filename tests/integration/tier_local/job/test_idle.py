@@ -16,7 +16,7 @@ from tests.support.devices import make_hospital
 from tests.support.one_hospital import make_task, run_assignment
 from tier_local.job.exchange import decode_refusal_rule, is_failure
 from tier_local.job.idle import IdleTimer, evict_idle_models, return_freed_memory
-from tier_local.job.trainer import SiteCache
+from tier_local.job.site_cache import SiteCache
 from tier_local.provisioning.hospital import write_policy
 from tier_local.rules import Rule
 

@@ -18,7 +18,8 @@ from tests.support.local_world import LocalWorld, make_world, run, write_records
 from tests.support.task_specs import changed
 from tests.support.transport_double import TransportDouble
 from tier_local.job.exchange import PARENT, Assignment, SiteFile, encode_assignment, is_failure
-from tier_local.job.trainer import SiteCache, handle_assignment
+from tier_local.job.site_cache import SiteCache
+from tier_local.job.trainer import handle_assignment
 from tier_local.job.transfers import publish_adapter
 from tier_local.runners.in_process import InProcessNetwork
 from tier_local.training.encoding import Encoder

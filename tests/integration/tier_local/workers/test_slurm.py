@@ -17,7 +17,7 @@ from tests.support.slurm import list_jobs, run_slurm, slurm_cluster, unavailable
 from tests.support.workers import find_workers, ignore, make_hospital_with_workers, wait_until
 from tier_local.errors import PolicyRefusalError
 from tier_local.job.exchange import decode_reply
-from tier_local.job.trainer import SiteCache
+from tier_local.job.site_cache import SiteCache
 from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.rules import Rule
 from tier_local.runners.sandbox_profiles import build_site_profile
