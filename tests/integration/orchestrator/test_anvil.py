@@ -256,7 +256,11 @@ def test_a_task_of_two_rounds(hub: Hub, tmp_path: Path) -> None:
         hub.post(f"/v1/tasks/{task}/approvals", body)
     assert refused_wallets(hub, task, terms_digest) == ["bad_signature"] * len(HOSTILE)
     first = play_round(hub, task, 1)
+    # A block that Anvil mines during a reorganisation leaves a gap in its chain.
+    hub.chain.rpc("evm_setIntervalMining", 0)
+    hub.chain.rpc("evm_mine")
     hub.chain.rpc("anvil_reorg", 3, [])
+    hub.chain.rpc("evm_setIntervalMining", 1)
     first = hub.round_in(task, 1, "final")
     second = play_round(hub, task, 2, kill=True)
     first = hub.round_in(task, 1, "final")

@@ -158,6 +158,27 @@ def test_site_that_restarts_between_rounds_takes_part_in_the_next(
     assert report_in(tmp_path)["sites"] == 2
 
 
+def test_deployed_gradient_averaging_needs_every_policy_and_matches_the_simulator(
+    federation: Federation, tmp_path: Path
+) -> None:
+    spec = federation.world.spec
+    spec = changed(spec, training=spec.training.model_dump(mode="json") | {"gradient_averaging": True})
+    (tmp_path / "task.json").write_bytes(spec.canonical_bytes())
+    task, exit_codes = ("--spec", str(tmp_path / "task.json")), []
+    try:
+        for site in SITES:
+            federation.change_policy(site, share_gradients=True)
+            exit_codes.append(
+                run(*arguments(federation, tmp_path / "deployed", "gradients"), *task).returncode
+            )
+    finally:
+        for site in SITES:
+            federation.change_policy(site)
+    assert exit_codes == [3, 0]
+    assert run(*federation.world.job("train", tmp_path), *task).returncode == 0
+    assert report_in(tmp_path / "deployed")["adapter_digest"] == report_in(tmp_path)["adapter_digest"]
+
+
 def test_deployed_sites_log_one_update_for_each_inner_round(federation: Federation, tmp_path: Path) -> None:
     spec = federation.world.spec
     spec = changed(spec, training=spec.training.model_dump(mode="json") | {"inner_rounds": 3})
