@@ -15,9 +15,9 @@ from orchestrator.database import Database
 from orchestrator.events.tables import StreamRow
 
 IDLE_AFTER_S = 15.0
-"""How long the worker stays busy after an event of a task. Longer than a usual block interval."""
+"""Duration of fast polling after an event of a task. Longer than a usual block interval."""
 _FOLLOW_UP_S = 2.0
-"""How long the worker stays busy after a contract call, or an event that belongs to no task."""
+"""Duration of fast polling after a contract call, or an event that belongs to no task."""
 _QUERIES_PER_INTERVAL = 5
 """Number of database queries for new work per idle interval, while no round is open."""
 

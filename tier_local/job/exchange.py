@@ -234,7 +234,7 @@ class SiteFile(_JsonFile):
     workers: WorkerSettings | None = None
     """None works in the site's own process."""
     idle_timeout_seconds: float | None = None
-    """How long the model stays loaded without work. None keeps it until the cache is closed."""
+    """Idle time after which the model is freed. None keeps it until the cache is closed."""
     progress_file: Path
     recipient: str = "the network's server"
     """Who receives the replies, as written to the egress log."""

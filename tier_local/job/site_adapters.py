@@ -1,4 +1,4 @@
-"""How a site obtains the adapters of an assignment: from its cache, by download, or by aggregation.
+"""Loading of an assignment's adapters at a site: from its cache, by download, or by aggregation.
 
 For a vote, the server sends the round's proposals and recipes, and the site computes the aggregates. One of
 them usually becomes the next round's parent, which the site then need not download.

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from tier_local.workers.remote_learner import RemoteLearner
 
 _MID_ROUND_GRACE_SECONDS = 60.0
-"""How long a model is safe from eviction within a round, or two tasks would reload theirs at every turn."""
+"""Delay before a model may be evicted within a round, or two tasks would reload theirs at every turn."""
 
 
 @dataclass(frozen=True)

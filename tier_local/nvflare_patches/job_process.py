@@ -28,7 +28,7 @@ from tier_local.policy.resources import hide_gpus
 from tier_local.policy.schema import read_policy
 
 _ABORT_CHECK_SECONDS = 1.0
-"""How often a pending request, such as a long poll, checks whether the job was aborted. Default: 0.1 s."""
+"""Interval at which a pending request checks whether the job was aborted. NVFlare uses 0.1 s."""
 
 
 def main() -> int:

@@ -50,7 +50,7 @@ _LAUNCHER = "process_launcher"
 _SCHEDULER_CLASS = "tier_local.nvflare_patches.scheduler.InnerJobScheduler"
 _DISPATCHER_CLASS = "tier_local.nvflare_patches.dispatcher_rpc.DispatcherService"
 _REQUEST_TIMEOUT_SECONDS = 45.0
-"""How long a site waits for a response to its task request, if that is lost; NVFlare's default is 300 s."""
+"""Timeout of a site's task request, in case the response is lost; NVFlare's default is 300 s."""
 _ADMIN_TIMEOUT_SECONDS = 5.0
 """How long the server waits for a site, such as a frozen one, at each step of starting a job."""
 _SCHEDULE = {"min_schedule_interval": 1.0, "max_schedule_interval": 5.0, "max_schedule_count": 1000}
