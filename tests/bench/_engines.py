@@ -15,6 +15,7 @@ from tests.bench._engine_job import RESULT_FILE, TRAFFIC_FILE, EngineJob
 from tests.bench._methods import select_clients
 from tests.bench._tasks import Task
 from tests.support.paths import REPOSITORY
+from tier_local.runners.environment import SITE_ENVIRONMENT
 
 TIMEOUT_S = 7200
 # All processes of a PID namespace end with its first one.
@@ -23,6 +24,7 @@ _ISOLATED = (
     *("sh", "-c", 'PATH="$PATH:/usr/sbin" ip link set lo up && "$@"; exit', "sh"),
 )
 _ENVIRONMENT = {
+    **SITE_ENVIRONMENT,
     "FLWR_TELEMETRY_ENABLED": "0",
     "OMP_NUM_THREADS": "1",
     "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",

@@ -41,7 +41,7 @@ PROFILE = profile.TINY if TINY else profile.DEMO
 TEST_FILE = "test.jsonl"
 _CACHE_BYTES = 2 << 30
 """Holds the activations of all hospitals' data for three seeds."""
-_MEDQUAD_SAMPLE, _MEDQUAD_TRAINING, _MEDQUAD_HELDOUT, _MEDQUAD_TEST = 400, 96, 6, 20
+_MEDQUAD_SAMPLE, _MEDQUAD_TRAINING, _MEDQUAD_HELDOUT, _MEDQUAD_TEST = 400, 48, 4, 10
 """Records per hospital."""
 
 
@@ -189,14 +189,14 @@ def build_medquad_task(source: Path, seed: int) -> Task:
     draft["data"] = {
         "kind": "chat",
         "template": template,
-        "max_tokens": 128,
+        "max_tokens": 96,
         "too_long": "cut",
         "min_stratum_records": 2,
     }
     schedule = {"warmup_steps": 2, "shape": "cosine", "rounds": rounds}
     draft["training"] = {
         "steps": 1 if TINY else 8,
-        "batch_size": 4,
+        "batch_size": 2,
         "learning_rate": 1e-3,
         "schedule": schedule,
     }

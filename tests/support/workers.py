@@ -124,9 +124,10 @@ class Comparison:
         assert actual.last_loss_nats == pytest.approx(expected.last_loss_nats, rel=tolerance / 100)
         assert (actual.trained_tokens, actual.dropped_examples) == (expected.trained_tokens, 0)
         # AdamW hides an error in the gradient's scale.
-        batch = [*self.examples[:4], self.examples[0]]
+        batch = [0, 1, 2, 3, 0]
         exact, summed = (
-            each.compute_gradient(expected.tensors, batch, ignore) for each in (self.alone, self.workers)
+            each.compute_gradient(expected.tensors, self.examples, batch, ignore)
+            for each in (self.alone, self.workers)
         )
         assert_close(summed.tensors, exact.tensors, None, tolerance)
         assert summed.records_per_loss == exact.records_per_loss

@@ -8,21 +8,16 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from tier_local.errors import InvalidInputError
-from tier_local.job.exchange import (
-    Assignment,
-    SiteFile,
-)
+from tier_local.job.exchange import Assignment, SiteFile
 from tier_local.job.idle import IdleTimer, return_freed_memory
 from tier_local.job.site_adapters import AdapterCache
-from tier_local.policy.resources import (
-    restore_memory_limit,
-)
+from tier_local.policy.resources import restore_memory_limit
 from tier_local.policy.schema import ResourceLimits
 from tier_local.training.records import Record
 from tier_local.workers.group import WorkerGroup
 
 if TYPE_CHECKING:
-    from tier_local.training.encoding import EncodedDataset, Encoder, Example
+    from tier_local.training.encoding import EncodedDataset, Encoder
     from tier_local.training.learner import Learner
     from tier_local.workers.remote_learner import RemoteLearner
 
@@ -37,7 +32,8 @@ class BatchStream:
     version: str
     """Identifies the records file, the policy and the withdrawals from which the batches were selected."""
     encoded: "EncodedDataset"
-    batches: "Iterator[Sequence[Example]]"
+    batches: Iterator[Sequence[int]]
+    """Indices into the encoded examples."""
 
 
 @dataclass

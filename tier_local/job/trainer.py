@@ -213,7 +213,10 @@ class _SiteJob:
             self._site.progress_file, Stage.TRAINING, "steps", self._enforcer, self._on_progress
         )
         gradient = self._learner.compute_gradient(
-            adapter, next(stream.batches), lambda *_: self._enforcer.check_still_permitted()
+            adapter,
+            stream.encoded.examples,
+            next(stream.batches),
+            lambda *_: self._enforcer.check_still_permitted(),
         )
         progress(step, steps)
         if self._read_records_version() != stream.version:
@@ -235,7 +238,9 @@ class _SiteJob:
             batches = infinite_batches(encoded.examples, self._spec.training.batch_size, self._derive_seed())
             # A batch that spans two epochs can hold an example twice.
             permitted = (batch for batch in batches if len(set(batch)) >= min(min_records, len(batch)))
-            stream = BatchStream(version, encoded, islice(permitted, assignment.inner_round - 1, None))
+            remaining = islice(permitted, assignment.inner_round - 1, None)
+            indices = {example: index for index, example in enumerate(encoded.examples)}
+            stream = BatchStream(version, encoded, ([indices[each] for each in batch] for batch in remaining))
         self._cache.streams[self._site.data_folder] = stream
         return stream
 

@@ -169,7 +169,7 @@ class Learner:
             parameters, lr=training.learning_rate, weight_decay=training.weight_decay
         )
         rows = [self._objective.training_row(example) for example in examples]
-        self._training_groups = self._group_for_cache(rows, steps)
+        self._training_groups = group_examples(rows) if self._should_cache(len(rows), steps.total) else None
         # An inner round continues the batch order of the one before, so an epoch uses each example once.
         batches = islice(infinite_batches(rows, training.batch_size, seed), steps.start, None)
         quarter = max(1, len(steps) // 4)
@@ -225,7 +225,7 @@ class Learner:
         )
 
     def compute_gradient(
-        self, adapter: Tensors, examples: Sequence[Example], progress: ProgressCallback
+        self, adapter: Tensors, examples: Sequence[Example], batch: Sequence[int], progress: ProgressCallback
     ) -> TrainedAdapter:
         """Compute the unclipped gradient of one batch's mean loss per target token, without taking a step.
 
@@ -233,7 +233,8 @@ class Learner:
 
         Args:
             adapter: The adapter at which to compute the gradient.
-            examples: The batch.
+            examples: All training examples, which determine the groups of the activation cache.
+            batch: The indices of the batch's examples.
             progress: Called with `(0, 1)` before every micro-batch.
 
         Returns:
@@ -242,11 +243,11 @@ class Learner:
         self._adapter.load(adapter)
         self._loss_scaler.reset()
         self._adapter.module.train(self._spec.training.gradient_checkpointing)
-        self._training_groups = None
-        rows = {example: self._objective.training_row(example) for example in examples}
-        loss_nats, tokens, dropped = self._backward(
-            [rows[each] for each in examples], partial(progress, 0, 1)
-        )
+        is_cached = self._should_cache(len(examples), self._spec.training.count_steps(len(examples)))
+        needed = range(len(examples)) if is_cached else batch
+        rows = {index: self._objective.training_row(examples[index]) for index in needed}
+        self._training_groups = group_examples(list(rows.values())) if is_cached else None
+        loss_nats, tokens, dropped = self._backward([rows[index] for index in batch], partial(progress, 0, 1))
         self._adapter.module.eval()
         gradient = {}
         for name, parameter in self._adapter.parameters.items():
@@ -259,7 +260,7 @@ class Learner:
             first_loss_nats=loss_nats,
             last_loss_nats=loss_nats,
             trained_tokens=tokens,
-            records_per_loss=len(rows),
+            records_per_loss=len(set(batch)),
             dropped_examples=dropped,
         )
 
@@ -440,16 +441,16 @@ class Learner:
         cache = ActivationCache(self._model, frozen_blocks, self.device)
         return cache if frozen_blocks and cache.is_exact() else None
 
-    def _group_for_cache(self, rows: Sequence[Example], steps: StepRange) -> Groups | None:
-        """Group the training rows for the activation cache; None if caching them would not save time.
+    def _should_cache(self, examples: int, round_steps: int) -> bool:
+        """Return whether caching the training examples' activations would save time.
 
         The choice affects rounding, so it must not depend on what the cache holds.
         """
-        fits = self._activations is not None and self._activations.can_hold(
-            len(rows) * self._spec.data.max_tokens
+        return (
+            self._activations is not None
+            and self._activations.can_hold(examples * self._spec.data.max_tokens)
+            and round_steps * self._spec.training.batch_size >= _MIN_CACHED_EPOCHS * examples
         )
-        is_reused = steps.total * self._spec.training.batch_size >= _MIN_CACHED_EPOCHS * len(rows)
-        return group_examples(rows) if fits and is_reused else None
 
     def _scores(self, hidden_NH: Tensor) -> Tensor:
         return self._objective.select_logits(self._model.logits(hidden_NH, self._objective.scored_tokens))

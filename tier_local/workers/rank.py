@@ -169,10 +169,10 @@ class Worker:
         )
         return trained if self._rank == 0 else None
 
-    def compute_gradient(self, adapter: Tensors) -> object:
-        """Run `Learner.compute_gradient` on the current batch. Only rank 0 returns the common result."""
+    def compute_gradient(self, adapter: Tensors, batch: list[int]) -> object:
+        """Run `Learner.compute_gradient` on one batch. Only rank 0 returns the common result."""
         gradient = self._learner.compute_gradient(
-            adapter, self._examples["compute_gradient"], self._report_progress
+            adapter, self._examples["compute_gradient"], batch, self._report_progress
         )
         return gradient if self._rank == 0 else None
 

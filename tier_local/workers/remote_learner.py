@@ -92,12 +92,11 @@ class RemoteLearner:
         )
 
     def compute_gradient(
-        self, adapter: Tensors, examples: Sequence[Example], progress: ProgressCallback
+        self, adapter: Tensors, examples: Sequence[Example], batch: Sequence[int], progress: ProgressCallback
     ) -> TrainedAdapter:
         """Compute one batch's gradient like `Learner.compute_gradient`, divided among the workers."""
-        fields = self._call("compute_gradient", examples, {"adapter": adapter}, progress, (0, 1))
-        # An example that the batch holds twice reaches the workers as two distinct ones.
-        return TrainedAdapter(**fields | {"records_per_loss": len(set(examples))})
+        arguments = {"adapter": adapter, "batch": batch}
+        return TrainedAdapter(**self._call("compute_gradient", examples, arguments, progress, (0, 1)))
 
     def evaluate(
         self,
