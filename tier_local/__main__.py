@@ -4,6 +4,7 @@ import argparse
 import signal
 import sys
 
+from collegium.system.garbage_collection import reduce_full_collections
 from collegium.system.processes import ParentExitedError, die_with_parent
 
 
@@ -22,6 +23,7 @@ def _follow_parent() -> None:
 if __name__ == "__main__":
     # Before the slow imports, so that a parent that dies during them leaves no orphan.
     _follow_parent()
+    reduce_full_collections()
     from tier_local.cli.jobs import app
 
     app(prog_name="python -m tier_local")

@@ -69,7 +69,7 @@ class Network(BaseModel):
     approves on its behalf.
     """
     environment: Literal["simulator", "production"] = "simulator"
-    """Where rounds run: `production` at the hospitals, or `simulator` in one process on this machine,
+    """`production` runs rounds at the hospitals; `simulator` runs them in one process on this machine,
     without NVFlare. The simulator needs a `data_folder` for each site.
     """
     admin_kit: Annotated[Path | None, Field(examples=["federation/admin"])] = None
@@ -77,17 +77,17 @@ class Network(BaseModel):
     min_sites: Annotated[int | None, Field(ge=1, examples=[2])] = None
     """Minimum number of hospitals that must reply in a round. Defaults to all of them."""
     reply_timeout_seconds: Annotated[float | None, Field(gt=0, examples=[3600])] = None
-    """How long to wait for a hospital's reply, counted from the job request, before continuing without it.
+    """Timeout for a hospital's reply, counted from the job request. The job then continues without it.
     The inner rounds of a job share this time. Required if `min_sites` is less than the number of sites. The
     simulator waits for every site.
     """
     standing_job_timeout_seconds: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 21_600
-    """How long a task's NVFlare job waits for more work before it ends. Later work starts a new one."""
+    """Idle timeout of a task's NVFlare job. Later work starts a new job."""
     tracking: Annotated[
         str | None,
         Field(pattern=r"^(mlflow:https?://[^/]|tensorboard:.)", examples=["tensorboard:state/curves"]),
     ] = None
-    """Where to log the network's metrics: `mlflow:http://HOST:PORT` or `tensorboard:FOLDER`."""
+    """Destination of the network's metrics: `mlflow:http://HOST:PORT` or `tensorboard:FOLDER`."""
     model_cache: Annotated[Path | None, Field(examples=["models"])] = None
     """The model cache folder, for `simulator`."""
     threads_per_site: Annotated[int, Field(ge=1, le=256)] = 1

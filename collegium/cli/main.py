@@ -7,6 +7,7 @@ from importlib.metadata import version
 import typer
 
 from collegium.cli.plugins import RootGroup
+from collegium.system.garbage_collection import reduce_full_collections
 from collegium.system.redaction import redact_secrets
 
 app = typer.Typer(
@@ -35,6 +36,7 @@ def _root(
 
 def main() -> None:
     """Run the command line. An unexpected exception is summarized with secrets redacted."""
+    reduce_full_collections()
     try:
         app()
     except Exception as error:

@@ -16,6 +16,8 @@ from contextlib import redirect_stdout, suppress
 from multiprocessing.connection import wait
 from pathlib import Path
 
+from collegium.system.garbage_collection import reduce_full_collections
+
 
 class WarmProcess:
     """Runs command-line entry points in one interpreter, which starts on first use. Thread-safe."""
@@ -110,4 +112,5 @@ def _run(entry_point: str, arguments: list[str], environment: dict[str, str], lo
 
 
 if __name__ == "__main__":
+    reduce_full_collections()
     _serve()

@@ -21,6 +21,7 @@ from pydantic import TypeAdapter
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import atomic_write
+from collegium.system.garbage_collection import reduce_full_collections
 from contracts.task.data import ChatData, ChoicesData, Data
 from deploy.demo.layout import write_json
 from deploy.demo.partitioning import MAX_BATCH_SIZE, MIN_RECORDS, Workload, partition
@@ -205,4 +206,5 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    reduce_full_collections()
     sys.exit(main())

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from collegium.system.checks import Check, failed, note, ok
+from collegium.system.garbage_collection import reduce_full_collections
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.devices import describe_device, require_attention
@@ -162,4 +163,5 @@ def _main(folder: Path) -> None:
 
 
 if __name__ == "__main__":
+    reduce_full_collections()
     _main(Path(sys.argv[1]))

@@ -11,15 +11,16 @@ Tests: `tests/unit/tier_local/nvflare_patches/test_server_memory.py` and
 """
 
 import argparse
-import gc
 import os
 import sys
 import threading
 from contextlib import suppress
+from importlib import import_module
 
 from nvflare.fuel.f3.mpm import MainProcessMonitor
 from nvflare.fuel.utils import waiter_utils
 
+from collegium.system.garbage_collection import reduce_full_collections
 from tier_local.errors import InnerRoundError
 from tier_local.job.exchange import load_site_file
 from tier_local.nvflare_patches.filtered_cell import apply_patches
@@ -37,6 +38,7 @@ def main() -> int:
     The first command-line argument is `site` or `server`. A site starts importing torch in the background,
     after hiding the GPUs if its policy permits none. The server blocks the import of torch, to save memory.
     """
+    reduce_full_collections()
     role = sys.argv.pop(1)
     apply_patches(load_kit_from_arguments())
     waiter_utils._SMALL_WAIT = _ABORT_CHECK_SECONDS
@@ -81,17 +83,9 @@ def _preload_learner(site: str) -> None:
             hide_gpus(read_policy(own.policy_file).resources)
         elif not own.is_simulated:
             return
-        threading.Thread(target=_load_learner, name="load-learner").start()
-
-
-def _load_learner() -> None:
-    # Postpone full garbage collections, which would scan the growing libraries again and again.
-    thresholds = gc.get_threshold()
-    gc.set_threshold(thresholds[0], thresholds[1], 10_000)
-    try:
-        import tier_local.training.learner  # noqa: F401 # the trainer imports it again
-    finally:
-        gc.set_threshold(*thresholds)
+        threading.Thread(
+            target=import_module, args=["tier_local.training.learner"], name="load-learner"
+        ).start()
 
 
 if __name__ == "__main__":

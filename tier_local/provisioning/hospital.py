@@ -64,7 +64,7 @@ class HospitalSettings(BaseModel):
     that support it, and `eager` for others.
     """
     idle_timeout_seconds: Annotated[int, Field(ge=0, le=604_800)] = 600
-    """How long the model and the tokenized records stay in memory after the last work. They are freed
+    """Idle time after which the model and the tokenized records are removed from memory. They are freed
     earlier if another task starts to work.
     """
     workers: WorkerSettings | None = None

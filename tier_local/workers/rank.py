@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 import psutil
 
+from collegium.system.garbage_collection import reduce_full_collections
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
@@ -261,4 +262,5 @@ def _main(plan: WorkerPlan) -> None:
 
 
 if __name__ == "__main__":
+    reduce_full_collections()
     _main(WorkerPlan.model_validate_json(sys.argv[1]))

@@ -304,6 +304,27 @@ def test_warm_activation_cache_skips_the_frozen_blocks_and_changes_no_bit(
     assert train_and_evaluate(make_learner(folder, spec)[0], "one") == pytest.approx(cold, abs=1e-4)
 
 
+def test_gradient_from_cached_activations_matches_a_full_pass(
+    folder: Path, spec: TaskSpec, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    training = {"steps": 3, "batch_size": 4, "learning_rate": 0.001, "seed": 1}
+    spec = changed(spec, adapter=LORA.model_dump(mode="json"), training=training)
+    parent, examples = adapters.create_initial_adapter(LORA, base(folder), seed=1), make_random_examples(12)
+    warm, _ = make_learner(folder, spec)
+    warm.compute_gradient(parent, examples, range(len(examples)), lambda *_: None)
+    frozen = warm.with_adapter(parent).get_submodule("base_model.model.model.layers.0.mlp")
+    frozen.register_forward_hook(lambda *_: pytest.fail("a frozen block ran"))
+    monkeypatch.setattr(ActivationCache, "is_exact", lambda _: False)
+
+    cached, expected = (
+        learner.compute_gradient(parent, examples, [7, 2, 9, 2], lambda *_: None)
+        for learner in (warm, make_learner(folder, spec)[0])
+    )
+    assert cached.records_per_loss == 3
+    for name, gradient in expected.tensors.items():
+        np.testing.assert_allclose(cached.tensors[name], gradient, atol=1e-5)
+
+
 def make_cache(model: PreTrainedModel, max_bytes: int) -> ActivationCache:
     language_model = LanguageModel(model)
     language_model.enable_packing()
