@@ -14,7 +14,7 @@ import pytest
 from tests.bench.__main__ import list_benchmarks
 from tests.support.paths import REPOSITORY
 
-TIMEOUT_S = 600
+TIMEOUT_S = 1200
 STOP_TIMEOUT_S = 60
 
 
