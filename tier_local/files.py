@@ -78,10 +78,15 @@ def mmap_file(path: Path) -> memoryview:
         return map_file(file)
 
 
-def mmap_copy(path: Path) -> memoryview:
-    """Return a memory-mapped private copy of a file, which cannot change after it is validated."""
+def mmap_copy(path: Path, folder: Path | None = None) -> memoryview:
+    """Return a memory-mapped private copy of a file, which cannot change after it is validated.
+
+    Args:
+        path: The file.
+        folder: Where to keep the copy. Defaults to the system's temporary folder, which may be in RAM.
+    """
     with path.open("rb") as file:
-        return mmap_chunks(iter(lambda: file.read(_CHUNK_BYTES), b""))
+        return mmap_chunks(iter(lambda: file.read(_CHUNK_BYTES), b""), folder)
 
 
 def make_output_folder(path: Path) -> None:

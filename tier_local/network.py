@@ -79,7 +79,7 @@ class Network(BaseModel):
     reply_timeout_seconds: Annotated[float | None, Field(gt=0, examples=[3600])] = None
     """Timeout for a hospital's reply, counted from the job request. The job then continues without it.
     The inner rounds of a job share this time. Required if `min_sites` is less than the number of sites. The
-    simulator waits for every site.
+    simulator waits for every site. Capped at 90% of the time that is left for the job.
     """
     standing_job_timeout_seconds: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 21_600
     """Idle timeout of a task's NVFlare job. Later work starts a new job."""

@@ -3,6 +3,7 @@
 import atexit
 import gc
 
+_DEFAULT_THRESHOLDS = gc.get_threshold()
 _FULL_COLLECTION_THRESHOLD = 200
 """Collections of the middle generation between two full ones. Python's default is 10."""
 
@@ -13,6 +14,10 @@ def reduce_full_collections() -> None:
     While PyTorch and Transformers load, full collections scan the growing libraries again and again and find
     nothing. Short-lived reference cycles are still collected as often as before.
     """
-    young, middle, _ = gc.get_threshold()
-    gc.set_threshold(young, middle, _FULL_COLLECTION_THRESHOLD)
+    gc.set_threshold(*_DEFAULT_THRESHOLDS[:2], _FULL_COLLECTION_THRESHOLD)
     atexit.register(gc.freeze)
+
+
+def restore_full_collections() -> None:
+    """Restore Python's default after start-up, in a long-running process that handles large messages."""
+    gc.set_threshold(*_DEFAULT_THRESHOLDS)

@@ -6,6 +6,7 @@ import typer
 
 from collegium.chain.client import EndpointPool, Rpc
 from collegium.cli.output import exit_on_error
+from collegium.system.garbage_collection import restore_full_collections
 from deploy.hub.errors import translate_errors
 from deploy.hub.maintenance import Maintenance
 from deploy.hub.superlink_client import SuperLinkRuns
@@ -25,6 +26,7 @@ def worker(_config: ConfigOption = None) -> None:
     settings = become_hub_user()
     require_hardened_settings(settings)
     require_schema(settings)
+    restore_full_collections()
     run(settings, _build_worker_with_maintenance)
 
 

@@ -12,6 +12,7 @@ import click
 import typer
 
 from collegium.cli.output import CommandError, bad_input, exit_on_error
+from collegium.system.garbage_collection import restore_full_collections
 
 if TYPE_CHECKING:
     from orchestrator.settings import Settings
@@ -69,6 +70,7 @@ def serve(_config: ConfigOption = None) -> None:
     limit = min(MAX_CONNECTIONS, _raise_open_file_limit() - _RESERVED_FILE_DESCRIPTORS)
     proxies = resolve_setting(settings.proxies)
     app = create_app_from_environment()
+    restore_full_collections()
     uvicorn.run(
         app,
         host=settings.host,

@@ -102,7 +102,8 @@ class Dispatcher:
     Args:
         folder: Holds one subfolder for each job.
         includes_sites: Given a standing job's name, some sites and a time, returns whether it runs at each
-            of those sites that has been in contact since then. NVFlare cannot add a site to a running job.
+            of those sites that has been in contact since then, and at none that has gone silent. NVFlare
+            cannot add a site to a running job.
         now_unix_s: The clock.
     """
 

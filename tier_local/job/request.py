@@ -16,6 +16,8 @@ from tier_local.job.exchange import JobFile, JobKind
 from tier_local.network import Network
 
 _ABANDONED_SECONDS = 10.0
+_MAX_WAITING_SHARE = 0.9
+"""Fraction of a job's time that may pass waiting for sites. The rest is for aggregating their replies."""
 
 
 @dataclass(frozen=True)
@@ -55,7 +57,8 @@ class JobRequest:
         """
         if self.network.reply_timeout_seconds is None:
             return None
-        return min(self.requested_unix_s + self.network.reply_timeout_seconds, self.deadline_unix_s)
+        available_s = _MAX_WAITING_SHARE * (self.deadline_unix_s - self.requested_unix_s)
+        return self.requested_unix_s + min(self.network.reply_timeout_seconds, available_s)
 
     def describe(self) -> JobFile:
         """Build the job's description for the network's server.

@@ -41,7 +41,7 @@ from tier_local.job.exchange import (
     encode_reply,
     is_failure,
 )
-from tier_local.job.idle import evict_idle_models
+from tier_local.job.idle import evict_idle_models, return_freed_memory
 from tier_local.job.site_adapters import AdapterLoader
 from tier_local.job.site_cache import BatchStream, SiteCache
 from tier_local.job.transfers import FileTransport, publish_adapter
@@ -140,6 +140,9 @@ class _SiteJob:
         is_builtin = assignment.kind == "evaluate" or self._spec.training.trainer == BUILTIN_TRAINER
         if not is_builtin or (cache.workers is not None and not cache.workers.is_usable()):
             cache.drop_learner()
+        if self._spec.training.trainer != BUILTIN_TRAINER:
+            # A plugin loads its own model each time, and reference cycles keep the previous one alive.
+            return_freed_memory()
         limit_to_free_memory()
         self._learner = cache.learner = (cache.learner or self._load_learner(plan)) if is_builtin else None
 
@@ -364,6 +367,8 @@ class _SiteJob:
 
     def _check_while_loading(self) -> None:
         self._enforcer.check_still_permitted()
+        # Another task's workers may have become idle since, and hold the allocation that these wait for.
+        evict_idle_models(self._site.state_folder)
         unit: Literal["steps", "records"] = "steps" if self._assignment.kind == "train" else "records"
         self._on_progress(Progress(stage=Stage.LOADING, done=0, total=1, unit=unit))
 

@@ -9,6 +9,7 @@ global lock until the job replies. That rules out both adapter files and long po
 Tests: `tests/integration/tier_local/runners/test_production.py`.
 """
 
+import time
 from collections.abc import Callable, Collection
 from functools import cache, partial
 from pathlib import Path
@@ -37,6 +38,8 @@ from tier_local.nvflare_patches.message_rules import DISPATCHER_CHANNEL, MESSAGE
 JOBS_FOLDER = "dispatcher"
 """The dispatcher's folder in the server's workspace."""
 _CALL_TIMEOUT_S = LONG_POLL_S + 20.0
+_MAX_SILENCE_S = 60.0
+"""Six missed heartbeats. NVFlare lists a crashed site for ten minutes, and a job would wait for it."""
 
 
 class DispatcherService(FLComponent):  # type: ignore[misc] # NVFlare ships no types
@@ -64,9 +67,12 @@ def _includes_sites(engine: Any, name: str, sites: Collection[str], since_unix_s
         for client in engine.get_clients()
         if client.name in sites and client.last_connect_time >= since_unix_s
     }
+    cutoff_unix_s = time.time() - _MAX_SILENCE_S
+    silent = {client.token for client in engine.get_clients() if client.last_connect_time < cutoff_unix_s}
     for job_id, job in list(engine.job_runner.running_jobs.items()):
         if job.meta.get(JobMetaKey.JOB_NAME) == name and (process := engine.run_processes.get(job_id)):
-            return tokens <= set(process[RunProcessKey.PARTICIPANTS])
+            participants = set(process[RunProcessKey.PARTICIPANTS])
+            return tokens <= participants and participants.isdisjoint(silent)
     return False
 
 

@@ -20,7 +20,7 @@ from importlib import import_module
 from nvflare.fuel.f3.mpm import MainProcessMonitor
 from nvflare.fuel.utils import waiter_utils
 
-from collegium.system.garbage_collection import reduce_full_collections
+from collegium.system.garbage_collection import reduce_full_collections, restore_full_collections
 from tier_local.errors import InnerRoundError
 from tier_local.job.exchange import load_site_file
 from tier_local.nvflare_patches.filtered_cell import apply_patches
@@ -83,9 +83,12 @@ def _preload_learner(site: str) -> None:
             hide_gpus(read_policy(own.policy_file).resources)
         elif not own.is_simulated:
             return
-        threading.Thread(
-            target=import_module, args=["tier_local.training.learner"], name="load-learner"
-        ).start()
+        threading.Thread(target=_load_learner, name="load-learner").start()
+
+
+def _load_learner() -> None:
+    import_module("tier_local.training.learner")
+    restore_full_collections()
 
 
 if __name__ == "__main__":

@@ -200,12 +200,14 @@ def evaluate(
     spec, network, parent = _read_job(options)
     recipes = {name: each for name, each in candidates.items() if isinstance(each, Recipe)}
     adapters = {
-        name: read_adapter(spec, each, name) for name, each in candidates.items() if isinstance(each, Path)
+        name: read_adapter(spec, each, name, options.out_folder)
+        for name, each in candidates.items()
+        if isinstance(each, Path)
     }
     files = {
         PARENT: parent,
         **adapters,
-        **{digest: mmap_copy(file) for digest, file in (proposals or {}).items()},
+        **{digest: mmap_copy(file, options.out_folder) for digest, file in (proposals or {}).items()},
     }
     result = _run(options, "evaluate", spec, network, files, recipes)
     report = EvaluateReport(
@@ -242,11 +244,11 @@ def write_network_policy(network_file: Path, out_folder: Path) -> NetworkPolicy:
 def _read_job(options: JobOptions) -> tuple[TaskSpec, Network, Buffer]:
     spec = read_spec(options.spec_file)
     network = pin_approved_policies(Network.read(options.network_file), options.policy_digest)
-    parent = read_adapter(spec, options.parent_file, PARENT)
+    make_output_folder(options.out_folder)
+    parent = read_adapter(spec, options.parent_file, PARENT, options.out_folder)
     if network.model_cache is not None:
         # Check once here, before all sites do so concurrently, to fail with a single clear error.
         models.find(spec.base_model, network.model_cache)
-    make_output_folder(options.out_folder)
     return spec, network, parent
 
 
@@ -323,7 +325,7 @@ def read_spec(path: Path) -> TaskSpec:
         raise InvalidInputError(f"task spec {path}: {error}") from error
 
 
-def read_adapter(spec: TaskSpec, path: Path, name: str) -> Buffer:
+def read_adapter(spec: TaskSpec, path: Path, name: str, folder: Path | None = None) -> Buffer:
     """Read an adapter file, and check it against the tensor names and shapes in the task's manifest.
 
     A parent's file may also hold the momentum of the optimizer that the outer tier applies between rounds.
@@ -332,6 +334,7 @@ def read_adapter(spec: TaskSpec, path: Path, name: str) -> Buffer:
         spec: The task whose manifest the file must match.
         path: The safetensors file.
         name: Names the adapter in error messages.
+        folder: Where to keep the copy. Defaults to the system's temporary folder.
 
     Returns:
         A memory-mapped copy of the file.
@@ -340,7 +343,7 @@ def read_adapter(spec: TaskSpec, path: Path, name: str) -> Buffer:
         InvalidInputError: The file is unreadable or does not match the manifest.
     """
     try:
-        data = mmap_copy(path)
+        data = mmap_copy(path, folder)
         extract_adapter(spec, data)
     except OSError as error:
         raise InvalidInputError(f"cannot read the adapter {name} {path}: {error.strerror}") from error

@@ -71,6 +71,10 @@ def _check_dry_run(
     network: Network, connected: Sequence[str], spec: TaskSpec, out_folder: Path
 ) -> Iterator[Check]:
     sites = tuple(site for site in network.sites if site.name in connected)
+    overrides: dict[str, object] = {"sites": sites, "min_sites": None, "reply_timeout_seconds": None}
+    if not len(sites) == len(network.sites) == network.required_sites:
+        # The rounds cannot reuse a standing job with other sites or another quorum.
+        overrides["standing_job_timeout_seconds"] = 1
     now_unix_s = time.time()
     failures = run_job(
         JobRequest(
@@ -79,9 +83,7 @@ def _check_dry_run(
             parent_digest=spec.initial_adapter_digest,
             round_number=1,
             adapters={},
-            network=network.model_copy(
-                update={"sites": sites, "min_sites": None, "reply_timeout_seconds": None}
-            ),
+            network=network.model_copy(update=overrides),
             out_folder=out_folder,
             requested_unix_s=now_unix_s,
             deadline_unix_s=now_unix_s + DRY_RUN_TIMEOUT_S,

@@ -28,6 +28,8 @@ from tier_local.provisioning.kit import Kit
 from tier_local.report import PROGRESS_FILE, SPEC_FILE, Progress, Stage
 
 _SUBMITTED, _FINISHED_PREFIX = "SUBMITTED", "FINISHED"
+_KEEPALIVE_S = 300.0
+"""NVFlare ends an admin session after 30 minutes without a command. Calls to the dispatcher do not count."""
 
 
 def run_deployed(request: JobRequest) -> tuple[Outcome, memoryview | None]:
@@ -111,6 +113,7 @@ class _RemoteJob:
 
     def _wait(self, status: JobStatus) -> JobStatus:
         """Follow a job while it is starting or running. Aborts it if it is late or cannot start."""
+        keepalive_due_s = time.monotonic() + _KEEPALIVE_S
         while status.state in ("starting", "running"):
             self._write_progress(status)
             try:
@@ -120,6 +123,9 @@ class _RemoteJob:
             except (DeadlineExceededError, JobFailedError):
                 self._abort(status.standing_job)
                 raise
+            if time.monotonic() >= keepalive_due_s:
+                self._find_standing_job(status.standing_job)
+                keepalive_due_s = time.monotonic() + _KEEPALIVE_S
             status = self.dispatcher.wait(self.key, status, self._compute_timeout_s())
         return status
 

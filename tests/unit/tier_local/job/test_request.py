@@ -34,7 +34,8 @@ def test_reply_timeout_counts_from_the_request(request_: JobRequest) -> None:
     with_timeout = request_.network.model_copy(update={"min_sites": 1, "reply_timeout_seconds": 40.0})
     timed_request = replace(request_, network=with_timeout, requested_unix_s=1000.0)
     assert timed_request.reply_deadline_unix_s == 1040.0
-    assert replace(timed_request, deadline_unix_s=1020.0).reply_deadline_unix_s == 1020.0
+    # The sites that did reply must still make the deadline.
+    assert replace(timed_request, deadline_unix_s=1020.0).reply_deadline_unix_s == 1018.0
 
 
 def test_a_deadline_in_the_past_starts_nothing(request_: JobRequest) -> None:
