@@ -9,7 +9,6 @@ from pydantic import (
     Field,
     StringConstraints,
     ValidationError,
-    field_validator,
     model_validator,
 )
 
@@ -96,13 +95,6 @@ class Network(BaseModel):
     """The device of all sites, for `simulator`: `auto`, `cpu`, `cuda` or `cuda:N`."""
     attn_implementation: Annotated[AttnImplementation | None, Field(examples=["sdpa"])] = None
     """The attention implementation, for `simulator`: `eager`, `sdpa` or `flash_attention_2`."""
-
-    @field_validator("environment", mode="before")
-    @classmethod
-    def _reject_poc(cls, environment: object) -> object:
-        if environment == "poc":
-            raise ValueError('"poc" is not supported: use "simulator" on this machine, or "production"')
-        return environment
 
     @model_validator(mode="after")
     def _site_names_are_unique_and_free(self) -> Self:

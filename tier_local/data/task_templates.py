@@ -49,7 +49,5 @@ def build_template_draft(model: str, model_cache: Path, rank: int, max_tokens: i
         )
     )
     draft["name"] = "template"
-    # Valid for whatever number of steps a task then chooses.
-    draft["training"]["inner_rounds"] = 1
     draft["adapter"] |= {"rank": rank, "alpha": 2 * rank}
     return json.dumps(draft).encode()

@@ -25,7 +25,7 @@ from typing import Any
 from pydantic import BaseModel
 
 from collegium.system.files import PARTIAL_PREFIX, atomic_write, atomic_writer, locked_folder
-from contracts.adapter.manifest import Buffer, Tensors
+from contracts.adapter.manifest import Tensors
 from contracts.buffers import map_file
 from contracts.digests import digest_chunks, format_digest, sha256_digest
 from contracts.errors import ProtocolError
@@ -124,7 +124,9 @@ class RoundCheckpoints:
 
     def load(self, examples: Iterable[Example]) -> TrainingState | SiteResult | None:
         """Return the training state or the result that was saved for this request and examples, if any."""
-        self._key = digest_chunks(chain([self._request_digest.encode()], _serialize_examples(examples)))
+        self._key = digest_chunks(
+            chain([self._request_digest.encode()], (each.to_bytes() for each in examples))
+        )
         try:
             return self._read()
         except FileNotFoundError:
@@ -259,10 +261,3 @@ def delete_checkpoints(state_folder: Path, task_digest: str = "") -> None:
 
 def _has_expired(folder: Path) -> bool:
     return folder.stat().st_mtime < time.time() - MAX_AGE_S
-
-
-def _serialize_examples(examples: Iterable[Example]) -> Iterator[Buffer]:
-    for example in examples:
-        yield f"{len(example.input_ids)} {example.stratum}\n".encode()
-        yield example.input_ids.tobytes()
-        yield example.loss_mask.tobytes()

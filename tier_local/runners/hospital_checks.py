@@ -26,6 +26,8 @@ from tier_local.runners.sandbox_profiles import build_site_profile, has_dedicate
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, count_records
 from tier_local.workers.launcher import serve_launches
 
+_DEVICE_TIMEOUT_S = 600
+
 
 def hospital_checks(
     hospital: HospitalSettings, settings_file: Path, spec: TaskSpec | None, now: datetime | None = None
@@ -150,13 +152,23 @@ def _check_device(hospital: HospitalSettings) -> list[Check]:
     on_cpu = [ok("device", "cpu")]
     # Importing torch takes seconds, so it is skipped where the result is certain.
     needs_torch = may_use_gpu(hospital.device) or hospital.attn_implementation is not None
-    found = _check_in_sandbox(hospital, None) if needs_torch or hospital.workers else on_cpu
+    if not (needs_torch or hospital.workers):
+        found = on_cpu
+    else:
+        slurm = hospital.workers and hospital.workers.slurm
+        timeout_s = _DEVICE_TIMEOUT_S + (slurm.queue_timeout_seconds if slurm else 0)
+        try:
+            found = _check_in_sandbox(hospital, None, timeout_s)
+        except subprocess.TimeoutExpired:
+            return [failed("device", f"no response within {timeout_s} s: check the driver with `nvidia-smi`")]
     if found == on_cpu and hospital.device == "auto" and count_gpus():
         return [note("device", 'cpu, although this machine has a GPU: set device = "cuda" to see why')]
     return found
 
 
-def _check_in_sandbox(hospital: HospitalSettings, spec: TaskSpec | None) -> list[Check]:
+def _check_in_sandbox(
+    hospital: HospitalSettings, spec: TaskSpec | None, timeout_s: float | None = None
+) -> list[Check]:
     """Run a trial round, or without a task the device check, with exactly the site's access."""
     site = hospital.site_file()
     with (
@@ -178,6 +190,7 @@ def _check_in_sandbox(hospital: HospitalSettings, spec: TaskSpec | None) -> list
             | {"TMPDIR": name, "HOME": name},
             stdin=subprocess.DEVNULL,
             capture_output=True,
+            timeout=timeout_s,
             check=False,
         )
         results_file = scratch / "checks.jsonl"

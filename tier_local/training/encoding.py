@@ -60,6 +60,11 @@ class Example:
     loss_mask: NDArray[np.bool_]
     stratum: int
 
+    def to_bytes(self) -> bytes:
+        """Serialize the example with a length prefix, for hashing a dataset."""
+        header = f"{len(self.input_ids)} {self.stratum}\n".encode()
+        return header + self.input_ids.tobytes() + self.loss_mask.tobytes()
+
 
 @dataclass(frozen=True)
 class EncodedDataset:

@@ -117,6 +117,8 @@ def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str
     inherited = {"template", "max_tokens", "min_stratum_records", "max_vote_examples"}
     of_model = template.data.model_dump(include=inherited, exclude_none=True)
     document["data"] = of_model | _given(draft, _DATA_FIELDS)
+    if template.training.inner_rounds > 1:
+        document["training"]["inner_rounds"] = _fit_inner_rounds(draft, template)
     document["training"] |= _given(draft, _TRAINING_FIELDS)
     if template.training.schedule.rounds is not None:
         # Clamp here: `build_terms` reports an invalid number of rounds.
@@ -217,6 +219,16 @@ def build_draft(spec: TaskSpec, terms: Terms, taken: Collection[str]) -> TaskDra
             "with_money": terms.has_money,
         }
     )
+
+
+def _fit_inner_rounds(draft: TaskDraft, template: TaskSpec) -> int:
+    """Return the template's inner rounds, or fewer if the draft's other settings leave no room for them."""
+    training = template.training
+    if draft.gradient_averaging:
+        return 1
+    if draft.steps is None:
+        return training.inner_rounds
+    return min(training.inner_rounds, max(1, draft.steps // training.min_inner_steps))
 
 
 def _given(draft: TaskDraft, fields: set[str]) -> dict[str, Any]:

@@ -128,3 +128,12 @@ def test_unsupported_attention_implementation_is_rejected(tmp_path: Path) -> Non
         load_model(tmp_path, "float32", torch.device("cpu"), "sdpa")
     with pytest.raises(DeviceUnavailableError):
         load_model(tmp_path, "bfloat16", torch.device("cpu"), "flash_attention_2")
+
+
+def test_doctor_gives_up_on_a_device_that_does_not_respond(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    make_task(tmp_path, "builtin")
+    monkeypatch.setattr("tier_local.runners.hospital_checks._DEVICE_TIMEOUT_S", 0)
+    hospital = make_hospital(tmp_path, "cpu").model_copy(update={"attn_implementation": "eager"})
+    assert run_doctor(hospital)["device"].state == "failed"

@@ -48,7 +48,6 @@ def test_a_deployed_network_names_its_kit_and_no_data(tmp_path: Path) -> None:
         ({"threads_per_site": 0}, "threads_per_site"),
         ({"environment": "moon"}, "environment"),
         ({"environment": "production"}, "admin_kit"),
-        ({"environment": "poc"}, "environment.*simulator"),
         ({"model_cache": None}, "model_cache"),
         ({"sites": [{"name": "a"}]}, "'a' .*data_folder"),
         ({"min_sites": 2}, "min_sites: exceeds"),

@@ -59,6 +59,16 @@ def test_name_and_template_suffice_and_template_texts_are_not_copied() -> None:
     assert TaskSpec.parse(spec.canonical_bytes()).digest == terms.spec_digest
 
 
+@pytest.mark.parametrize(
+    ("fields", "inner_rounds"),
+    [({}, 4), ({"steps": "25"}, 2), ({"steps": "2"}, 1), ({"gradient_averaging": True}, 1)],
+)
+def test_default_inner_rounds_fit_the_other_settings(fields: dict[str, Any], inner_rounds: int) -> None:
+    training = TEMPLATE.training.model_dump(mode="json") | {"steps": 80, "inner_rounds": 4}
+    spec, _ = build_task(make_draft(**fields), changed(TEMPLATE, training=training))
+    assert spec.training.inner_rounds == inner_rounds
+
+
 def test_draft_sets_epochs_and_inner_rounds_and_inherits_the_vote_limit() -> None:
     template = changed(TEMPLATE, data=TEMPLATE.data.model_dump(mode="json") | {"max_vote_examples": 64})
     spec, _ = build_task(make_draft(epochs="0.5", inner_rounds="3"), template)
