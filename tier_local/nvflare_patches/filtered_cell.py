@@ -74,6 +74,7 @@ from tier_local.nvflare_patches.payload_checks import (
     resolve_datums_once,
     restrict_decodable_types,
 )
+from tier_local.nvflare_patches.stream_overhead import reduce_stream_overhead
 from tier_local.provisioning.kit import Kit, Role
 
 _MAX_KINDS_LOGGED = 1000
@@ -188,6 +189,7 @@ def apply_patches(kit: Kit) -> None:
     restrict_decodable_types()
     resolve_datums_once()
     disable_statistics()
+    reduce_stream_overhead()
     restrict_handshakes()
     disable_array_downloads()
     Auditor.add_event, Auditor.add_job_event = map(

@@ -21,15 +21,15 @@ _COMMON_ENVIRONMENT = {
     "NVFLARE_DEAD_CLIENT_GRACE_PERIOD": "3",
     "NVFLARE_DEAD_CLIENT_CHECK_LEAD_TIME": "3",
     # NVFlare allocates a buffer of this size (default 1 MiB) for every message, however small, and a server
-    # retains about a hundred of them.
-    "NVFLARE_STREAMING_CHUNK_SIZE": str(128 << 10),
+    # retains about a hundred of them. This just fits a file's chunk, because each frame costs a millisecond.
+    "NVFLARE_STREAMING_CHUNK_SIZE": str(516 << 10),
 }
 SERVER_ENVIRONMENT = {
     # The server passes adapter chunks between many threads. By default glibc keeps an arena per thread and
-    # retains freed memory; these settings return it to the system at once.
+    # retains freed memory. These settings keep only enough to spare each chunk its page faults.
     "MALLOC_ARENA_MAX": "1",
-    "MALLOC_MMAP_THRESHOLD_": "131072",
-    "MALLOC_TRIM_THRESHOLD_": "131072",
+    "MALLOC_MMAP_THRESHOLD_": str(2 << 20),
+    "MALLOC_TRIM_THRESHOLD_": str(8 << 20),
 }
 """glibc malloc settings (mallopt(3)) for a server's processes. Other C libraries ignore them."""
 SITE_ENVIRONMENT = {

@@ -1,6 +1,7 @@
 """File transfer between a job's processes: NVFlare's connections and the fake behave the same."""
 
 import tempfile
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ from nvflare.apis.signal import Signal
 from nvflare.app_common.decomposers.numpy_decomposers import NumpyArrayDecomposer
 from nvflare.fuel.f3.cellnet.cell import Cell
 from nvflare.fuel.f3.cellnet.core_cell import CoreCell
+from nvflare.fuel.f3.streaming.byte_receiver import RxTask
 from nvflare.fuel.f3.streaming.download_service import Downloadable, ProduceRC
 from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 
@@ -24,6 +26,7 @@ from tier_local.errors import JobFailedError
 from tier_local.job.exchange import FileReference
 from tier_local.nvflare_patches.file_transfer import CHUNK_BYTES, CellTransport, _ChunkProducer
 from tier_local.nvflare_patches.payload_checks import disable_array_downloads
+from tier_local.nvflare_patches.stream_overhead import reduce_stream_overhead
 
 REQUEST_SECONDS = 1.0
 
@@ -191,3 +194,19 @@ def test_malformed_request_gets_an_error(wrong: dict[str, object], tmp_path: Pat
         produce: Callable[..., Any] = _ChunkProducer(file, TrafficMeter()).produce
         assert produce(wrong, "site-1")[0] == ProduceRC.ERROR
         assert produce({"start": 1}, "site-1")[0] == ProduceRC.EOF
+
+
+def test_download_leaves_no_timer_threads_and_its_streams_expire(cells: Cells, tmp_path: Path) -> None:
+    reduce_stream_overhead()
+    holder, other = (CellTransport(cell, Signal(), 30.0) for cell in (cells.holder, cells.other))
+    threads, streams, size_bytes = set(threading.enumerate()), set(RxTask.rx_task_map), 4 * CHUNK_BYTES
+    other.fetch(publish(holder, bytes(size_bytes), tmp_path), BytesIO(), size_bytes)
+    holder.close()
+    assert not [each for each in set(threading.enumerate()) - threads if isinstance(each, threading.Timer)]
+
+    expired, recent, *_ = (
+        key for key, task in RxTask.rx_task_map.copy().items() if task.reliable and key not in streams
+    )
+    RxTask.rx_task_map[expired]._schedule_remove_task(0)
+    RxTask.rx_task_map[recent]._schedule_remove_task()
+    assert RxTask.rx_task_map.keys() & {expired, recent} == {recent}
