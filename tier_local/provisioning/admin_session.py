@@ -36,10 +36,8 @@ def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterato
     from nvflare.fuel.flare_api.flare_api import new_secure_session
 
     from tier_local.nvflare_patches.admin_client import skip_config_search
-    from tier_local.nvflare_patches.stream_overhead import reduce_stream_overhead
 
     skip_config_search()
-    reduce_stream_overhead()
     if kit.role is not Role.ADMIN:
         raise InvalidInputError(f"{kit.folder} is the kit of a {kit.role}, not of an admin")
     host, port = kit.server_address()

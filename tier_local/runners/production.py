@@ -65,9 +65,11 @@ def connect(request: JobRequest) -> Iterator[tuple[Any, Dispatcher]]:
     """
     # Imported late, because NVFlare takes a second to import and reporting invalid input does not need it.
     from tier_local.nvflare_patches.dispatcher_rpc import connect_dispatcher
+    from tier_local.nvflare_patches.stream_overhead import reduce_stream_overhead
 
     if request.network.admin_kit is None:
         raise InvalidInputError("the network file must set admin_kit")
+    reduce_stream_overhead()
     timeout_s = max(1.0, min(CONNECT_SECONDS, request.deadline_unix_s - time.time()))
     with admin_session(Kit.load(request.network.admin_kit), timeout_s) as session:
         yield session, connect_dispatcher(session.api.cell)
