@@ -39,19 +39,21 @@ def _tuned_for_rivals(task: Task) -> Task:
 
 def _wall() -> Iterator[Row]:
     task = _tuned_for_rivals(build_demo_task(1))
+    report = _run_demo(task)
     flower = _flower_runs[task.spec.digest] = run_engine("flower", task)
     nvflare = run_engine("nvflare", task)
-    report = _run_demo(task)
+    results = {"flower": measure(train_in_flower, task), "nvflare": evaluate(task, nvflare.adapter)}
     ours_s = report.seconds_total - sum(report.seconds[step] for step in _AFTER_THE_ROUNDS)
     how = (
         "the demo from an empty folder to the end of its last round, with preparation, all daemons, voting, "
-        f"chain and background test evaluations; the rounds took {report.seconds['rounds']:.0f} s"
+        f"chain and background test evaluations; the rounds took {report.seconds['rounds']:.0f} s, and the "
+        f"whole demo {report.seconds_total:.0f} s"
     )
     yield Row.without_target("rivals.wall_s.collegium", ours_s, "s", how)
     for name, rival in (("flower", flower), ("nvflare", nvflare)):
         how = (
             "from the start of its process to the end, on prepared data and without evaluation; test loss "
-            f"{evaluate(task, rival.adapter).test_nats:.3f}, without an engine "
+            f"{results[name].test_nats:.3f}, without an engine "
             f"{measure(train_flat, task).test_nats:.3f}"
         )
         yield Row.without_target(f"rivals.wall_s.{name}", rival.wall_s, "s", how)

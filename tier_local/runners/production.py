@@ -156,11 +156,12 @@ class _RemoteJob:
         return None
 
     def _abort(self, name: str) -> None:
-        from nvflare.fuel.flare_api.api_spec import JobNotRunning
+        from nvflare.fuel.flare_api.api_spec import InternalError, JobNotRunning
 
         self.dispatcher.cancel(self.key)
         if (found := self._find_standing_job(name)) is not None:
-            with contextlib.suppress(JobNotRunning):
+            # Cancelling ends a running standing job. NVFlare reports an internal error if that happens first.
+            with contextlib.suppress(JobNotRunning, InternalError):
                 self.session.abort_job(found["job_id"])
 
     def _write_progress(self, status: JobStatus) -> None:
