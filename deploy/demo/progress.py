@@ -1,5 +1,6 @@
 """The demo's progress output: live bars on a terminal, plain lines otherwise."""
 
+import os
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -127,7 +128,9 @@ def read_inner_progress(layout: RunLayout, since_unix_s: float) -> list[InnerPro
         # In a deployed federation, only the hospitals know their progress.
         parts = _read_recent(layout.federation(folder.name).glob(f"*/{PROGRESS_FILE}"), since_unix_s)
         if not parts:
-            parts = _read_recent((folder / "state").rglob(PROGRESS_FILE), since_unix_s)[-1:]
+            # Unlike Path.rglob, os.walk tolerates folders that a job deletes meanwhile.
+            files = (Path(parent, PROGRESS_FILE) for parent, _, _ in os.walk(folder / "state"))
+            parts = _read_recent(files, since_unix_s)[-1:]
         if parts:
             jobs.append(_combine(folder.name, parts))
     return jobs

@@ -82,6 +82,20 @@ def test_simulated_network_shows_the_progress_of_its_newest_job(tmp_path: Path) 
     ]
 
 
+def test_job_may_delete_its_folder_during_the_search(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    layout, scandir = RunLayout(tmp_path), os.scandir
+    (job := layout.network("east") / "state" / "commit").mkdir(parents=True)
+
+    def delete_and_scan(path: str) -> object:
+        if Path(path) == job:
+            job.rmdir()
+        return scandir(path)
+
+    monkeypatch.setattr(os, "scandir", delete_and_scan)
+    assert read_inner_progress(layout, 0) == []
+    assert not job.exists()
+
+
 def test_deployed_network_shows_the_progress_of_its_slowest_hospitals(tmp_path: Path) -> None:
     layout = RunLayout(tmp_path)
     write_progress(layout.network("east") / "state" / "rounds" / "progress.json", Stage.TRAINING, 0)
