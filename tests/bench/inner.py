@@ -59,10 +59,21 @@ _ADAPTER_BYTES = 2 * _adapters.PAIRS * _adapters.RANK * _adapters.WIDTH * 4
 
 def run() -> Iterator[Row]:
     """Yield the rows of ``inner``."""
-    for measure in (_overhead, _frozen_site, _server_memory):
-        with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder:
-            yield from measure(Path(folder))
-    yield from _idle.run()
+    for part in PARTS.values():
+        yield from part()
+
+
+def _in_temporary_folder(measure: Callable[[Path], list[Row]]) -> list[Row]:
+    with tempfile.TemporaryDirectory(prefix="collegium-bench-") as folder:
+        return measure(Path(folder))
+
+
+PARTS = {
+    "overhead": lambda: _in_temporary_folder(_overhead),
+    "frozen_site": lambda: _in_temporary_folder(_frozen_site),
+    "server_memory": lambda: _in_temporary_folder(_server_memory),
+    "idle": _idle.run,
+}
 
 
 # --- overhead ----------------------------------------------------------------------------------------

@@ -14,6 +14,9 @@ from contracts.adapter.manifest import Buffer, FloatArray, Manifest, Tensors
 from contracts.buffers import map_file
 from tier_local.job.exchange import FileReference
 
+CHUNK_BYTES = 512 << 10
+"""Kept small, because the server holds several copies of a chunk for each downloading site."""
+
 
 class FileTransport(Protocol):
     """Transport of files between the processes of a job."""

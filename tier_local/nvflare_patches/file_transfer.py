@@ -19,9 +19,7 @@ from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 from contracts.traffic import Traffic, TrafficMeter
 from tier_local.errors import JobFailedError
 from tier_local.job.exchange import FileReference
-
-CHUNK_BYTES = 512 << 10
-"""Kept small, because the server holds several copies of a chunk for each downloading site."""
+from tier_local.job.transfers import CHUNK_BYTES
 
 _IDLE_SECONDS = 7 * 24 * 3600.0
 """NVFlare requires an idle timeout. In practice a file stays published until `close`."""

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import tier_local
 from tier_local.job.exchange import SITE_FILES_VARIABLE
+from tier_local.job.transfers import CHUNK_BYTES
 from tier_local.workers.agent import LAUNCH_CREDENTIALS
 
 _COMMON_ENVIRONMENT = {
@@ -22,14 +23,14 @@ _COMMON_ENVIRONMENT = {
     "NVFLARE_DEAD_CLIENT_CHECK_LEAD_TIME": "3",
     # NVFlare allocates a buffer of this size (default 1 MiB) for every message, however small, and a server
     # retains about a hundred of them. This just fits a file's chunk, because each frame costs a millisecond.
-    "NVFLARE_STREAMING_CHUNK_SIZE": str(516 << 10),
+    "NVFLARE_STREAMING_CHUNK_SIZE": str(CHUNK_BYTES + (4 << 10)),
 }
 SERVER_ENVIRONMENT = {
     # The server passes adapter chunks between many threads. By default glibc keeps an arena per thread and
-    # retains freed memory. These settings keep only enough to spare each chunk its page faults.
+    # retains freed memory; these settings return it to the system at once.
     "MALLOC_ARENA_MAX": "1",
-    "MALLOC_MMAP_THRESHOLD_": str(2 << 20),
-    "MALLOC_TRIM_THRESHOLD_": str(8 << 20),
+    "MALLOC_MMAP_THRESHOLD_": str(128 << 10),
+    "MALLOC_TRIM_THRESHOLD_": str(128 << 10),
 }
 """glibc malloc settings (mallopt(3)) for a server's processes. Other C libraries ignore them."""
 SITE_ENVIRONMENT = {
@@ -40,7 +41,7 @@ SITE_ENVIRONMENT = {
 }
 """glibc malloc settings for training processes ("Memory Allocation Tunables" in the glibc manual)."""
 
-_NOT_INHERITED = ("NVFLARE_SIMULATOR_WORKSPACE_ROOT", "NVFL_WORKSPACE", *LAUNCH_CREDENTIALS)
+_NOT_INHERITED = ("NVFL_WORKSPACE", *LAUNCH_CREDENTIALS)
 
 
 def build_federation_environment(threads: int, site_files: Path) -> dict[str, str]:

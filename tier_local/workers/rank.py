@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 import psutil
 
-from collegium.system.garbage_collection import reduce_full_collections
+from collegium.system.garbage_collection import reduce_full_collections, restore_full_collections
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
@@ -71,6 +71,8 @@ class Worker:
 
         # Imported before the memory limit applies, as in a site's own process.
         import tier_local.training.learner  # noqa: F401
+
+        restore_full_collections()
 
         self._rank = machines.index(self._machine) * self._plan.settings.per_machine + self._local_rank
         setting = f"cuda:{self._local_rank}" if self._plan.device == "cuda" else self._plan.device
