@@ -61,7 +61,7 @@ setup: $(VENV)/.ready $(EVM)/node_modules/.ready $(DASHBOARD)/node_modules/.read
 # Install the Debian packages $(1) if any is missing.
 require_packages = dpkg -s $(1) > /dev/null 2>&1 || { apt-get update -qq && apt-get install -y -qq --no-install-recommends $(1); }
 
-TEST_PACKAGES := acl chromium iproute2 munge nginx-light pgbouncer postgresql slurm-client slurmctld slurmd systemd
+TEST_PACKAGES := acl chromium curl iproute2 jq munge nginx-light pgbouncer postgresql slurm-client slurmctld slurmd systemd tinyproxy-bin
 
 .PHONY: test-deps
 test-deps: s3-server ## install the system programs that some tests need (Debian, as root; MinIO needs micromamba)

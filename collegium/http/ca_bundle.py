@@ -45,15 +45,27 @@ def ca_bundle_path() -> str | None:
     return _combine_bundles(file) if file else None
 
 
-def describe_certificate_error(server: str, error: ssl.SSLCertVerificationError) -> str:
-    """Return a message that says why the certificate of ``server`` failed verification, and the remedy."""
+def is_unknown_ca(error: ssl.SSLCertVerificationError) -> bool:
+    """Return whether a certificate failed verification because its CA is not trusted."""
+    return error.verify_code in _UNKNOWN_CA
+
+
+def describe_certificate_error(
+    server: str, error: ssl.SSLCertVerificationError, ca_source: str | None = None
+) -> str:
+    """Return a message that says why a server's certificate failed verification, and the remedy.
+
+    Args:
+        server: The server's host and port.
+        error: The failure.
+        ca_source: Names the file of trusted CAs, if the connection does not use this machine's.
+    """
     machine, what = socket.gethostname(), f"the certificate of {server}"
     clock = f"the clock of {machine}, which shows {datetime.now(UTC):%Y-%m-%d %H:%M} UTC"
-    if error.verify_code in _UNKNOWN_CA:
-        file = os.environ.get(CA_VARIABLE)
-        remedy = (
-            f"add its certificate to {file} ({CA_VARIABLE})" if file else f"set its file in {CA_VARIABLE}"
-        )
+    if is_unknown_ca(error):
+        if ca_source is None and (file := os.environ.get(CA_VARIABLE)):
+            ca_source = f"{file} ({CA_VARIABLE})"
+        remedy = f"add its certificate to {ca_source}" if ca_source else f"set its file in {CA_VARIABLE}"
         return f"{what} is signed by a CA that {machine} does not trust; if you trust it, {remedy}"
     if error.verify_code in _HOSTNAME_MISMATCH:
         return f"{what} is for another name; connect by a name that it lists, or have it reissued"

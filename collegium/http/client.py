@@ -73,6 +73,7 @@ class _Route:
     pool: httpcore.ConnectionPool
     server: str
     proxy: str | None
+    ca_source: str | None
 
 
 class Transport(httpx.BaseTransport):
@@ -82,10 +83,11 @@ class Transport(httpx.BaseTransport):
 
     Args:
         ssl_context: A context that verifies servers instead of this machine's trusted CAs.
+        ca_source: Names the file from which that context's CAs come, for error messages.
     """
 
-    def __init__(self, ssl_context: ssl.SSLContext | None = None) -> None:
-        self._context = ssl_context
+    def __init__(self, ssl_context: ssl.SSLContext | None = None, ca_source: str | None = None) -> None:
+        self._context, self._ca_source = ssl_context, ca_source
         self._routes: dict[tuple[str, bytes], _Route] = {}
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
@@ -97,7 +99,7 @@ class Transport(httpx.BaseTransport):
         """
         url = request.url
         if (origin := (url.scheme, url.netloc)) not in self._routes:
-            self._routes.setdefault(origin, _route_to(url, self._context))
+            self._routes.setdefault(origin, _route_to(url, self._context, self._ca_source))
         route = self._routes[origin]
         core_request = httpcore.Request(
             request.method,
@@ -136,7 +138,7 @@ class _Body(httpx.SyncByteStream):
         self._response.close()
 
 
-def _route_to(url: httpx.URL, own: ssl.SSLContext | None) -> _Route:
+def _route_to(url: httpx.URL, own: ssl.SSLContext | None, ca_source: str | None) -> _Route:
     if url.scheme not in PORTS or not url.raw_host:
         raise httpx.UnsupportedProtocol("the URL must begin with http:// or https:// and a host")
     named = find_proxy(url.scheme, url.raw_host.decode(), url.port or PORTS[url.scheme])
@@ -148,7 +150,7 @@ def _route_to(url: httpx.URL, own: ssl.SSLContext | None) -> _Route:
     pool = httpcore.ConnectionPool(
         context, proxy, _MAX_CONNECTIONS, keepalive_expiry=_IDLE_S, network_backend=DeadlineBackend()
     )
-    return _Route(pool, url.netloc.decode(), proxy_label)
+    return _Route(pool, url.netloc.decode(), proxy_label, ca_source)
 
 
 def _proxy(variable: str, address: str) -> tuple[httpcore.Proxy, str]:
@@ -180,7 +182,7 @@ def _describe_error(route: _Route, error: Exception) -> str:
     server, proxy = route.server, route.proxy
     cause = error.args[0] if error.args else error
     if isinstance(cause, ssl.SSLCertVerificationError):
-        return describe_certificate_error(server, cause)
+        return describe_certificate_error(server, cause, route.ca_source)
     if isinstance(cause, ssl.SSLError) and isinstance(error, httpcore.ConnectError):
         return f"the TLS handshake failed with {server} ({cause.reason}); check that its port speaks https"
     reason = sanitize_excerpt(getattr(cause, "strerror", None) or str(cause))

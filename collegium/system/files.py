@@ -10,6 +10,7 @@ import fcntl
 import os
 import secrets
 import stat
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -142,6 +143,18 @@ def try_lock(file: IO[Any] | int, *, shared: bool = False) -> bool:
     except BlockingIOError:
         return False
     return True
+
+
+def try_instance_lock(file: IO[Any]) -> bool:
+    """Lock a service's file exclusively; return False if another instance holds it.
+
+    Retries briefly, because a status query holds a shared lock for a moment.
+    """
+    for _ in range(20):
+        if try_lock(file):
+            return True
+        time.sleep(0.025)
+    return False
 
 
 @contextmanager

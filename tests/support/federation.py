@@ -20,7 +20,7 @@ from tests.support.flower_rig import free_port
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import COMMAND, REPOSITORY, LocalWorld
 from tier_local.job.exchange import SiteFile
-from tier_local.provisioning.admin_session import list_connected_sites
+from tier_local.provisioning.admin_session import admin_session
 from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.provision import issue_kit, provision_locally, read_ca_fingerprint
@@ -119,8 +119,9 @@ class Federation:
             return client.connect_ex(self.kits["server"].server_address()) == 0
 
     def connected_sites(self) -> list[str]:
-        """The sites that are connected with the server now."""
-        return list(list_connected_sites(self.admin))
+        """The sites that have registered with NVFlare's server."""
+        with admin_session(self.admin) as session:
+            return sorted(client.name for client in session.get_connected_client_list())
 
     def read_progress(self, site: str) -> Progress | None:
         """Return the progress of a hospital's latest job, or None before its first."""

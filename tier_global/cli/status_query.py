@@ -66,7 +66,6 @@ def _serve(config: NodeConfig, connection: socket.socket, reporter: int) -> None
 
 def _query_in_sandbox(config: NodeConfig) -> NetworkStatus:
     backend = load_inner_backend(config)
-    backend.preload()
     if not gc.get_freeze_count():
         # A garbage collection in a fork would otherwise visit, and so copy, everything that is imported.
         gc.freeze()

@@ -26,11 +26,11 @@ from tier_global.node.heartbeat import HEARTBEAT_FOLDER, load_heartbeat
 from tier_global.node.progress import read_job_progress
 
 POLL_INTERVAL_S = 30.0
-"""Interval between heartbeat reads. With `SUMMARY_INTERVAL_S`, it stays within the hub's daily quota."""
+"""Interval between status queries. With `SUMMARY_INTERVAL_S`, it stays within the hub's daily quota."""
 SUMMARY_INTERVAL_S = 60.0
 """Delay added before the next batch of egress summaries, for each summary sent."""
 MAX_REFRESH_INTERVAL_S = 300.0
-"""Longest interval between status queries and reports while nothing changes; also the maximum backoff."""
+"""Interval between reports while nothing changes; also the maximum backoff."""
 SIGN_IN_INTERVAL_S = 3_300.0
 """Just under a token's lifetime of one hour, because each sign-in adds a row to the hub's audit log."""
 
@@ -59,11 +59,9 @@ class StatusReporter:
         self._node, self._query_status, self._state_folder = node, query_status, state_folder
         self._sign_in, self._clock = sign_in, clock
         self._hub: Client | None = None
-        self._observed: NetworkStatus | None = None
         self._reported: NetworkStatus | None = None
         self._summaries: dict[str, EgressSummary] = {}
         self._refresh_at_s = self._sign_in_at_s = self._summaries_at_s = self._retry_at_s = -math.inf
-        self._refresh_interval_s = POLL_INTERVAL_S
         self._failures = 0
 
     def run_once(self) -> None:
@@ -90,16 +88,9 @@ class StatusReporter:
             )
 
     def _report(self, now_s: float) -> None:
-        if self._observed is None or now_s >= self._refresh_at_s:
-            observed = self._query_status()
-            # Poll quickly after a change: at start-up, the hospitals connect one after another.
-            self._refresh_interval_s = (
-                min(2 * self._refresh_interval_s, MAX_REFRESH_INTERVAL_S)
-                if observed == self._observed
-                else POLL_INTERVAL_S
-            )
-            self._observed, self._reported = observed, None
-            self._refresh_at_s = now_s + self._refresh_interval_s
+        observed = self._query_status()
+        if now_s >= self._refresh_at_s:
+            self._reported, self._refresh_at_s = None, now_s + MAX_REFRESH_INTERVAL_S
         if self._hub is None or now_s >= self._sign_in_at_s:
             hub = self._sign_in()
             if self._hub is not None:
@@ -108,9 +99,9 @@ class StatusReporter:
             self._hub, self._sign_in_at_s, self._summaries = hub, now_s + SIGN_IN_INTERVAL_S, {}
         heartbeats = {
             site.name: load_heartbeat(self._state_folder / HEARTBEAT_FOLDER, site.name)
-            for site in self._observed.sites
+            for site in observed.sites
         }
-        status = merge_heartbeats(self._observed, heartbeats, self._clock.now_unix_s())
+        status = merge_heartbeats(observed, heartbeats, self._clock.now_unix_s())
         status = status.model_copy(update={"jobs": read_job_progress(self._state_folder)})
         if status != self._reported:
             self._hub.report_sites(self._node, status)
@@ -158,7 +149,8 @@ def report_forever(config: NodeConfig) -> NoReturn:
     """Report the status of the network's sites to the hub forever, signing in with the node's key."""
 
     def sign_in() -> Client:
-        token = request_token(config, read_key(config.key_file, config.wallet))
+        # Read the settings again, because the key may have been rotated.
+        token = request_token(config, read_key(NodeConfig.load(config.file).key_file, config.wallet))
         return Client(config.hub_url, token, transport=build_hub_transport(config))
 
     clock = SystemClock()

@@ -139,7 +139,8 @@ def build_hub_transport(config: NodeConfig) -> httpx.BaseTransport | None:
     if config.hub_ca_file is None:
         return None
     try:
-        return Transport(ssl.create_default_context(cafile=config.hub_ca_file))
+        context = ssl.create_default_context(cafile=config.hub_ca_file)
+        return Transport(context, f"{config.hub_ca_file} (hub_ca_file)")
     except OSError as error:
         raise SetupError(f"hub_ca_file in {config.file} is not a readable PEM certificate file") from error
 

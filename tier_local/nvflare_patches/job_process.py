@@ -25,6 +25,7 @@ from tier_local.errors import InnerRoundError
 from tier_local.job.exchange import load_site_file
 from tier_local.nvflare_patches.filtered_cell import apply_patches
 from tier_local.nvflare_patches.filtered_process import load_kit_from_arguments, tune_garbage_collector
+from tier_local.nvflare_patches.site_connection import use_server_connection
 from tier_local.policy.resources import hide_gpus
 from tier_local.policy.schema import read_policy
 
@@ -40,7 +41,8 @@ def main() -> int:
     """
     reduce_full_collections()
     role = sys.argv.pop(1)
-    apply_patches(load_kit_from_arguments())
+    kit = load_kit_from_arguments()
+    apply_patches(kit)
     waiter_utils._SMALL_WAIT = _ABORT_CHECK_SECONDS
     if role == "site":
         from nvflare.private.fed.app.client import worker_process as process
@@ -48,6 +50,7 @@ def main() -> int:
         # Finish the imports that both threads need before the second thread starts.
         import tier_local.job.executor  # noqa: F401
 
+        use_server_connection(kit, "job")
         _preload_learner(_site_name())
     else:
         # At the end of a job NVFlare would import torch, only to clean up tensor downloads that we never

@@ -11,6 +11,7 @@ Tests: `tests/unit/tier_local/nvflare_patches/test_listener.py`.
 
 import contextlib
 import socket
+import ssl
 import threading
 from collections import Counter
 from collections.abc import Iterator
@@ -50,7 +51,7 @@ class ConcurrentHandshakeServer(TcpStreamServer):  # type: ignore[misc] # NVFlar
 
     def shutdown(self) -> None:
         """Stop accepting connections, and wait until `serve_forever` has returned."""
-        _shut_down(self.socket)  # wakes the accept loop
+        shut_down(self.socket)  # wakes the accept loop
         super().shutdown()
 
     def finish_request(self, request: Any, client_address: Any) -> None:
@@ -63,12 +64,18 @@ class ConcurrentHandshakeServer(TcpStreamServer):  # type: ignore[misc] # NVFlar
             request.settimeout(HANDSHAKE_SECONDS)
             try:
                 request.do_handshake()
+                if not self.authorize(request):
+                    return
             except OSError:
                 return
             request.settimeout(None)
         peer_name = get_certificate_common_name(request.getpeercert())
         with self._slot(peer_name, MAX_CONNECTIONS, request):
             super().finish_request(request, client_address)
+
+    def authorize(self, connection: ssl.SSLSocket) -> bool:
+        """Return whether to serve a peer whose certificate is valid. Subclasses may refuse some."""
+        return True
 
     @contextlib.contextmanager
     def _slot(self, peer_name: str | None, limit: int, connection: socket.socket) -> Iterator[None]:
@@ -78,7 +85,7 @@ class ConcurrentHandshakeServer(TcpStreamServer):  # type: ignore[misc] # NVFlar
             own = [each for each, name in self._open.items() if name == peer_name]
             if len(own) > limit:
                 del self._open[own[0]]
-                _shut_down(own[0])
+                shut_down(own[0])
         try:
             yield
         finally:
@@ -86,7 +93,7 @@ class ConcurrentHandshakeServer(TcpStreamServer):  # type: ignore[misc] # NVFlar
                 self._open.pop(connection, None)
 
 
-def _shut_down(connection: socket.socket) -> None:
+def shut_down(connection: socket.socket) -> None:
     """Interrupt all reads and writes on a socket, leaving it to its users to close it.
 
     Closing it here would free the descriptor for the next connection, which would get their pending writes.
@@ -145,7 +152,7 @@ class QueuedConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships 
             if not self.closing:
                 self.closing = True
                 self._frames.put(None)
-        _shut_down(self.sock)
+        shut_down(self.sock)
 
     def _write(self) -> None:
         while (frame := self._frames.get()) is not None:

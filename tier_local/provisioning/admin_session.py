@@ -73,15 +73,3 @@ def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterato
         raise ServerUnavailableError(
             f"the federation's server at {host}:{port} does not respond: {error}"
         ) from error
-
-
-def list_connected_sites(kit: Kit) -> tuple[str, ...]:
-    """Log in to the network's NVFlare server, and return the sorted names of the connected sites.
-
-    Raises:
-        InvalidInputError: `kit` is not an admin's startup kit.
-        ServerUnavailableError: The server does not respond.
-        JobFailedError: The server rejects the login or the request.
-    """
-    with admin_session(kit) as session:
-        return tuple(sorted(str(client.name) for client in session.get_connected_client_list()))

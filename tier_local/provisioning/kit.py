@@ -5,6 +5,7 @@ at a site, `sites/NAME.json` (its `SiteFile`). The key is generated on the holde
 it.
 """
 
+import hashlib
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
@@ -106,7 +107,15 @@ class Certificate:
             found = x509.load_pem_x509_certificate(read_input(path, "the certificate"))
         except ValueError as error:
             raise InvalidInputError(f"{path} is not a valid PEM certificate") from error
+        return cls._from_x509(found)
 
+    @classmethod
+    def from_der(cls, data: bytes) -> "Certificate":
+        """Parse the certificate that a TLS peer has presented."""
+        return cls._from_x509(x509.load_der_x509_certificate(data))
+
+    @classmethod
+    def _from_x509(cls, found: x509.Certificate) -> "Certificate":
         def subject(part: x509.ObjectIdentifier) -> str:
             values = found.subject.get_attributes_for_oid(part)
             return str(values[0].value) if values else ""
@@ -118,6 +127,11 @@ class Certificate:
             valid_until=found.not_valid_after_utc,
             public_key=_public_key_der(found.public_key()),
         )
+
+    @property
+    def key_fingerprint(self) -> str:
+        """The SHA-256 of the public key in hex, as in the certificate's signing request."""
+        return hashlib.sha256(self.public_key).hexdigest()
 
     def matches(self, key_file: Path) -> bool:
         """Return whether this certificate belongs to the private key in `key_file`.

@@ -1,15 +1,17 @@
 """Doctor checks of a kit: its certificates and its connection to the server."""
 
-import socket
-import ssl
 from collections.abc import Iterator
-from datetime import UTC, datetime
+from datetime import datetime
 
 from collegium.system.checks import Check, check_certificate_validity, failed, note, ok
 from tier_local.errors import InvalidInputError
+from tier_local.provisioning.connection import (
+    ClientGreeting,
+    ConnectionFailedError,
+    ServerGreeting,
+    connect_to_server,
+)
 from tier_local.provisioning.kit import RENEWAL_HINTS, Certificate, Kit, Role
-
-_CONNECT_SECONDS = 10.0
 
 
 def check_certificate(kit: Kit, now: datetime) -> Check:
@@ -34,32 +36,20 @@ def check_certificate(kit: Kit, now: datetime) -> Check:
     return ca_check if own_check.state == "ok" and ca_check.state != "ok" else own_check
 
 
-def fetch_server_validity(kit: Kit) -> tuple[datetime, datetime]:
-    """Connect to the server and return the start and end of its certificate's validity.
-
-    Uses mutual TLS with the network's CA, as NVFlare does.
+def probe_server(kit: Kit) -> tuple[Certificate, ServerGreeting]:
+    """Connect to the server as the kit's processes do, and return its certificate and its greeting.
 
     Raises:
-        OSError: The connection or the handshake fails.
+        ConnectionFailedError: The connection fails or is refused.
+        InvalidInputError: The kit's files are unusable.
     """
-    host, port = kit.server_address()
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.load_verify_locations(kit.root_certificate_file)
-    context.load_cert_chain(kit.certificate_file, kit.key_file)
-    with (
-        socket.create_connection((host, port), _CONNECT_SECONDS) as plain,
-        context.wrap_socket(plain, server_hostname=host) as connection,
-    ):
-        certificate = connection.getpeercert() or {}
-    valid_from, valid_until = (
-        datetime.fromtimestamp(ssl.cert_time_to_seconds(str(certificate[end])), UTC)
-        for end in ("notBefore", "notAfter")
-    )
-    return valid_from, valid_until
+    connection, greeting = connect_to_server(kit, ClientGreeting(purpose="probe"))
+    with connection:
+        return Certificate.from_der(connection.getpeercert(binary_form=True) or b""), greeting
 
 
 def check_server(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]:
-    """Check that the server is reachable and has a valid certificate from the network's CA.
+    """Check that the server is reachable, has a valid certificate, and accepts this kit and version.
 
     Connects with mutual TLS, and yields the results as `Check` objects. A failed connection does not raise.
 
@@ -70,27 +60,10 @@ def check_server(kit: Kit, now: datetime, *, must_run: bool) -> Iterator[Check]:
     """
     host, port = kit.server_address()
     try:
-        valid_from, valid_until = fetch_server_validity(kit)
-    except socket.gaierror as error:
-        yield failed(
-            "server",
-            f"the host name {host} cannot be resolved ({error.strerror}): add it to DNS or /etc/hosts",
-        )
-    except ssl.SSLError as error:
-        yield failed(
-            "server",
-            f"TLS with {host}:{port} fails ({getattr(error, 'verify_message', None) or error.reason}): "
-            "check that no other program uses the port, that both clocks are right, and that "
-            "`collegium node renew` was run in time",
-        )
-    except OSError as error:
-        yield (failed if must_run else note)(
-            "server",
-            f"cannot connect to {host}:{port} ({error.strerror or error}): start the network's node, "
-            "and open this port in the firewalls",
-        )
-    else:
-        yield ok("server", f"reachable at {host}:{port}, with a certificate from the network's CA")
-        yield check_certificate_validity(
-            "certificate of the server", valid_from, valid_until, now, RENEWAL_HINTS[Role.SERVER]
-        )
+        certificate, greeting = probe_server(kit)
+    except ConnectionFailedError as error:
+        yield (note if error.code == "unreachable" and not must_run else failed)("server", str(error))
+        return
+    yield ok("server", f"{host}:{port} runs Collegium {greeting.version} and accepts {kit.name}")
+    validity = certificate.valid_from, certificate.valid_until
+    yield check_certificate_validity("certificate of the server", *validity, now, RENEWAL_HINTS[Role.SERVER])

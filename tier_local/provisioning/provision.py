@@ -28,13 +28,14 @@ from pathlib import Path
 from site import getuserbase
 from typing import Any
 
-from pydantic import BaseModel, ConfigDict, ValidationError
+from pydantic import BaseModel, ConfigDict
 
 from collegium.system.warm_process import WarmProcess
 from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
 from tier_local.network import RESERVED_SITE_NAMES, SITE_NAME_PATTERN
 from tier_local.provisioning.kit import NODE_NAME_MARKER, Kit, Role
+from tier_local.provisioning.members import edit_members, find_members_folder
 
 _NVFLARE_TIMEOUT_S = 120.0
 
@@ -181,7 +182,7 @@ def read_request(request_file: Path) -> SigningRequest:
     try:
         with zipfile.ZipFile(request_file) as archive, archive.open(_REQUEST_FILE) as file:
             return SigningRequest.model_validate_json(file.read(_MAX_REQUEST_BYTES))
-    except (OSError, KeyError, zipfile.BadZipFile, ValidationError) as error:
+    except Exception as error:  # zipfile lets each decompressor's own errors through.
         raise InvalidInputError(
             f"{request_file} is not a signing request from `collegium hospital init`"
         ) from error
@@ -194,8 +195,11 @@ def sign_request(
     key_fingerprint: str,
     signed_file: Path,
     days: int = CERTIFICATE_VALIDITY_DAYS,
+    members_folder: Path | None = None,
 ) -> Path:
     """Verify a signing request, sign it with the CA, and return `signed_file`.
+
+    The key replaces the participant's previous one in the member list, which the server then refuses.
 
     Args:
         ca_folder: The CA's folder.
@@ -204,6 +208,7 @@ def sign_request(
         key_fingerprint: The fingerprint of the participant's key, received over a separate channel.
         signed_file: Where to write the result; must end in `SIGNED_SUFFIX`.
         days: How long the certificate is valid.
+        members_folder: The folder of the member list, if it is not next to the CA's.
 
     Raises:
         InvalidInputError: The name, role or key does not match, or NVFlare rejects the request.
@@ -227,6 +232,8 @@ def sign_request(
         *("cert", "approve", str(request_file), "--ca-dir", str(ca_folder), "--out", str(signed_file)),
         *("--profile", str(ca_folder / _PROFILE_FILE), "--valid-days", str(days), "--force"),
     )
+    with edit_members(members_folder or find_members_folder(ca_folder)) as members:
+        members[name] = _normalize_fingerprint(key_fingerprint)
     return signed_file
 
 
@@ -285,7 +292,9 @@ def install_kit(request_folder: Path, signed_file: Path, ca_fingerprint: str, ki
     return kit
 
 
-def issue_kit(ca_folder: Path, network: str, name: str, kit_folder: Path) -> Kit:
+def issue_kit(
+    ca_folder: Path, network: str, name: str, kit_folder: Path, members_folder: Path | None = None
+) -> Kit:
     """Create or renew a startup kit with a new key and certificate, on the machine that holds the CA.
 
     Args:
@@ -293,6 +302,7 @@ def issue_kit(ca_folder: Path, network: str, name: str, kit_folder: Path) -> Kit
         network: The network's name.
         name: The participant's name, which determines its role.
         kit_folder: The kit to create or renew.
+        members_folder: The folder of the member list, if it is not next to the CA's.
 
     Raises:
         InvalidInputError: The name is invalid, or the folder holds no CA.
@@ -307,6 +317,7 @@ def issue_kit(ca_folder: Path, network: str, name: str, kit_folder: Path) -> Kit
         name,
         read_request(signing_request).public_key_sha256,
         requested / SIGNED_FILE,
+        members_folder=members_folder,
     )
     return install_kit(requested, signed, read_ca_fingerprint(ca_folder), kit_folder)
 

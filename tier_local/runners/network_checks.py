@@ -12,9 +12,8 @@ from tier_local.errors import InnerRoundError
 from tier_local.job.exchange import JOB_KIND_LABELS, DryRunFailure
 from tier_local.job.request import JobRequest
 from tier_local.network import Network
-from tier_local.provisioning.admin_session import list_connected_sites
 from tier_local.provisioning.kit import Kit
-from tier_local.provisioning.kit_checks import check_certificate, check_server
+from tier_local.provisioning.kit_checks import check_certificate, check_server, probe_server
 from tier_local.rules import Rule
 from tier_local.runners.commands import run_job
 
@@ -46,8 +45,17 @@ def network_checks(
             found += [check_certificate(kit, now), *server]
             if not all_pass(found) or server[0].state != "ok":
                 return found
-            connected = sorted(set(list_connected_sites(kit)).intersection(names))
+            members = probe_server(kit)[1].sites
+            connected = [name for name in names if members.get(name)]
             found.append(_check_connected(network, connected, is_needed=spec is not None))
+            found += [
+                failed(
+                    name,
+                    f"not in `sites`, but may still connect: run `collegium node hospital remove {name}`",
+                )
+                for name in members
+                if name not in names
+            ]
         if spec is not None and all_pass(found):
             found += _check_dry_run(network, connected, spec, out_folder)
     except InnerRoundError as error:

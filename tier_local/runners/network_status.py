@@ -3,11 +3,10 @@
 from contextlib import suppress
 
 from contracts.api.status import NetworkStatus, SiteProblem, SiteStatus
-from tier_local.errors import JobFailedError
 from tier_local.network import Network
-from tier_local.provisioning.admin_session import list_connected_sites
+from tier_local.provisioning.connection import ConnectionFailedError
 from tier_local.provisioning.kit import Certificate, Kit
-from tier_local.provisioning.kit_checks import fetch_server_validity
+from tier_local.provisioning.kit_checks import probe_server
 
 
 def get_network_status(network: Network) -> NetworkStatus:
@@ -23,14 +22,23 @@ def get_network_status(network: Network) -> NetworkStatus:
     if network.environment != "production" or network.admin_kit is None:
         return NetworkStatus(sites=tuple(SiteStatus(name=name) for name in names))
     kit = Kit.load(network.admin_kit)
-    expiries = [kit.certificate().valid_until, Certificate.read(kit.root_certificate_file).valid_until]
+    certificate = None
     problems: dict[str, SiteProblem | None] = dict.fromkeys(names, "server_unreachable")
-    with suppress(OSError, JobFailedError):
-        # A server that was not restarted after a renewal still presents its old certificate.
-        expiries.append(fetch_server_validity(kit)[1])
-        connected = list_connected_sites(kit)
-        problems = {name: None if name in connected else "not_connected" for name in names}
+    with suppress(ConnectionFailedError):
+        certificate, greeting = probe_server(kit)
+        problems = {name: None if greeting.sites.get(name) else "not_connected" for name in names}
     return NetworkStatus(
         sites=tuple(SiteStatus(name=name, problem=problem) for name, problem in problems.items()),
-        certificate_expires_unix_s=int(min(expiries).timestamp()),
+        certificate_expires_unix_s=find_earliest_expiry(kit, certificate),
     )
+
+
+def find_earliest_expiry(admin_kit: Kit, server: Certificate | None) -> int:
+    """Return the Unix time at which the first of the node's, the CA's and the server's certificates expires.
+
+    Args:
+        admin_kit: The node's kit.
+        server: The certificate that the server presents. After a renewal, it is the old one until a restart.
+    """
+    certificates = (admin_kit.certificate(), Certificate.read(admin_kit.root_certificate_file), server)
+    return int(min(each.valid_until for each in certificates if each).timestamp())

@@ -9,14 +9,16 @@ workers through SSH or Slurm.
 import contextlib
 import os
 import shutil
+import socket
 import subprocess
 import sys
 import time
 from dataclasses import replace
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import BinaryIO
 
-from collegium.system.files import try_lock
+from collegium.system.files import try_instance_lock, try_lock
 from collegium.system.processes import ProcessTree
 from collegium.system.sandbox import SandboxError, require_sandbox_support
 from collegium.system.supervisor import SignalWaiter
@@ -24,6 +26,7 @@ from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.provisioning.kit_checks import check_certificate
+from tier_local.provisioning.members import MEMBERS_VARIABLE, find_members_folder, read_members
 from tier_local.runners.environment import SERVER_ENVIRONMENT, SITE_ENVIRONMENT, build_federation_environment
 from tier_local.runners.sandbox_profiles import build_kit_profile, make_workspace, scratch_folder
 from tier_local.workers.launcher import serve_launches
@@ -57,7 +60,8 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
 
     Raises:
         InvalidInputError: The kit is an admin's, lacks the site's settings, is already running or has an
-            invalid certificate, or sandboxing is unavailable.
+            invalid certificate, or sandboxing is unavailable. A server lacks its member list or the
+            permission to use its port.
         JobFailedError: NVFlare exited right after its first start, or its watchdog process was killed.
     """
     _require_servable(kit)
@@ -149,8 +153,13 @@ def get_running_pid(kit: Kit) -> int | None:
     return None
 
 
+def has_changed_since_start(kit: Kit, file: Path) -> bool:
+    """Return whether a file was modified after the running server or site of a kit started."""
+    return file.stat().st_mtime_ns > (kit.folder / _LOCK_FILE).stat().st_mtime_ns
+
+
 def _acquire_lock(lock: BinaryIO, kit: Kit) -> None:
-    if not try_lock(lock):
+    if not try_instance_lock(lock):
         raise AlreadyRunningError(
             f"the kit {kit.folder} is already running as process {get_running_pid(kit)}"
         )
@@ -168,6 +177,22 @@ def _require_servable(kit: Kit) -> None:
         require_sandbox_support()
     except SandboxError as error:
         raise InvalidInputError(str(error)) from error
+    if kit.role is Role.SERVER:
+        read_members(find_members_folder(kit.folder))
+        _require_port_permission(kit.server_address()[1])
+
+
+def _require_port_permission(port: int) -> None:
+    """Fail if the server may not listen; NVFlare would keep running and only log that."""
+    # Other errors may be temporary: a killed server can still hold the port.
+    with socket.socket() as probe, contextlib.suppress(OSError):
+        try:
+            probe.bind(("127.0.0.1", port))
+        except PermissionError:
+            raise InvalidInputError(
+                f"the server may not listen on port {port}: start it through its systemd unit, which grants "
+                f"CAP_NET_BIND_SERVICE, or set the sysctl net.ipv4.ip_unprivileged_port_start={port}"
+            ) from None
 
 
 def build_sandboxed_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
@@ -213,4 +238,6 @@ def build_environment(kit: Kit) -> dict[str, str]:
     is_site = kit.role is Role.SITE
     threads = SiteFile.load(kit.site_files_folder, kit.name).threads if is_site else 1
     environment = build_federation_environment(threads, kit.site_files_folder)
-    return environment | (SITE_ENVIRONMENT if is_site else SERVER_ENVIRONMENT)
+    if is_site:
+        return environment | SITE_ENVIRONMENT
+    return environment | SERVER_ENVIRONMENT | {MEMBERS_VARIABLE: str(find_members_folder(kit.folder))}

@@ -13,6 +13,7 @@ from collegium.system.sandbox import Sandbox
 from tier_local.devices import may_use_gpu
 from tier_local.job.exchange import SiteFile
 from tier_local.provisioning.kit import SITE_FILES_FOLDER, Kit, Role
+from tier_local.provisioning.members import find_members_folder
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
 
 _READ_BY_NVFLARE = ("startup", "local", SITE_FILES_FOLDER)
@@ -24,7 +25,8 @@ def build_kit_profile(kit: Kit) -> Sandbox:
     """Return the sandbox rules for the NVFlare processes of a startup kit.
 
     They may read the kit, and write only its workspace and temporary folder. A site may also read its
-    records, base models and policy, write its state folder and, unless it works on the CPU, use GPUs.
+    records, base models and policy, write its state folder and, unless it works on the CPU, use GPUs. A
+    server may also read the member list.
 
     Raises:
         InvalidInputError: A site's kit lacks the site's settings.
@@ -32,7 +34,7 @@ def build_kit_profile(kit: Kit) -> Sandbox:
     own = (
         build_site_profile(SiteFile.load(kit.site_files_folder, kit.name))
         if kit.role is Role.SITE
-        else Sandbox()
+        else Sandbox(read=(find_members_folder(kit.folder),))
     )
     return replace(own, read=(kit.folder, *own.read), write=(kit.workspace, scratch_folder(kit), *own.write))
 

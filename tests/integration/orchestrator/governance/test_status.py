@@ -207,7 +207,7 @@ def test_running_node_reports_its_status(rig: Rig, tmp_path: Path) -> None:
     node.seen[1] = SiteStatus(name="b", problem="not_connected")
     node.hears(SiteHeartbeat(name="a", keeps_summary=False))
     assert rig.get(EGRESS)["items"] == []
-    node.sleep(MAX_REFRESH_INTERVAL_S)
+    node.sleep(POLL_INTERVAL_S)
     assert node.ailments() == [None, "not_connected"]
 
 

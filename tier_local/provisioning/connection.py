@@ -1,0 +1,170 @@
+"""Connections to a network's server: an optional proxy tunnel, mutual TLS, and a greeting.
+
+The greeting is one line of JSON in each direction, before NVFlare's protocol starts. It tells a site why it
+is refused, and the node which sites are connected. A client requests it through ALPN (RFC 7301). The server
+also checks the membership of clients that do not, such as NVFlare's admin client.
+"""
+
+import socket
+import ssl
+from contextlib import ExitStack
+from typing import Annotated, Literal, Self
+
+from pydantic import BaseModel, ConfigDict, Field, ValidationError
+
+import collegium
+from collegium.http.ca_bundle import describe_certificate_error, is_unknown_ca
+from collegium.http.proxies import find_proxy
+from collegium.http.tunnel import ProxyError, open_tunnel
+from tier_local.errors import InvalidInputError, ServerUnavailableError
+from tier_local.network import SiteName
+from tier_local.provisioning.kit import Kit, Role
+
+ALPN_PROTOCOL = "collegium"
+CONNECTION_FILE = "connection.json"
+"""File in a site's workspace that holds its `ConnectionState`."""
+_TIMEOUT_S = 15.0
+_MAX_GREETING_BYTES = 1 << 16
+
+Refusal = Literal["not_a_member", "key_replaced", "incompatible_version"]
+FailureCode = Refusal | Literal["unknown_host", "unreachable", "proxy_failed", "untrusted_ca", "tls_failed"]
+Version = Annotated[str, Field(pattern=r"^[0-9]{1,9}\.[0-9][0-9A-Za-z.+]{0,40}$")]
+
+
+class ConnectionFailedError(ServerUnavailableError):
+    """A connection to the network's server failed or was refused, for the reason that `code` identifies."""
+
+    def __init__(self, code: FailureCode, message: str) -> None:
+        super().__init__(message)
+        self.code = code
+
+
+class ConnectionState(BaseModel):
+    """The state of a site's connection, and the reason if the last attempt failed."""
+
+    is_connected: bool = False
+    server_version: Version | None = None
+    code: FailureCode | None = None
+    detail: str | None = None
+
+
+class _Greeting(BaseModel):
+    # Unknown fields are ignored, so that any two versions can tell each other that they do not match.
+    model_config = ConfigDict(frozen=True)
+
+    version: Version = Field(default_factory=lambda: collegium.__version__)
+
+    def send(self, connection: ssl.SSLSocket) -> None:
+        connection.sendall(self.model_dump_json().encode() + b"\n")
+
+    @classmethod
+    def receive(cls, connection: ssl.SSLSocket) -> Self:
+        # The buffer cannot swallow later bytes, because the peer waits for a reply.
+        with connection.makefile("rb") as stream:
+            try:
+                return cls.model_validate_json(stream.readline(_MAX_GREETING_BYTES))
+            except ValidationError:
+                raise ConnectionError("no valid greeting arrived") from None
+
+
+class ClientGreeting(_Greeting):
+    """A client's first message. A site counts as connected while its `main` connection is open."""
+
+    purpose: Literal["main", "job", "probe"]
+
+    @property
+    def is_compatible(self) -> bool:
+        """Whether the client has the same major and minor version as this process."""
+        return self.version.split(".")[:2] == collegium.__version__.split(".")[:2]
+
+
+class ServerGreeting(_Greeting):
+    """The server's reply. Only the node receives `sites`: each member's version, or None if not connected."""
+
+    refusal: Refusal | None = None
+    sites: dict[SiteName, Version | None] = {}
+
+
+def connect_to_server(kit: Kit, greeting: ClientGreeting) -> tuple[ssl.SSLSocket, ServerGreeting]:
+    """Connect to the network's server with mutual TLS, and exchange greetings.
+
+    A site uses the proxy that its environment names. A node reaches its own server directly.
+
+    Raises:
+        ConnectionFailedError: The server is unreachable or not authentic, or it refuses this client.
+        InvalidInputError: The kit's files are unusable.
+    """
+    host, port = kit.server_address()
+    proxy = find_proxy("https", host, port) if kit.role is Role.SITE else None
+    with ExitStack() as on_failure:
+        plain = on_failure.enter_context(_open_socket(host, port, proxy[1] if proxy else None))
+        try:
+            connection = on_failure.enter_context(_load_context(kit).wrap_socket(plain, server_hostname=host))
+            if connection.selected_alpn_protocol() != ALPN_PROTOCOL:
+                raise ConnectionError("it is not a Collegium server")
+            greeting.send(connection)
+            reply = ServerGreeting.receive(connection)
+        except OSError as error:
+            raise _translate_tls_error(f"{host}:{port}", error) from error
+        if reply.refusal is not None:
+            raise ConnectionFailedError(reply.refusal, _describe_refusal(kit, greeting, reply))
+        on_failure.pop_all()
+    connection.settimeout(None)
+    return connection, reply
+
+
+def _open_socket(host: str, port: int, proxy_url: str | None) -> socket.socket:
+    try:
+        if proxy_url is not None:
+            return open_tunnel(proxy_url, host, port, _TIMEOUT_S)
+        return socket.create_connection((host, port), _TIMEOUT_S)
+    except ProxyError as error:
+        raise ConnectionFailedError("proxy_failed", str(error)) from error
+    except socket.gaierror as error:
+        message = (
+            f"the host name {host} cannot be resolved in DNS ({error.strerror}); no proxy is used for it"
+        )
+        raise ConnectionFailedError("unknown_host", message) from error
+    except ConnectionRefusedError as error:
+        message = f"{host}:{port} refuses the connection: the server is stopped, or a firewall rejects it"
+        raise ConnectionFailedError("unreachable", message) from error
+    except OSError as error:
+        message = f"cannot connect to {host}:{port} ({error.strerror or error}); no proxy is used for it"
+        raise ConnectionFailedError("unreachable", message) from error
+
+
+def _load_context(kit: Kit) -> ssl.SSLContext:
+    """Read the files for each connection, so that a renewed certificate needs no restart."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.set_alpn_protocols([ALPN_PROTOCOL])
+    try:
+        context.load_verify_locations(kit.root_certificate_file)
+        context.load_cert_chain(kit.certificate_file, kit.key_file)
+    except OSError as error:
+        raise InvalidInputError(f"the key or a certificate in {kit.folder} is unusable: {error}") from error
+    return context
+
+
+def _translate_tls_error(server: str, error: OSError) -> ConnectionFailedError:
+    if not isinstance(error, ssl.SSLCertVerificationError):
+        return ConnectionFailedError("tls_failed", f"the TLS handshake with {server} failed: {error}")
+    if not is_unknown_ca(error):
+        return ConnectionFailedError("tls_failed", describe_certificate_error(server, error))
+    return ConnectionFailedError(
+        "untrusted_ca",
+        f"the certificate of {server} is not from the network's CA. If a proxy or firewall inspects TLS, "
+        f"have its admin exempt {server}: mutual TLS cannot be inspected, even if you trust the proxy's CA",
+    )
+
+
+def _describe_refusal(kit: Kit, greeting: ClientGreeting, reply: ServerGreeting) -> str:
+    if reply.refusal == "incompatible_version":
+        return (
+            f"the server runs Collegium {reply.version} and this machine runs {greeting.version}: "
+            "upgrade the older one, so that the first two numbers match"
+        )
+    if kit.role is not Role.SITE:
+        return "the node's key is not in the server's member list: run `collegium node renew`"
+    if reply.refusal == "key_replaced":
+        return f"the network has certified a newer key for {kit.name}: install the signed file that it issued"
+    return f"{kit.name} is not a member of the network: ask the network to add and certify it"
