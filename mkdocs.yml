@@ -56,12 +56,14 @@ nav:
       - Deploy:
           - how-to/deploy-hub.md
           - how-to/deploy-network.md
+          - how-to/firewalls.md
           - how-to/containers.md
           - how-to/gpus.md
           - how-to/clusters.md
           - how-to/chains.md
       - Operate:
           - how-to/operations.md
+          - how-to/operator-api.md
           - how-to/authentication.md
           - how-to/backup.md
       - Govern:

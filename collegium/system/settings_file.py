@@ -16,6 +16,7 @@ from pydantic import BaseModel, ValidationError
 from pydantic.fields import FieldInfo
 from tomlkit.items import Item
 
+from collegium.system.files import atomic_write
 from collegium.system.privileges import UnsafePathError, require_root_only
 from collegium.system.text_file import read_text
 from contracts.errors import ProtocolError
@@ -156,6 +157,30 @@ def render_toml(model: type[BaseModel], values: Mapping[str, Any]) -> str:
             lines.append(f"#{name} = {_toml(field.examples[0] if field.examples else field.default)}")
         parts.append("\n".join(lines))
     return "\n\n".join(parts) + "\n"
+
+
+def update_setting(path: Path, name: str, value: object, table: str | None = None) -> None:
+    """Replace one setting in a TOML file, keeping its comments. The previous version is saved as ``.bak``.
+
+    The file is overwritten in place, because sandbox rules and read-only mounts do not survive a rename.
+
+    Args:
+        path: The file. The caller must keep other writers out.
+        name: The setting.
+        value: Its new value, which the caller has validated.
+        table: The table that holds it; None for the top level.
+    """
+    document: Any = tomlkit.parse(read_text(path))
+    (document if table is None else document[table])[name] = _toml_item(value)
+    old, new = path.read_bytes(), tomlkit.dumps(document).encode()
+    if new == old:
+        return
+    atomic_write(path.with_name(f"{path.name}.bak"), old, is_private=True)
+    with path.open("r+b") as file:
+        # One padded write leaves valid TOML even if this process is killed before it truncates the file.
+        file.write(new.ljust(len(old), b"\n"))
+        file.truncate(len(new))
+        os.fsync(file.fileno())
 
 
 def render_reference(model: type[BaseModel]) -> str:

@@ -37,10 +37,11 @@ services:
         aliases: ["${SERVER_HOST:-server}"]
     volumes:
       - ./federation/server:/node/federation/server
+      - ./federation/members:/node/federation/members:ro
 
   hospital:
     <<: *hospital
-    command: [hospital, start]
+    command: [hospital, start, --only, site]
     restart: always
     volumes:
       - ./hospital:/hospital

@@ -4,23 +4,25 @@ import os
 import shlex
 import sys
 import time
-from collections.abc import Iterator, Sequence
-from dataclasses import asdict
+from collections.abc import Iterator
+from contextlib import contextmanager
+from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import JsonOption, exit_with_checks, print_result
+from collegium.cli.output import JsonOption, exit_with_checks, print_result, print_status
+from deploy.network.token_cli import build_token_app
 
 if TYPE_CHECKING:
     from contracts.task import TaskSpec
-    from tier_local.policy.consent import RecordUse
-    from tier_local.policy.schema import Policy
+    from deploy.network.hospital_operations import Hospital, Withdrawal
     from tier_local.provisioning.hospital import HospitalSettings
 
 app = typer.Typer(help="Set up, check and run a hospital's site.", add_completion=False, no_args_is_help=True)
+app.add_typer(build_token_app("hospital"), name="token")
 
 ConfigOption = Annotated[
     Path | None,
@@ -34,6 +36,14 @@ ConfigOption = Annotated[
 TaskOption = Annotated[
     Path | None, typer.Option(help="A task.json. Default: the task that the network offered last.")
 ]
+DigestArgument = Annotated[str, typer.Argument(help="SHA-256 digest of the task spec.")]
+
+
+class HospitalPart(StrEnum):
+    """A service that `collegium hospital start` can run."""
+
+    SITE = "site"
+    API = "api"
 
 
 @app.command()
@@ -44,7 +54,10 @@ def init(
         str | None, typer.Option(help="Fingerprint of the network's CA, obtained by telephone.")
     ] = None,
     data_folder: Annotated[
-        Path | None, typer.Option(readable=False, help="Folder with train.jsonl and heldout.jsonl.")
+        Path | None,
+        typer.Option(
+            readable=False, help="Folder with train.jsonl and heldout.jsonl. Default: one that the API fills."
+        ),
     ] = None,
     model: Annotated[str | None, typer.Option(help="Base model to fetch now: hub:NAME or a folder.")] = None,
     model_cache: Annotated[
@@ -56,6 +69,13 @@ def init(
     device: Annotated[
         str | None, typer.Option(help="cpu, cuda or cuda:N. Default: auto, a GPU if there is one.")
     ] = None,
+    proxy_url: Annotated[
+        str | None,
+        typer.Option(help="The service's HTTP proxy; '' for none. Default: this shell's HTTPS_PROXY."),
+    ] = None,
+    api_port: Annotated[
+        int | None, typer.Option(min=0, help="Loopback port of the REST API; 0 for no API. Default: 8110.")
+    ] = None,
     folder: Annotated[
         Path | None, typer.Option(readable=False, help="Folder for all files, if not the default.")
     ] = None,
@@ -63,23 +83,27 @@ def init(
     as_json: JsonOption = False,
 ) -> None:
     """Set up a site: hospital.toml, a policy, a key and a certificate request. Existing files are kept."""
+    from collegium.http.proxies import apply_proxy_settings
     from collegium.system.privileges import find_owner, resolve_folder
     from collegium.system.settings_file import CONFIG_VARIABLE, default_folder
     from deploy.network import units
+    from deploy.network.api_store import ApiStore
     from deploy.network.machine import (
         exit_on_error,
         grant_read_access,
         make_folder,
         option_or_prompt,
         owner_name,
+        require_unchanged,
         run_as_owner,
     )
-    from deploy.system import SYSTEM_UNIT_FOLDER
+    from deploy.network.service_options import ServiceOptions, describe_service
     from tier_local.provisioning import hospital as hospitals
     from tier_local.provisioning.provision import read_request
     from tier_local.training.model_cache import add_by_name
     from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
 
+    service = ServiceOptions(proxy_url, api_port)
     is_system_install = folder is None and os.geteuid() == 0
     with exit_on_error(as_json):
         home = resolve_folder(folder or default_folder("hospital"))
@@ -87,10 +111,7 @@ def init(
         # Not resolved: whoever controls a symlink in the path must not choose what root opens to the site.
         text, records = None, data_folder and data_folder.absolute()
         if not file.exists():
-            records = Path(
-                option_or_prompt(data_folder, "--data-folder", "the folder with the records")
-            ).absolute()
-            real = records.resolve()
+            real = (records or home / "records").resolve()
             text = hospitals.render_settings(
                 {
                     "name": option_or_prompt(name, "--name", "the hospital's name, as its network lists it"),
@@ -103,15 +124,29 @@ def init(
                     "model_cache": model_cache and model_cache.resolve(),
                     "threads": threads or min(256, len(os.sched_getaffinity(0))),
                     "device": device,
+                    **service.build_settings("hospital"),
                 }
             )
         make_folder(home, user or ("collegium-hospital" if is_system_install else None))
         hospital = run_as_owner(home, hospitals.HospitalSettings, lambda: hospitals.init_hospital(file, text))
+        if text is None:
+            service.require_unchanged(file, hospital.proxy_url, hospital.api)
+            require_unchanged(
+                file,
+                {
+                    "--name": (name, hospital.name),
+                    "--network": (network, hospital.network),
+                    "--ca-fingerprint": (ca_fingerprint, hospital.ca_fingerprint),
+                    "--data-folder": (records and records.resolve(), hospital.data_folder.resolve()),
+                    "--model-cache": (model_cache and model_cache.resolve(), hospital.model_cache.resolve()),
+                    "--threads": (threads, hospital.threads),
+                    "--device": (device, hospital.device),
+                },
+            )
+        if hospital.api is not None:
+            run_as_owner(home, type(None), lambda: ApiStore(file).create_first_token())
         texts = units.render_hospital_units(file, hospital)
-        if is_system_install:
-            units.write_units(texts, SYSTEM_UNIT_FOLDER)
-        else:
-            run_as_owner(home, type(None), lambda: units.write_units(texts, home / "systemd"))
+        notices = units.install_units(texts, home, is_system_install=is_system_install)
         key = run_as_owner(home, str, lambda: read_request(hospital.request_file).public_key_sha256)
         # Grant access only to the folder given on the command line: the site's user can edit hospital.toml.
         is_access_granted = (
@@ -122,6 +157,7 @@ def init(
         )
         if model is not None:
             typer.echo(f"fetching {model} …", err=True)
+            apply_proxy_settings(hospital.proxy_url, hospital.no_proxy)
             wanted = str(Path(model).resolve()) if Path(model).is_dir() else model
             run_as_owner(home, str, lambda: add_by_name(wanted, hospital.model_cache))
     lines = [
@@ -130,6 +166,10 @@ def init(
             [f"The user {owner_name(home)} may now read the two files in {records} (through an ACL)."]
             * is_access_granted
         ),
+        *describe_service(
+            home, hospital.api.url if hospital.api else None, has_proxy=bool(hospital.proxy_url)
+        ),
+        *notices,
         f"Read its policy, {hospital.policy_file}. The initial policy permits no task until you approve it.",
         'With "tasks": "any", the network\'s server could run any task, even one that extracts records.',
         "",
@@ -149,27 +189,65 @@ def init(
 @app.command()
 def doctor(task: TaskOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Check policy, records, device, certificates, server and disk, and try one training step of a task."""
-    from deploy.network.machine import exit_on_error
-    from tier_local.runners.hospital_checks import hospital_checks
-
-    with exit_on_error(as_json):
-        found = hospital_checks(*_load_hospital_and_task(config, task))
+    spec = _read_spec(task, as_json)
+    with _open_hospital(config, as_json) as hospital:
+        found = hospital.run_doctor(spec or next(iter(hospital.list_offers()), None))
     exit_with_checks(found, as_json)
 
 
 @app.command()
-def start(config: ConfigOption = None) -> None:
-    """Install the signed certificate if one has arrived, and run the site until it is stopped."""
-    from deploy.network.machine import exit_on_error
-    from tier_local.provisioning.hospital import prepare_kit
-    from tier_local.runners.participant import LOG_FILE, serve
+def start(
+    only: Annotated[HospitalPart | None, typer.Option(help="Run only this part.")] = None,
+    config: ConfigOption = None,
+    parent: Annotated[int | None, typer.Option(hidden=True, help="Exit when this process exits.")] = None,
+) -> None:
+    """Install the signed certificate if one has arrived, and run the site and its REST API until stopped."""
+    from collegium.system.processes import die_with_parent
+    from deploy.network.hospital_service import run_site, supervise_services
+    from deploy.network.machine import MachineCommandError
 
-    with exit_on_error(as_json=False):
-        hospital, file = _load_hospital(config)
-        kit = prepare_kit(hospital, file)
-        host, port = kit.server_address()
-        typer.echo(f"{kit.name} connects to {host}:{port}; its log is {kit.folder / LOG_FILE}", err=True)
-        serve(kit)
+    with _open_hospital(config, as_json=False) as hospital:
+        if parent is not None:
+            die_with_parent(parent)
+        if only is not HospitalPart.SITE and hospital.settings.api is not None:
+            raise typer.Exit(supervise_services(hospital, with_site=only is None))
+        if only is HospitalPart.API:
+            raise MachineCommandError(f"{hospital.file} does not set `api`")
+        run_site(hospital)
+
+
+@app.command()
+def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Show whether the site can work, its connection, and the progress of its latest job."""
+    from contracts.sanitize import sanitize_line
+
+    with _open_hospital(config, as_json) as hospital:
+        found = hospital.read_status()
+    state = ", ".join(found.problems).replace("_", " ") or "ready"
+    lines = [f"{found.name} in {found.network}, version {found.version}: {state}"]
+    if found.connection.detail:
+        lines.append(sanitize_line(found.connection.detail))
+    if progress := found.progress:
+        lines.append(f"latest job: {progress.stage}, {progress.done} of {progress.total} {progress.unit}")
+    if found.needs_restart:
+        lines.append(f"restart the site to apply the changes in {hospital.file}")
+    print_result(found.model_dump(mode="json"), "\n".join(lines), as_json)
+
+
+@app.command()
+def pause(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Stop all work, even in the middle of a round, until `resume`."""
+    with _open_hospital(config, as_json) as hospital:
+        hospital.set_paused(True)
+    print_result({"is_paused": True}, "the site refuses all work", as_json)
+
+
+@app.command()
+def resume(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Allow work again after `pause`."""
+    with _open_hospital(config, as_json) as hospital:
+        hospital.set_paused(False)
+    print_result({"is_paused": False}, "the site accepts work on approved tasks", as_json)
 
 
 @app.command()
@@ -184,95 +262,69 @@ def approve(
 
     DIGEST is the SHA-256 of the task's spec. Without it, the newest pending task is shown.
     """
-    from deploy.network.machine import MachineCommandError, exit_on_error
-    from tier_local.policy.approval import approve_task
-    from tier_local.policy.task_review import describe_task, find_risks
-    from tier_local.runners.commands import read_spec
+    from deploy.network.machine import MachineCommandError
 
-    with exit_on_error(as_json):
+    spec = _read_spec(task, as_json)
+    with _open_hospital(config, as_json) as hospital:
         digest = None if digest is None else _parse_digest(digest)
         if yes and digest is None and task is None:
             raise MachineCommandError(
                 "--yes needs DIGEST or --task: otherwise the server would choose what you approve"
             )
-        # Read the caller's file before root switches to the site's user.
-        spec = None if task is None else read_spec(task)
-        hospital, _ = _load_hospital(config)
-        policy = _read_policy(hospital)
-        spec = spec or _find_offer(hospital, digest, policy)
-        if digest not in (None, spec.digest):
+        review, settings = hospital.review_task(spec or hospital.find_offer(digest)), hospital.settings
+        if digest not in (None, review.digest):
             raise MachineCommandError(
-                f"{task} has the digest {spec.digest}, not {digest}: ask the task's author"
+                f"{task} has the digest {review.digest}, not {digest}: ask the task's author"
             )
-        risks = find_risks(spec, policy)
-        warnings = [f"WARNING ({risk.code}): {risk.message}" for risk in risks]
-        typer.echo("\n".join([*describe_task(spec), "", *warnings]), err=True)
-        if not (yes or policy.approves(spec.digest)):
-            typer.echo("Compare the digest with the one that the consortium's council signed.", err=True)
+        warnings = [f"WARNING ({risk.code}): {risk.message}" for risk in review.warnings]
+        print_status("\n".join([*review.description, "", *warnings]))
+        if not yes and review.status != "approved":
+            print_status("Compare the digest with the one that the consortium's council signed.")
             typer.echo(
-                f"Type yes to let {spec.name} use the records of {hospital.name}: ", nl=False, err=True
+                f"Type yes to let {review.name} use the records of {settings.name}: ", nl=False, err=True
             )
             if sys.stdin.readline().strip().lower() != "yes":
                 raise MachineCommandError("nothing was approved; scripts can pass --yes", ExitCode.REFUSED)
-        approve_task(hospital.policy_file, spec.digest)
-        if policy.tasks == "any":
-            message = f'{hospital.policy_file} says "tasks": "any", so every task is permitted already.'
+        hospital.approve_task(review.digest)
+        if hospital.read_policy().tasks == "any":
+            message = f'{settings.policy_file} says "tasks": "any", so every task is permitted already.'
         else:
-            message = f"{spec.name} is approved: {spec.digest}.{_restart_hint(hospital)}"
-    data = {"name": spec.name, "digest": spec.digest, "warnings": [asdict(risk) for risk in risks]}
-    print_result(data, message, as_json)
+            message = f"{review.name} is approved: {review.digest}.{_restart_hint(settings)}"
+    print_result(review.model_dump(include={"name", "digest", "warnings"}), message, as_json)
 
 
 @app.command()
-def revoke(
-    digest: Annotated[str, typer.Argument(help="SHA-256 digest of the task spec.")],
-    config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+def revoke(digest: DigestArgument, config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Revoke the approval of a task. Work on it stops, even in the middle of a round.
 
     DIGEST is the SHA-256 of the task's spec, as listed by `collegium hospital tasks`.
     """
-    from deploy.network.machine import exit_on_error
-    from tier_local.job.checkpoints import delete_checkpoints
-    from tier_local.policy.approval import revoke_task
-
-    with exit_on_error(as_json):
-        digest = _parse_digest(digest)
-        hospital, _ = _load_hospital(config)
-        _read_policy(hospital)
-        revoke_task(hospital.policy_file, digest)
-        delete_checkpoints(hospital.state_folder, digest)
-        message = f"{digest} is no longer approved.{_restart_hint(hospital)}"
+    with _open_hospital(config, as_json) as hospital:
+        hospital.revoke_task(digest := _parse_digest(digest))
+        message = f"{digest} is no longer approved.{_restart_hint(hospital.settings)}"
     print_result({"digest": digest}, message, as_json)
+
+
+@app.command()
+def refuse(digest: DigestArgument, config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Refuse a task, so that it is no longer listed as pending. Revokes its approval if it has one."""
+    with _open_hospital(config, as_json) as hospital:
+        hospital.refuse_task(digest := _parse_digest(digest))
+    print_result({"digest": digest}, f"{digest} is refused.", as_json)
 
 
 @app.command()
 def tasks(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """List the tasks that the network offered, newest first, and those that you approved."""
-    from deploy.network.machine import exit_on_error
-    from tier_local.policy.approval import list_offered_tasks
     from tier_local.policy.description import ANY_TASK_WARNING
 
-    with exit_on_error(as_json):
-        hospital, _ = _load_hospital(config)
-        policy = _read_policy(hospital)
-        names = {spec.digest: spec.name for spec in list_offered_tasks(hospital.state_folder)}
-    is_any = policy.tasks == "any"
-    rows = [
-        {
-            "digest": each,
-            "name": names.get(each),
-            "status": "approved" if policy.approves(each) else "pending",
-        }
-        for each in dict.fromkeys([*names, *(() if is_any else policy.tasks)])
-    ]
-    lines = [f"{row['status']:<8}  {row['digest']}  {row['name'] or ''}".rstrip() for row in rows]
+    with _open_hospital(config, as_json) as hospital:
+        rows, is_any = hospital.list_tasks(), hospital.read_policy().tasks == "any"
+    lines = [f"{row.status:<8}  {row.digest}  {row.name or ''}".rstrip() for row in rows]
     if is_any:
         lines.append(f"The policy's tasks: {ANY_TASK_WARNING}.")
-    print_result(
-        {"tasks": rows, "any": is_any}, "\n".join(lines) or "No task was offered or approved.", as_json
-    )
+    data = {"tasks": [row.model_dump() for row in rows], "any": is_any}
+    print_result(data, "\n".join(lines) or "No task was offered or approved.", as_json)
 
 
 @app.command("fetch-model")
@@ -291,37 +343,26 @@ def fetch_model(
     as_json: JsonOption = False,
 ) -> None:
     """Download or copy a task's base model, and verify its digest."""
-    from deploy.network.machine import MachineCommandError, exit_on_error
-    from tier_local.provisioning.hospital import fetch_base_model
+    from deploy.network.machine import MachineCommandError
 
-    with exit_on_error(as_json):
-        hospital, _, spec = _load_hospital_and_task(config, task)
+    spec = _read_spec(task, as_json)
+    with _open_hospital(config, as_json) as hospital:
         if spec is None:
-            raise MachineCommandError("the network has not offered a task yet: give one with --task")
-        # The server chose this spec, and with it what would be downloaded.
-        if task is None and not _read_policy(hospital).approves(spec.digest):
-            raise MachineCommandError(
-                f"the task {spec.name} is not approved: run `collegium hospital approve {spec.digest}` first",
-                ExitCode.REFUSED,
-            )
-        typer.echo(f"fetching {spec.base_model.source} …", err=True)
-        folder = fetch_base_model(hospital, spec.base_model, path)
+            if (spec := next(iter(hospital.list_offers()), None)) is None:
+                raise MachineCommandError("the network has not offered a task yet: give one with --task")
+            hospital.require_approved(spec)
+        folder = hospital.fetch_model(spec, path, print_status)
     print_result({"folder": str(folder)}, f"the base model is in {folder}; no restart is needed", as_json)
 
 
 @app.command()
 def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Create a new key and certificate request. The old key stays in use until the request is signed."""
-    from deploy.network.machine import exit_on_error
-    from tier_local.provisioning.hospital import create_signing_request
-    from tier_local.provisioning.provision import read_request
-
-    with exit_on_error(as_json):
-        hospital, file = _load_hospital(config)
-        create_signing_request(hospital)
-        key = read_request(hospital.request_file).public_key_sha256
-    lines = ["Next:", *_request_instructions(hospital, file, key), "  Restart the site."]
-    print_result(_request_data(hospital, file, key), "\n".join(lines), as_json)
+    with _open_hospital(config, as_json) as hospital:
+        hospital.renew_key()
+        request = hospital.settings, hospital.file, hospital.read_request_fingerprint()
+    lines = ["Next:", *_request_instructions(*request), "  Restart the site."]
+    print_result(_request_data(*request), "\n".join(lines), as_json)
 
 
 @app.command()
@@ -340,93 +381,61 @@ def withdraw(
     as_json: JsonOption = False,
 ) -> None:
     """Exclude records from future training and voting, and list the rounds that used them. Irreversible."""
-    from deploy.network.machine import MachineCommandError, exit_on_error
-    from tier_local.errors import PolicyRefusalError
-    from tier_local.job.checkpoints import delete_checkpoints
-    from tier_local.policy import consent
-    from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, read_messages_by_line
+    from deploy.network.machine import exit_on_error
+    from tier_local.training.records import read_messages_by_line
 
+    # Read the caller's file before root switches to the site's user.
     with exit_on_error(as_json):
-        if not (records or line or heldout_line):
-            raise MachineCommandError("select the records with --records, --line or --heldout-line")
-        # Read the caller's file before root switches to the site's user.
         named = [] if records is None else list(read_messages_by_line(records).values())
-        hospital, _ = _load_hospital(config)
-        for name, numbers in ((TRAINING_FILE, line or []), (HELDOUT_FILE, heldout_line or [])):
-            by_line = read_messages_by_line(hospital.data_folder / name) if numbers else {}
-            if missing := set(numbers) - by_line.keys():
-                raise MachineCommandError(
-                    f"{hospital.data_folder / name} has no record in line {min(missing)}"
-                )
-            named += [by_line[number] for number in numbers]
-        try:
-            with consent.open_ledger(hospital.state_folder) as book:
-                hashes = book.hash_records(named)
-                if not dry_run:
-                    book.withdraw(hashes, int(time.time()))
-                found = book.find_uses(hashes)
-        except PolicyRefusalError as error:
-            raise MachineCommandError(error.detail, ExitCode.FAILED) from error
-        if not dry_run:
-            delete_checkpoints(hospital.state_folder)
-    unused = len(hashes.difference(*(each.hashes for each in found)))
-    commands = [
-        f"collegium node withdraw --task {each.round_info.task_digest} "
-        f"--round {each.round_info.parent_digest} --records {len(each.hashes)}"
-        for each in consent.find_first_training_uses(found)
-    ]
-    data = {
-        "records": len(hashes),
-        "records_never_used": unused,
-        "is_withdrawn": not dry_run,
-        "rounds": [
-            asdict(each.round_info) | {"records": len(each.hashes), "time_unix_s": each.time_unix_s}
-            for each in found
-        ],
-        "network_commands": commands,
-    }
-    outcome = "nothing was changed" if dry_run else "this site no longer trains or votes on them"
-    lines = [f"{len(hashes)} records; {outcome}.", *_describe_rounds(found, unused, commands)]
-    print_result(data, "\n".join(lines), as_json)
+    with _open_hospital(config, as_json) as hospital:
+        withdrawal = hospital.withdraw(named, line or [], heldout_line or [], dry_run=dry_run)
+    print_result(withdrawal.model_dump(), "\n".join(_describe_withdrawal(withdrawal)), as_json)
 
 
-def _describe_rounds(found: "Sequence[RecordUse]", unused: int, commands: Sequence[str]) -> Iterator[str]:
+def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
     from tier_local.job.exchange import JOB_KIND_LABELS
 
-    for each in found:
-        at, day = each.round_info, time.strftime("%Y-%m-%d", time.gmtime(each.time_unix_s))
-        yield f"  {day}  {at.task_name}, round {at.round}: {len(each.hashes)} for {JOB_KIND_LABELS[at.use]}"
-    if found:
+    outcome = (
+        "this site no longer trains or votes on them" if withdrawal.is_withdrawn else "nothing was changed"
+    )
+    yield f"{withdrawal.records} records; {outcome}."
+    if withdrawal.records_not_found:
+        yield f"Warning: {withdrawal.records_not_found} of them match none of the site's current records."
+    for each in withdrawal.rounds:
+        day = time.strftime("%Y-%m-%d", time.gmtime(each.time_unix_s))
+        yield f"  {day}  {each.task_name}, round {each.round}: {each.records} for {JOB_KIND_LABELS[each.use]}"
+    if withdrawal.rounds:
         yield "A round counts every record that it could have sampled. Aborted rounds are not numbered."
-    if unused:
+    if unused := withdrawal.records_never_used:
         yield f"{unused} were not used in any round. Records are matched by their exact text."
-    if commands:
+    if withdrawal.network_commands:
         yield "Ask your network to run this; it contains no personal data:"
-        yield from (f"  {command}" for command in commands)
+        yield from (f"  {command}" for command in withdrawal.network_commands)
     else:
         yield "None was trained on, so there is nothing to tell your network."
 
 
-def _load_hospital(config: Path | None) -> "tuple[HospitalSettings, Path]":
+@contextmanager
+def _open_hospital(config: Path | None, as_json: bool) -> "Iterator[Hospital]":
+    """Switch from root to the site's user, yield the hospital, and handle errors in the block."""
     from collegium.system.privileges import become_owner
     from collegium.system.settings_file import find_settings
-    from tier_local.provisioning.hospital import HospitalSettings
+    from deploy.network.hospital_operations import Hospital
+    from deploy.network.machine import exit_on_error
 
-    file = find_settings("hospital", config)
-    become_owner(file)
-    return HospitalSettings.read(file), file
+    with exit_on_error(as_json):
+        file = find_settings("hospital", config)
+        become_owner(file)
+        yield Hospital.load(file)
 
 
-def _load_hospital_and_task(
-    config: Path | None, task: Path | None
-) -> "tuple[HospitalSettings, Path, TaskSpec | None]":
-    from tier_local.policy.approval import list_offered_tasks
+def _read_spec(task: Path | None, as_json: bool) -> "TaskSpec | None":
+    """Read the caller's task file. Call this before root switches to the site's user."""
+    from deploy.network.machine import exit_on_error
     from tier_local.runners.commands import read_spec
 
-    # Read the caller's file before root switches to the site's user.
-    spec = None if task is None else read_spec(task)
-    hospital, file = _load_hospital(config)
-    return hospital, file, spec or next(iter(list_offered_tasks(hospital.state_folder)), None)
+    with exit_on_error(as_json):
+        return None if task is None else read_spec(task)
 
 
 def _parse_digest(text: str) -> str:
@@ -437,32 +446,6 @@ def _parse_digest(text: str) -> str:
     if not is_digest(digest := "0x" + text.lower().removeprefix("0x")):
         raise MachineCommandError(f"{text!r} is not a spec digest: give all 64 hex digits")
     return digest
-
-
-def _read_policy(hospital: "HospitalSettings") -> "Policy":
-    from deploy.network.machine import MachineCommandError
-    from tier_local.errors import PolicyRefusalError
-    from tier_local.policy.schema import read_policy
-
-    try:
-        return read_policy(hospital.policy_file)
-    except PolicyRefusalError as error:
-        raise MachineCommandError(error.detail) from error
-
-
-def _find_offer(hospital: "HospitalSettings", digest: str | None, policy: "Policy") -> "TaskSpec":
-    """Return the offered spec with this digest; without a digest, the newest one that is not approved."""
-    from deploy.network.machine import MachineCommandError
-    from tier_local.policy.approval import list_offered_tasks
-
-    for spec in list_offered_tasks(hospital.state_folder):
-        if spec.digest == digest or (digest is None and not policy.approves(spec.digest)):
-            return spec
-    what = "no task that is pending approval" if digest is None else f"no task with the digest {digest}"
-    raise MachineCommandError(
-        f"the network has offered {what}: see `collegium hospital tasks`, ask the network to run "
-        "`collegium node approve`, or name a task.json with --task"
-    )
 
 
 def _restart_hint(hospital: "HospitalSettings") -> str:

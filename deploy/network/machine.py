@@ -6,22 +6,25 @@ import pwd
 import stat
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from types import GenericAlias
 from typing import Any, TypeVar
 
 import typer
-from pydantic import ConfigDict, TypeAdapter
+from pydantic import ConfigDict, TypeAdapter, ValidationError
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import fail
 from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.system.privileges import become_owner, create_folders, find_owner, open_folder
 from contracts.errors import ProtocolError
+from contracts.sanitize import describe_validation_error
 from deploy.system import SYSTEM_PATH, ensure_system_user, lock_setup_folder, run_system_command
-from tier_local.errors import InnerRoundError
+from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError, TierGlobalError
+from tier_local.errors import InnerRoundError, PolicyRefusalError
+from tier_local.rules import Rule
 
 _T = TypeVar("_T")
 _TRAVERSABLE_MODE = 0o711
@@ -30,22 +33,63 @@ _ERROR_PREFIX, _ERROR_ADAPTER = b"failed ", TypeAdapter(tuple[str, ExitCode])
 
 
 class MachineCommandError(Exception):
-    """An expected failure of a ``node`` or ``hospital`` command, with its message and exit code."""
+    """An expected failure of an operation on a node or a hospital.
 
-    def __init__(self, message: str, exit_code: ExitCode = ExitCode.BAD_INPUT) -> None:
+    Args:
+        message: The cause and the remedy.
+        exit_code: The exit code of a command.
+        code: A stable error code. Defaults to the exit code's name.
+    """
+
+    def __init__(
+        self, message: str, exit_code: ExitCode = ExitCode.BAD_INPUT, code: str | None = None
+    ) -> None:
         super().__init__(message)
-        self.message, self.exit_code = message, exit_code
+        self.message, self.exit_code, self.code = message, exit_code, code or exit_code.name.lower()
+
+
+class NotFoundError(MachineCommandError):
+    """The named task, hospital, token or job does not exist."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, code="not_found")
+
+
+class ConflictError(MachineCommandError):
+    """The machine's current state does not allow the operation."""
+
+    def __init__(self, message: str, code: str) -> None:
+        super().__init__(message, ExitCode.REFUSED, code)
+
+
+@contextmanager
+def translate_node_errors() -> Iterator[None]:
+    """Re-raise the outer tier's errors in the ``with`` block as ``MachineCommandError``."""
+    try:
+        yield
+    except ChainUnavailableError as error:
+        raise MachineCommandError(f"the chain at rpc_url cannot be read: {error}", ExitCode.FAILED) from error
+    except SetupError as error:
+        raise MachineCommandError(str(error)) from error
+    except TierGlobalError as error:
+        code = error.code if isinstance(error, NodeRefusalError) else "refused"
+        raise ConflictError(str(error), code) from error
 
 
 @contextmanager
 def translate_errors() -> Iterator[None]:
-    """Re-raise job, protocol, hub and OS errors in the ``with`` block as ``MachineCommandError``."""
+    """Re-raise both tiers' errors, and protocol, hub and OS errors, as ``MachineCommandError``."""
     try:
-        yield
+        with translate_node_errors():
+            yield
+    except PolicyRefusalError as error:
+        # The hospital's own staff may see the details.
+        exit_code = ExitCode.BAD_INPUT if error.rule is Rule.POLICY_FILE else ExitCode.FAILED
+        raise MachineCommandError(error.detail, exit_code, error.rule.value) from error
     except InnerRoundError as error:
         raise MachineCommandError(str(error), error.exit_code) from error
     except ProtocolError as error:
-        raise MachineCommandError(str(error)) from error
+        raise MachineCommandError(str(error), code=error.code) from error
     except HubRejectedError as error:
         raise MachineCommandError(f"the hub rejected the request: {error}", ExitCode.REFUSED) from error
     except HubUnavailableError as error:
@@ -64,6 +108,29 @@ def exit_on_error(as_json: bool) -> Iterator[None]:
             yield
     except MachineCommandError as failure:
         fail(failure.exit_code, failure.message, as_json)
+
+
+def validate_input(kind: type[_T], value: object) -> _T:
+    """Validate a user's input with pydantic. Raises ``MachineCommandError``, which names the field."""
+    try:
+        return TypeAdapter(kind).validate_python(value)
+    except ValidationError as error:
+        raise MachineCommandError(describe_validation_error(error, "the settings")) from None
+
+
+def require_unchanged(file: Path, options: Mapping[str, tuple[object, object]]) -> None:
+    """Refuse the options of a repeated ``init`` that differ from the settings, instead of ignoring them.
+
+    Args:
+        file: The settings file.
+        options: For each option, the given value (None if omitted) and the one that is in force.
+    """
+    for option, (given, current) in options.items():
+        if given is not None and given != current:
+            raise MachineCommandError(
+                f"{option} differs from the installation, and `init` changes no setting: edit {file}. "
+                "Names and the server's address are part of the certificates, and need a new installation"
+            )
 
 
 def option_or_prompt(given: str | Path | None, option: str, prompt: str, default: str | None = None) -> str:

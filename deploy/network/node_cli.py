@@ -3,17 +3,25 @@
 import os
 import shlex
 import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from collegium.cli.output import JsonOption, print_result
+from deploy.network.token_cli import build_token_app
 from tier_global.cli import main
 from tier_global.cli.common import ConfigOption
 from tier_global.cli.member_commands import OwnerKeyOption
 
+if TYPE_CHECKING:
+    from deploy.network.node_operations import Node
+
 app = typer.Typer(help=main.app.info.help, add_completion=False, no_args_is_help=True)
+hospital_app = typer.Typer(help="List, add and remove the network's hospitals.", no_args_is_help=True)
+NameArgument = Annotated[str, typer.Argument(help="Name of the hospital.")]
 
 
 @app.command()
@@ -28,11 +36,19 @@ def init(
         str | None, typer.Option(help="Host name at which the hospitals reach this machine.")
     ] = None,
     server_port: Annotated[
-        int, typer.Option(min=1, max=65535, help="Port that the hospitals connect to.")
-    ] = 8102,
+        int | None, typer.Option(min=1, max=65535, help="Port that the hospitals connect to. Default: 8102.")
+    ] = None,
     supernode_port: Annotated[
-        int, typer.Option(min=1, max=65535, help="Free loopback port for the SuperNode.")
-    ] = 9094,
+        int | None,
+        typer.Option(min=1, max=65535, help="Free loopback port for the SuperNode. Default: 9094."),
+    ] = None,
+    proxy_url: Annotated[
+        str | None,
+        typer.Option(help="The service's HTTP proxy; '' for none. Default: this shell's HTTPS_PROXY."),
+    ] = None,
+    api_port: Annotated[
+        int | None, typer.Option(min=0, help="Loopback port of the REST API; 0 for no API. Default: 8111.")
+    ] = None,
     folder: Annotated[
         Path | None, typer.Option(readable=False, help="Folder for all files, if not the default.")
     ] = None,
@@ -58,13 +74,16 @@ def init(
         exit_on_error,
         make_folder,
         option_or_prompt,
+        require_unchanged,
         run_as_owner,
     )
-    from deploy.system import SYSTEM_UNIT_FOLDER
-    from tier_global.errors import SetupError
+    from deploy.network.service_options import ServiceOptions, describe_service
+    from tier_global.cli.settings import settings_as_owner
     from tier_global.keys import read_key
     from tier_global.node.config import SETTINGS_FILE
+    from tier_local.network import Network
 
+    service = ServiceOptions(proxy_url, api_port)
     is_default_folder = folder is None
     is_system_install = is_default_folder and os.geteuid() == 0
     if is_system_install:
@@ -89,15 +108,27 @@ def init(
                 network={"sites": [{"name": name} for name in names]},
                 server=(
                     option_or_prompt(server_host, "--server-host", prompt, socket.gethostname()),
-                    server_port,
+                    server_port or 8102,
                 ),
                 own_ca=_read_checked(os.environ[CA_VARIABLE]) if os.environ.get(CA_VARIABLE) else None,
-                extra_settings={"supernode_port": supernode_port},
+                extra_settings={"supernode_port": supernode_port or 9094, **service.build_settings("node")},
             )
-        try:
-            owner = None if owner_key_file is None else read_key(owner_key_file)
-        except SetupError as error:
-            raise MachineCommandError(str(error)) from error
+        else:
+            with settings_as_owner(settings_file) as (config, _):
+                network = Network.read(settings_file)
+                host, port = node_setup.read_server_address(network)
+            service.require_unchanged(settings_file, config.proxy_url, config.api)
+            require_unchanged(
+                settings_file,
+                {
+                    "--rpc-url": (rpc_url, config.rpc_url),
+                    "--site": (set(site) if site else None, {each.name for each in network.sites}),
+                    "--server-host": (server_host, host),
+                    "--server-port": (server_port, port),
+                    "--supernode-port": (supernode_port, config.supernode_port),
+                },
+            )
+        owner = None if owner_key_file is None else read_key(owner_key_file)
         make_folder(home, user)
         summary = run_as_owner(
             home, node_setup.NodeSummary, lambda: node_setup.set_up_node(home, parsed_invite, options, owner)
@@ -105,15 +136,20 @@ def init(
         # Only the default location: the node's user can edit node.toml.
         if server_user is not None and summary.server_kit == home / node_setup.SERVER_KIT:
             chown_subfolder(home, node_setup.SERVER_KIT, server_user)
-        texts = units.render_node_units(settings_file, summary.server_kit, summary.ca_folder)
-        if is_system_install:
-            units.write_units(texts, SYSTEM_UNIT_FOLDER)
-        else:
-            run_as_owner(home, type(None), lambda: units.write_units(texts, home / "systemd"))
+        texts = units.render_node_units(
+            settings_file,
+            summary.server_kit,
+            summary.ca_folder,
+            summary.server_port,
+            has_api=bool(summary.api_url),
+        )
+        notices = units.install_units(texts, home, is_system_install=is_system_install)
     lines = [
         f"{summary.network} is in {home}, with its settings in {settings_file.name}"
         + (" unchanged." if options is None else "."),
         f"Keep a copy of {home / 'node.key'} in a safe place.",
+        *describe_service(home, summary.api_url, has_proxy=summary.has_proxy),
+        *notices,
         "",
         "The consortium's admin will call you. Read out this check number:",
         f"  {summary.check_number}",
@@ -160,7 +196,10 @@ def certify(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Sign a hospital's certificate request. The result is written next to it; neither file is secret."""
+    """Sign a hospital's certificate request. The result is written next to it; neither file is secret.
+
+    From now on, the server refuses any earlier key of this hospital.
+    """
     from collegium.system.files import atomic_write
     from collegium.system.settings_file import find_settings
     from deploy.network import node_setup
@@ -199,4 +238,53 @@ def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     )
 
 
+@hospital_app.command("list")
+def list_hospitals(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """List the hospitals, with their connection and version."""
+    with _open_node(config, as_json) as node:
+        hospitals = node.read_overview().hospitals
+    lines = []
+    for each in hospitals:
+        absence = "not connected" if each.key_fingerprint else "not certified"
+        lines.append(
+            f"{each.name}  " + (f"connected, version {each.version}" if each.is_connected else absence)
+        )
+    print_result({"items": [each.model_dump() for each in hospitals]}, "\n".join(lines), as_json)
+
+
+@hospital_app.command("add")
+def add_hospital(
+    name: NameArgument,
+    policy_digest: Annotated[
+        str | None, typer.Option(help="Digest of the policy that it must have; '' for any policy.")
+    ] = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Add a hospital, or change its approved policy. Unless min_sites is set, rounds need it from now on."""
+    with _open_node(config, as_json) as node:
+        node.put_hospital(name, {} if policy_digest is None else {"policy_digest": policy_digest or None})
+    print_result({"name": name}, f"{name} is listed; it can connect after `collegium node certify`", as_json)
+
+
+@hospital_app.command("remove")
+def remove_hospital(name: NameArgument, config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Remove a hospital. The server disconnects it, and refuses its certificate from now on."""
+    with _open_node(config, as_json) as node:
+        node.remove_hospital(name)
+    print_result({"name": name}, f"{name} is removed, and can no longer connect", as_json)
+
+
+@contextmanager
+def _open_node(config: Path | None, as_json: bool) -> "Iterator[Node]":
+    from deploy.network.machine import exit_on_error
+    from deploy.network.node_operations import Node
+    from tier_global.cli.settings import open_settings
+
+    with exit_on_error(as_json):
+        yield Node(open_settings(config))
+
+
+app.add_typer(hospital_app, name="hospital")
+app.add_typer(build_token_app("node"), name="token")
 app.add_typer(main.app)

@@ -4,29 +4,25 @@ import json
 import os
 import ssl
 import tempfile
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from pydantic import ValidationError
-
-from collegium.cli.exit_codes import ExitCode
 from collegium.http.ca_bundle import CA_VARIABLE
+from collegium.http.proxies import apply_proxy_settings
 from collegium.system.files import atomic_write
 from collegium.system.privileges import find_owner, require_delegated, require_root_only
 from collegium.system.settings_file import render_toml
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import ZERO_ADDRESS
-from contracts.sanitize import describe_validation_error
-from deploy.network.machine import MachineCommandError, run_as_owner
+from deploy.network.api_store import ApiStore
+from deploy.network.machine import MachineCommandError, run_as_owner, translate_node_errors, validate_input
 from tier_global.cli.doctor import describe_council
 from tier_global.cli.enrolment import enrol
 from tier_global.cli.settings import open_settings, settings_as_owner
-from tier_global.errors import ChainUnavailableError, SetupError, TierGlobalError
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import create_flower_key
 from tier_global.keys import SigningKey, create_key, read_key
@@ -37,13 +33,16 @@ from tier_local.errors import InvalidInputError
 from tier_local.network import Network
 from tier_local.provisioning import provision
 from tier_local.provisioning.kit import Kit, Role
+from tier_local.provisioning.members import find_members_folder
 
 ENROLMENT_FILE = "enrolment.json"
+KEY_FILE = "node.key"
 FEDERATION = Path("federation")
 CA_FOLDER, SERVER_KIT, ADMIN_KIT = (FEDERATION / name for name in ("ca", Role.SERVER, Role.ADMIN))
 _HEAD = """\
 # Settings of this network's node; check them with `collegium node doctor`. Paths are relative to this file.
 # Restart the node after a change. Changes to allowed_bundles and [network] apply immediately.
+# Remove a hospital with `collegium node hospital remove`, which also revokes its key.
 
 """
 
@@ -78,6 +77,9 @@ class NodeSummary:
     """Fingerprint of the network's CA, if it has one."""
     server_kit: Path | None
     ca_folder: Path | None
+    server_port: int | None
+    api_url: str | None
+    has_proxy: bool
 
 
 def set_up_node(
@@ -100,7 +102,7 @@ def set_up_node(
         MachineCommandError: The options or the invite do not fit, or the chain cannot be read.
         HubError: The hub is unreachable or rejects the enrolment.
     """
-    with _translate_node_errors():
+    with translate_node_errors():
         if not (folder / SETTINGS_FILE).exists():
             assert invite is not None
             assert options is not None
@@ -114,6 +116,8 @@ def set_up_node(
         council = describe_council(JsonRpcChainView(config.rpc_url, deployment), deployment)
         if invite is not None:
             _enrol(config, invite, owner)
+        if config.api is not None:
+            ApiStore(config.file).create_first_token()
         ca_folder, enrolled = config.ca_folder, json.loads((folder / ENROLMENT_FILE).read_bytes())
         return NodeSummary(
             network=network.name,
@@ -128,7 +132,20 @@ def set_up_node(
             else None,
             server_kit=config.server_kit,
             ca_folder=ca_folder,
+            server_port=read_server_address(network)[1],
+            api_url=config.api.url if config.api else None,
+            has_proxy=config.proxy_url is not None,
         )
+
+
+def read_server_address(network: Network) -> tuple[str, int] | tuple[None, None]:
+    """Return the host and port of a network's server, if it has one."""
+    return Kit.load(network.admin_kit).server_address() if network.admin_kit else (None, None)
+
+
+def get_members_folder(config: NodeConfig) -> Path:
+    """Return the folder of the list of keys that the network's server accepts."""
+    return find_members_folder(config.server_kit or config.file.parent / SERVER_KIT)
 
 
 def certify(settings_file: Path, hospital: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
@@ -148,8 +165,12 @@ def certify(settings_file: Path, hospital: str, request: bytes, fingerprint: str
     """
     network, ca_folder = Network.read(settings_file), _ca_folder(settings_file)
     if hospital not in [site.name for site in network.sites]:
-        raise MachineCommandError(f"{hospital} is not among the sites in {settings_file}: add it there first")
-    return _sign_request(ca_folder, hospital, request, fingerprint)
+        raise MachineCommandError(
+            f"{hospital} is not among the sites in {settings_file}: see `collegium node hospital add`"
+        )
+    if hospital == provision.read_server_address(ca_folder)[0]:
+        raise MachineCommandError(f"{hospital} is the server's host name: choose another name")
+    return _sign_request(settings_file, hospital, request, fingerprint)
 
 
 def renew(settings_file: Path) -> datetime:
@@ -164,7 +185,7 @@ def renew(settings_file: Path) -> datetime:
     Raises:
         MachineCommandError: The server's kit or the CA is missing or inaccessible.
     """
-    with _translate_node_errors(), settings_as_owner(settings_file) as (config, user):
+    with translate_node_errors(), settings_as_owner(settings_file) as (config, user):
         kit, network = config.server_kit, Network.read(settings_file)
     if kit is not None and user is not None:
         require_delegated(kit, user)
@@ -186,9 +207,13 @@ def renew(settings_file: Path) -> datetime:
         ca_folder = _ca_folder(settings_file)
         if network.admin_kit is not None:
             provision.issue_kit(
-                ca_folder, network.name, provision.build_admin_name(network.name), network.admin_kit
+                ca_folder,
+                network.name,
+                provision.build_admin_name(network.name),
+                network.admin_kit,
+                get_members_folder(config),
             )
-        return _sign_request(ca_folder, *csr)
+        return _sign_request(settings_file, *csr)
 
     def install_certificate() -> datetime:
         file = kit / provision.REQUEST_FOLDER / provision.SIGNED_FILE
@@ -200,19 +225,20 @@ def renew(settings_file: Path) -> datetime:
     return run_as_owner(kit, datetime, install_certificate)
 
 
-def _sign_request(ca_folder: Path, name: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
+def _sign_request(settings_file: Path, name: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
+    ca_folder, members_folder = _ca_folder(settings_file), get_members_folder(NodeConfig.load(settings_file))
     with tempfile.TemporaryDirectory() as folder:
         csr, signed = Path(folder, "request.zip"), Path(folder, provision.SIGNED_FILE)
         csr.write_bytes(request)
         try:
-            provision.sign_request(ca_folder, csr, name, fingerprint, signed)
+            provision.sign_request(ca_folder, csr, name, fingerprint, signed, members_folder=members_folder)
         except InvalidInputError as error:
             raise MachineCommandError(str(error).replace(str(csr), "the request")) from error
         return signed.read_bytes(), provision.read_ca_fingerprint(ca_folder)
 
 
 def _ca_folder(settings_file: Path) -> Path:
-    with _translate_node_errors():
+    with translate_node_errors():
         folder = NodeConfig.load(settings_file).ca_folder
     if folder is None:
         raise MachineCommandError(f"{settings_file} does not set ca_folder")
@@ -229,9 +255,10 @@ def _make_files(folder: Path, invite: Invite, options: NodeOptions, owner: Signi
     if options.own_ca is not None:
         # The node's user may not be able to read the file that it came from.
         os.environ[CA_VARIABLE] = str(folder / settings["ca_file"])
+    apply_proxy_settings(settings.get("proxy_url"), settings.get("no_proxy", ()))
     # Verify that the endpoint serves the consortium's chain before saving it.
     describe_council(JsonRpcChainView(options.rpc_url, invite.deployment), invite.deployment)
-    key_file = folder / "node.key"
+    key_file = folder / KEY_FILE
     key = read_key(key_file) if key_file.exists() else create_key(key_file)
     if (flower_key := settings["flower_key_file"]) and not (folder / flower_key).exists():
         create_flower_key(folder / flower_key)
@@ -262,11 +289,8 @@ def _build_settings(invite: Invite, options: NodeOptions) -> tuple[dict[str, Any
         network |= {"environment": "production", "admin_kit": ADMIN_KIT}
     for site in network["sites"]:
         provision.check_site_name(site["name"])
-    try:
-        NodeConfig.model_validate(settings | {"address": ZERO_ADDRESS})
-        Network.model_validate(network)
-    except ValidationError as error:
-        raise MachineCommandError(describe_validation_error(error, "the settings")) from None
+    validate_input(NodeConfig, settings | {"address": ZERO_ADDRESS})
+    validate_input(Network, network)
     return settings, network
 
 
@@ -304,15 +328,3 @@ def _server_fingerprint(config: NodeConfig) -> str:
         return ZERO_DIGEST
     require_root_only(config.server_kit, recursive=True)
     return sha256_digest(ssl.PEM_cert_to_DER_cert(Kit.load(config.server_kit).certificate_file.read_text()))
-
-
-@contextmanager
-def _translate_node_errors() -> Iterator[None]:
-    try:
-        yield
-    except ChainUnavailableError as error:
-        raise MachineCommandError(f"the chain at rpc_url cannot be read: {error}", ExitCode.FAILED) from error
-    except TierGlobalError as error:
-        raise MachineCommandError(
-            str(error), ExitCode.BAD_INPUT if isinstance(error, SetupError) else ExitCode.REFUSED
-        ) from error

@@ -2,6 +2,7 @@
 
 import sys
 
+from collegium.system.api_settings import ApiSettings
 from collegium.system.settings_file import render_reference
 from tier_global.node.config import NodeConfig
 from tier_local.network import Network
@@ -33,7 +34,12 @@ Without this table, a site works in its own process. See [Use several GPUs or Sl
 {render_reference(WorkerSettings)}
 ### The `[workers.slurm]` table
 
-{render_reference(SlurmSettings)}"""
+{render_reference(SlurmSettings)}
+## The `api` table
+
+Both files have it. See [Operate by REST](../how-to/operator-api.md).
+
+{render_reference(ApiSettings)}"""
 
 
 if __name__ == "__main__":

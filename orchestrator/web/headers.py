@@ -22,6 +22,8 @@ DEFAULT_HEADERS = {
 }
 _STRICT_TRANSPORT = "max-age=31536000; includeSubDomains"
 
+IDEMPOTENCY_KEY_HEADER = "Idempotency-Key"
+IDEMPOTENCY_KEY_PATTERN = r"[\x21-\x7e]{1,200}"
 CORRELATION_HEADER = "X-Correlation-Id"
 _ACCEPTED = re.compile(rf"[A-Za-z0-9\-]{{1,{MAX_ID_LENGTH}}}")
 

@@ -12,7 +12,7 @@ from fastapi.openapi.utils import get_openapi
 from starlette.routing import BaseRoute
 
 from contracts.api.events import EventResponse
-from orchestrator.web.idempotency.handler import KEY_HEADER, KEY_PATTERN
+from orchestrator.web.headers import IDEMPOTENCY_KEY_HEADER, IDEMPOTENCY_KEY_PATTERN
 from orchestrator.web.problems import PROBLEM_MEDIA_TYPE, Problem, build_problem
 from orchestrator.web.schema_examples import Examples
 
@@ -40,8 +40,8 @@ _PROBLEMS = {
     422: ("invalid_request", "The request is malformed or invalid."),
     429: ("too_many_requests", "Rate limit exceeded; see `Retry-After`."),
     431: ("head_too_large", "There are too many headers, or they are too long."),
-    500: ("internal", "The hub met an unexpected error; its log has the details under the correlation id."),
-    503: ("unavailable", "A service that the hub depends on is unavailable."),
+    500: ("internal", "The API met an unexpected error; its log has the details under the correlation id."),
+    503: ("unavailable", "A service that the API depends on is unavailable."),
     507: ("storage_full", "The store's quota is used up, or its disk is full; nothing was stored."),
 }
 """An example error code and a description for each status."""
@@ -49,11 +49,11 @@ _FOR_THE_KNOWN = ("/v1/", "/dashboard/")
 """Path prefixes that require a credential of some kind."""
 _CORRELATION_ID = "5e1f6c1f8a3a4b0f9a6d7c2e8b9f0a1b"
 _KEY_PARAMETER = {
-    "name": KEY_HEADER,
+    "name": IDEMPOTENCY_KEY_HEADER,
     "in": "header",
     "required": False,
     "description": "Makes retries safe: the first response is replayed for 24 hours.",
-    "schema": {"type": "string", "pattern": f"^{KEY_PATTERN}$"},
+    "schema": {"type": "string", "pattern": f"^{IDEMPOTENCY_KEY_PATTERN}$"},
     "example": "0f6e2c1e-8f9a-4f5d-9c55-2f4f2a0c7d11",
 }
 _KNOWN_PARAMETER = {
@@ -67,28 +67,45 @@ _KNOWN_PARAMETER = {
 
 
 def build_schema(routes: Sequence[BaseRoute]) -> Json:
-    """Return the OpenAPI schema for the given routes."""
-    description = get_openapi(title="Collegium", version="1", description=_ABOUT, routes=routes)
+    """Return the OpenAPI schema of the hub's routes."""
+    description = describe_routes(routes, "Collegium", _ABOUT, [_KEY_PARAMETER])
+    description["components"]["schemas"]["EventResponse"] = EventResponse.model_json_schema()
+    return description
+
+
+def describe_routes(
+    routes: Sequence[BaseRoute], title: str, about: str, post_parameters: Sequence[Json] = ()
+) -> Json:
+    """Return the OpenAPI schema of an API that follows the hub's conventions.
+
+    Args:
+        routes: Its routes.
+        title: Its title.
+        about: Its description.
+        post_parameters: Parameters that every authenticated POST operation accepts.
+    """
+    description = get_openapi(title=title, version="1", description=about, routes=routes)
     schemas = description["components"]["schemas"]
     for unused in ("HTTPValidationError", "ValidationError"):
         schemas.pop(unused, None)
     schemas["Problem"] = Problem.model_json_schema()
     description["components"]["responses"] = {str(status): _problem(status) for status in _PROBLEMS}
-    schemas["EventResponse"] = EventResponse.model_json_schema()
     examples = Examples(schemas)
     for path, operations in description["paths"].items():
         for method, operation in operations.items():
-            _describe(operation, method, path, examples)
+            _describe(operation, method, path, examples, post_parameters)
     return description
 
 
-def _describe(operation: Json, method: str, path: str, examples: Examples) -> None:
+def _describe(
+    operation: Json, method: str, path: str, examples: Examples, post_parameters: Sequence[Json]
+) -> None:
     text = operation.get("description", "").partition("\n\n")[0].replace("\n", " ")
     operation["summary"] = text.partition(". ")[0].rstrip(".")
     parameters = operation.setdefault("parameters", [])
     is_secured = bool(operation.get("security"))
     if is_secured and method == "post":
-        parameters.append(_KEY_PARAMETER)
+        parameters += post_parameters
     media_types = operation["responses"].get("200", {}).get("content", {})
     if is_secured and method == "get" and "application/json" in media_types:
         parameters.append(_KNOWN_PARAMETER)

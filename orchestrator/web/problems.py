@@ -134,7 +134,7 @@ def _on_any_error(_: Request, error: Exception) -> JSONResponse:
     return problem_response(
         HTTPStatus.INTERNAL_SERVER_ERROR,
         "internal",
-        "the hub met an unexpected error; its log has the details under the correlation id",
+        "the API met an unexpected error; its log has the details under the correlation id",
         # This handler runs outside the middleware that normally adds these headers.
         DEFAULT_HEADERS,
     )

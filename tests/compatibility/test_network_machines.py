@@ -401,7 +401,7 @@ def test_init_as_root_gives_each_component_its_own_user(
     machine.run("runuser", "-u", "collegium-server", "--", "ls", home / "state", exit_code=2)
     machine.run("sh", "-c", f"cp /etc/systemd/system/collegium-*.service {shlex.quote(str(tmp_path))}")
     units = sorted(tmp_path.glob("*.service"))
-    assert [f"User={unit.stem}\n" in unit.read_text() for unit in units] == [True] * 3
+    assert [f"User={unit.stem.removesuffix('-api')}\n" in unit.read_text() for unit in units] == [True] * 5
     require_hardened(units)
 
     everything = running.children(recursive=True)

@@ -28,6 +28,7 @@ class NodePart(StrEnum):
     SIGNER = "signer"
     SUPERNODE = "supernode"
     SERVER = "server"
+    API = "api"
 
 
 @contextmanager

@@ -12,6 +12,7 @@ import httpx
 from collegium.chain.provider_check import check_provider
 from collegium.client.errors import HubError
 from collegium.http.client import open_client
+from collegium.http.proxies import adopt_service_proxy, apply_proxy_settings
 from collegium.system.checks import (
     Check,
     check_certificate_validity,
@@ -25,19 +26,27 @@ from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, MAX_CLOCK_SKEW_S, 
 from contracts.protocol.deployment import Deployment
 from contracts.task import TaskSpec
 from tier_global.cli.hub_link import connect_hub, request_token
+from tier_global.cli.inner_checks import run_inner_checks
 from tier_global.cli.membership import load_signing_key
 from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError, TierGlobalError
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import read_public_flower_key
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import build_hub_transport, build_inner_process, build_signer, read_deployment
+from tier_global.node.factory import build_hub_transport, build_signer, read_deployment
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.supernode.supervisor import is_running, require_free_port
 
 _TIMEOUT_S = 20.0
 _MAX_ADAPTERS_PER_ROUND = 40
 """Upper limit on the adapters on disk at once: 16 proposals and the files derived from them."""
+
+
+def run_service_checks(config: NodeConfig, task: int | None) -> list[Check]:
+    """Run the doctor's checks, optionally for a task. Replaces this process's proxy with the service's."""
+    adopt_service_proxy(config.file.parent)
+    apply_proxy_settings(config.proxy_url, config.no_proxy)
+    return run_node_checks(config, None if task is None else fetch_spec(config, task))
 
 
 def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool = True) -> list[Check]:
@@ -86,12 +95,9 @@ def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool
             # `extend` keeps the checks that were yielded before an error.
             checks.extend(_check_hub(config, key, is_admitted))
         except (httpx.HTTPError, HubError, TierGlobalError) as error:
-            checks.append(failed("hub", f"{config.hub_url}: {error}; check hub_url in {config.file}"))
+            checks.append(failed("hub", f"{config.hub_url}: {error}"))
     must_run = spec is not None or (running is not None and running.state == "ok")
-    try:
-        return [*checks, *build_inner_process(config).checks(spec, must_run=must_run)]
-    except SetupError as error:
-        return [*checks, failed("hospitals", str(error))]
+    return [*checks, *run_inner_checks(config, spec, must_run=must_run)]
 
 
 def fetch_spec(config: NodeConfig, task: int) -> TaskSpec:

@@ -1,5 +1,10 @@
 """Hub clients and API tokens for a node's commands."""
 
+from pathlib import Path
+
+from collegium.system.privileges import create_folders, require_root_only
+from contracts.protocol.views import TaskView
+from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from tier_global.cli.sign_in import sign_in
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
@@ -20,3 +25,17 @@ def request_token(config: NodeConfig, key: SigningKey) -> str:
         HubError: The hub is unreachable or rejects the sign-in.
     """
     return sign_in(config.hub_url, config.address, read_deployment(config), key, build_hub_transport(config))
+
+
+def download_model(hub: HttpHub, task: TaskView, folder: Path) -> tuple[Path, Path]:
+    """Download a task's spec and latest adapter into a folder, and return the two files.
+
+    Raises:
+        HubError: The hub is unreachable, or a file does not match its digest on chain.
+    """
+    spec, adapter = folder / "task.json", folder / "adapter.safetensors"
+    create_folders(folder)
+    require_root_only(folder)
+    hub.download(task.terms.spec_digest, spec, MAX_SPEC_BYTES)
+    hub.download(task.parent_digest, adapter, TaskSpec.parse(spec.read_bytes()).parent_manifest.file_bytes)
+    return spec, adapter

@@ -32,11 +32,10 @@ def doctor(
 ) -> None:
     """Check everything a round needs: keys, chain, hub, clock, certificates, disk, server, hospitals."""
     with handle_errors(as_json):
-        from tier_global.cli.doctor import fetch_spec, run_node_checks
+        from tier_global.cli.doctor import run_service_checks
         from tier_global.cli.settings import open_settings
 
-        settings = open_settings(config)
-        checks = run_node_checks(settings, None if task is None else fetch_spec(settings, task))
+        checks = run_service_checks(open_settings(config), task)
     exit_with_checks(checks, as_json)
 
 
@@ -46,7 +45,7 @@ def start(
     config: ConfigOption = None,
     parent_pid: ParentPidOption = None,
 ) -> None:
-    """Run the signer, the SuperNode and the network's server, and restart any that crashes."""
+    """Run the signer, the SuperNode, the network's server and the REST API, and restart any that crashes."""
     with handle_errors(as_json=False):
         from tier_global.cli.start import run_node
         from tier_global.logs import configure_logging
@@ -63,7 +62,7 @@ def signer(config: ConfigOption = None, parent_pid: ParentPidOption = None) -> N
     from contextlib import suppress
 
     from collegium.system.processes import die_with_parent
-    from tier_global.cli.settings import open_settings
+    from tier_global.cli.settings import open_settings, stop_when_key_changes
     from tier_global.logs import configure_logging
     from tier_global.node.factory import open_signer
     from tier_global.signer.unix_socket import listen, serve
@@ -78,6 +77,7 @@ def signer(config: ConfigOption = None, parent_pid: ParentPidOption = None) -> N
             die_with_parent(parent_pid)
         with open_signer(settings) as node_signer, listen(settings.signer_socket) as server:
             typer.echo(f"signing for {node_signer.node} with {node_signer.address()}", err=True)
+            stop_when_key_changes(settings)
             serve(server, node_signer)
 
 

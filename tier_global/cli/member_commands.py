@@ -172,9 +172,7 @@ def fetch(
     """Download a task's spec and latest adapter, verified against the digests on chain."""
     with handle_errors(as_json):
         from collegium.http.ca_bundle import load_ssl_context
-        from collegium.system.privileges import create_folders, require_root_only
-        from contracts.task import MAX_SPEC_BYTES, TaskSpec
-        from tier_global.cli.hub_link import connect_hub
+        from tier_global.cli.hub_link import connect_hub, download_model
         from tier_global.node.factory import read_deployment
         from tier_global.rounds.chain_view import JsonRpcChainView
 
@@ -186,13 +184,7 @@ def fetch(
         if state.parent_digest == state.terms.initial_adapter_digest:
             text = f"no round of task {task} is final yet ({state.rounds_played} played); try again later"
             fail(ExitCode.REFUSED, text, as_json)
-        spec, adapter = out / "task.json", out / "adapter.safetensors"
-        create_folders(out)
-        require_root_only(out)
-        hub.download(state.terms.spec_digest, spec, MAX_SPEC_BYTES)
-        hub.download(
-            state.parent_digest, adapter, TaskSpec.parse(spec.read_bytes()).parent_manifest.file_bytes
-        )
+        spec, adapter = download_model(hub, state, out)
     print_result(
         {
             "task": str(spec),

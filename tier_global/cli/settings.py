@@ -1,11 +1,15 @@
 """Loading of node.toml with the privileges of the user who owns it."""
 
 import os
+import signal
+import threading
+import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from collegium.http.ca_bundle import CA_VARIABLE
+from collegium.http.proxies import apply_proxy_settings
 from collegium.system.privileges import (
     Account,
     InstallationUnreadableError,
@@ -17,11 +21,13 @@ from collegium.system.settings_file import InvalidSettingsError, find_settings
 from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
 
+_KEY_CHECK_INTERVAL_S = 2.0
+
 
 def open_settings(config_file: Path | None) -> NodeConfig:
     """Load node.toml. If this process is root, it first drops its privileges to the file's owner permanently.
 
-    If the settings name a `ca_file`, an environment variable is set so that HTTP clients trust it.
+    The settings' `ca_file` and proxy are put into the environment, for all HTTP clients.
 
     Args:
         config_file: Path of node.toml; None for the default location.
@@ -39,7 +45,7 @@ def open_settings(config_file: Path | None) -> NodeConfig:
 def settings_as_owner(config_file: Path | None) -> Iterator[tuple[NodeConfig, Account | None]]:
     """Load node.toml and, if this process is root, act as the file's owner until the block ends.
 
-    If the settings name a `ca_file`, an environment variable is set so that HTTP clients trust it.
+    The settings' `ca_file` and proxy are put into the environment, for all HTTP clients.
 
     Yields:
         The settings, and the user that root acts as (None if it does not switch). That user controls every
@@ -54,10 +60,27 @@ def settings_as_owner(config_file: Path | None) -> Iterator[tuple[NodeConfig, Ac
             yield _load(file), user
 
 
+def stop_when_key_changes(config: NodeConfig) -> None:
+    """Terminate this process once node.toml names another `key_file`, so that it is restarted with that."""
+
+    def watch() -> None:
+        checked_ns, key_file = 0, config.key_file
+        while key_file == config.key_file:
+            time.sleep(_KEY_CHECK_INTERVAL_S)
+            # The operator may be in the middle of an edit.
+            with suppress(OSError, SetupError):
+                if (modified_ns := config.file.stat().st_mtime_ns) != checked_ns:
+                    checked_ns, key_file = modified_ns, NodeConfig.load(config.file).key_file
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    threading.Thread(target=watch, daemon=True).start()
+
+
 def _load(file: Path) -> NodeConfig:
     config = NodeConfig.load(file)
     if config.ca_file is not None:
         os.environ[CA_VARIABLE] = str(config.ca_file)
+    apply_proxy_settings(config.proxy_url, config.no_proxy)
     return config
 
 

@@ -6,6 +6,8 @@ import sys
 from collections.abc import Collection
 from pathlib import Path
 
+from collegium.http.proxies import record_service_proxy
+from collegium.system.api_settings import build_api_command
 from collegium.system.privileges import Account, UnsafePathError, require_delegated
 from collegium.system.processes import die_with_parent
 from collegium.system.settings_file import CONFIG_VARIABLE, find_settings
@@ -76,10 +78,12 @@ def run_node(config_file: Path | None, parts: Collection[NodePart], parent: int 
         and (NodePart.SUPERNODE if config.signer_socket is None else NodePart.SIGNER) in parts
     ):
         commands["the status reporter"] = _node_command("report-status", config.file)
+    if NodePart.API in parts and config.api is not None:
+        commands["the API"] = build_api_command("node", config.file)
     if NodePart.SUPERNODE not in parts:
         if not commands:
             raise SetupError(
-                f"{config.file} has no signer_socket or no server_kit: there is nothing to start"
+                f"{config.file} has no signer_socket, server_kit or api: there is nothing to start"
             )
         return supervise_node(commands, os.environ)
     with single_instance_lock(config):
@@ -92,6 +96,7 @@ def _run_with_supernode(config: NodeConfig, commands: dict[str, list[str]]) -> i
     if config.flower_key_file is not None:
         read_public_flower_key(config.flower_key_file)
     require_free_port(config)
+    record_service_proxy(config.file.parent)
     open_node_database(config).close()
     scratch_folder = make_scratch_folder(config)
     environment = os.environ | {

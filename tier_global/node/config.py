@@ -5,6 +5,8 @@ from typing import Annotated, Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, model_validator
 
+from collegium.http.proxies import ProxyUrl
+from collegium.system.api_settings import ApiSettings
 from collegium.system.settings_file import InvalidSettingsError, read_settings
 from contracts.digests import Digest
 from contracts.protocol.invite import HttpUrl
@@ -69,6 +71,14 @@ class NodeConfig(BaseModel):
     A report contains their names, problems and certificate expiry, the summaries that hospitals share, and
     the progress of running jobs.
     """
+    proxy_url: Annotated[ProxyUrl | None, Field(examples=["http://user:password@proxy.example:3128"])] = None
+    """The HTTP proxy for HTTPS connections to the hub and the RPC endpoint.
+    If unset, the service's `HTTPS_PROXY` applies.
+    """
+    no_proxy: tuple[str, ...] = ()
+    """Host names and domains that are reached without the proxy."""
+    api: Annotated[ApiSettings | None, Field(examples=[{"port": 8111}])] = None
+    """The address of the REST API. If unset, none is served."""
     network: dict[str, Any] = {}
     _file: Path = PrivateAttr()
 

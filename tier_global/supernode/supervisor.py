@@ -19,7 +19,7 @@ import httpx
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.http.proxies import PORTS
-from collegium.system.files import try_lock, write_private
+from collegium.system.files import try_instance_lock, try_lock, write_private
 from collegium.system.supervisor import Program, RestartPolicy, supervise
 from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
@@ -94,7 +94,7 @@ def single_instance_lock(config: NodeConfig) -> Iterator[None]:
     """
     config.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with (config.state_folder / _LOCK_FILE).open("ab") as lock:
-        if not try_lock(lock):
+        if not try_instance_lock(lock):
             raise SetupError(f"the node of {config.file} is already running")
         yield
 
@@ -102,10 +102,10 @@ def single_instance_lock(config: NodeConfig) -> Iterator[None]:
 def is_running(config: NodeConfig) -> bool:
     """Return whether the node's supervisor is running; the SuperNode itself may be between restarts."""
     try:
-        with single_instance_lock(config):
-            return False
-    except SetupError:
-        return True
+        with (config.state_folder / _LOCK_FILE).open("rb") as lock:
+            return not try_lock(lock, shared=True)
+    except FileNotFoundError:
+        return False
 
 
 def require_free_port(config: NodeConfig) -> None:

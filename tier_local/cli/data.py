@@ -46,29 +46,19 @@ def check(
 
     No real record is printed unless you request one with --show.
     """
-    from tier_local.data.columns import parse_column_options
-    from tier_local.data.layouts import Layout
-    from tier_local.data.row_files import RowFile
+    from tier_local.data.layouts import detect_layouts
     from tier_local.data.task_files import read_task
 
     with handle_errors(as_json):
         spec, folder = read_task(task, model_cache)
-        columns = parse_column_options(column or ())
-        layouts = {file: Layout.detect(file, columns) for file in map(RowFile.detect, files)}
+        layouts = detect_layouts(files, column or ())
         if show is not None and len(layouts) > 1:
             raise InvalidInputError("--show works with only one data file")
         # Imported late, so that invalid files are rejected before the slow import of transformers.
-        from tier_local.data.check import DataChecker, write_split
-        from tier_local.data.check_report import build_check_report, format_check_report
-        from tier_local.data.model_size import require_fits_context
-        from tier_local.training.encoding import load_tokenizer
+        from tier_local.data.check import write_split
+        from tier_local.data.check_report import build_check_report, check_files, format_check_report
 
-        require_fits_context(spec, folder)
-        checker = DataChecker(spec.data, load_tokenizer(folder))
-        checked = checker.check(layouts, _print_progress)
-        if not checked.lines:
-            report = build_check_report(layouts, spec.data, checked, None)
-            raise InvalidInputError(f"no record is usable\n{format_check_report(report)}")
+        checker, checked = check_files(spec, folder, layouts, _print_progress)
         if show is None:
             record = checker.preview_synthetic(
                 checked.lines[0], any("options" in each.columns for each in layouts.values())

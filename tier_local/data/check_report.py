@@ -3,16 +3,44 @@
 Shapes: N usable records.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+from contracts.task import TaskSpec
 from contracts.task.data import ChatData, ChoicesData, get_strata
-from tier_local.data.check import CheckResult
+from tier_local.data.check import CheckResult, DataChecker
 from tier_local.data.layouts import Layout
+from tier_local.data.model_size import require_fits_context
 from tier_local.data.row_files import RowFile
 from tier_local.data.split import Split
+from tier_local.errors import InvalidInputError
+from tier_local.training.encoding import load_tokenizer
+
+
+def check_files(
+    spec: TaskSpec, model_folder: Path, layouts: Mapping[RowFile, Layout], progress: Callable[[int], None]
+) -> tuple[DataChecker, CheckResult]:
+    """Check data files against a task, and return the checker and its result.
+
+    Args:
+        spec: The task.
+        model_folder: The folder of its base model.
+        layouts: The files, each with its column layout.
+        progress: Called every 1,000 rows with the number done.
+
+    Raises:
+        InvalidInputError: No record is usable; the message holds the report.
+    """
+    require_fits_context(spec, model_folder)
+    checker = DataChecker(spec.data, load_tokenizer(model_folder))
+    checked = checker.check(layouts, progress)
+    if not checked.lines:
+        report = build_check_report(layouts, spec.data, checked, None)
+        raise InvalidInputError(f"no record is usable\n{format_check_report(report)}")
+    return checker, checked
 
 
 def build_check_report(

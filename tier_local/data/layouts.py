@@ -81,6 +81,12 @@ class Conversation:
         return _json({"text": turns[0]["content"], "label": label})
 
 
+def detect_layouts(files: Sequence[Path], column_options: Sequence[str]) -> dict[RowFile, "Layout"]:
+    """Detect each file's format and columns, given `ROLE=NAME` assignments. Raises `InvalidInputError`."""
+    columns = parse_column_options(column_options)
+    return {file: Layout.detect(file, columns) for file in map(RowFile.detect, files)}
+
+
 def normalize_label(text: object) -> str:
     """Normalize case, and strip spaces and periods, so that "Yes" and "yes." compare equal."""
     return str(text).casefold().strip(" .")

@@ -27,6 +27,7 @@ from tier_local.policy.enforcer import PolicyEnforcer
 from tier_local.policy.resources import limit_to_free_memory, select_permitted_device, to_memory_refusal
 from tier_local.policy.schema import read_policy
 from tier_local.training import model_cache
+from tier_local.training.trainers import redact_error
 from tier_local.workers.group import WorkerGroup
 
 if TYPE_CHECKING:
@@ -114,10 +115,10 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
         yield failed("trial round", f"{error.detail}: {error}")
     except InnerRoundError as error:
         yield failed("trial round", str(error))
-    except (MemoryError, RuntimeError) as error:
-        if (refusal := to_memory_refusal(error)) is None:
-            raise
-        yield failed("trial round", f"{refusal.detail}: {refusal}")
+    except Exception as error:  # Libraries can raise anything, and messages may quote a record.
+        refusal = to_memory_refusal(error)
+        reason = f"{refusal.detail}: {refusal}" if refusal else str(redact_error("the trial", error))
+        yield failed("trial round", reason)
 
 
 def _run_trial_round(

@@ -108,13 +108,22 @@ def _read_offered_task(file: Path) -> TaskSpec:
 
 
 def _write_tasks(policy_file: Path, policy: Policy, tasks: Sequence[str]) -> None:
-    fields = policy.model_dump(mode="json", by_alias=True) | {"tasks": list(tasks)}
+    replace_policy(policy_file, policy.model_copy(update={"tasks": tuple(tasks)}))
+
+
+def replace_policy(policy_file: Path, policy: Policy) -> None:
+    """Replace the policy file atomically, and keep its mode. The caller must lock its folder.
+
+    Raises:
+        InvalidInputError: The policy is too large, or the file belongs to another user or cannot be written.
+    """
+    fields = policy.model_dump(mode="json", by_alias=True)
     data = (json.dumps(fields, indent=2, ensure_ascii=False) + "\n").encode()
     if len(data) > MAX_POLICY_BYTES:
         raise InvalidInputError(
             f"{policy_file} is full; revoke finished tasks with `collegium hospital revoke`"
         )
-    remedy = "edit its list `tasks` as the user who owns it"
+    remedy = "edit it as the user who owns it"
     status = policy_file.stat()
     # Replacing the file would hand a policy that root protects over to the site's user.
     if status.st_uid != os.geteuid():

@@ -63,7 +63,7 @@ if TYPE_CHECKING:
 CLOCK_TOLERANCE_S = 300
 """How far the clock may move backwards, to allow for NTP corrections."""
 _SECONDS_BETWEEN_CHECKS = 1.0
-_LOG_FILE = "site.log"
+SITE_LOG_FILE = "site.log"
 _WORK_FAILED = "the work failed at the hospital; see its local log for the cause"
 
 
@@ -839,7 +839,7 @@ def _append_site_log(state_folder: Path, message: str) -> None:
     try:
         state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor = os.open(
-            state_folder / _LOG_FILE, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW, 0o600
+            state_folder / SITE_LOG_FILE, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW, 0o600
         )
     except OSError:
         return

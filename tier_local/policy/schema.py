@@ -331,7 +331,7 @@ def read_policy(path: Path) -> Policy:
     """
     try:
         data = _read_safely(path)
-        return _parse(decode_text(data))
+        return parse_policy(decode_text(data))
     except OSError as error:
         raise PolicyRefusalError(Rule.POLICY_FILE, f"{path}: {error.strerror or error}") from error
     except ValueError as error:
@@ -391,7 +391,8 @@ def _require_trusted_owner(status: os.stat_result, what: str) -> None:
         raise ValueError(f"others can write to {what}; chmod go-w")
 
 
-def _parse(data: str) -> Policy:
+def parse_policy(data: str) -> Policy:
+    """Parse a policy from JSON. Raises `ValueError`, which names the invalid field."""
     try:
         # Pydantic would silently keep the last of two duplicate keys, so check for them first.
         json.loads(data, object_pairs_hook=_reject_duplicate_keys, parse_constant=_reject_json_constant)

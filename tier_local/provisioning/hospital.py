@@ -8,7 +8,9 @@ from typing import Annotated, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
 
-from collegium.system.files import atomic_write
+from collegium.http.proxies import ProxyUrl
+from collegium.system.api_settings import ApiSettings
+from collegium.system.files import atomic_write, locked_folder
 from collegium.system.settings_file import InvalidSettingsError, read_settings, render_toml
 from contracts.sanitize import describe_validation_error
 from contracts.task.base_model import BaseModelSpec
@@ -67,6 +69,14 @@ class HospitalSettings(BaseModel):
     """Idle time after which the model and the tokenized records are removed from memory. They are freed
     earlier if another task starts to work.
     """
+    proxy_url: Annotated[ProxyUrl | None, Field(examples=["http://user:password@proxy.example:3128"])] = None
+    """The HTTP proxy for the connection to the network's server, and for downloads of base models.
+    If unset, the service's `HTTPS_PROXY` applies.
+    """
+    no_proxy: tuple[str, ...] = ()
+    """Host names and domains that are reached without the proxy."""
+    api: Annotated[ApiSettings | None, Field(examples=[{"port": 8110}])] = None
+    """The address of the REST API. If unset, none is served."""
     workers: WorkerSettings | None = None
 
     @model_validator(mode="after")
@@ -190,6 +200,8 @@ def init_hospital(settings_file: Path, text: str | None) -> HospitalSettings:
     hospital = HospitalSettings.read(settings_file)
     hospital.kit.mkdir(mode=0o700, parents=True, exist_ok=True)
     make_output_folder(hospital.model_cache)
+    if hospital.data_folder.is_relative_to(settings_file.resolve().parent):
+        hospital.data_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     hospital.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     if not hospital.policy_file.exists():
         write_policy(hospital.policy_file, build_default_policy(hospital.name, hospital.data_folder))
@@ -218,15 +230,7 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
     """
     signed_file = hospital.signed_file(settings_file)
     if signed_file.exists():
-        try:
-            provision.install_kit(
-                hospital.request_file.parent, signed_file, hospital.ca_fingerprint, hospital.kit
-            )
-        except InvalidInputError as error:
-            raise InvalidInputError(
-                f"{signed_file} was not issued for {hospital.request_file} by the CA in {settings_file}; "
-                f"remove it, and ask the network for another ({error})"
-            ) from error
+        install_certificate(hospital, signed_file)
         signed_file.unlink()
     if not hospital.has_kit:
         raise InvalidInputError(format_missing_certificate_message(hospital, settings_file))
@@ -245,11 +249,34 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
     if requires_gpu(hospital.site_file().local_device):
         # Likewise, the sandbox allows only the device files that exist now.
         require_device_files()
-    expires_unix_s = int(kit.certificate().valid_until.timestamp())
-    kit.write_site_file(
-        hospital.site_file().model_copy(update={"certificate_expires_unix_s": expires_unix_s})
-    )
+    _write_site_file(kit, hospital.site_file())
     return kit
+
+
+def install_certificate(hospital: HospitalSettings, signed_file: Path) -> None:
+    """Verify a signed certificate against the CA's fingerprint, and create or renew the hospital's kit.
+
+    Raises:
+        InvalidInputError: It was signed by another CA, or for another request than the latest.
+    """
+    with locked_folder(hospital.kit):
+        try:
+            kit = provision.install_kit(
+                hospital.request_file.parent, signed_file, hospital.ca_fingerprint, hospital.kit
+            )
+        except InvalidInputError as error:
+            raise InvalidInputError(
+                f"{signed_file.name} was not issued for {hospital.request_file} by the configured CA; "
+                f"discard it, and ask the network for another ({error})"
+            ) from error
+        # A running site keeps the settings for which its sandbox was built.
+        if (kit.site_files_folder / f"{kit.name}.json").exists():
+            _write_site_file(kit, SiteFile.load(kit.site_files_folder, kit.name))
+
+
+def _write_site_file(kit: Kit, site: SiteFile) -> None:
+    expires_unix_s = int(kit.certificate().valid_until.timestamp())
+    kit.write_site_file(site.model_copy(update={"certificate_expires_unix_s": expires_unix_s}))
 
 
 def fetch_base_model(hospital: HospitalSettings, spec: BaseModelSpec, at: Path | None) -> Path:
@@ -279,6 +306,8 @@ def fetch_base_model(hospital: HospitalSettings, spec: BaseModelSpec, at: Path |
 
 def format_missing_certificate_message(hospital: HospitalSettings, settings_file: Path) -> str:
     """Return the message that tells a hospital without a certificate how to get its request signed."""
+    if hospital.signed_file(settings_file).exists():
+        return f"the site installs {hospital.signed_file(settings_file)} when it starts"
     return (
         f"{hospital.name} has no certificate yet: send {hospital.request_file} to the network, "
         f"and put the signed file it returns at {hospital.signed_file(settings_file)}"

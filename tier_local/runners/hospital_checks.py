@@ -21,16 +21,23 @@ from tier_local.provisioning.hospital import HospitalSettings, format_missing_ce
 from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.kit_checks import check_certificate, check_server
 from tier_local.runners.environment import SITE_ENVIRONMENT, build_federation_environment
-from tier_local.runners.participant import get_running_pid
+from tier_local.runners.participant import get_running_pid, has_changed_since_start
 from tier_local.runners.sandbox_profiles import build_site_profile, has_dedicated_folder
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, count_records
 from tier_local.workers.launcher import serve_launches
 
 _DEVICE_TIMEOUT_S = 600
+_TRIAL_TIMEOUT_S = 6 * 3600
+"""One step of a large model can take hours on a CPU."""
 
 
 def hospital_checks(
-    hospital: HospitalSettings, settings_file: Path, spec: TaskSpec | None, now: datetime | None = None
+    hospital: HospitalSettings,
+    settings_file: Path,
+    spec: TaskSpec | None,
+    now: datetime | None = None,
+    *,
+    with_workers: bool = True,
 ) -> list[Check]:
     """Check that a hospital is ready for a round: sandbox, policy, data, device, disk and connection.
 
@@ -43,6 +50,7 @@ def hospital_checks(
         spec: A task to try, or None. If the local checks pass, a sandboxed subprocess trains one step on the
             real records and discards the result.
         now: The current time, for tests.
+        with_workers: Whether to run the checks that start the site's workers, if it has any.
     """
     now = now or datetime.now(UTC)
     policy = _run_check("policy", lambda: _check_policy(hospital))
@@ -56,8 +64,9 @@ def hospital_checks(
         _run_check("records for training", lambda: _check_records(hospital, TRAINING_FILE)),
         _run_check("records for voting", lambda: _check_records(hospital, HELDOUT_FILE)),
     ]
+    can_compute = with_workers or hospital.workers is None
     # A trial round checks the workers itself, which saves a second wait in Slurm's queue.
-    if all_pass([sandbox, policy, egress_log]) and (hospital.workers is None or spec is None):
+    if can_compute and all_pass([sandbox, policy, egress_log]) and (hospital.workers is None or spec is None):
         own += _check_device(hospital)
     approvals = [_check_approvals(hospital)] if all_pass([policy]) else []
     found = [
@@ -66,8 +75,10 @@ def hospital_checks(
         check_disk_space(settings_file.parent),
         *_check_connection(hospital, settings_file, now),
     ]
-    if spec is None:
-        found.append(note("task", "the network has not requested a task yet; use --task FILE to check one"))
+    if not can_compute:
+        found.append(note("workers", "not checked; `collegium hospital doctor` starts them and tries a task"))
+    elif spec is None:
+        found.append(note("task", "no task was checked; name one to try a training step"))
     elif all_pass(own):
         found += [ok("task", f"{spec.name}, {spec.digest}"), *_check_in_sandbox(hospital, spec)]
     return found
@@ -144,6 +155,8 @@ def _check_connection(hospital: HospitalSettings, settings_file: Path, now: date
         return
     if (process := get_running_pid(kit)) is None:
         yield note("site", "not running: start it with `collegium hospital start` or its systemd unit")
+    elif has_changed_since_start(kit, settings_file):
+        yield note("site", f"running with older settings: restart it to apply {settings_file}")
     else:
         yield ok("site", f"running as process {process}")
 
@@ -152,24 +165,23 @@ def _check_device(hospital: HospitalSettings) -> list[Check]:
     on_cpu = [ok("device", "cpu")]
     # Importing torch takes seconds, so it is skipped where the result is certain.
     needs_torch = may_use_gpu(hospital.device) or hospital.attn_implementation is not None
-    if not (needs_torch or hospital.workers):
-        found = on_cpu
-    else:
-        slurm = hospital.workers and hospital.workers.slurm
-        timeout_s = _DEVICE_TIMEOUT_S + (slurm.queue_timeout_seconds if slurm else 0)
-        try:
-            found = _check_in_sandbox(hospital, None, timeout_s)
-        except subprocess.TimeoutExpired:
-            return [failed("device", f"no response within {timeout_s} s: check the driver with `nvidia-smi`")]
+    found = _check_in_sandbox(hospital, None) if needs_torch or hospital.workers else on_cpu
     if found == on_cpu and hospital.device == "auto" and count_gpus():
         return [note("device", 'cpu, although this machine has a GPU: set device = "cuda" to see why')]
     return found
 
 
-def _check_in_sandbox(
-    hospital: HospitalSettings, spec: TaskSpec | None, timeout_s: float | None = None
-) -> list[Check]:
+def _check_in_sandbox(hospital: HospitalSettings, spec: TaskSpec | None) -> list[Check]:
     """Run a trial round, or without a task the device check, with exactly the site's access."""
+    name, timeout_s = ("device", _DEVICE_TIMEOUT_S) if spec is None else ("trial round", _TRIAL_TIMEOUT_S)
+    slurm = hospital.workers and hospital.workers.slurm
+    try:
+        return _run_dry_run(hospital, spec, timeout_s + (slurm.queue_timeout_seconds if slurm else 0))
+    except subprocess.TimeoutExpired as error:
+        return [failed(name, f"no response within {error.timeout:.0f} s")]
+
+
+def _run_dry_run(hospital: HospitalSettings, spec: TaskSpec | None, timeout_s: float) -> list[Check]:
     site = hospital.site_file()
     with (
         tempfile.TemporaryDirectory(prefix="collegium-doctor-") as name,

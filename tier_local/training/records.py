@@ -116,7 +116,7 @@ def count_records(path: Path) -> int:
     Raises:
         InvalidInputError: The file is unreadable or empty, or a line is malformed.
     """
-    return len(_read(path, lambda line: bool(_parse_messages(line))))
+    return len(_read(path, lambda line: bool(parse_messages(line))))
 
 
 def read_messages_by_line(path: Path) -> dict[int, tuple[Message, ...]]:
@@ -125,10 +125,11 @@ def read_messages_by_line(path: Path) -> dict[int, tuple[Message, ...]]:
     Raises:
         InvalidInputError: The file is unreadable or empty, or a line is malformed.
     """
-    return _read(path, _parse_messages)
+    return _read(path, parse_messages)
 
 
-def _parse_messages(line: bytes) -> tuple[Message, ...]:
+def parse_messages(line: bytes) -> tuple[Message, ...]:
+    """Return the messages of one JSON line, without reference to a task. Raises `InvalidRecordError`."""
     parsed = _parse_line(_ChatLine if _is_chat_line(line) else _ClassificationLine, line)
     return (
         (Message(role="user", content=parsed.text),)

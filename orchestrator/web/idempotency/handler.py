@@ -12,12 +12,11 @@ from fastapi import Request, Response
 from fastapi.concurrency import run_in_threadpool
 
 from orchestrator.common.errors import UnprocessableError
+from orchestrator.web.headers import IDEMPOTENCY_KEY_HEADER, IDEMPOTENCY_KEY_PATTERN
 from orchestrator.web.idempotency.service import IdempotencyService
 from orchestrator.web.problems import to_problem_response
 
-KEY_HEADER = "Idempotency-Key"
 REPLAYED_HEADER = "Idempotency-Replayed"
-KEY_PATTERN = r"[\x21-\x7e]{1,200}"
 _NO_STORE = "no-store"
 _KEPT_HEADERS = ("content-type", "location", "etag")
 _DECIDED = frozenset({404, 409, 410, 412, 422})
@@ -47,12 +46,12 @@ async def handle_idempotently(
         ConflictError: The first request is still running, or its response held a secret.
         TooManyRequestsError: The account has too many stored keys.
     """
-    key = request.headers.get(KEY_HEADER)
+    key = request.headers.get(IDEMPOTENCY_KEY_HEADER)
     if request.method != "POST" or key is None:
         return await handle(request)
-    if not re.fullmatch(KEY_PATTERN, key):
+    if not re.fullmatch(IDEMPOTENCY_KEY_PATTERN, key):
         raise UnprocessableError(
-            f"{KEY_HEADER} has 1 to 200 visible ASCII characters", code="invalid_idempotency_key"
+            f"{IDEMPOTENCY_KEY_HEADER} has 1 to 200 visible ASCII characters", code="invalid_idempotency_key"
         )
     content = f"{request.url.path}?{request.url.query}\n".encode() + await request.body()
     found = await run_in_threadpool(service.begin, owner=owner, operation=operation, key=key, request=content)

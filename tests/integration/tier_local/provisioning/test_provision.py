@@ -59,11 +59,12 @@ def certify(node: Path, name: str, request: object, fingerprint: str) -> Result:
 def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> None:
     ca_digest = provision.read_ca_fingerprint(node.with_name("ca"))
     init = ["init", "--folder", tmp_path / "site", "--name", "hospital-1", "--network", NETWORK]
-    assert "--data-folder is missing" in error_message(command(hospital_cli.app, *init))
+    assert "--ca-fingerprint is missing" in error_message(command(hospital_cli.app, *init))
     init += ["--data-folder", tmp_path, "--ca-fingerprint"]
     assert "ca_fingerprint" in error_message(command(hospital_cli.app, *init, "12:34"))
     request = parse_data(command(hospital_cli.app, *init, UNKNOWN_FINGERPRINT))
-    assert parse_data(command(hospital_cli.app, *init, ca_digest)) == request
+    assert parse_data(command(hospital_cli.app, *init, UNKNOWN_FINGERPRINT)) == request
+    assert "--ca-fingerprint" in error_message(command(hospital_cli.app, *init, ca_digest))
     file = Path(request["config"])
     at_home = HospitalSettings.read(file).model_copy(update={"data_folder": Path("/home/ada/records")})
     assert "ProtectHome=read-only" in render_hospital_units(file, at_home)["collegium-hospital.service"]

@@ -1,0 +1,402 @@
+"""The operations on a hospital's site that the CLI and the REST API share. None returns a record."""
+
+import json
+import os
+import tempfile
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any, Literal, Self, TypeVar
+
+from pydantic import BaseModel
+
+import collegium
+from collegium.http.proxies import adopt_service_proxy, apply_proxy_settings
+from collegium.system.checks import Check
+from collegium.system.files import locked_folder, sync_folder
+from contracts.digests import sha256_digest
+from contracts.task import TaskSpec
+from deploy.network.machine import ConflictError, MachineCommandError, NotFoundError
+from tier_local.errors import InvalidInputError, PolicyRefusalError
+from tier_local.job.checkpoints import delete_checkpoints
+from tier_local.policy import approval, consent
+from tier_local.policy.enforcer import SITE_LOG_FILE
+from tier_local.policy.schema import DataUse, Policy, parse_policy, read_policy, require_kill_switch_off
+from tier_local.policy.task_review import Risk, describe_task, find_risks
+from tier_local.provisioning import hospital as provisioning
+from tier_local.provisioning.connection import CONNECTION_FILE, ConnectionState
+from tier_local.provisioning.kit import Kit
+from tier_local.provisioning.provision import SIGNED_FILE, read_request
+from tier_local.report import Progress
+from tier_local.rules import Rule
+from tier_local.runners.hospital_checks import hospital_checks
+from tier_local.runners.participant import get_running_pid, has_changed_since_start
+from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, Message, read_messages_by_line
+
+_REFUSALS_FOLDER = "refused-tasks"
+_MAX_READ_BYTES = 1 << 20
+_Model = TypeVar("_Model", bound=BaseModel)
+
+SiteProblem = Literal["not_connected", "not_running", "no_certificate", "paused", "invalid_policy"]
+
+
+class HospitalStatus(BaseModel):
+    """The state of a site. It can work if `problems` is empty. `progress` is that of its latest job."""
+
+    name: str
+    network: str
+    version: str
+    problems: list[SiteProblem]
+    needs_restart: bool
+    connection: ConnectionState
+    progress: Progress | None
+    policy_digest: str | None
+    certificate_expires_unix_s: int | None
+
+
+class TaskSummary(BaseModel):
+    """A task at a hospital. `name` is null for an approved task whose spec the site does not have."""
+
+    digest: str
+    name: str | None
+    status: Literal["pending", "approved", "refused"]
+
+
+class TaskReview(TaskSummary):
+    """A task's use of the hospital's records in plain language, and its risks."""
+
+    description: list[str]
+    warnings: list[Risk]
+
+
+class RoundUse(BaseModel):
+    """A round that could have sampled some of the records. Aborted rounds are not numbered."""
+
+    task_name: str
+    task_digest: str
+    round: int
+    parent_digest: str
+    use: DataUse
+    records: int
+    time_unix_s: int
+
+
+class Withdrawal(BaseModel):
+    """The rounds that used some records, and the commands with which the network tells the hub.
+
+    `records_not_found` counts those that match no readable record of the site, for example because of a typo.
+    """
+
+    records: int
+    records_not_found: int
+    records_never_used: int
+    is_withdrawn: bool
+    rounds: list[RoundUse]
+    network_commands: list[str]
+
+
+@dataclass(frozen=True)
+class Hospital:
+    """A hospital's installation. Methods raise the errors that `machine.translate_errors` handles."""
+
+    file: Path
+    settings: provisioning.HospitalSettings
+
+    @classmethod
+    def load(cls, file: Path) -> Self:
+        """Read `hospital.toml`."""
+        return cls(file, provisioning.HospitalSettings.read(file))
+
+    def read_status(self) -> HospitalStatus:
+        """Collect the site's state from local files, without connecting to anything."""
+        settings = self.settings
+        problems: list[SiteProblem] = []
+        connection, progress, policy, needs_restart = ConnectionState(), None, None, False
+        kit = Kit.load(settings.kit) if settings.has_kit else None
+        if kit is None:
+            problems.append("no_certificate")
+        elif get_running_pid(kit) is None:
+            problems.append("not_running")
+        else:
+            connection = _read_site_model(ConnectionState, kit.workspace / CONNECTION_FILE) or connection
+            progress = _read_site_model(Progress, settings.site_file().progress_file)
+            needs_restart = has_changed_since_start(kit, self.file)
+            if not connection.is_connected:
+                problems.append("not_connected")
+        try:
+            policy = self.read_policy()
+            require_kill_switch_off(settings.policy_file, policy)
+        except PolicyRefusalError as error:
+            problems.append("paused" if error.rule is Rule.KILL_SWITCH else "invalid_policy")
+        return HospitalStatus(
+            name=settings.name,
+            network=settings.network,
+            version=collegium.__version__,
+            problems=problems,
+            needs_restart=needs_restart,
+            connection=connection,
+            progress=progress,
+            policy_digest=policy.digest if policy else None,
+            certificate_expires_unix_s=int(kit.certificate().valid_until.timestamp()) if kit else None,
+        )
+
+    def run_doctor(self, spec: TaskSpec | None, *, with_workers: bool = True) -> list[Check]:
+        """Run the doctor's checks. Replaces this process's proxy variables with the service's."""
+        adopt_service_proxy(self.file.parent)
+        apply_proxy_settings(self.settings.proxy_url, self.settings.no_proxy)
+        return hospital_checks(self.settings, self.file, spec, with_workers=with_workers)
+
+    def read_log(self) -> list[str]:
+        """Return the last megabyte of the site's log of refusals and failures, as lines."""
+        data = _read_site_file(self.settings.state_folder / SITE_LOG_FILE)
+        return data.decode(errors="replace").splitlines()
+
+    def read_policy(self) -> Policy:
+        """Read the policy that is in force."""
+        return read_policy(self.settings.policy_file)
+
+    def change_policy(self, changes: Mapping[str, Any], expected_hashes: Collection[str] | None) -> Policy:
+        """Replace top-level fields of the policy, and return the new policy.
+
+        Args:
+            changes: The new values, as JSON data.
+            expected_hashes: The values of `hash_policy` that the current policy may have; None for any.
+        """
+        file = self.settings.policy_file
+        with locked_folder(file.parent):
+            old = self.read_policy()
+            if expected_hashes is not None and hash_policy(old) not in expected_hashes:
+                raise ConflictError("the policy has changed since you read it", "precondition_failed")
+            try:
+                new = parse_policy(json.dumps({**old.model_dump(mode="json", by_alias=True), **changes}))
+            except ValueError as error:
+                raise MachineCommandError(str(error), code="invalid_policy") from None
+            # Renaming the kill switch would end a pause, and the site reads no other data folder.
+            if _get_fixed_fields(new) != _get_fixed_fields(old):
+                message = f"site, kill_switch_file and the datasets' folders can be changed only in {file}"
+                raise MachineCommandError(message, code="invalid_policy")
+            approval.replace_policy(file, new)
+        for digest in (spec.digest for spec in self.list_offers()) if old.tasks == "any" else old.tasks:
+            if not new.approves(digest):
+                delete_checkpoints(self.settings.state_folder, digest)
+        return new
+
+    def set_paused(self, is_paused: bool) -> None:
+        """Stop all work, even within a round, or allow it again. A pause survives a restart."""
+        switch = self.settings.policy_file.with_name(self.read_policy().kill_switch_file)
+        if is_paused:
+            switch.touch(mode=0o600)
+        else:
+            switch.unlink(missing_ok=True)
+        sync_folder(switch.parent)
+
+    def list_offers(self) -> list[TaskSpec]:
+        """Return the specs that the network has offered, newest first. They are untrusted."""
+        return approval.list_offered_tasks(self.settings.state_folder)
+
+    def find_offer(self, digest: str | None) -> TaskSpec:
+        """Return the offered spec with this digest; without one, the newest that is pending."""
+        policy = self.read_policy()
+        for spec in self.list_offers():
+            if spec.digest == digest or (
+                digest is None and self._get_status(spec.digest, policy) == "pending"
+            ):
+                return spec
+        what = "no task that is pending approval" if digest is None else f"no task with the digest {digest}"
+        raise NotFoundError(f"the network has offered {what}; it offers a task by trying to approve it")
+
+    def list_tasks(self) -> list[TaskSummary]:
+        """Return the offered tasks, newest first, followed by the other approved ones."""
+        policy, names = self.read_policy(), {spec.digest: spec.name for spec in self.list_offers()}
+        return [
+            TaskSummary(digest=digest, name=names.get(digest), status=self._get_status(digest, policy))
+            for digest in dict.fromkeys([*names, *(() if policy.tasks == "any" else policy.tasks)])
+        ]
+
+    def review_task(self, spec: TaskSpec) -> TaskReview:
+        """Describe a task for the person who decides about it."""
+        policy = self.read_policy()
+        return TaskReview(
+            digest=spec.digest,
+            name=spec.name,
+            status=self._get_status(spec.digest, policy),
+            description=describe_task(spec),
+            warnings=list(find_risks(spec, policy)),
+        )
+
+    def approve_task(self, digest: str) -> None:
+        """Let a task use the hospital's records, even if it was refused before."""
+        approval.approve_task(self.settings.policy_file, digest)
+        self._get_refusal_file(digest).unlink(missing_ok=True)
+
+    def revoke_task(self, digest: str) -> None:
+        """Revoke a task's approval, and delete its checkpoints. Its work stops, even within a round."""
+        approval.revoke_task(self.settings.policy_file, digest)
+        delete_checkpoints(self.settings.state_folder, digest)
+
+    def refuse_task(self, digest: str) -> None:
+        """Mark a task as refused, so that it is no longer pending. Revokes its approval if it has one."""
+        if self.read_policy().approves(digest):
+            self.revoke_task(digest)
+        else:
+            self.find_offer(digest)
+        self._get_refusal_file(digest).parent.mkdir(mode=0o700, exist_ok=True)
+        self._get_refusal_file(digest).touch()
+
+    def require_approved(self, spec: TaskSpec) -> None:
+        """Raise unless an offered task is approved. The server chose its spec, and so its base model."""
+        if not self.read_policy().approves(spec.digest):
+            raise ConflictError(f"approve the task {spec.name} ({spec.digest}) first", "not_approved")
+
+    def fetch_model(self, spec: TaskSpec, copy: Path | None, progress: Callable[[str], None]) -> Path:
+        """Download a task's base model, or take it from `copy`; verify it, and return its folder."""
+        apply_proxy_settings(self.settings.proxy_url, self.settings.no_proxy)
+        progress(f"fetching {spec.base_model.source} …")
+        return provisioning.fetch_base_model(self.settings, spec.base_model, copy)
+
+    def check_dataset(
+        self,
+        spec: TaskSpec,
+        file: Path,
+        columns: Sequence[str],
+        progress: Callable[[str], None],
+        *,
+        register: bool,
+    ) -> Mapping[str, Any]:
+        """Check a data file against a task, and return the report of `collegium local data check`.
+
+        Args:
+            spec: The task. Its base model must be in the cache.
+            file: The data, in any supported format.
+            columns: Column assignments, as `ROLE=NAME`.
+            progress: Receives a message every 1,000 records.
+            register: Whether the usable records replace the site's records.
+        """
+        # Imported late, because they load PyArrow and Transformers.
+        from tier_local.data.check import write_split
+        from tier_local.data.check_report import build_check_report, check_files
+        from tier_local.data.layouts import detect_layouts
+        from tier_local.training import model_cache
+
+        model = model_cache.find(spec.base_model, self.settings.model_cache)
+        layouts = detect_layouts([file], columns)
+        _, checked = check_files(spec, model, layouts, lambda done: progress(f"checked {done} records"))
+        split = write_split(checked, self.settings.data_folder) if register else None
+        return build_check_report(layouts, spec.data, checked, split)
+
+    def withdraw(
+        self,
+        records: Sequence[Sequence[Message]],
+        lines: Sequence[int],
+        heldout_lines: Sequence[int],
+        *,
+        dry_run: bool,
+    ) -> Withdrawal:
+        """Exclude records from all future training and voting, and find the rounds that used them.
+
+        Args:
+            records: Records by their content.
+            lines: Records by their line number in `train.jsonl`, from 1.
+            heldout_lines: Likewise for `heldout.jsonl`.
+            dry_run: Only find the rounds.
+        """
+        selected = [*records, *self._read_lines(TRAINING_FILE, lines)]
+        selected += self._read_lines(HELDOUT_FILE, heldout_lines)
+        if not selected:
+            raise MachineCommandError("select at least one record, by its content or its line number")
+        present = self._read_all_records()
+        with consent.open_ledger(self.settings.state_folder) as ledger:
+            hashes = ledger.hash_records(selected)
+            if not dry_run:
+                ledger.withdraw(hashes, int(time.time()))
+            uses, not_found = ledger.find_uses(hashes), hashes - ledger.hash_records(present)
+        if not dry_run:
+            delete_checkpoints(self.settings.state_folder)
+        return Withdrawal(
+            records=len(hashes),
+            records_not_found=len(not_found),
+            records_never_used=len(hashes.difference(*(use.hashes for use in uses))),
+            is_withdrawn=not dry_run,
+            rounds=[
+                RoundUse(**asdict(use.round_info), records=len(use.hashes), time_unix_s=use.time_unix_s)
+                for use in uses
+            ],
+            network_commands=[
+                f"collegium node withdraw --task {use.round_info.task_digest} "
+                f"--round {use.round_info.parent_digest} --records {len(use.hashes)}"
+                for use in consent.find_first_training_uses(uses)
+            ],
+        )
+
+    def read_request_fingerprint(self) -> str:
+        """Return the fingerprint of the key in the latest certificate request."""
+        return read_request(self.settings.request_file).public_key_sha256
+
+    def has_pending_request(self) -> bool:
+        """Return whether there is a certificate request whose certificate is not installed yet."""
+        settings = self.settings
+        installed = Kit.load(settings.kit).certificate().key_fingerprint if settings.has_kit else None
+        return settings.request_file.exists() and self.read_request_fingerprint() != installed
+
+    def renew_key(self) -> None:
+        """Create a new key and certificate request. The old key works until the network signs the request."""
+        with locked_folder(self.settings.kit):
+            provisioning.create_signing_request(self.settings)
+
+    def install_certificate(self, signed: bytes) -> None:
+        """Verify and install the file that the network signed. A running site reconnects with it."""
+        with tempfile.TemporaryDirectory() as folder:
+            Path(folder, SIGNED_FILE).write_bytes(signed)
+            provisioning.install_certificate(self.settings, Path(folder, SIGNED_FILE))
+
+    def _get_refusal_file(self, digest: str) -> Path:
+        return self.file.with_name(_REFUSALS_FOLDER) / digest
+
+    def _get_status(self, digest: str, policy: Policy) -> Literal["pending", "approved", "refused"]:
+        if policy.approves(digest):
+            return "approved"
+        return "refused" if self._get_refusal_file(digest).exists() else "pending"
+
+    def _read_all_records(self) -> list[Sequence[Message]]:
+        records: list[Sequence[Message]] = []
+        for name in (TRAINING_FILE, HELDOUT_FILE):
+            # A missing or damaged file must not prevent a withdrawal.
+            with suppress(InvalidInputError):
+                records += read_messages_by_line(self.settings.data_folder / name).values()
+        return records
+
+    def _read_lines(self, name: str, numbers: Sequence[int]) -> list[Sequence[Message]]:
+        file = self.settings.data_folder / name
+        by_line = read_messages_by_line(file) if numbers else {}
+        if missing := set(numbers) - by_line.keys():
+            raise MachineCommandError(f"{file} has no record in line {min(missing)}")
+        return [by_line[number] for number in numbers]
+
+
+def hash_policy(policy: Policy) -> str:
+    """Return a hash of the whole policy. Unlike its digest, this covers the approved tasks."""
+    return sha256_digest(policy.model_dump_json().encode())
+
+
+def _get_fixed_fields(policy: Policy) -> tuple[str, str, set[str]]:
+    return policy.site, policy.kill_switch_file, {dataset.folder for dataset in policy.datasets}
+
+
+def _read_site_file(path: Path) -> bytes:
+    """Read the end of a file that a sandboxed job can write, and could replace with a symlink or a FIFO."""
+    try:
+        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    except FileNotFoundError:
+        return b""
+    try:
+        return os.pread(descriptor, _MAX_READ_BYTES, max(0, os.fstat(descriptor).st_size - _MAX_READ_BYTES))
+    finally:
+        os.close(descriptor)
+
+
+def _read_site_model(model: type[_Model], path: Path) -> _Model | None:
+    with suppress(ValueError):  # The site has not written it yet.
+        return model.model_validate_json(_read_site_file(path))
+    return None

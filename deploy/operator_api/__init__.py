@@ -1,0 +1,1 @@
+"""The REST APIs of a hospital and of a node. Endpoints parse a request and call ``deploy.network``."""

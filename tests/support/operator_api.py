@@ -1,0 +1,19 @@
+"""Clients for the REST APIs of a hospital and a node."""
+
+from pathlib import Path
+
+from fastapi.testclient import TestClient
+
+from deploy.network.api_store import ApiStore, Scope, TokenRequest
+from deploy.operator_api.app import MachineApi, create_app
+
+
+def authorize(settings_file: Path, scope: Scope) -> dict[str, str]:
+    """Create a token, and return the header that sends it."""
+    token = ApiStore(settings_file).create_token(TokenRequest(name="test", scope=scope))
+    return {"Authorization": f"Bearer {token.secret}"}
+
+
+def open_client(api: MachineApi, settings_file: Path) -> TestClient:
+    """Return an in-process client that may do everything."""
+    return TestClient(create_app(api, settings_file), headers=authorize(settings_file, Scope.POLICY))
