@@ -21,6 +21,7 @@ from collegium.chain.errors import ChainError
 from collegium.client.errors import HubUnavailableError
 from collegium.client.session import Session
 from collegium.http.ca_bundle import CA_VARIABLE, ca_bundle_path, load_ssl_context
+from collegium.http.client import Transport
 from collegium.http.proxies import build_no_proxy_env, find_outbound_port, find_proxy
 from collegium.system.sandbox import Sandbox
 from collegium.verify.artifact_source import HttpSource
@@ -143,6 +144,16 @@ def test_certificate_validity_error_mentions_the_local_clock(
         message = error_message(CLIENTS["the chain"], f"https://localhost:{port}")
     assert fragment in message
     assert f"the clock of {socket.gethostname()}, which shows" in message
+
+
+def test_error_names_the_ca_file_that_the_connection_uses(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = self_signed(tmp_path)
+    monkeypatch.setenv(CA_VARIABLE, str(files[0]))
+    transport = Transport(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), "hub_ca_file")
+    with serving(files=files) as port, transport, pytest.raises(httpx.ConnectError, match=r"hub_ca_file$"):
+        transport.handle_request(httpx.Request("GET", f"https://localhost:{port}"))
 
 
 def test_invalid_ca_file_is_named_in_the_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,6 +1,9 @@
 """Tests for startup kits: identity, permissions and health checks, with locally made certificates."""
 
 import json
+import socket
+import ssl
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -11,11 +14,13 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
 from collegium.system.checks import Check
+from tests.support.certificates import self_signed
 from tests.support.local_policies import policy_fields
 from tier_local.errors import InvalidInputError
+from tier_local.provisioning.connection import ConnectionFailedError
 from tier_local.provisioning.hospital import HospitalSettings, init_hospital, prepare_kit, render_settings
 from tier_local.provisioning.kit import Kit, Role
-from tier_local.provisioning.kit_checks import check_certificate, check_server
+from tier_local.provisioning.kit_checks import check_certificate, check_server, probe_server
 from tier_local.runners import participant
 from tier_local.runners.hospital_checks import hospital_checks
 from tier_local.runners.participant import LOG_FILE, rotate_log, serve
@@ -232,3 +237,15 @@ def test_site_set_to_cuda_does_not_start_without_device_files(
             prepare_kit(hospital, tmp_path / "hospital.toml")
         (tmp_path / name).touch()
     assert prepare_kit(hospital, tmp_path / "hospital.toml").name == hospital.name
+
+
+def test_tls_inspection_is_recognized(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    inspector = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    inspector.load_cert_chain(*self_signed(tmp_path, "proxy.example"))
+    near, far = socket.socketpair()
+    monkeypatch.setattr(socket, "create_connection", lambda *_: near)
+    with ThreadPoolExecutor() as pool:
+        pool.submit(inspector.wrap_socket, far, server_side=True)
+        with near, pytest.raises(ConnectionFailedError) as raised:
+            probe_server(make_kit(tmp_path, Role.SITE, host="localhost"))
+    assert raised.value.code == "untrusted_ca"

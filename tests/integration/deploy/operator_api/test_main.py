@@ -1,0 +1,58 @@
+"""The API as a real process: TLS, its sandbox, and the uploads that a killed process left."""
+
+import ssl
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+import httpx
+
+from collegium.system.api_settings import build_api_command
+from deploy.demo.ports import free_ports
+from deploy.network.api_store import Scope
+from tests.support.certificates import self_signed
+from tests.support.flower_rig import until
+from tests.support.node_settings import set_settings
+from tests.support.operator_api import authorize
+
+
+def test_api_serves_tls_and_cannot_read_outside_its_folder(tmp_path: Path) -> None:
+    home, (port,) = tmp_path / "site", free_ports(1)
+    for folder in (home / "state", tmp_path / "other"):
+        folder.mkdir(parents=True)
+        (folder / "site.log").write_text("a line")
+    certificate, _ = self_signed(tmp_path)
+    api = {"port": port, "certificate_file": "../certificate.pem", "key_file": "../key.pem"}
+    file = set_settings(
+        home / "hospital.toml",
+        name="north",
+        network="a",
+        ca_fingerprint="00" * 32,
+        data_folder="records",
+        api=api,
+    )
+    (leftover := home / "api/tmp/upload").parent.mkdir(parents=True)
+    leftover.touch()
+    client = httpx.Client(
+        base_url=f"https://localhost:{port}",
+        headers=authorize(file, Scope.READ),
+        verify=ssl.create_default_context(cafile=certificate),
+        trust_env=False,
+        timeout=60,
+    )
+
+    def responds() -> bool:
+        assert process.poll() is None
+        with suppress(httpx.ConnectError):
+            return client.get("/healthz").is_success
+        return False
+
+    with client, subprocess.Popen(build_api_command("hospital", file)) as process:
+        try:
+            until(responds, 120, "the API")
+            assert not leftover.exists()
+            assert client.get("/v1/log").json() == {"lines": ["a line"]}
+            set_settings(file, state_folder="../other")
+            assert "Permission denied" in client.get("/v1/log").json()["detail"]
+        finally:
+            process.kill()
