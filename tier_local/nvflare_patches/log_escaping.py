@@ -10,6 +10,7 @@ Tests: `tests/unit/tier_local/nvflare_patches/test_log_escaping.py`.
 
 import logging
 import re
+from contextlib import suppress
 from typing import Any
 
 MAX_CHARACTERS = 10_000
@@ -23,6 +24,10 @@ class _EscapedLogRecord(logging.LogRecord):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        # If a message has "[…]: " in it, NVFlare's formatter applies the arguments twice, and fails.
+        with suppress(TypeError, ValueError, KeyError):  # A handler reports a malformed call.
+            if self.args:
+                self.msg, self.args = super().getMessage(), None
         if self.exc_info:
             self.exc_text = _escape(logging.Formatter().formatException(self.exc_info))
 

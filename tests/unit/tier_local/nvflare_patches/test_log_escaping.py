@@ -5,6 +5,7 @@ import logging
 from collections.abc import Iterator
 
 import pytest
+from nvflare.fuel.utils.log_utils import BaseFormatter
 
 from tier_local.nvflare_patches.log_escaping import MAX_CHARACTERS, escape_log_records
 
@@ -38,3 +39,10 @@ def test_entry_length_is_limited(logged: tuple[logging.Logger, io.StringIO]) -> 
     log, stream = logged
     log.warning("x" * 1_000_000)
     assert len(stream.getvalue()) < MAX_CHARACTERS + 100
+
+
+def test_argument_with_brackets_survives_nvflares_formatter(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(logging, "_logRecordFactory", logging.getLogRecordFactory())
+    escape_log_records()
+    record = logging.getLogger().makeRecord("a", logging.WARNING, "", 0, "%s: %d s", ("[a=b]", 35), None)
+    assert "35 s" in BaseFormatter().format(record)
