@@ -48,8 +48,8 @@ MAX_OVER_DEADLINE_S = 5.0
 ROUNDS = 2 if TINY else 4
 MEMORY_SITES = 2 if TINY else 16
 FAILURE_SITES = 2 if TINY else 4
-REPLY_TIMEOUT_S = 30.0 if TINY else 60.0
-"""Long enough for the healthy sites, which share two cores, to start, train and reply."""
+REPLY_TIMEOUT_S = 120.0
+"""Long enough for the healthy sites to start, train and reply, even while CI runs another benchmark."""
 MODEL_CACHE = Path("var/models")
 _NETWORKS = ("aurora", "boreas", "cygnus", "draco")
 _READY_S = 180.0

@@ -11,11 +11,13 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
 import pytest
+from nvflare.fuel.flare_api.api_spec import InternalError, JobNotRunning
 
 from contracts.protocol.network_policy import NetworkPolicy
 from tests.support.federation import (
@@ -99,7 +101,9 @@ def cold_start(federation: Federation) -> None:
     """Ends the standing jobs. The sites then take seconds to load, in which a test can interrupt them."""
     with federation.session() as session:
         for job_id in list_active_jobs(session):
-            session.abort_job(job_id)
+            # The job may have ended since it was listed.
+            with suppress(InternalError, JobNotRunning):
+                session.abort_job(job_id)
         wait_until(lambda: not list_active_jobs(session), "all jobs end")
 
 
