@@ -25,6 +25,7 @@ PYTEST_ARGS ?=
 ONLY ?=
 DATA ?=
 MODEL ?=
+ROLE ?= hospital
 COLUMN ?=
 DEPLOYMENT ?= deployment.json
 OUT ?= var/explorer
@@ -143,17 +144,17 @@ test-faults-under-load: setup ## run a round with 20 busy processes per core; ru
 test-network: setup ## partition the network while a task runs (network namespaces, as root)
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/network $(PYTEST_ARGS)
 
-DEPLOY_PACKAGES := acl iproute2 nginx-light postgresql python3-venv
+DEPLOY_PACKAGES := acl curl iproute2 nginx-light postgresql python3-pip python3-venv systemd tinyproxy-bin
 
 .PHONY: test-deploy
-test-deploy: setup ## run the commands of docs/how-to/deploy-hub.md and deploy-network.md in isolated machines (namespaces, as root; installs packages)
+test-deploy: setup ## follow the deployment, offline and backup guides on isolated machines with systemd (namespaces, as root; installs packages)
 	$(call require_packages,$(DEPLOY_PACKAGES))
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/deploy --ignore=tests/deploy/containers $(PYTEST_ARGS)
 
-CONTAINER_PACKAGES := podman buildah runc catatonit netavark aardvark-dns iptables iproute2 mmdebstrap postgresql
+CONTAINER_PACKAGES := curl jq podman buildah runc catatonit netavark aardvark-dns iptables iproute2 mmdebstrap postgresql
 
 .PHONY: test-containers
-test-containers: setup s3-server $(TOOLS)/.ready ## check the release files and run the commands of docs/how-to/containers.md with podman (as root; installs packages)
+test-containers: setup s3-server $(TOOLS)/.ready ## check the release files and follow the Compose and Kubernetes guides with podman (as root; installs packages)
 	$(call require_packages,$(CONTAINER_PACKAGES))
 	COLLEGIUM_NO_SKIPS=1 $(BIN)/pytest tests/deploy/containers $(PYTEST_ARGS)
 
@@ -263,6 +264,11 @@ wheel: $(DASHBOARD)/node_modules/.ready ## build the wheel into dist/, with the 
 	rm -rf build dist/*.whl
 	SOURCE_DATE_EPOCH=315532800 $(PYTHON) -m pip wheel --quiet --no-deps --wheel-dir dist .
 	rm -rf build
+
+.PHONY: bundle
+bundle: wheel ## build a folder in dist/ for installing without internet access; ROLE=hospital, MODEL=hub:NAME
+	PYTHON=$(PYTHON) $(if $(TORCH_INDEX),PIP_EXTRA_INDEX_URL=$(TORCH_INDEX)) \
+	  deploy/bundle.sh $(WHEEL) '$(ROLE)' 'dist/collegium-$(ROLE)' '$(MODEL)'
 
 .PHONY: release
 release: $(addprefix sbom-,hub node hospital verify) ## build the wheel and a CycloneDX SBOM for each role into dist/

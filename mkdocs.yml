@@ -57,7 +57,9 @@ nav:
           - how-to/deploy-hub.md
           - how-to/deploy-network.md
           - how-to/firewalls.md
+          - how-to/offline.md
           - how-to/containers.md
+          - how-to/kubernetes.md
           - how-to/gpus.md
           - how-to/clusters.md
           - how-to/chains.md
@@ -66,6 +68,7 @@ nav:
           - how-to/operator-api.md
           - how-to/authentication.md
           - how-to/backup.md
+          - how-to/maintenance.md
       - Govern:
           - how-to/dashboard.md
           - how-to/council.md

@@ -62,7 +62,8 @@ if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
         if name == "__version__":
-            return import_module("importlib.metadata").version("collegium")
+            # Cached, because a running process keeps its old code when the package is upgraded.
+            return globals().setdefault(name, import_module("importlib.metadata").version("collegium"))
         if name not in _MODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(import_module(_MODULES[name]), name)

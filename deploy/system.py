@@ -77,6 +77,18 @@ def run_system_command(error_prefix: str, *command: str, user: Account | None = 
         raise SystemSetupError(f"{error_prefix}: {result.stderr.strip()}")
 
 
+def require_systemd(*, is_system_install: bool) -> None:
+    """Raise `SystemSetupError` unless ``init --start`` will be able to start the units that it writes."""
+    if not (is_system_install and Path("/run/systemd/system").is_dir()):
+        raise SystemSetupError("--start needs root, systemd and the default folder: omit it, and use `start`")
+
+
+def enable_unit(name: str) -> None:
+    """Start a systemd unit now and at every boot. Raises `SystemSetupError`."""
+    for arguments in (("daemon-reload",), ("enable", "--now", name)):
+        run_system_command(f"cannot start {name}", "systemctl", *arguments)
+
+
 def ensure_system_user(name: str, home: Path = Path("/nonexistent")) -> bool:
     """Create a system user without a login shell unless it exists, and return whether it was created.
 

@@ -3,11 +3,15 @@
 import sys
 import traceback
 from importlib.metadata import version
+from pathlib import Path
+from typing import Annotated
 
 import typer
 
 from collegium.cli.plugins import RootGroup
+from collegium.cli.profile import apply_profile
 from collegium.system.garbage_collection import reduce_full_collections
+from collegium.system.privileges import UnsafePathError
 from collegium.system.redaction import redact_secrets
 
 app = typer.Typer(
@@ -30,8 +34,16 @@ def _print_version(is_requested: bool) -> None:
 @app.callback()
 def _root(
     _: bool = typer.Option(False, "--version", callback=_print_version, help="Print the version and exit."),
+    profile: Annotated[
+        Path | None,
+        typer.Option(envvar="COLLEGIUM_PROFILE", help="Folder with the hub's address and your token for it."),
+    ] = None,
 ) -> None:
-    pass
+    if profile is not None:
+        try:
+            apply_profile(profile)
+        except (OSError, UnsafePathError) as error:
+            raise typer.BadParameter(str(error), param_hint="--profile") from error
 
 
 def main() -> None:

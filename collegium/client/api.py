@@ -341,6 +341,7 @@ class Client(Session):
         ttl_s: int,
         node: str | None = None,
         operations: Sequence[str] | None = None,
+        read_only: bool = False,
     ) -> TokenSecretResponse:
         """Create an API token. The response holds its secret.
 
@@ -350,9 +351,10 @@ class Client(Session):
             ttl_s: How long it is valid.
             node: The address of the node that it is bound to, if any.
             operations: The operations that it is restricted to, or None for all that the role allows.
+            read_only: Allow only operations that change nothing. Such a token may outlive an operator's own.
         """
         body = {"name": name, "role": role, "ttl_s": ttl_s, "node": node, "operations": operations}
-        return parse_response(TokenSecretResponse, self.post("/v1/tokens", body))
+        return parse_response(TokenSecretResponse, self.post("/v1/tokens", body | {"read_only": read_only}))
 
     def rotate_token(self, token: int) -> TokenSecretResponse:
         """Replace a token's secret. The old secret stops working at once."""

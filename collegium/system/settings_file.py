@@ -4,9 +4,14 @@ The comments in a generated file, and the settings reference, come from the docs
 """
 
 import os
+import signal
+import sys
 import textwrap
+import threading
+import time
 import tomllib
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import suppress
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Literal, TypeVar
@@ -27,6 +32,7 @@ Machine = Literal["node", "hospital"]
 
 _Model = TypeVar("_Model", bound=BaseModel)
 _COMMENT_CHARACTERS = 100
+_WATCH_INTERVAL_S = 2.0
 
 
 class InvalidSettingsError(ProtocolError):
@@ -181,6 +187,32 @@ def update_setting(path: Path, name: str, value: object, table: str | None = Non
         file.write(new.ljust(len(old), b"\n"))
         file.truncate(len(new))
         os.fsync(file.fileno())
+
+
+def stop_when_changed(path: Path, needs_restart: Callable[[], bool], error_type: type[Exception]) -> None:
+    """Watch a settings file in a thread, and terminate this process if an edit requires a restart.
+
+    Args:
+        path: The file.
+        needs_restart: Called after each edit.
+        error_type: What it raises for invalid settings. The error is printed, and the process keeps running.
+    """
+
+    def watch() -> None:
+        checked_ns, must_stop = 0, False
+        while not must_stop:
+            time.sleep(_WATCH_INTERVAL_S)
+            try:
+                # Some editors move the file away while they save it.
+                with suppress(OSError):
+                    if (modified_ns := path.stat().st_mtime_ns) != checked_ns:
+                        checked_ns = modified_ns
+                        must_stop = needs_restart()
+            except error_type as error:
+                sys.stderr.write(f"the edited settings were not applied: {error}\n")
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    threading.Thread(target=watch, daemon=True).start()
 
 
 def render_reference(model: type[BaseModel]) -> str:

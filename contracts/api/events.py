@@ -17,9 +17,10 @@ class EventResponse(ResponseModel):
 
 
 class WebhookResponse(ResponseModel):
-    """A webhook subscription."""
+    """A webhook subscription. `node` is the network that owns it, or null for an admin's."""
 
     id: int
+    node: str | None
     url: str
     kinds: tuple[str, ...]
     created_unix_s: int

@@ -2,6 +2,9 @@
 
 from contracts.api.base import ResponseModel
 
+VERSION_HEADER = "Collegium-Version"
+"""The header of the liveness probe's response that holds the hub's version."""
+
 
 class HealthResponse(ResponseModel):
     """Result of the liveness probe."""

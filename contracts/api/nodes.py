@@ -45,14 +45,20 @@ class SiteResponse(ResponseModel):
     since_unix_s: int
     certificate_expires_unix_s: int | None
     summary_unix_s: int | None
+    version: str | None = None
 
 
 class NetworkStatusResponse(ResponseModel):
-    """A network's sites and certificate expiry. `last_contact_unix_s` is null if it never reported."""
+    """A network's sites and certificate expiry. `last_contact_unix_s` is null if it never reported.
+
+    `is_compatible` is false if the node's `version` cannot take part in this hub's rounds.
+    """
 
     last_contact_unix_s: int | None
     certificate_expires_unix_s: int | None
     sites: tuple[SiteResponse, ...]
+    version: str | None = None
+    is_compatible: bool = True
 
 
 class SiteEgressResponse(ResponseModel):

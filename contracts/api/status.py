@@ -9,6 +9,7 @@ from pydantic import BaseModel, ConfigDict, Field, StrictBool, TypeAdapter, mode
 
 from contracts.api.base import Name, NonNegativeInt, StrictInteger
 from contracts.digests import Digest
+from contracts.versions import Version
 
 MAX_SITES = 100
 MAX_SUMMARY_TASKS = 50
@@ -127,6 +128,7 @@ class SiteStatus(_StatusModel):
     problem: SiteProblem | None = None
     certificate_expires_unix_s: UnixSeconds | None = None
     shares_summary: StrictBool = False
+    version: Version | None = None
 
 
 class JobProgress(_StatusModel):
@@ -145,6 +147,7 @@ class NetworkStatus(_StatusModel):
     sites: Annotated[tuple[SiteStatus, ...], Field(max_length=MAX_SITES)]
     certificate_expires_unix_s: UnixSeconds | None = None
     jobs: Annotated[tuple[JobProgress, ...], Field(max_length=MAX_JOBS)] = ()
+    version: Version | None = None
 
     @model_validator(mode="after")
     def _sites_are_named_once(self) -> Self:

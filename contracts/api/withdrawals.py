@@ -1,8 +1,10 @@
 """Schemas for withdrawals of patient consent, the affected models, and the remedy."""
 
-from typing import Literal
+from typing import Annotated, Literal
 
-from contracts.api.base import AddressText, ResponseModel
+from pydantic import BaseModel, ConfigDict, Field
+
+from contracts.api.base import AddressText, NonNegativeInt, ResponseModel
 from contracts.digests import Digest
 
 Remedy = Literal["continued", "retrained", "kept"]
@@ -39,3 +41,16 @@ class WithdrawalResponse(ResponseModel):
     next_task: int | None
     reason: str | None
     remedied_unix_s: int | None
+
+
+class WithdrawalNotice(BaseModel):
+    """A hospital's notice to its network that it has withdrawn training records. It has no personal data.
+
+    `parent_digest` identifies the first round of the task that trained on them.
+    """
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    task_digest: Digest
+    parent_digest: Digest
+    records: Annotated[NonNegativeInt, Field(ge=1)]

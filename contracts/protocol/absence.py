@@ -21,6 +21,7 @@ class AbsenceReason(StrEnum):
     HUB_UNAVAILABLE = "hub_unavailable"
     WRONG_KEY = "wrong_key"
     SIGNER_UNAVAILABLE = "signer_unavailable"
+    INCOMPATIBLE_VERSION = "incompatible_version"
     REPLY_REJECTED = "reply_rejected"
     REFUSED = "refused"
 

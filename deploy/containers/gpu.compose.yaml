@@ -2,12 +2,11 @@
 # Install it as compose.override.yaml, next to the copy of network.compose.yaml.
 
 services:
-  hospital:
+  hospital: &gpus
     # With several GPUs, NCCL needs more than the default of 64 MB.
     shm_size: 1g
     devices: ["nvidia.com/gpu=${GPU:-all}"]
 
-  # For `hospital doctor`.
-  hospital-admin:
-    shm_size: 1g
-    devices: ["nvidia.com/gpu=${GPU:-all}"]
+  # For the doctor.
+  hospital-api: *gpus
+  hospital-admin: *gpus

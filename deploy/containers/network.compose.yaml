@@ -49,17 +49,32 @@ services:
       - ./hospital/policy:/hospital/policy:ro
       - ${RECORDS:-./records}:/records:ro
 
+  # The REST APIs share the host's network, so that they can listen on its loopback interface.
+  node-api:
+    <<: *node
+    command: [node, start, --only, api]
+    restart: always
+    network_mode: host
+    volumes: &all-node-files
+      - ./node:/node
+      - ./federation:/node/federation
+
+  hospital-api:
+    <<: *hospital
+    command: [hospital, start, --only, api]
+    restart: always
+    network_mode: host
+    volumes: &all-hospital-files
+      - ./hospital:/hospital
+      - ${RECORDS:-./records}:/records:ro
+
   # For commands: `--profile admin run --rm node-admin node doctor`. `up` starts neither.
   node-admin:
     <<: *node
     profiles: [admin]
-    volumes:
-      - ./node:/node
-      - ./federation:/node/federation
+    volumes: *all-node-files
 
   hospital-admin:
     <<: *hospital
     profiles: [admin]
-    volumes:
-      - ./hospital:/hospital
-      - ${RECORDS:-./records}:/records:ro
+    volumes: *all-hospital-files

@@ -1,5 +1,6 @@
 """Chain access of the ``hub`` commands: contract deployment and health checks."""
 
+import time
 from collections.abc import Iterator, Sequence
 from typing import Annotated
 
@@ -10,7 +11,7 @@ from collegium.chain.client import Rpc
 from collegium.chain.evm_probe import probe_block_semantics
 from collegium.chain.key_file import read_key
 from collegium.chain.provider_check import check_provider
-from collegium.cli.output import CommandError, bad_input
+from collegium.cli.output import CommandError, bad_input, print_status
 from collegium.system.checks import Check, failed, note, ok
 from collegium.verify.anchors import read_anchors
 from collegium.verify.chain_source import ChainSource
@@ -25,6 +26,7 @@ from orchestrator.settings import Settings
 
 DEPLOYMENT_GAS = 30_000_000
 """Gas for deploying all contracts, with a safety margin."""
+_BALANCE_POLL_S = 3.0
 _CHECKS = {"ok": ok, "warning": note, "failed": failed}
 
 
@@ -51,11 +53,13 @@ def read_relayer_address(settings: Settings) -> str:
     return derive_address(read_key(settings.relayer_key()))
 
 
-def deploy_contracts(settings: Settings, plan: DeploymentPlan) -> Deployment:
+def deploy_contracts(settings: Settings, plan: DeploymentPlan, gas_timeout_s: float = 0) -> Deployment:
     """Deploy the consortium's contracts with the relayer's key and funds, and return their addresses.
 
     First checks that the relayer is not a council member, that the RPC endpoint is suitable, and that the
     relayer can afford the gas.
+
+    If the relayer lacks funds, says so and waits up to ``gas_timeout_s`` for them.
 
     Raises:
         CommandError: The relayer is a council member or lacks funds, or the RPC endpoint is unsuitable.
@@ -69,15 +73,7 @@ def deploy_contracts(settings: Settings, plan: DeploymentPlan) -> Deployment:
     for finding in check_provider(settings.chain_rpc_url(), None, for_hub=True):
         if finding.status == "failed":
             raise CommandError(f"rpc_url in hub.toml: {finding.message}", code="chain_error")
-    # A transaction offers twice the base fee.
-    needed_wei = 2 * DEPLOYMENT_GAS * gas_price_wei(chain)
-    if (balance_wei := chain.request_int("eth_getBalance", relayer, "latest")) < needed_wei:
-        raise CommandError(
-            f"the relayer cannot afford to deploy the contracts: pay {relayer} at least "
-            f"{(needed_wei - balance_wei) / 1e18:.3g} in the native currency of chain "
-            f"{chain.request_int('eth_chainId')}, and more for rounds; then run `collegium hub init` again",
-            code="no_gas",
-        )
+    _wait_for_gas(chain, relayer, gas_timeout_s)
     return deploy(
         settings.chain_rpc_url(),
         read_key(settings.relayer_key()),
@@ -90,6 +86,24 @@ def deploy_contracts(settings: Settings, plan: DeploymentPlan) -> Deployment:
         collateral=plan.collateral,
         randomness=plan.randomness,
     )
+
+
+def _wait_for_gas(chain: Rpc, relayer: str, timeout_s: float) -> None:
+    # A transaction offers twice the base fee.
+    needed_wei = 2 * DEPLOYMENT_GAS * gas_price_wei(chain)
+    deadline_s, reported_wei = time.monotonic() + timeout_s, None
+    while (balance_wei := chain.request_int("eth_getBalance", relayer, "latest")) < needed_wei:
+        message = (
+            f"the relayer cannot afford to deploy the contracts: pay {relayer} at least "
+            f"{(needed_wei - balance_wei) / 1e18:.3g} in the native currency of chain "
+            f"{chain.request_int('eth_chainId')}, and more for rounds"
+        )
+        if time.monotonic() >= deadline_s:
+            raise CommandError(f"{message}; then run `collegium hub init` again", code="no_gas")
+        if balance_wei != reported_wei:
+            print_status(f"{message}; waiting …")
+            reported_wei = balance_wei
+        time.sleep(_BALANCE_POLL_S)
 
 
 def require_contracts(rpc_url: str, deployment: Deployment) -> None:

@@ -31,6 +31,7 @@ app = CommandGroup(
     help="Set up and operate the hub on this machine (docs/how-to/deploy-hub.md).",
 )
 
+_GAS_TIMEOUT_S = 3600
 _HUB_PANEL, _CONTRACTS_PANEL = "Settings of a new hub", "Contracts"
 
 
@@ -87,11 +88,16 @@ def init(
     randomness: Annotated[
         str | None, _contract_option("Address of an IRandomness contract. Default: block hashes.")
     ] = None,
+    wait_for_gas: Annotated[
+        bool, typer.Option("--wait-for-gas", help="Wait up to an hour for the relayer to be funded.")
+    ] = False,
+    start: Annotated[bool, typer.Option("--start", help="Then enable and start the systemd units.")] = False,
     _config: ConfigOption = None,
 ) -> CommandResult:
     """Set up a hub: settings, keys, certificates, database, tokens and contracts. Safe to run again."""
     from deploy.hub.chain import DeploymentPlan
-    from deploy.hub.init import initialise, validate_plan
+    from deploy.hub.init import initialise, start_units, validate_plan
+    from deploy.system import require_systemd
 
     if bool(member) != bool(threshold) or (member and deployment):
         raise bad_input("give either --member and --threshold, or --deployment", "bad_council")
@@ -126,9 +132,15 @@ def init(
     overrides |= {name: str(file.absolute()) for name, file in files.items() if file is not None}
     overrides |= {name: url for name, url in urls.items() if url is not None}
     config = _target_config()
-    created = _report_steps(
-        initialise(config, overrides, plan, read_deployment_file(deployment) if deployment else None)
-    )
+    if start:
+        require_systemd(is_system_install=config == DEFAULT_FILE)
+    existing = read_deployment_file(deployment) if deployment else None
+    gas_timeout_s = _GAS_TIMEOUT_S if wait_for_gas else 0
+    created = _report_steps(initialise(config, overrides, plan, existing, gas_timeout_s))
+    if start:
+        start_units(settings := load_hub_settings())
+        text = f"The hub is running at {settings.public_url}. Check it with `collegium hub doctor`."
+        return CommandResult({"config": str(config), "created": created}, text)
     config_option = "" if config == DEFAULT_FILE else f" --config '{config}'"
     by_systemd = f"`systemctl enable --now {TARGET}` or " if config == DEFAULT_FILE else ""
     next_steps = (

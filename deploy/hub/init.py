@@ -1,27 +1,35 @@
 """``collegium hub init``: validate the operator's options and create everything that a hub needs."""
 
 import sys
+import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import chain
 from pathlib import Path
 
+import httpx
 import typer
 
-from collegium.cli.output import bad_input
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import CommandError, bad_input, print_status
+from collegium.http.client import open_client
 from collegium.system.settings_file import read_values, require_known
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import MAX_MEMBERS
 from deploy.hub import certificates, steps
 from deploy.hub.chain import DeploymentPlan
+from deploy.hub.components import listen_addresses
 from deploy.hub.folders import PRIVATE_MODE, install_file, make_folder, require_setting
+from deploy.hub.ports import is_port_in_use
 from deploy.hub.settings_file import CERTIFICATE_FILE, initial_settings, render_settings_file
-from deploy.system import lock_setup_folder
+from deploy.hub.units import TARGET
+from deploy.system import enable_unit, lock_setup_folder
 from orchestrator.cli.inputs import parse_address
 from orchestrator.cli.server import require_no_restore, trust_ca_file
 from orchestrator.production_checks import find_insecure_settings
 from orchestrator.settings import Settings, build_settings
 
+_START_TIMEOUT_S = 300
 _PROMPTS = {
     "public_url": "Public URL of this hub, such as https://hub.example.org",
     "rpc_url": "URL of the chain's JSON-RPC endpoint",
@@ -29,7 +37,11 @@ _PROMPTS = {
 
 
 def initialise(
-    config: Path, overrides: dict[str, object], plan: DeploymentPlan | None, existing: Deployment | None
+    config: Path,
+    overrides: dict[str, object],
+    plan: DeploymentPlan | None,
+    existing: Deployment | None,
+    gas_timeout_s: float = 0,
 ) -> steps.Progress:
     """Set up a hub: users, hub.toml, keys, certificates, service files, database, tokens and contracts.
 
@@ -42,6 +54,7 @@ def initialise(
         overrides: Settings from the command line.
         plan: Parameters for new contracts, if any.
         existing: Already deployed contracts to use instead, if any.
+        gas_timeout_s: How long to wait for the relayer to be funded.
 
     Yields:
         A description of each thing that was created.
@@ -91,8 +104,28 @@ def initialise(
             steps.ensure_service_files(settings, config),
             steps.ensure_schema(settings),
             steps.ensure_tokens(settings),
-            steps.ensure_contracts(settings, config, existing),
+            steps.ensure_contracts(settings, config, existing, gas_timeout_s),
         )
+
+
+def start_units(settings: Settings) -> None:
+    """Enable and start the hub's systemd units, and wait until it can serve requests.
+
+    Raises:
+        CommandError: It is not ready within five minutes.
+    """
+    enable_unit(TARGET)
+    print_status("waiting for the hub to start …")
+    deadline_s = time.monotonic() + _START_TIMEOUT_S
+    with open_client(timeout_s=10) as client:
+        while time.monotonic() < deadline_s:
+            with suppress(httpx.HTTPError):
+                client.get(f"{settings.local_url}/readyz").raise_for_status()
+                if all(map(is_port_in_use, listen_addresses(settings).values())):
+                    return
+            time.sleep(1)
+    message = "the hub is not ready: see `collegium hub doctor` and `journalctl -u 'collegium-*'`"
+    raise CommandError(message, code="timed_out", exit_code=ExitCode.TIMED_OUT)
 
 
 def validate_plan(plan: DeploymentPlan) -> DeploymentPlan:

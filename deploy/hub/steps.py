@@ -193,7 +193,9 @@ def deployment_plan_file(config: Path) -> Path:
     return config.with_name("deployment-plan.json")
 
 
-def ensure_contracts(settings: Settings, config: Path, existing: Deployment | None) -> Progress:
+def ensure_contracts(
+    settings: Settings, config: Path, existing: Deployment | None, gas_timeout_s: float
+) -> Progress:
     """Write the file of contract addresses unless it exists, and yield a description if it was written.
 
     The code of ``existing`` contracts is first verified on chain. Without them, new contracts are deployed at
@@ -203,6 +205,7 @@ def ensure_contracts(settings: Settings, config: Path, existing: Deployment | No
         settings: The hub's settings.
         config: The path of hub.toml.
         existing: Already deployed contracts; None deploys new ones from the stored plan.
+        gas_timeout_s: How long to wait for the relayer to be funded.
 
     Raises:
         CommandError: The existing contracts are not this version's, or new ones cannot be deployed.
@@ -219,7 +222,7 @@ def ensure_contracts(settings: Settings, config: Path, existing: Deployment | No
             install_file(trial := file.with_name(f".{file.name}.trial"), b"", PUBLIC_MODE)
             trial.unlink()
             with acting_as(find_service_user(settings)):
-                deployment = chain.deploy_contracts(settings, plan)
+                deployment = chain.deploy_contracts(settings, plan, gas_timeout_s)
             install_file(file, deployment.to_json(), PUBLIC_MODE)
             with acting_as(find_service_user(settings)):
                 audit_local_operation(settings, "deploy_contracts")

@@ -17,6 +17,7 @@ from deploy.network.machine import NotFoundError
 
 API_FOLDER = "api"
 """The API's folder, next to the machine's settings. No sandbox of a site or of a node can read it."""
+DATABASE_FILE = "api.sqlite"
 FIRST_TOKEN_FILE = "operator.token"
 MAX_WRITE_TOKEN_DAYS = 90
 _DAY_S = 86_400
@@ -134,8 +135,13 @@ class ApiStore:
     def create_first_token(self) -> None:
         """Write a `policy` token to `FIRST_TOKEN_FILE`, unless the machine has ever had a token."""
         if not self.list_tokens():
-            token = self.create_token(TokenRequest(name="operator", scope=Scope.POLICY))
-            write_private(self.folder / FIRST_TOKEN_FILE, token.secret)
+            self._write_first_token()
+
+    def reset_tokens(self, action: str) -> None:
+        """Revoke all tokens, write a new one to `FIRST_TOKEN_FILE`, and audit the action that caused it."""
+        self._write("UPDATE tokens SET is_revoked = 1")
+        self._write_first_token()
+        self.add_command_event(action)
 
     def authenticate(self, secret: str) -> Token | None:
         """Return the token with this secret, unless it is unknown, expired or revoked."""
@@ -156,6 +162,10 @@ class ApiStore:
         """Append an event to the audit log, and return its id."""
         statement = "INSERT INTO audit (time_unix_s, actor, action, outcome) VALUES (?, ?, ?, ?)"
         return self._write(statement, int(time.time()), actor, action, outcome)
+
+    def add_command_event(self, action: str) -> None:
+        """Append a completed action of the command line to the audit log."""
+        self.add_event("command line", action, "ok")
 
     def set_detail(self, event_id: int, detail: str) -> None:
         """Store the arguments of an audit event that its URL does not show."""
@@ -185,8 +195,12 @@ class ApiStore:
         """Return all jobs, oldest first."""
         return [Job.model_validate_json(row["job"]) for row in self._read("SELECT job FROM jobs ORDER BY id")]
 
+    def _write_first_token(self) -> None:
+        token = self.create_token(TokenRequest(name="operator", scope=Scope.POLICY))
+        write_private(self.folder / FIRST_TOKEN_FILE, token.secret)
+
     def _connect(self) -> sqlite3.Connection:
-        return sqlite3.connect(self.folder / "api.sqlite", timeout=_LOCK_TIMEOUT_S, isolation_level=None)
+        return sqlite3.connect(self.folder / DATABASE_FILE, timeout=_LOCK_TIMEOUT_S, isolation_level=None)
 
     def _read(self, query: str, *parameters: object) -> list[sqlite3.Row]:
         with closing(self._connect()) as database:

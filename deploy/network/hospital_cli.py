@@ -14,6 +14,7 @@ import typer
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import JsonOption, exit_with_checks, print_result, print_status
+from deploy.network.maintenance_cli import build_maintenance_app
 from deploy.network.token_cli import build_token_app
 
 if TYPE_CHECKING:
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 
 app = typer.Typer(help="Set up, check and run a hospital's site.", add_completion=False, no_args_is_help=True)
 app.add_typer(build_token_app("hospital"), name="token")
+app.add_typer(build_maintenance_app("hospital"))
 
 ConfigOption = Annotated[
     Path | None,
@@ -56,7 +58,7 @@ def init(
     data_folder: Annotated[
         Path | None,
         typer.Option(
-            readable=False, help="Folder with train.jsonl and heldout.jsonl. Default: one that the API fills."
+            readable=False, help="Folder with train.jsonl and heldout.jsonl. Default: the site's own."
         ),
     ] = None,
     model: Annotated[str | None, typer.Option(help="Base model to fetch now: hub:NAME or a folder.")] = None,
@@ -80,6 +82,7 @@ def init(
         Path | None, typer.Option(readable=False, help="Folder for all files, if not the default.")
     ] = None,
     user: Annotated[str | None, typer.Option(help="The site's system user (as root, with --folder).")] = None,
+    start: Annotated[bool, typer.Option("--start", help="Then enable and start the systemd units.")] = False,
     as_json: JsonOption = False,
 ) -> None:
     """Set up a site: hospital.toml, a policy, a key and a certificate request. Existing files are kept."""
@@ -97,7 +100,8 @@ def init(
         require_unchanged,
         run_as_owner,
     )
-    from deploy.network.service_options import ServiceOptions, describe_service
+    from deploy.network.service_options import ServiceOptions, describe_service, describe_start
+    from deploy.system import enable_unit, require_systemd
     from tier_local.provisioning import hospital as hospitals
     from tier_local.provisioning.provision import read_request
     from tier_local.training.model_cache import add_by_name
@@ -106,6 +110,8 @@ def init(
     service = ServiceOptions(proxy_url, api_port)
     is_system_install = folder is None and os.geteuid() == 0
     with exit_on_error(as_json):
+        if start:
+            require_systemd(is_system_install=is_system_install)
         home = resolve_folder(folder or default_folder("hospital"))
         file = home / hospitals.SETTINGS_FILE
         # Not resolved: whoever controls a symlink in the path must not choose what root opens to the site.
@@ -160,6 +166,8 @@ def init(
             apply_proxy_settings(hospital.proxy_url, hospital.no_proxy)
             wanted = str(Path(model).resolve()) if Path(model).is_dir() else model
             run_as_owner(home, str, lambda: add_by_name(wanted, hospital.model_cache))
+        if start:
+            enable_unit("collegium-hospital")
     lines = [
         f"{hospital.name} is in {home}, with its settings in {file.name}" + ("." if text else " unchanged."),
         *(
@@ -176,9 +184,7 @@ def init(
         "Next:",
         *([] if folder is None else [f"  export {CONFIG_VARIABLE}={shlex.quote(str(file))}"]),
         *([] if hospital.has_kit else _request_instructions(hospital, file, key)),
-        "  systemctl enable --now collegium-hospital    # without systemd: collegium hospital start"
-        if is_system_install
-        else f"  collegium hospital start    # a unit for systemd is in {home / 'systemd'}",
+        *([] if start else [describe_start("hospital", home, is_system_install=is_system_install)]),
         "  collegium hospital doctor",
         "  collegium hospital approve    # when your network has offered a task",
     ]
@@ -343,16 +349,40 @@ def fetch_model(
     as_json: JsonOption = False,
 ) -> None:
     """Download or copy a task's base model, and verify its digest."""
-    from deploy.network.machine import MachineCommandError
-
     spec = _read_spec(task, as_json)
     with _open_hospital(config, as_json) as hospital:
-        if spec is None:
-            if (spec := next(iter(hospital.list_offers()), None)) is None:
-                raise MachineCommandError("the network has not offered a task yet: give one with --task")
-            hospital.require_approved(spec)
-        folder = hospital.fetch_model(spec, path, print_status)
+        folder = hospital.fetch_model(spec or _find_latest_task(hospital), path, print_status)
     print_result({"folder": str(folder)}, f"the base model is in {folder}; no restart is needed", as_json)
+
+
+@app.command()
+def dataset(
+    file: Annotated[Path, typer.Argument(help="JSON Lines, JSON, CSV, TSV, Parquet or Arrow.")],
+    register: Annotated[
+        bool, typer.Option("--register", help="Replace the site's records, for all tasks.")
+    ] = False,
+    column: Annotated[
+        list[str] | None, typer.Option(metavar="ROLE=NAME", help="Assign a column by name. Repeatable.")
+    ] = None,
+    task: TaskOption = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Check a data file against a task, and optionally register it as the site's records."""
+    from deploy.network.machine import exit_on_error
+    from tier_local.data.check_report import format_check_report
+
+    spec = _read_spec(task, as_json)
+    # Open the caller's file before root switches to the site's user.
+    with (
+        exit_on_error(as_json),
+        file.open("rb") as source,
+        _open_hospital(config, as_json) as hospital,
+        hospital.stage_file(source, file.name) as copy,
+    ):
+        spec = spec or _find_latest_task(hospital)
+        report = hospital.check_dataset(spec, copy, column or (), print_status, register=register)
+    print_result(report, format_check_report(report), as_json)
 
 
 @app.command()
@@ -408,9 +438,11 @@ def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
         yield "A round counts every record that it could have sampled. Aborted rounds are not numbered."
     if unused := withdrawal.records_never_used:
         yield f"{unused} were not used in any round. Records are matched by their exact text."
-    if withdrawal.network_commands:
+    if withdrawal.notices:
         yield "Ask your network to run this; it contains no personal data:"
-        yield from (f"  {command}" for command in withdrawal.network_commands)
+        for notice in withdrawal.notices:
+            first_use = f"--task {notice.task_digest} --round {notice.parent_digest}"
+            yield f"  collegium node withdraw {first_use} --records {notice.records}"
     else:
         yield "None was trained on, so there is nothing to tell your network."
 
@@ -436,6 +468,16 @@ def _read_spec(task: Path | None, as_json: bool) -> "TaskSpec | None":
 
     with exit_on_error(as_json):
         return None if task is None else read_spec(task)
+
+
+def _find_latest_task(hospital: "Hospital") -> "TaskSpec":
+    """Return the task that the network offered last, provided that it is approved."""
+    from deploy.network.machine import MachineCommandError
+
+    if (spec := next(iter(hospital.list_offers()), None)) is None:
+        raise MachineCommandError("the network has not offered a task yet: give one with --task")
+    hospital.require_approved(spec)
+    return spec
 
 
 def _parse_digest(text: str) -> str:

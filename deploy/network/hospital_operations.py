@@ -2,13 +2,14 @@
 
 import json
 import os
+import shutil
 import tempfile
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from typing import Any, Literal, Self, TypeVar
+from typing import Any, BinaryIO, Literal, Self, TypeVar
 
 from pydantic import BaseModel
 
@@ -16,9 +17,10 @@ import collegium
 from collegium.http.proxies import adopt_service_proxy, apply_proxy_settings
 from collegium.system.checks import Check
 from collegium.system.files import locked_folder, sync_folder
+from contracts.api.withdrawals import WithdrawalNotice
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
-from deploy.network.machine import ConflictError, MachineCommandError, NotFoundError
+from deploy.network.machine import REFUSALS_FOLDER, ConflictError, MachineCommandError, NotFoundError
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.job.checkpoints import delete_checkpoints
 from tier_local.policy import approval, consent
@@ -35,7 +37,7 @@ from tier_local.runners.hospital_checks import hospital_checks
 from tier_local.runners.participant import get_running_pid, has_changed_since_start
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, Message, read_messages_by_line
 
-_REFUSALS_FOLDER = "refused-tasks"
+_STAGING_FOLDER = "staging"
 _MAX_READ_BYTES = 1 << 20
 _Model = TypeVar("_Model", bound=BaseModel)
 
@@ -84,7 +86,7 @@ class RoundUse(BaseModel):
 
 
 class Withdrawal(BaseModel):
-    """The rounds that used some records, and the commands with which the network tells the hub.
+    """The rounds that used some records, and the notices that the network must pass on to the hub.
 
     `records_not_found` counts those that match no readable record of the site, for example because of a typo.
     """
@@ -94,7 +96,7 @@ class Withdrawal(BaseModel):
     records_never_used: int
     is_withdrawn: bool
     rounds: list[RoundUse]
-    network_commands: list[str]
+    notices: list[WithdrawalNotice]
 
 
 @dataclass(frozen=True)
@@ -256,6 +258,29 @@ class Hospital:
         progress(f"fetching {spec.base_model.source} …")
         return provisioning.fetch_base_model(self.settings, spec.base_model, copy)
 
+    @contextmanager
+    def stage_file(self, source: BinaryIO, name: str) -> Iterator[Path]:
+        """Yield a private copy of a file that the site's user cannot open by its path, and then delete it."""
+        (folder := self.file.with_name(_STAGING_FOLDER)).mkdir(mode=0o700, exist_ok=True)
+        with locked_folder(folder):
+            try:
+                with (folder / name).open("wb") as copy:
+                    shutil.copyfileobj(source, copy)
+                yield folder / name
+            finally:
+                # Includes what a killed command has left.
+                for file in folder.iterdir():
+                    file.unlink()
+
+    def require_own_data_folder(self) -> None:
+        """Raise unless the records are in the site's folder. Any other folder belongs to the hospital."""
+        if not self.settings.data_folder.resolve().is_relative_to(self.file.resolve().parent):
+            raise ConflictError(
+                f"the site does not change {self.settings.data_folder}, which is outside its folder; "
+                "write the records there with `collegium local data check --out`",
+                "external_data_folder",
+            )
+
     def check_dataset(
         self,
         spec: TaskSpec,
@@ -280,6 +305,8 @@ class Hospital:
         from tier_local.data.layouts import detect_layouts
         from tier_local.training import model_cache
 
+        if register:
+            self.require_own_data_folder()
         model = model_cache.find(spec.base_model, self.settings.model_cache)
         layouts = detect_layouts([file], columns)
         _, checked = check_files(spec, model, layouts, lambda done: progress(f"checked {done} records"))
@@ -323,9 +350,12 @@ class Hospital:
                 RoundUse(**asdict(use.round_info), records=len(use.hashes), time_unix_s=use.time_unix_s)
                 for use in uses
             ],
-            network_commands=[
-                f"collegium node withdraw --task {use.round_info.task_digest} "
-                f"--round {use.round_info.parent_digest} --records {len(use.hashes)}"
+            notices=[
+                WithdrawalNotice(
+                    task_digest=use.round_info.task_digest,
+                    parent_digest=use.round_info.parent_digest,
+                    records=len(use.hashes),
+                )
                 for use in consent.find_first_training_uses(uses)
             ],
         )
@@ -352,7 +382,7 @@ class Hospital:
             provisioning.install_certificate(self.settings, Path(folder, SIGNED_FILE))
 
     def _get_refusal_file(self, digest: str) -> Path:
-        return self.file.with_name(_REFUSALS_FOLDER) / digest
+        return self.file.with_name(REFUSALS_FOLDER) / digest
 
     def _get_status(self, digest: str, policy: Policy) -> Literal["pending", "approved", "refused"]:
         if policy.approves(digest):

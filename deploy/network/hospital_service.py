@@ -20,7 +20,7 @@ _RESTART_POLICY = RestartPolicy(
 
 
 def run_site(hospital: Hospital) -> None:
-    """Run the site until it is stopped. If the hospital has an API, first wait for its certificate."""
+    """Run the site until it is stopped. If it has an API, first wait for its certificate."""
     settings, file = hospital.settings, hospital.file
     record_service_proxy(file.parent)
     apply_proxy_settings(settings.proxy_url, settings.no_proxy)

@@ -26,6 +26,8 @@ from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupErr
 from tier_local.errors import InnerRoundError, PolicyRefusalError
 from tier_local.rules import Rule
 
+REFUSALS_FOLDER = "refused-tasks"
+"""The folder, next to a machine's settings, with an empty file for each task that its operator refused."""
 _T = TypeVar("_T")
 _TRAVERSABLE_MODE = 0o711
 _BYTES_AS_TEXT = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")

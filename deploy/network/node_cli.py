@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from collegium.cli.output import JsonOption, print_result
+from deploy.network.maintenance_cli import build_maintenance_app
 from deploy.network.token_cli import build_token_app
 from tier_global.cli import main
 from tier_global.cli.common import ConfigOption
@@ -57,6 +58,7 @@ def init(
         str | None, typer.Option(help="The server's system user (as root, with --folder).")
     ] = None,
     owner_key_file: OwnerKeyOption = None,
+    start: Annotated[bool, typer.Option("--start", help="Then enable and start the systemd units.")] = False,
     as_json: JsonOption = False,
 ) -> None:
     """Set up a network's node and enrol it with the hub.
@@ -77,7 +79,8 @@ def init(
         require_unchanged,
         run_as_owner,
     )
-    from deploy.network.service_options import ServiceOptions, describe_service
+    from deploy.network.service_options import ServiceOptions, describe_service, describe_start
+    from deploy.system import enable_unit, require_systemd
     from tier_global.cli.settings import settings_as_owner
     from tier_global.keys import read_key
     from tier_global.node.config import SETTINGS_FILE
@@ -89,6 +92,8 @@ def init(
     if is_system_install:
         user, server_user = user or "collegium-node", server_user or "collegium-server"
     with exit_on_error(as_json):
+        if start:
+            require_systemd(is_system_install=is_system_install)
         home = resolve_folder(folder or default_folder("node"))
         settings_file = home / SETTINGS_FILE
         parsed_invite = options = None
@@ -144,14 +149,16 @@ def init(
             has_api=bool(summary.api_url),
         )
         notices = units.install_units(texts, home, is_system_install=is_system_install)
+        if start:
+            enable_unit("collegium-node")
     lines = [
         f"{summary.network} is in {home}, with its settings in {settings_file.name}"
         + (" unchanged." if options is None else "."),
-        f"Keep a copy of {home / 'node.key'} in a safe place.",
+        "Back up its keys with `collegium node backup`.",
         *describe_service(home, summary.api_url, has_proxy=summary.has_proxy),
         *notices,
         "",
-        "The consortium's admin will call you. Read out this check number:",
+        f"The hub's admin will call you about enrolment {summary.enrolment}. Read out this check number:",
         f"  {summary.check_number}",
         "",
         "Compare this with a member of the council, by telephone and not through the hub:",
@@ -169,9 +176,7 @@ def init(
         "Next:",
         *([] if is_default_folder else [f"  export {CONFIG_VARIABLE}={shlex.quote(str(settings_file))}"]),
         "  collegium node doctor",
-        "  systemctl enable --now collegium-node    # without systemd: collegium node start"
-        if is_system_install
-        else f"  collegium node start    # units for systemd are in {home / 'systemd'}",
+        *([] if start else [describe_start("node", home, is_system_install=is_system_install)]),
     ]
     data = {name: value for name, value in vars(summary).items() if not isinstance(value, Path)}
     print_result({**data, "config": str(settings_file)}, "\n".join(lines), as_json)
@@ -287,4 +292,5 @@ def _open_node(config: Path | None, as_json: bool) -> "Iterator[Node]":
 
 app.add_typer(hospital_app, name="hospital")
 app.add_typer(build_token_app("node"), name="token")
+app.add_typer(build_maintenance_app("node"))
 app.add_typer(main.app)

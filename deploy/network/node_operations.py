@@ -17,29 +17,36 @@ import collegium
 from collegium.system.checks import all_pass, format_checks
 from collegium.system.files import locked_folder, sync_folder
 from collegium.system.settings_file import update_setting
+from contracts.api.withdrawals import WithdrawalNotice, WithdrawalResponse
 from contracts.protocol.messages import Approval, Revocation
 from contracts.protocol.terms import DAY_S
-from deploy.network.machine import ConflictError, MachineCommandError, NotFoundError, validate_input
-from deploy.network.node_setup import KEY_FILE, get_members_folder
+from deploy.network.machine import (
+    REFUSALS_FOLDER,
+    ConflictError,
+    MachineCommandError,
+    NotFoundError,
+    validate_input,
+)
+from deploy.network.node_setup import KEY_FILE, get_members_folder, read_server_address
 from deploy.system import lock_setup_folder
 from tier_global.cli.doctor import run_node_checks
 from tier_global.cli.hub_link import connect_hub, download_model, request_token
 from tier_global.cli.membership import Member, load_signing_key
+from tier_global.cli.withdrawal import report_withdrawal
 from tier_global.keys import create_key, read_key
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import build_inner_process, read_deployment
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.hub_client import HttpHub
-from tier_global.supernode.supervisor import is_running
+from tier_global.supernode.supervisor import is_running, needs_restart
 from tier_local.network import Network
 from tier_local.provisioning.connection import ConnectionFailedError
-from tier_local.provisioning.kit import Kit
+from tier_local.provisioning.kit import NODE_NAME_MARKER, Kit
 from tier_local.provisioning.kit_checks import probe_server
 from tier_local.provisioning.members import edit_members, read_members
 from tier_local.provisioning.provision import check_site_name
 from tier_local.runners.network_status import find_earliest_expiry
 
-_REFUSALS_FOLDER = "refused-tasks"
 _NEXT_KEY_FILE = "next.key"
 
 NodeProblem = Literal["too_few_hospitals", "server_unreachable", "not_running"]
@@ -63,6 +70,7 @@ class NodeOverview(BaseModel):
     version: str
     server_version: str | None
     problems: list[NodeProblem]
+    needs_restart: bool
     hospitals: list[HospitalSummary]
     certificate_expires_unix_s: int | None
 
@@ -132,6 +140,7 @@ class Node:
             version=collegium.__version__,
             server_version=greeting.version if greeting else None,
             problems=problems,
+            needs_restart=needs_restart(self.config),
             hospitals=hospitals,
             certificate_expires_unix_s=expires_unix_s,
         )
@@ -167,6 +176,19 @@ class Node:
                     f"({error}); add another hospital, and remove {name} again",
                     "too_few_hospitals",
                 ) from error
+
+    def revoke_unlisted_hospitals(self) -> list[str]:
+        """Revoke the keys of hospitals that were deleted from `sites` by hand, and return their names."""
+        if not (folder := get_members_folder(self.config)).exists():
+            return []
+        # `sites` is read under the list's lock, so that a hospital certified meanwhile keeps its key.
+        with edit_members(folder) as members:
+            network = Network.read(self.config.file)
+            listed = {read_server_address(network)[0], *(site.name for site in network.sites)}
+            unlisted = [name for name in members if name not in listed and NODE_NAME_MARKER not in name]
+            for name in unlisted:
+                del members[name]
+        return unlisted
 
     def count_tasks(self) -> int:
         """Return the number of tasks on chain. Their ids start at 1."""
@@ -232,6 +254,15 @@ class Node:
         download_model(self._sign_in(), state, folder)
         return {"digest": state.parent_digest, "rounds_played": state.rounds_played, "is_over": state.is_over}
 
+    def report_withdrawal(self, notice: WithdrawalNotice, task: int | None) -> WithdrawalResponse:
+        """Pass a hospital's notice on to the hub. `task` is needed only if several tasks share the spec."""
+        task_name, token = str(task or notice.task_digest), self.request_hub_token()
+        return report_withdrawal(self.config, token, task_name, notice.parent_digest, notice.records)
+
+    def request_hub_token(self) -> str:
+        """Sign in to the hub, and return an operator token that is valid for one hour."""
+        return request_token(self.config, load_signing_key(self.config))
+
     def rotate_key(self, progress: Callable[[str], None]) -> dict[str, str]:
         """Create a signing key, register it on chain, and set `key_file`. Resumes an interrupted rotation."""
         config, home = self.config, self.config.file.parent
@@ -260,13 +291,13 @@ class Node:
         return JsonRpcChainView(self.config.rpc_url, read_deployment(self.config))
 
     def _sign_in(self) -> HttpHub:
-        return connect_hub(self.config, request_token(self.config, load_signing_key(self.config)))
+        return connect_hub(self.config, self.request_hub_token())
 
     def _open_member(self) -> Member:
         return Member.from_config(self.config, self._sign_in())
 
     def _get_refusal_file(self, task: int) -> Path:
-        return self.config.file.with_name(_REFUSALS_FOLDER) / str(task)
+        return self.config.file.with_name(REFUSALS_FOLDER) / str(task)
 
     def _read_sites(self) -> dict[str, dict[str, Any]]:
         """Read the sites again, as the file spells them. The caller holds the lock."""

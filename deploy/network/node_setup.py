@@ -13,7 +13,7 @@ from typing import Any
 from collegium.http.ca_bundle import CA_VARIABLE
 from collegium.http.proxies import apply_proxy_settings
 from collegium.system.files import atomic_write
-from collegium.system.privileges import find_owner, require_delegated, require_root_only
+from collegium.system.privileges import find_owner, require_delegated, require_root_only, switch_to_owner
 from collegium.system.settings_file import render_toml
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.invite import Invite
@@ -41,7 +41,7 @@ FEDERATION = Path("federation")
 CA_FOLDER, SERVER_KIT, ADMIN_KIT = (FEDERATION / name for name in ("ca", Role.SERVER, Role.ADMIN))
 _HEAD = """\
 # Settings of this network's node; check them with `collegium node doctor`. Paths are relative to this file.
-# Restart the node after a change. Changes to allowed_bundles and [network] apply immediately.
+# Restart the node after a change. Changes to allowed_bundles, key_file, api and [network] apply immediately.
 # Remove a hospital with `collegium node hospital remove`, which also revokes its key.
 
 """
@@ -148,6 +148,17 @@ def get_members_folder(config: NodeConfig) -> Path:
     return find_members_folder(config.server_kit or config.file.parent / SERVER_KIT)
 
 
+def load_checked_config(file: Path) -> NodeConfig:
+    """Read the settings, and check that root may switch to the owner of the `server_kit` that they name."""
+    with translate_node_errors(), settings_as_owner(file) as (config, user):
+        kit = config.server_kit
+    if kit is not None and user is not None:
+        require_delegated(kit, user)
+    if kit is not None and find_owner(kit) is None:
+        require_root_only(kit, recursive=True)
+    return config
+
+
 def certify(settings_file: Path, hospital: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
     """Sign a hospital's certificate request with the network's CA, after checking its name and fingerprint.
 
@@ -185,16 +196,13 @@ def renew(settings_file: Path) -> datetime:
     Raises:
         MachineCommandError: The server's kit or the CA is missing or inaccessible.
     """
-    with translate_node_errors(), settings_as_owner(settings_file) as (config, user):
+    config = load_checked_config(settings_file)
+    with switch_to_owner(settings_file):
         kit, network = config.server_kit, Network.read(settings_file)
-    if kit is not None and user is not None:
-        require_delegated(kit, user)
     if kit is None or not os.access(kit, os.W_OK):
         raise MachineCommandError(
             f"server_kit in {settings_file} is missing or belongs to another user: run this as root"
         )
-    if find_owner(kit) is None:
-        require_root_only(kit, recursive=True)
 
     def create_request() -> tuple[str, bytes, str]:
         old = Kit.load(kit)

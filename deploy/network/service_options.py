@@ -39,3 +39,10 @@ def describe_service(home: Path, api_url: str | None, *, has_proxy: bool) -> lis
             f"Its API is at {api_url}/docs, and the first token in {home / API_FOLDER / FIRST_TOKEN_FILE}."
         )
     return lines
+
+
+def describe_start(machine: Machine, home: Path, *, is_system_install: bool) -> str:
+    """Return the line in which ``init`` tells the operator how to start the service."""
+    if is_system_install:
+        return f"  systemctl enable --now collegium-{machine}    # without systemd: collegium {machine} start"
+    return f"  collegium {machine} start    # units for systemd are in {home / 'systemd'}"

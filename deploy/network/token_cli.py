@@ -14,8 +14,7 @@ if TYPE_CHECKING:
     from collegium.system.settings_file import Machine
     from deploy.network.api_store import ApiStore
 
-_ACTOR = "command line"
-_ConfigOption = Annotated[
+ConfigOption = Annotated[
     Path | None,
     typer.Option(envvar="COLLEGIUM_CONFIG", readable=False, help="Path of the settings, if not the default."),
 ]
@@ -30,7 +29,7 @@ def build_token_app(machine: "Machine") -> typer.Typer:
         name: Annotated[str, typer.Argument(help="Identifies the token's user in the audit log.")],
         scope: Annotated[str, typer.Option(help="read, operate or policy.")] = "read",
         days: Annotated[int, typer.Option(help="Lifetime; at most 90 unless the scope is read.")] = 90,
-        config: _ConfigOption = None,
+        config: ConfigOption = None,
         as_json: JsonOption = False,
     ) -> None:
         """Create a token, and print its secret."""
@@ -40,11 +39,11 @@ def build_token_app(machine: "Machine") -> typer.Typer:
         with _open_store(machine, config, as_json) as store:
             request = validate_input(TokenRequest, {"name": name, "scope": scope, "days": days})
             token = store.create_token(request)
-            store.add_event(_ACTOR, f"create token {token.id}", "ok")
+            store.add_command_event(f"create token {token.id}")
         print_result(token.model_dump(), token.secret, as_json)
 
     @app.command("list")
-    def list_tokens(config: _ConfigOption = None, as_json: JsonOption = False) -> None:
+    def list_tokens(config: ConfigOption = None, as_json: JsonOption = False) -> None:
         """List the tokens, without their secrets."""
         with _open_store(machine, config, as_json) as store:
             tokens = store.list_tokens()
@@ -58,13 +57,13 @@ def build_token_app(machine: "Machine") -> typer.Typer:
     @app.command()
     def revoke(
         token_id: Annotated[int, typer.Argument(help="The token's id.")],
-        config: _ConfigOption = None,
+        config: ConfigOption = None,
         as_json: JsonOption = False,
     ) -> None:
         """Revoke a token."""
         with _open_store(machine, config, as_json) as store:
             store.revoke_token(token_id)
-            store.add_event(_ACTOR, f"revoke token {token_id}", "ok")
+            store.add_command_event(f"revoke token {token_id}")
         print_result({"id": token_id}, f"token {token_id} is revoked", as_json)
 
     return app

@@ -8,6 +8,7 @@ import shutil
 import sys
 import tempfile
 from dataclasses import replace
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 
@@ -16,7 +17,7 @@ import uvicorn
 from collegium.system.files import locked_folder
 from collegium.system.processes import die_with_parent
 from collegium.system.sandbox import SandboxError, enter_sandbox
-from collegium.system.settings_file import resolve_paths
+from collegium.system.settings_file import resolve_paths, stop_when_changed
 from deploy.network.api_store import ApiStore
 from deploy.network.machine import MachineCommandError, translate_errors
 from deploy.operator_api.app import MachineApi, create_app
@@ -31,6 +32,8 @@ def _serve(api: MachineApi, file: Path, scratch: Path) -> None:
     scratch.mkdir(mode=0o700)
     os.chdir(scratch)
     os.environ["TMPDIR"] = os.environ["HOME"] = tempfile.tempdir = str(scratch)
+    reload = translate_errors()(partial(api.reload, file))
+    started_with = reload()
     settings, sandbox = api.configure(file)
     if settings is None:
         raise MachineCommandError(f"{file} does not set `api`")
@@ -55,6 +58,8 @@ def _serve(api: MachineApi, file: Path, scratch: Path) -> None:
     except OSError as error:
         raise MachineCommandError(f"api.certificate_file or api.key_file is unusable: {error}") from error
     enter_sandbox(replace(sandbox, write=(file.parent, *sandbox.write)))
+    # Only now, because the sandbox does not cover threads that exist already.
+    stop_when_changed(file, lambda: reload() != started_with, MachineCommandError)
     uvicorn.Server(config).run()
 
 

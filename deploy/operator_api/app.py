@@ -90,12 +90,14 @@ class MachineApi:
         routers: The machine's own endpoints.
         configure: Given the settings file, returns its `api` setting and the access that the API needs
             outside the machine's folder.
+        reload: Applies an edited settings file. If the result differs from the first, the API restarts.
         read_health: Given the settings file, returns the machine's current state.
     """
 
     title: str
     routers: Sequence[APIRouter]
     configure: Callable[[Path], tuple[ApiSettings | None, Sandbox]]
+    reload: Callable[[Path], object]
     read_health: Callable[[Path], Health]
 
 

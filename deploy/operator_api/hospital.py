@@ -32,7 +32,7 @@ from deploy.network.hospital_operations import (
     Withdrawal,
     hash_policy,
 )
-from deploy.network.machine import ConflictError, MachineCommandError
+from deploy.network.machine import MachineCommandError
 from deploy.operator_api.app import DoctorReport, Health, MachineApi
 from deploy.operator_api.jobs import ProgressCallback
 from deploy.operator_api.routing import (
@@ -181,12 +181,8 @@ async def upload_dataset(
     The body is JSON Lines, JSON, CSV, TSV, Parquet or Arrow. The upload is deleted when the job ends.
     """
     await run_in_threadpool(hospital.require_approved, spec)
-    if register and not hospital.settings.data_folder.resolve().is_relative_to(hospital.file.parent):
-        raise ConflictError(
-            f"the API does not change {hospital.settings.data_folder}, which is outside the site's folder; "
-            "write the records there with `collegium local data check --out`",
-            "external_data_folder",
-        )
+    if register:
+        hospital.require_own_data_folder()
     folder = tempfile.TemporaryDirectory()
     with ExitStack() as on_failure:
         on_failure.callback(folder.cleanup)
@@ -312,4 +308,4 @@ def _read_health(file: Path) -> Health:
     return Health(status.problems, {status.name: version}, status.certificate_expires_unix_s)
 
 
-API = MachineApi("Collegium hospital", (read, operate, policy), _configure, _read_health)
+API = MachineApi("Collegium hospital", (read, operate, policy), _configure, Hospital.load, _read_health)

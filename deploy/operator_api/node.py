@@ -16,9 +16,10 @@ from collegium.system.api_settings import ApiSettings
 from collegium.system.checks import all_pass
 from collegium.system.sandbox import Sandbox
 from contracts.api.base import ListPage
+from contracts.api.withdrawals import WithdrawalNotice, WithdrawalResponse
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.digests import Digest
-from deploy.network.api_store import Job
+from deploy.network.api_store import ApiStore, Job
 from deploy.network.machine import ConflictError, NotFoundError
 from deploy.network.node_operations import HospitalSummary, Node, NodeOverview, TaskReview, TaskSummary
 from deploy.network.node_setup import certify, get_members_folder
@@ -50,6 +51,8 @@ def _load_node(context: ContextDep) -> Node:
 
 
 NodeDep = Annotated[Node, Depends(_load_node)]
+ModelFile = Literal["adapter.safetensors", "task.json", "adapter_config.json", "adapter_model.safetensors"]
+TaskQuery = Annotated[int | None, Query(ge=1, le=MAX_SAFE_INTEGER)]
 NamePath = Annotated[SiteName, fastapi.Path(examples=["hospital-1"])]
 
 
@@ -79,6 +82,13 @@ class HospitalRequest(BaseModel):
     policy_digest: Digest | None = None
 
 
+class HubToken(BaseModel):
+    """An operator token for the hub's API at `url`. It expires after one hour."""
+
+    url: str
+    secret: str
+
+
 @read.get("/v1/status")
 def get_status(node: NodeDep) -> NodeOverview:
     """Get the state of the node's processes and of its hospitals."""
@@ -92,9 +102,7 @@ def get_activity(node: NodeDep) -> NodeStatus:
 
 
 @operate.post("/v1/doctor", status_code=HTTPStatus.ACCEPTED)
-def run_doctor(
-    node: NodeDep, context: ContextDep, task: Annotated[int | None, Query(ge=1, le=MAX_SAFE_INTEGER)] = None
-) -> Job:
+def run_doctor(node: NodeDep, context: ContextDep, task: TaskQuery = None) -> Job:
     """Check keys, chain, hub, server and hospitals. With `task`, also offer that task to the hospitals."""
     return context.start_job(partial(_run_doctor, node, task))
 
@@ -182,7 +190,7 @@ def refuse_task(task: Id, node: NodeDep) -> None:
 
 @operate.post("/v1/tasks/{task}/model", status_code=HTTPStatus.ACCEPTED)
 def fetch_model(summary: TaskDep, node: NodeDep, context: ContextDep) -> Job:
-    """Fetch a task's latest final adapter from the hub, and verify it against the digest on chain."""
+    """Fetch a task's latest final adapter, verify it against the chain, and export it for PEFT."""
     if not summary.has_model:
         raise ConflictError(f"no round of task {summary.task} is final yet", "no_model")
     return context.start_job(
@@ -191,13 +199,31 @@ def fetch_model(summary: TaskDep, node: NodeDep, context: ContextDep) -> Job:
 
 
 @operate.get("/v1/tasks/{task}/model/{file}", **FILE_RESPONSE)
-def download_model(
-    task: Id, file: Literal["adapter.safetensors", "task.json"], context: ContextDep
-) -> Response:
-    """Download a file of the model that was fetched last."""
+def download_model(task: Id, file: ModelFile, context: ContextDep) -> Response:
+    """Download a file of the model that was fetched last. PEFT loads the two named `adapter_*`."""
     if not (path := _get_model_folder(context, task) / file).exists():
+        if path.with_name("adapter.safetensors").exists():
+            raise NotFoundError(f"there is no {file}: full fine-tuning needs `collegium local export`")
         raise NotFoundError(f"fetch the model first: POST /v1/tasks/{task}/model")
     return FileResponse(path, media_type="application/octet-stream", filename=file)
+
+
+@operate.post("/v1/withdrawals")
+def report_withdrawal(
+    notice: WithdrawalNotice, node: NodeDep, context: ContextDep, task: TaskQuery = None
+) -> WithdrawalResponse:
+    """Pass a hospital's notice on to the hub, and list the affected models.
+
+    If several tasks have the same spec, send it once for each, with its id in `task`.
+    """
+    context.audit(notice.model_dump_json())
+    return node.report_withdrawal(notice, task)
+
+
+@policy.post("/v1/hub-token")
+def create_hub_token(node: NodeDep) -> HubToken:
+    """Sign in to the hub as the network's operator, to create read-only tokens and webhooks there."""
+    return HubToken(url=node.config.hub_url, secret=node.request_hub_token())
 
 
 @policy.post("/v1/signing-key", status_code=HTTPStatus.ACCEPTED)
@@ -229,10 +255,17 @@ def _configure(file: Path) -> tuple[ApiSettings | None, Sandbox]:
     )
 
 
+def _reload(file: Path) -> object:
+    node = Node.load(file)
+    for name in node.revoke_unlisted_hospitals():
+        ApiStore(file).add_event(file.name, f"remove hospital {name}", "ok")
+    return node.config.hash_startup_settings(), node.config.api, node.config.ca_folder
+
+
 def _read_health(file: Path) -> Health:
     overview = Node.load(file).read_overview()
     versions = {hospital.name: hospital.version for hospital in overview.hospitals}
     return Health(overview.problems, versions, overview.certificate_expires_unix_s)
 
 
-API = MachineApi("Collegium node", (read, operate, policy), _configure, _read_health)
+API = MachineApi("Collegium node", (read, operate, policy), _configure, _reload, _read_health)

@@ -121,16 +121,20 @@ def sign(
 
 @app.result_command("approve")
 def approve(
-    digest: DigestArgument,
+    digests: Annotated[list[str], typer.Argument(help="The digests of one or more actions.")],
     deployment: DeploymentOption,
     key_file: Annotated[Path, typer.Option(help="File with your private key.")],
     api: Hub,
     yes: YesOption = False,
     wait_s: Wait = None,
 ) -> CommandResult:
-    """Fetch an action from the hub, sign it and submit the signature."""
-    signed = _confirm_and_sign(_validate(_fetch(api, digest), deployment), key_file, yes)
-    return action_result(api, api.submit_action(signed), wait_s)
+    """Fetch actions from the hub, confirm and sign each, and submit the signatures."""
+    files = [_validate(_fetch(api, digest), deployment) for digest in digests]
+    submitted = [api.submit_action(_confirm_and_sign(file, key_file, yes)) for file in files]
+    results = [action_result(api, action, wait_s) for action in submitted]
+    if len(results) == 1:
+        return results[0]
+    return CommandResult({"items": [each.data for each in results]}, "\n".join(each.text for each in results))
 
 
 @app.result_command("send")

@@ -6,10 +6,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from collegium.cli.output import CommandGroup, CommandResult, list_result
+from collegium.cli.output import CommandGroup, CommandResult, bad_input, list_result
+from collegium.cli.profile import TOKEN_FILE, write_profile
 from collegium.system.files import atomic_writer
-from orchestrator.cli.client import Hub
-from orchestrator.cli.inputs import translate_file_errors
+from orchestrator.cli.client import Hub, load_local_settings
+from orchestrator.cli.inputs import read_file, translate_file_errors
 
 if TYPE_CHECKING:
     from contracts.api.enrolment import InviteResponse
@@ -34,11 +35,23 @@ def create(
         list[str] | None, typer.Option(help="Restrict the token to this API operation. Repeatable.")
     ] = None,
     days: Annotated[int, typer.Option(min=1, max=366, help="Days until the token expires.")] = 90,
+    read_only: Annotated[
+        bool, typer.Option("--read-only", help="Allow only operations that change nothing.")
+    ] = False,
+    as_profile: Annotated[
+        bool, typer.Option("--as-profile", help="Make --out a folder for `collegium --profile` (on the hub).")
+    ] = False,
 ) -> CommandResult:
     """Create an API token. It cannot have more permissions than the token that creates it."""
+    if as_profile:
+        _write_hub_profile(out)
+        out /= TOKEN_FILE
     ttl_s = days * _DAY_S
     created = write_secret(
-        lambda: api.create_token(name, role, ttl_s=ttl_s, node=node, operations=operation or None), out
+        lambda: api.create_token(
+            name, role, ttl_s=ttl_s, node=node, operations=operation or None, read_only=read_only
+        ),
+        out,
     )
     return CommandResult(created, f"wrote token {created['token']} ({name}, {role}) to {out}")
 
@@ -92,6 +105,18 @@ def write_secret(
             created = create_secret()
             file.write((format_secret(created.secret) + "\n").encode())
     return {**created.model_dump(mode="json", exclude={"secret"}), "file": str(out)}
+
+
+def _write_hub_profile(folder: Path) -> None:
+    if (hub := load_local_settings()) is None or hub.public_url is None:
+        raise bad_input("--as-profile needs the hub's hub.toml, with public_url set", "no_hub")
+    with translate_file_errors(folder):
+        write_profile(
+            folder,
+            hub.public_url,
+            read_file(hub.deployment_file),
+            read_file(hub.ca_file) if hub.ca_file else None,
+        )
 
 
 def _format_token(token: "TokenResponse") -> str:

@@ -30,7 +30,7 @@ def create(
         typer.Option(help="Event kind to deliver, or a pattern such as round.*. Repeatable."),
     ] = None,
 ) -> CommandResult:
-    """Create a webhook that receives future events. Needs an admin token."""
+    """Create a webhook that receives future events. Needs an admin or operator token."""
     if secret_file.exists():
         raise bad_input(f"{secret_file} already exists; choose a new file for the secret", "file_exists")
     data = write_secret(lambda: api.create_webhook(receiver, kind or ()), secret_file)
@@ -39,7 +39,7 @@ def create(
 
 @app.result_command("list")
 def list_webhooks(api: Hub) -> CommandResult:
-    """List the webhooks. Needs an admin token."""
+    """List the webhooks. Needs an admin or operator token."""
     return list_result(
         api.webhooks(),
         lambda each: f"webhook {each.id}  {each.url}  {' '.join(each.kinds) or 'all events'}",
@@ -49,7 +49,7 @@ def list_webhooks(api: Hub) -> CommandResult:
 
 @app.result_command("delete")
 def delete(number: NumberOption, api: Hub) -> CommandResult:
-    """Delete a webhook. Needs an admin token."""
+    """Delete a webhook. Needs an admin or operator token."""
     api.delete_webhook(number)
     return CommandResult({"webhook": number}, f"deleted webhook {number}")
 
@@ -60,7 +60,7 @@ def deliveries(
     api: Hub,
     limit: Annotated[int, typer.Option(min=1, help="Maximum number to list.")] = 50,
 ) -> CommandResult:
-    """List a webhook's most recent deliveries. Needs an admin token."""
+    """List a webhook's most recent deliveries. Needs an admin or operator token."""
     return list_result(islice(api.deliveries(number), limit), _format_delivery, "no deliveries found")
 
 
@@ -70,7 +70,7 @@ def replay(
     delivery: Annotated[int, typer.Option(min=1, help="The delivery ID.")],
     api: Hub,
 ) -> CommandResult:
-    """Send a delivery again with the same message ID. Needs an admin token."""
+    """Send a delivery again with the same message ID. Needs an admin or operator token."""
     replayed = api.replay_delivery(number, delivery)
     return CommandResult(replayed.model_dump(mode="json"), f"delivery {delivery} will be retried")
 

@@ -43,9 +43,12 @@ def is_visible(event: Announcement, reader: Principal) -> bool:
     An operator sees the events about its own network, and the progress of tasks and rounds. A new family of
     events is hidden until it is added to ``PUBLIC_PREFIXES``.
     """
-    if reader.role in UNRESTRICTED_ROLES:
-        return True
-    return event.kind.startswith(PUBLIC_PREFIXES) if event.node is None else event.node == reader.node
+    return reader.role in UNRESTRICTED_ROLES or is_visible_to_network(event, reader.node)
+
+
+def is_visible_to_network(event: Announcement, node: str | None) -> bool:
+    """Return whether an event is public, or about the network with this node address."""
+    return event.kind.startswith(PUBLIC_PREFIXES) if event.node is None else event.node == node
 
 
 _EVENT_KINDS: dict[type[events.Event], tuple[str, ...]] = {

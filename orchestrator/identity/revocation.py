@@ -7,7 +7,7 @@ deletes every row that lists it or a token that is deleted with it. Expiry delet
 
 from collections.abc import Collection, Iterable
 
-from sqlalchemy import Text, cast, delete, select
+from sqlalchemy import Table, Text, cast, delete, select
 
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState
@@ -145,6 +145,15 @@ def collect_issuers(unit: UnitOfWork, caller: Principal, now_unix_s: int) -> lis
     return _drop_missing(unit, labels)
 
 
+def find_signer(unit: UnitOfWork, caller: Principal) -> str | None:
+    """Return the signing key that a valid caller's token, and so all that it creates, is tied to."""
+    return (
+        None
+        if caller.node is None or caller.token is None
+        else unit.get_one(TokenRecord, caller.token).signer
+    )
+
+
 def _drop_missing(unit: UnitOfWork, labels: Collection[str]) -> list[str]:
     """Drop expired issuers, so that the list stays short when each token creates its successor."""
     kept: list[str] = []
@@ -209,15 +218,22 @@ def revoke_node(unit: UnitOfWork, node: str) -> None:
     for user in unit.scalars(select(UserRecord).filter_by(node=node)).all():
         revoke_derived(unit, user)
     # An operator creates tokens of its own node only, and a token's sessions are deleted with it.
-    unit.execute(delete(TokenRecord).filter_by(node=node))
+    for table in _list_node_credential_tables():
+        unit.execute(delete(table).filter_by(node=node))
 
 
 def revoke_replaced_signers(unit: UnitOfWork, node: str, signer: str) -> None:
-    """Revoke the tokens obtained with a node's earlier signing keys, so that reusing a key revives none.
+    """Revoke the tokens and webhooks of a node's earlier signing keys, so that reusing a key revives none.
 
     Args:
         unit: Write transaction.
         node: Node address.
         signer: The node's current signing key.
     """
-    unit.execute(delete(TokenRecord).filter_by(node=node).where(TokenRecord.signer != signer))
+    for table in _list_node_credential_tables():
+        unit.execute(delete(table).filter_by(node=node).where(table.c.signer != signer))
+
+
+def _list_node_credential_tables() -> list[Table]:
+    # By name, because the webhooks package imports this module.
+    return [all_tables().tables[name] for name in ("api_tokens", "webhooks")]

@@ -13,7 +13,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Annotated
 
-from pydantic import ConfigDict, Field
+from pydantic import ConfigDict, Field, StrictBool
 from sqlalchemy import delete, select
 
 from collegium.system.files import atomic_writer
@@ -68,6 +68,9 @@ class TokenCreateRequest(Body):
     operations: Annotated[tuple[OperationId, ...], Field(min_length=1, max_length=_MAX_OPERATIONS)] | None = (
         None
     )
+    read_only: StrictBool = Field(
+        default=False, description="limits the scope to operations that change nothing"
+    )
     ttl_s: Annotated[StrictInteger, Field(ge=60, le=MAX_LIFETIME_S)] = DEFAULT_LIFETIME_S
 
 
@@ -104,21 +107,24 @@ class TokenService:
         who signed in within the last 30 minutes.
 
         Raises:
-            NotAllowedError: It would exceed the caller's permissions, outlive an operator's own token, or
-                belong to a dismissed network.
+            NotAllowedError: It would exceed the caller's permissions, outlive an operator's own token
+                without being read-only, or belong to a dismissed network.
             UnprocessableError: The scope or node does not fit the role.
             UnauthenticatedError: The caller's own token has just been revoked or rotated.
             ConflictError: The node has too many tokens.
         """
         permissions.require_recent_sign_in(caller, self.clock.now_unix_s())
         _validate_request(request)
+        readable = permissions.list_read_operations(request.role)
+        if request.read_only and request.operations is None:
+            request = request.model_copy(update={"operations": tuple(readable)})
         _require_within(caller, request.role, request.node, request.operations)
-        _require_no_longer(caller, self.clock.now_unix_s() + request.ttl_s)
+        if request.operations is None or not readable.issuperset(request.operations):
+            _require_no_longer(caller, self.clock.now_unix_s() + request.ttl_s)
         with self.database.write() as unit:
             issuers = self._authorize_change(unit, caller)
             revocation.require_not_dismissed(unit, request.node)
-            # A token created after node sign-in is tied to the same signing key.
-            signer = None if caller.node is None else unit.get_one(TokenRecord, caller.token).signer
+            signer = revocation.find_signer(unit, caller)
             remove_expired(unit, TokenRecord, self.clock.now_unix_s())
             made = [] if caller.node is None else _of_node(unit, caller.node, by_key=False)
             if len(made) >= MAX_TOKENS_PER_NODE:
@@ -337,7 +343,7 @@ def _require_within(
 def _require_no_longer(caller: Principal, expires_unix_s: int) -> None:
     """Raise if a caller other than an admin would get a token that outlives their own."""
     if caller.role != "admin" and expires_unix_s > caller.expires_unix_s:
-        raise NotAllowedError("a token that you create or rotate must not expire later than your own")
+        raise NotAllowedError("only a new read-only token may expire later than your own")
 
 
 def _validate_request(request: TokenCreateRequest) -> None:
@@ -352,6 +358,10 @@ def _validate_request(request: TokenCreateRequest) -> None:
         if unknown or not request.operations:
             named = ", ".join(sorted(unknown)) or "none at all"
             raise UnprocessableError(f"operations that the role {request.role} does not have: {named}")
+        if request.read_only and not permissions.list_read_operations(request.role).issuperset(
+            request.operations
+        ):
+            raise UnprocessableError("a read-only token can have only operations that change nothing")
 
 
 def _new_secret() -> str:

@@ -5,7 +5,8 @@ from typing import Any
 
 from fastapi import APIRouter, Response
 
-from contracts.api.health import HealthResponse, ReadyResponse
+import collegium
+from contracts.api.health import VERSION_HEADER, HealthResponse, ReadyResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.rpc_health.assessment import split_by_severity
 from orchestrator.chain.rpc_health.tables import load_endpoint_health
@@ -19,8 +20,9 @@ open_router = APIRouter(tags=["health"], route_class=OpenRoute)
 
 
 @router.get("/healthz", operation_id="health")
-async def health() -> HealthResponse:
-    """Liveness probe. Always returns 200 while the process is running."""
+async def health(response: Response) -> HealthResponse:
+    """Liveness probe. Always returns 200, with the hub's version in the header `Collegium-Version`."""
+    response.headers[VERSION_HEADER] = collegium.__version__
     return HealthResponse(status="ok")
 
 

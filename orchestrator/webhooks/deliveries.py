@@ -25,8 +25,8 @@ from orchestrator.database.lease.service import LeaseLostError
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import StreamEvent
 from orchestrator.webhooks.ports import WebhookDeliveryError, WebhookReceivers
-from orchestrator.webhooks.service import MAX_SUBSCRIPTIONS, WebhookKey
-from orchestrator.webhooks.tables import MAX_ERROR_LENGTH, TEST_EVENT, Delivery, Subscription
+from orchestrator.webhooks.service import WebhookKey
+from orchestrator.webhooks.tables import MAX_ERROR_LENGTH, Delivery, Subscription
 
 MAX_ATTEMPTS = 10
 _INITIAL_BACKOFF_S = 5
@@ -34,6 +34,8 @@ _MAX_BACKOFF_S = 6 * 3600
 _EVENTS_AT_ONCE = 200
 _MAX_PER_SUBSCRIPTION = 4
 """Concurrent deliveries per subscription, so that a slow receiver does not delay the others."""
+_MAX_THREADS = 1000
+"""Started on demand. Enough for all webhooks of the admins and of 64 networks to hang at once."""
 DELIVERIES_KEPT_S = 30 * 24 * 3600
 CLAIM_S = 120
 """How long a worker's claim on a delivery lasts. After a crash, the delivery is retried then."""
@@ -53,9 +55,7 @@ class WebhookDeliveries:
     receivers: WebhookReceivers
     key: WebhookKey
     clock: Clock
-    _threads: ThreadPoolExecutor = field(
-        default_factory=lambda: ThreadPoolExecutor(_MAX_PER_SUBSCRIPTION * MAX_SUBSCRIPTIONS, "webhook")
-    )
+    _threads: ThreadPoolExecutor = field(default_factory=lambda: ThreadPoolExecutor(_MAX_THREADS, "webhook"))
     _busy: dict[Future[None], int] = field(default_factory=dict)
     """The subscription id of each delivery in progress."""
     _cleaned_unix_s: int = 0
@@ -99,12 +99,7 @@ class WebhookDeliveries:
                 now_unix_s = self.clock.now_unix_s()
                 for event in unit[StreamRepository].after(current.after_event, _EVENTS_AT_ONCE):
                     current.after_event = event.id
-                    announcement = event.announcement
-                    if (
-                        announcement.facts["webhook"] == current.id
-                        if announcement.kind == TEST_EVENT
-                        else current.wants(announcement.kind)
-                    ):
+                    if current.receives(event.announcement):
                         unit.add(Delivery(current.id, event.id, now_unix_s, now_unix_s))
 
     def _claim(self, now_unix_s: int) -> list[Delivery]:

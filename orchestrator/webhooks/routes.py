@@ -42,37 +42,37 @@ def create_webhook(request: WebhookRequest, services: ServicesDep, caller: Calle
 
 
 @router.get("")
-def list_webhooks(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[WebhookResponse]:
-    """List all webhooks."""
-    page = services[WebhookService].list(paging.after(_WEBHOOKS), paging.limit)
+def list_webhooks(services: ServicesDep, caller: Caller, paging: PagingDep) -> ListPage[WebhookResponse]:
+    """List webhooks. Operators see only their own network's."""
+    page = services[WebhookService].list(caller, paging.after(_WEBHOOKS), paging.limit)
     return _WEBHOOKS.to_response(page.map(WebhookResponse.model_validate))
 
 
 @router.delete("/{webhook}", status_code=HTTPStatus.NO_CONTENT)
-def delete_webhook(webhook: WebhookInPath, services: ServicesDep, _: Caller) -> None:
+def delete_webhook(webhook: WebhookInPath, services: ServicesDep, caller: Caller) -> None:
     """Delete a webhook and its deliveries."""
-    services[WebhookService].remove(webhook)
+    services[WebhookService].remove(caller, webhook)
 
 
 @router.post("/{webhook}/tries", status_code=HTTPStatus.NO_CONTENT)
-def send_test_event(webhook: WebhookInPath, services: ServicesDep, _: Caller) -> None:
+def send_test_event(webhook: WebhookInPath, services: ServicesDep, caller: Caller) -> None:
     """Send a `webhook.test` event to this webhook only."""
-    services[WebhookService].send_test_event(webhook)
+    services[WebhookService].send_test_event(caller, webhook)
 
 
 @router.get("/{webhook}/deliveries")
 def list_deliveries(
-    webhook: WebhookInPath, services: ServicesDep, _: Caller, paging: PagingDep
+    webhook: WebhookInPath, services: ServicesDep, caller: Caller, paging: PagingDep
 ) -> ListPage[DeliveryResponse]:
     """List a webhook's deliveries, newest first."""
     listing = Listing(f"deliveries of {webhook}", (int,))
-    page = services[WebhookService].deliveries(webhook, paging.after(listing), paging.limit)
+    page = services[WebhookService].deliveries(caller, webhook, paging.after(listing), paging.limit)
     return listing.to_response(page.map(DeliveryResponse.model_validate))
 
 
 @router.post("/{webhook}/deliveries/{delivery}/replay", status_code=HTTPStatus.ACCEPTED)
 def replay_delivery(
-    webhook: WebhookInPath, delivery: DeliveryInPath, services: ServicesDep, _: Caller
+    webhook: WebhookInPath, delivery: DeliveryInPath, services: ServicesDep, caller: Caller
 ) -> DeliveryResponse:
     """Send a delivery again, with the same message id."""
-    return DeliveryResponse.model_validate(services[WebhookService].replay(webhook, delivery))
+    return DeliveryResponse.model_validate(services[WebhookService].replay(caller, webhook, delivery))

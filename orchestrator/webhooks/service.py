@@ -12,7 +12,7 @@ from base64 import b64encode
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from sqlalchemy import func, select
+from sqlalchemy import Select, func, select
 
 from contracts.api.events import DeliveryStatus
 from orchestrator.common.clock import Clock
@@ -21,13 +21,14 @@ from orchestrator.common.pagination import NEWEST, Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
-from orchestrator.identity.revocation import collect_issuers
+from orchestrator.identity.revocation import collect_issuers, find_signer
 from orchestrator.web.access.principal import Principal
 from orchestrator.webhooks.ports import WebhookReceivers
 from orchestrator.webhooks.tables import TEST_EVENT, Delivery, Subscription
 
 _SALT_BYTES = 16
 MAX_SUBSCRIPTIONS = 50
+MAX_SUBSCRIPTIONS_PER_NODE = 3
 _PATTERN = re.compile(r"[a-z_]{1,40}(?:\.(?:[a-z_]{1,40}|\*))?")
 
 
@@ -45,7 +46,10 @@ class WebhookKey:
 
 @dataclass(frozen=True)
 class WebhookService:
-    """Manages webhook subscriptions. Creating one needs the master key."""
+    """Manages webhook subscriptions. Creating one needs the master key.
+
+    An admin manages all of them. For an operator, only those of its own network exist.
+    """
 
     database: Database
     receivers: WebhookReceivers
@@ -56,7 +60,7 @@ class WebhookService:
         """Subscribe a URL to future events.
 
         Args:
-            caller: The admin. The subscription is deleted when this credential is revoked.
+            caller: An admin or operator. The subscription is deleted when this credential is revoked.
             url: The receiver's URL.
             kinds: Event kinds or families such as `round.*`; all if empty.
 
@@ -78,21 +82,23 @@ class WebhookService:
         self.receivers.check(url)
         salt = secrets.token_bytes(_SALT_BYTES)
         with self.database.write() as unit:
-            if unit.count(Subscription) >= MAX_SUBSCRIPTIONS:
-                raise UnprocessableError(f"there are {MAX_SUBSCRIPTIONS} webhooks already; remove one first")
+            limit = MAX_SUBSCRIPTIONS if caller.node is None else MAX_SUBSCRIPTIONS_PER_NODE
+            if len(unit.scalars(select(Subscription.id).filter_by(node=caller.node)).all()) >= limit:
+                raise UnprocessableError(f"you have {limit} webhooks already; remove one first")
             created = Subscription(
                 url, [*kinds], salt, unit[StreamRepository].last_id(), self.clock.now_unix_s()
             )
             created.issuers = collect_issuers(unit, caller, created.created_unix_s)
+            created.node, created.signer = caller.node, find_signer(unit, caller)
             unit.add(created)
         return created, self.key.secret(salt)
 
-    def list(self, after: Key | None, limit: int) -> Page[Subscription]:
+    def list(self, caller: Principal, after: Key | None, limit: int) -> Page[Subscription]:
         """Return one page of subscriptions, by id."""
         with self.database.read() as unit:
-            return unit.page(select(Subscription), Subscription.id, after, limit)
+            return unit.page(_select_visible(caller), Subscription.id, after, limit)
 
-    def with_newest_deliveries(self) -> Sequence[tuple[Subscription, Delivery | None]]:
+    def with_newest_deliveries(self, caller: Principal) -> Sequence[tuple[Subscription, Delivery | None]]:
         """Return all subscriptions, each with its most recently attempted delivery."""
         newest = select(func.max(Delivery.id)).where(Delivery.attempts > 0).group_by(Delivery.subscription)
         with self.database.read() as unit:
@@ -102,25 +108,30 @@ class WebhookService:
             }
             return [
                 (each, tried.get(each.id))
-                for each in unit.scalars(select(Subscription).order_by(Subscription.id))
+                for each in unit.scalars(_select_visible(caller).order_by(Subscription.id))
             ]
 
-    def remove(self, subscription: int) -> None:
+    def remove(self, caller: Principal, subscription: int) -> None:
         """Delete a subscription and its deliveries, or raise `NotFoundError`."""
         with self.database.write() as unit:
-            unit.delete(_subscription(unit, subscription))
+            unit.delete(_subscription(unit, caller, subscription))
 
-    def send_test_event(self, subscription: int) -> None:
+    def send_test_event(self, caller: Principal, subscription: int) -> None:
         """Queue a test event for one subscription, or raise `NotFoundError`."""
         with self.database.write() as unit:
-            announcement = Announcement(TEST_EVENT, facts={"webhook": _subscription(unit, subscription).id})
+            announcement = Announcement(
+                TEST_EVENT, facts={"webhook": _subscription(unit, caller, subscription).id}
+            )
             unit[StreamRepository].append(announcement, self.clock.now_unix_s())
             unit.note_change()
 
-    def deliveries(self, subscription: int, after: Key | None, limit: int) -> Page[Delivery]:
+    def deliveries(
+        self, caller: Principal, subscription: int, after: Key | None, limit: int
+    ) -> Page[Delivery]:
         """Return one page of a subscription's deliveries, newest first.
 
         Args:
+            caller: An admin or operator.
             subscription: Subscription id.
             after: Pagination key to start after.
             limit: Page size.
@@ -131,11 +142,11 @@ class WebhookService:
         before = NEWEST if after is None else int(after[0])
         query = select(Delivery).filter_by(subscription=subscription).where(Delivery.id < before)
         with self.database.read() as unit:
-            _subscription(unit, subscription)
+            _subscription(unit, caller, subscription)
             found = unit.scalars(query.order_by(Delivery.id.desc()).limit(limit + 1)).all()
         return Page.from_rows(found, limit, lambda delivery: (delivery.id,))
 
-    def replay(self, subscription: int, delivery: int) -> Delivery:
+    def replay(self, caller: Principal, subscription: int, delivery: int) -> Delivery:
         """Schedule a webhook delivery to be sent again with the same message id, whatever its status.
 
         Raises:
@@ -143,16 +154,21 @@ class WebhookService:
         """
         now_unix_s = self.clock.now_unix_s()
         with self.database.write() as unit:
-            found = unit.get(Delivery, delivery)
-            if found is None or found.subscription != subscription:
+            owned, found = _subscription(unit, caller, subscription), unit.get(Delivery, delivery)
+            if found is None or found.subscription != owned.id:
                 raise NotFoundError(f"webhook {subscription} has no delivery {delivery}")
             found.status, found.attempts = DeliveryStatus.PENDING, 0
             found.next_unix_s = found.changed_unix_s = now_unix_s
         return found
 
 
-def _subscription(unit: UnitOfWork, subscription: int) -> Subscription:
-    found = unit.get(Subscription, subscription)
+def _select_visible(caller: Principal) -> Select[Subscription]:
+    query = select(Subscription)
+    return query if caller.role == "admin" else query.filter_by(node=caller.node)
+
+
+def _subscription(unit: UnitOfWork, caller: Principal, subscription: int) -> Subscription:
+    found = unit.scalar(_select_visible(caller).filter_by(id=subscription))
     if found is None:
         raise NotFoundError(f"there is no webhook {subscription}")
     return found

@@ -4,7 +4,8 @@ from sqlalchemy import JSON, BigInteger, ForeignKey, Index, LargeBinary, String,
 from sqlalchemy.orm import Mapped, mapped_column
 
 from contracts.api.events import DeliveryStatus
-from orchestrator.database.base import Record, RowNumber
+from orchestrator.database.base import Address, Record, RowNumber
+from orchestrator.events.rules import Announcement, is_visible_to_network
 from orchestrator.identity.tables import DerivedRecord
 
 MAX_ERROR_LENGTH = 300
@@ -27,11 +28,21 @@ class Subscription(DerivedRecord):
     after_event: Mapped[int]
     """Id of the last event for which deliveries have been queued."""
     created_unix_s: Mapped[int]
+    node: Mapped[str | None] = mapped_column(Address, default=None)
+    """The network whose operator created it; None for an admin's."""
+    signer: Mapped[str | None] = mapped_column(Address, default=None)
+    """The signing key with which that operator signed in. Replacing the key deletes the webhook."""
 
     def wants(self, kind: str) -> bool:
         """Return whether the subscription includes an event kind."""
         family = kind.split(".")[0]
         return not self.kinds or kind in self.kinds or f"{family}.*" in self.kinds
+
+    def receives(self, event: Announcement) -> bool:
+        """Return whether an event is delivered. A network gets only what its operator can see."""
+        if event.kind == TEST_EVENT:
+            return event.facts["webhook"] == self.id
+        return self.wants(event.kind) and (self.node is None or is_visible_to_network(event, self.node))
 
 
 class Delivery(Record):

@@ -5,7 +5,6 @@ The tests of other guides continue from here, on additional machines.
 
 import json
 import re
-import shlex
 import shutil
 import ssl
 import subprocess
@@ -25,10 +24,17 @@ from tests.support.flower_rig import until
 from tests.support.network_hosts import NetworkHosts
 
 MEMBERS = ("ADA", "BEN", "EVA")
+NETWORK_PAGE = Page("deploy-network.md")
 WAIT_S = 300.0
 CERTIFICATE = "certificate.pem"
 """The self-signed certificate of the chain's RPC endpoint."""
 _ADDRESS = r"0x[0-9a-fA-F]{40}"
+_NEW_CLUSTER = """
+rm -rf /etc/postgresql/* /var/lib/postgresql/*
+pg_createcluster "$(ls /usr/lib/postgresql | tail -1)" main -- --no-sync
+systemctl daemon-reload
+"""
+"""Leaves PostgreSQL as its Debian package would on an empty machine."""
 _PROVIDER = """
 daemon off; master_process off; pid {folder}/nginx.pid; events {{}}
 http {{
@@ -89,21 +95,20 @@ class Consortium:
         try:
             until(is_ready, WAIT_S, "the hub")
         except AssertionError as error:
-            raise AssertionError(
-                self.hub.attempt("tail -n 20 /var/log/collegium*; collegium hub doctor")[1]
-            ) from error
+            raise AssertionError(self.hub.attempt("journalctl -n 80; collegium hub doctor")[1]) from error
 
-    def invite_members(self) -> None:
-        """Create the access folders of two members and copy them to their machine."""
-        for member in MEMBERS[:2]:
-            self.hub.run(self.page["let people in"], HOME=f"/root/{member}")
-            self.hub.copy(f"/root/{member}/for-ada", self.machines["council"])
+    def send_profile(self, role: str, machine: Machine, home: str) -> None:
+        """Create a profile, and copy it into its user's home folder."""
+        self.hub.run(self.page["profile"].replace("auditor", role), HOME=home)
+        self.hub.copy(f"{home}/for-ada", machine, f"{home}/consortium")
 
-    def sign(self, digest: str) -> None:
-        """Sign a governance action as two members."""
+    def sign(self, *digests: str) -> None:
+        """Sign governance actions as two members."""
         for member in MEMBERS[:2]:
-            council = self.machines["council"]
-            council.run(self.page["member signs"], typed="yes\n", HOME=f"/root/{member}", DIGEST=digest)
+            variables = {"HOME": f"/root/{member}", "DIGESTS": " ".join(digests)}
+            self.machines["council"].follow(
+                NETWORK_PAGE["member approves"], typed="yes\n" * len(digests), **variables
+            )
 
     def pay(self, address: str) -> None:
         """Give an account gas."""
@@ -116,7 +121,7 @@ class Consortium:
 
 @contextmanager
 def consortium(folder: Path, *more_machines: str, **settings: object) -> Iterator[Consortium]:
-    """Follow the guide. ``settings`` are appended to hub.toml before the hub starts."""
+    """Follow the guide. ``settings`` are added to `hub init`."""
     names, page = ["hub", "council", *more_machines], Page("deploy-hub.md")
     with (
         NetworkHosts.create("chain", *names) as hosts,
@@ -150,23 +155,20 @@ def _chain(folder: Path, hosts: NetworkHosts) -> Iterator[Anvil]:
 
 def _set_up_hub(deployed: Consortium, settings: dict[str, object]) -> None:
     page, hub, council = deployed.page, deployed.hub, deployed.machines["council"]
-    council.run(page["member installs"], online=True)
     for member in MEMBERS:
-        (hub.variables[member],) = re.findall(
-            _ADDRESS, council.run(page["member makes a key"], HOME=f"/root/{member}")
-        )
-    hub.run(page["prepare"], online=True)
-    hub.run(page["database"])
-    hub.run(page["install"], online=True)
-    code, output = hub.attempt(page["init"])
-    unpaid = re.search(rf"pay ({_ADDRESS}) at least", output)
-    assert code == 1, output
-    assert unpaid, output
-    deployed.pay(unpaid[1])
-    hub.run(page["init"])
-    for name, value in settings.items():
-        hub.run(f"echo {shlex.quote(f'{name} = {json.dumps(value)}')} >> /etc/collegium/hub.toml")
-    hub.run(page["doctor"])
-    hub.run(page["start"])
+        council.follow(page["member installs"])
+        key = council.follow(page["member makes a key"], HOME=f"/root/{member}")
+        (hub.variables[member],) = re.findall(_ADDRESS, key)
+    hub.run(_NEW_CLUSTER)
+    hub.follow(page["install"])
+    options = "".join(f" --set {name}={value}" for name, value in settings.items())
+    with hub.start(page["init"].strip() + options) as init:
+        output = ""
+        for line in init.stdout or ():
+            output += line
+            if unpaid := re.search(rf"pay ({_ADDRESS}) at least", line):
+                deployed.pay(unpaid[1])
+    assert init.returncode == 0, output
+    for member in MEMBERS:
+        deployed.send_profile("auditor", council, f"/root/{member}")
     deployed.wait_until_ready()
-    deployed.invite_members()

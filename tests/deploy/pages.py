@@ -9,16 +9,18 @@ _STEP = re.compile(r"^<!-- step: ([^\n]+) -->\n```bash\n(.*?)^```$", re.MULTILIN
 
 
 class Page:
-    """A guide's steps by name. Tracks which steps were never run."""
+    """A guide's steps by name. Tracks which steps were never run, and how many commands were."""
 
     def __init__(self, name: str) -> None:
         found = _STEP.findall((DOCS / name).read_text())
         self._steps = dict(found)
         assert len(self._steps) == len(found), f"two steps of {name} have one name"
         self.not_run = set(self._steps)
+        self.commands_run = 0
 
     def __getitem__(self, step: str) -> str:
         self.not_run.discard(step)
+        self.commands_run += len(commands_in(self._steps[step]))
         return self._steps[step]
 
 

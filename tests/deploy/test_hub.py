@@ -14,7 +14,7 @@ from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
 from orchestrator.dashboard.assets import VENDOR_FILES
 from tests.deploy.consortium import WAIT_S, Consortium, consortium
-from tests.deploy.pages import Page, commands_in
+from tests.deploy.pages import Page
 from tests.integration.orchestrator.governance.test_enrolment import ACCOUNT, statement
 from tests.support.flower_rig import until
 
@@ -55,10 +55,9 @@ def parts(deployed: Consortium) -> dict[int, str]:
     return found
 
 
-def test_four_commands_create_a_hub_that_passes_the_doctor(deployed: Consortium) -> None:
-    assert sum(len(commands_in(deployed.page[step])) for step in ("install", "init", "doctor", "start")) == 4
+def test_new_hub_passes_the_doctor(deployed: Consortium) -> None:
     assert "https://hub.example.org" in findings(deployed)["address"]
-    assert "Nothing to create" in deployed.hub.run(deployed.page["init"])
+    assert deployed.cli_json("hub init")["created"] == []
     assert not list(deployed.hub.file("/opt/collegium/lib").glob("*/site-packages/torch"))
     for name in VENDOR_FILES:
         assert deployed.request("GET", f"/static/vendor/{name}").is_success, name
@@ -127,7 +126,7 @@ def test_old_backup_restores_on_an_empty_machine(deployed: Consortium) -> None:
     )
 
     hub.run(
-        "systemctl stop collegium-hub.target\n"
+        "systemctl stop 'collegium-*'\n"
         "rm -r /etc/collegium /var/lib/collegium /etc/systemd/system/collegium*\n"
         "for user in collegium collegium-superlink collegium-proxy; do userdel $user; done\n"
         "runuser -u postgres -- sh -c 'dropdb collegium && createdb --owner collegium collegium'"
@@ -149,9 +148,8 @@ def test_old_backup_restores_on_an_empty_machine(deployed: Consortium) -> None:
 
 
 def test_an_upgrade_loses_nothing(deployed: Consortium) -> None:
-    # Only npm and pip go out; the hub stays in its own network.
-    for command in commands_in(BACKUP_PAGE["upgrade"]):
-        deployed.hub.run(command, online=command.startswith(("npm", "/opt/collegium/bin/pip")))
+    assert deployed.hub.attempt("deploy/install.sh hub")[0] == 2, "it refuses while the hub runs"
+    deployed.hub.follow(BACKUP_PAGE["upgrade"])
     deployed.wait_until_ready()
     assert len(list(deployed.hub.file("/var/lib/collegium/backups").iterdir())) == 1
     assert re.search(r"\b1 node\D*registered", findings(deployed)["superlink"])

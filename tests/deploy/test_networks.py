@@ -1,205 +1,236 @@
-"""``docs/how-to/deploy-network.md``, command by command: two networks of two hospitals.
+"""The guides of nodes and hospitals, command by command, under systemd. The tests depend on their order.
 
-The page speaks of the network aurora and of hospital-1; for the others, these names are replaced.
+The network aurora has direct connections. Both machines of boreas can reach only a proxy, which tunnels to
+port 443 and nowhere else, and its hospital is installed from an offline bundle.
 """
 
 import csv
 import json
 import re
 import shutil
-import subprocess
 from collections.abc import Iterator
-from dataclasses import dataclass
+from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+import collegium
 from contracts.digests import file_digest
 from deploy.demo import random_llama, toy_data
-from tests.deploy.consortium import CERTIFICATE, MEMBERS, WAIT_S, Consortium, consortium
-from tests.deploy.machines import SOURCES, Machine
-from tests.deploy.pages import Page, commands_in
+from tests.deploy.consortium import CERTIFICATE, NETWORK_PAGE, WAIT_S, Consortium, consortium
+from tests.deploy.machines import SOURCES, Machine, boot
+from tests.deploy.pages import Page
 from tests.support.flower_rig import until
+from tests.support.tinyproxy import CREDENTIALS
 
 pytestmark = pytest.mark.timeout(3600)
 
-PAGE = Page("deploy-network.md")
-NETWORKS = ("aurora", "boreas")
-SITES = [(network, number) for network in NETWORKS for number in (1, 2)]
+OFFLINE_PAGE, MAINTENANCE_PAGE = Page("offline.md"), Page("maintenance.md")
+DIRECT, PROXIED = NETWORKS = ("aurora", "boreas")
 MODEL = "/srv/random-llama"
-OTHER_MODEL = "/srv/other-llama"
-"""The model that the second network's hospitals start with."""
-ROUND_S = 1_500.0
-_DIGEST = r"0x[0-9a-f]{64}"
+TASK_TIMEOUT_S = 1_500.0
 
 
-@dataclass
-class Operator:
-    """Runs the guide's steps on one machine, with the names of its network and hospital."""
-
-    machine: Machine
-    network: str
-    number: int = 1
-
-    def step(self, name: str, *, typed: str = "", **variables: str) -> str:
-        """Run a step and return its output. Only the installation can reach package registries."""
-        output = []
-        for command in commands_in(self.commands(name)):
-            online = command.startswith("/opt/collegium/bin/pip")
-            output.append(self.machine.run(command, typed=typed, online=online, **variables))
-        return "".join(output)
-
-    def commands(self, name: str) -> str:
-        """A step with this operator's names."""
-        text = PAGE[name].replace("aurora", self.network)
-        text = text.replace("--group 1", f"--group {NETWORKS.index(self.network) + 1}")
-        return text if self.number == 1 else text.replace("hospital-1", f"hospital-{self.number}")
+def step(name: str, network: str) -> str:
+    """Return a step of the deployment guide, with a network's own name, group and port."""
+    text = NETWORK_PAGE[name].replace("aurora", network)
+    return (
+        text
+        if network == DIRECT
+        else text.replace("--group 1", "--group 2").replace("--site", "--server-port 443 --site")
+    )
 
 
-def site(deployed: Consortium, network: str, number: int) -> Operator:
-    return Operator(deployed.machines[f"{network}{number}"], network, number)
-
-
-def council_signs(deployed: Consortium, output: str) -> None:
-    (digest,) = set(re.findall(rf"council approve ({_DIGEST})", output))
-    environment = "".join(line + "\n" for line in commands_in(deployed.page["member signs"])[:3])
-    for member in MEMBERS[:2]:
-        commands = environment + PAGE["member approves"]
-        deployed.machines["council"].run(commands, typed="yes\n", HOME=f"/root/{member}", DIGEST=digest)
-
-
-def prepare(operator: Operator, like: Machine | None) -> None:
-    """Prepare a machine, copying the packages from the machine ``like`` to save installation time."""
-    operator.step("prepare")
-    if like is not None:
-        subprocess.run(
-            ["cp", "-a", like.file("/opt/collegium/lib"), operator.machine.file("/opt/collegium")], check=True
-        )
-
-
-def join(deployed: Consortium, folder: Path, network: str) -> str:
-    """Set up a network's node, get it admitted, and return its CA fingerprint."""
-    hub, node = Operator(deployed.hub, network), Operator(deployed.machines[network], network)
-    for machine in deployed.machines.values():
-        with machine.file("/etc/hosts").open("a") as hosts:
-            hosts.write(f"{node.machine.host.address} fl.{network}.example\n")
-    hub.step("invite")
-    deployed.hub.copy(f"/root/{network}.invite", node.machine)
-    prepare(node, None if network == NETWORKS[0] else deployed.machines[NETWORKS[0]])
-    shutil.copy(folder / CERTIFICATE, node.machine.file("/root/chain.pem"))
-    output = node.step("node", COLLEGIUM_CA_FILE="/root/chain.pem")
-    (check_code,) = re.findall(r"(?:\d{5} ){5}\d{5}", output)
-    number = str(NETWORKS.index(network) + 1)
-    council_signs(deployed, hub.step("approve the enrolment", ENROLMENT=number, CHECK=check_code))
-    return fingerprint_in(output)
-
-
-def fingerprint_in(output: str) -> str:
-    found = re.search(r"fingerprint[^:\n]*:\s+(\S+)", output)
+def find(pattern: str, output: str) -> str:
+    found = re.search(pattern, output)
     assert found, output
     return found[1]
 
 
-def connect(deployed: Consortium, folder: Path, network: str, number: int, ca_fingerprint: str) -> None:
-    """Set up a hospital and start its site."""
-    hospital, name = site(deployed, network, number), f"hospital-{number}"
-    prepare(hospital, None if (network, number) == SITES[0] else site(deployed, *SITES[0]).machine)
-    shutil.copytree(folder / "records" / network / name, hospital.machine.file("/srv/records"))
-    random_llama.write(hospital.machine.file(MODEL))
-    random_llama.write(other := hospital.machine.file(OTHER_MODEL))
-    (other / "config.json").write_text((other / "config.json").read_text() + "\n")
-    hospital.machine.run(f"chmod -R a+rX {MODEL} {OTHER_MODEL}; chmod -R go= /srv/records")
-    model = MODEL if network == NETWORKS[0] else OTHER_MODEL
-    key = fingerprint_in(hospital.step("hospital", CA_FINGERPRINT=ca_fingerprint, MODEL=model))
-    node = Operator(deployed.machines[network], network, number)
-    request = f"{name}.request.zip"
-    hospital.machine.copy(
-        f"/var/lib/collegium-hospital/kit/request/{request}", node.machine, f"/root/{request}"
+def find_action(output: str) -> str:
+    return find("council approve (0x[0-9a-f]{64})", output)
+
+
+def find_fingerprint(output: str) -> str:
+    return find(r"fingerprint[^:\n]*:\s+(\S+)", output)
+
+
+def run_json(machine: Machine, command: str) -> Any:
+    return json.loads(machine.run(f"collegium {command} --json").splitlines()[-1])["data"]
+
+
+def put_behind_proxy(proxy: Machine, *machines: Machine) -> None:
+    proxy.file("/etc/proxy.conf").write_text(
+        f"Port 3128\nConnectPort 443\nTimeout 600\nBasicAuth {CREDENTIALS.replace(':', ' ')}\n"
     )
-    signed_file = re.search(r"/\S+\.signed\.zip", node.step("certify", KEY=key))
-    assert signed_file
-    node.machine.copy(signed_file[0], hospital.machine, f"/var/lib/collegium-hospital/{name}.signed.zip")
-    hospital.step("hospital starts")
+    proxy.run("systemd-run tinyproxy -d -c /etc/proxy.conf")
+    for machine in machines:
+        machine.run(f"""
+            ip route add {proxy.host.address} via "$(ip route show default | cut -d ' ' -f 3)"
+            ip route del default
+        """)
+        assert machine.attempt("exec 3<>/dev/tcp/hub.example.org/443")[0] != 0
+
+
+def add_proxy_option(commands: str) -> str:
+    return f"{commands.strip()} --proxy-url http://{CREDENTIALS}@proxy.example.org:3128"
+
+
+def provide_model(machine: Machine) -> None:
+    random_llama.write(machine.file(MODEL))
+    machine.run(f"chmod -R a+rX {MODEL}")
+
+
+def export_records(source: Path, machine: Machine) -> None:
+    records = [json.loads(line) for line in source.read_text().splitlines()]
+    with machine.file("/root/notes.csv").open("w", newline="") as file:
+        csv.writer(file).writerows([records[0].keys(), *(record.values() for record in records)])
+
+
+def set_up_node(deployed: Consortium, folder: Path, network: str) -> str:
+    """Return the output of `node init`."""
+    node, commands = deployed.machines[network], step("node", network)
+    for machine in deployed.machines.values():
+        machine.run(f"echo {node.host.address} fl.{network}.example >> /etc/hosts")
+    deployed.hub.follow(step("invite", network))
+    deployed.hub.copy(f"/root/{network}.invite", node)
+    shutil.copy(folder / CERTIFICATE, node.file("/root/chain.pem"))
+    if network == PROXIED:
+        node.copy_packages(deployed.machines[DIRECT])
+        commands = add_proxy_option(commands)
+    return node.follow(commands, COLLEGIUM_CA_FILE="/root/chain.pem")
+
+
+def set_up_hospital(deployed: Consortium, network: str, ca_fingerprint: str) -> None:
+    node, hospital = deployed.machines[network], deployed.machines[f"{network}-site"]
+    commands, model = step("hospital", network), MODEL
+    if network == PROXIED:
+        provide_model(builder := deployed.machines["council"])
+        builder.run(OFFLINE_PAGE["build"], online=True, MODEL=MODEL)
+        builder.copy(f"{SOURCES}/dist/collegium-hospital", hospital, "/root/collegium-hospital")
+        (planted := hospital.file("/root/collegium-hospital/wheels/planted.whl")).touch()
+        assert hospital.attempt(OFFLINE_PAGE["install"])[0] == 2
+        planted.unlink()
+        model = find(r"--model (\S+)", hospital.run(OFFLINE_PAGE["install"]))
+        commands = add_proxy_option(commands.removeprefix("deploy/install.sh hospital"))
+    else:
+        provide_model(hospital)
+    key = find_fingerprint(hospital.follow(commands, CA_FINGERPRINT=ca_fingerprint, MODEL=model))
+    home, request, signed = "/var/lib/collegium-hospital", "hospital-1.request.zip", "hospital-1.signed.zip"
+    hospital.copy(f"{home}/kit/request/{request}", node, f"/root/{request}")
+    node.follow(step("certify", network), KEY=key)
+    node.copy(f"/root/{signed}", hospital, f"{home}/{signed}")
+
+
+def wait_until_ready(node: Machine) -> None:
+    node.run("curl -sS --fail-with-body --retry 100 --retry-delay 3 --retry-all-errors 127.0.0.1:8111/readyz")
+
+
+def run_task(deployed: Consortium, task: int) -> list[Any]:
+    """Approve a task at both nodes, wait for its end, and return its rounds."""
+    path = f"/v1/tasks/{task}"
+    until(lambda: deployed.request("GET", path).is_success, WAIT_S, "the task")
+    for network in NETWORKS:
+        wait_until_ready(node := deployed.machines[network])
+        node.follow(step("node approves", network).replace("--task 1", f"--task {task}"), typed="yes\n")
+
+    def is_over() -> bool:
+        state = deployed.request("GET", path).json()
+        return bool(state["rounds_played"] == state["terms"]["rounds"] or state.get("early_stop"))
+
+    until(is_over, TASK_TIMEOUT_S, "the last round")
+    rounds: list[Any] = deployed.request("GET", f"{path}/rounds").json()["items"]
+    assert (rounds[0]["phase"], len(rounds[0]["proposals"]), rounds[0]["faults"]) == ("final", 2, [])
+    return rounds
 
 
 @pytest.fixture(scope="module")
 def deployed(namespaces: None, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
-    folder = tmp_path_factory.mktemp("networks")
-    toy_data.build(1, folder / "records", NETWORKS, 2)
-    with consortium(folder, *NETWORKS, *(f"{network}{number}" for network, number in SITES)) as created:
-        ca_fingerprints = {network: join(created, folder, network) for network in NETWORKS}
-        for network, number in SITES:
-            connect(created, folder, network, number, ca_fingerprints[network])
+    folder, sites = tmp_path_factory.mktemp("networks"), [f"{network}-site" for network in NETWORKS]
+    NETWORK_PAGE.commands_run = 0
+    toy_data.build(1, folder / "records", NETWORKS, 1)
+    with consortium(folder, "proxy", "author", *NETWORKS, *sites) as created:
+        machines = created.machines
+        put_behind_proxy(machines["proxy"], machines[PROXIED], machines[f"{PROXIED}-site"])
+        actions = []
+        for network, site in zip(NETWORKS, sites, strict=True):
+            output = set_up_node(created, folder, network)
+            number, check = find(r"enrolment (\d+)", output), find(r"((?:\d{5} ){5}\d{5})", output)
+            approval = created.hub.follow(
+                step("approve the enrolment", network), ENROLMENT=number, CHECK=check
+            )
+            actions.append(find_action(approval))
+            set_up_hospital(created, network, find_fingerprint(output))
+            export_records(folder / "records" / network / "hospital-1/train.jsonl", machines[site])
+        created.sign(*actions)
         yield created
 
 
-def execute_create_task(deployed: Consortium) -> None:
-    """Create the task from the first hospital's machine, with a sample of its records."""
-    author = site(deployed, *SITES[0])
-    records = [json.loads(line) for line in author.machine.file("/srv/records/train.jsonl").open()]
-    with author.machine.file(f"{SOURCES}/notes.csv").open("w", newline="") as file:
-        csv.writer(file).writerows([records[0].keys(), *(record.values() for record in records)])
-    deployed.hub.copy("/var/lib/collegium/tokens/admin", author.machine, "/root/token")
-    deployed.hub.copy("/etc/collegium/tls/ca.pem", author.machine, "/root/ca.pem")
-    hub_variables = {"COLLEGIUM_URL": "https://hub.example.org", "COLLEGIUM_TOKEN_FILE": "/root/token"}
-    council_signs(
-        deployed, author.step("task", MODEL=MODEL, COLLEGIUM_CA_FILE="/root/ca.pem", **hub_variables)
-    )
-    until(lambda: deployed.request("GET", "/v1/tasks/1").is_success, WAIT_S, "the task")
+def test_new_hospital_passes_the_doctor_through_its_services_proxy(deployed: Consortium) -> None:
+    wait_until_ready(deployed.machines[PROXIED])
+    checks = run_json(deployed.machines[f"{PROXIED}-site"], "hospital doctor")["checks"]
+    assert {"server": "ok", "records": "note"}.items() <= {
+        each["name"]: each["state"] for each in checks
+    }.items()
 
 
-def approve(deployed: Consortium, network: str) -> None:
-    node = Operator(deployed.machines[network], network)
-
-    def are_connected() -> bool:
-        return "hospitals: all " in node.machine.attempt("collegium node doctor")[1]
-
-    until(are_connected, WAIT_S, f"the hospitals of {network}")
-    code, output = node.machine.attempt(node.commands("node approves"), typed="yes\n")
-    assert code == 3, output
-    assert "collegium hospital approve" in output
-    for number in (1, 2):
-        site(deployed, network, number).step("hospital approves", typed="yes\n")
-    if network != NETWORKS[0]:
-        code, output = node.machine.attempt(node.commands("node approves"), typed="yes\n")
-        assert code == 3, output
-        assert "hospital fetch-model" in output
-        for number in (1, 2):
-            hospital = site(deployed, network, number)
-            hospital.machine.run(f"{hospital.commands('hospital fetches the model').strip()} --path {MODEL}")
-    node.step("node approves", typed="yes\n")
-    assert "trial round" in site(deployed, network, 1).step("hospital doctor")
-
-
-def test_task_runs_from_draft_to_fetched_adapter(deployed: Consortium) -> None:
-    execute_create_task(deployed)
-    for network in NETWORKS:
-        approve(deployed, network)
-
-    def is_closed() -> bool:
-        return deployed.request("GET", "/v1/tasks/1/rounds/1").json().get("phase") in (
-            "final",
-            "rejected",
-            "aborted",
-        )
-
-    until(is_closed, ROUND_S, "the first round")
-    first = deployed.request("GET", "/v1/tasks/1/rounds/1").json()
-    assert (first["phase"], len(first["proposals"]), first["faults"]) == ("final", len(NETWORKS), [])
-    node = Operator(deployed.machines[NETWORKS[1]], NETWORKS[1])
-    node.step("fetch")
-    models = {
-        each["aggregate_digest"] for each in deployed.request("GET", "/v1/tasks/1/rounds").json()["items"]
+def test_first_model_takes_at_most_40_commands(deployed: Consortium) -> None:
+    author, node = deployed.machines["author"], deployed.machines[PROXIED]
+    hospitals = [deployed.machines[f"{network}-site"] for network in NETWORKS]
+    author.copy_packages(hospitals[0])
+    provide_model(author)
+    hospitals[0].copy("/root/notes.csv", author)
+    deployed.send_profile("admin", author, "/root")
+    deployed.sign(find_action(author.follow(NETWORK_PAGE["task"], MODEL=MODEL)))
+    for hospital in hospitals:
+        author.copy("/root/task/task.json", hospital, "/root/task.json")
+        hospital.follow(NETWORK_PAGE["hospital approves"] + NETWORK_PAGE["records"], typed="yes\n")
+    rounds = run_task(deployed, 1)
+    node.follow(NETWORK_PAGE["fetch"])
+    assert file_digest(node.file("/root/trained/adapter.safetensors")) in {
+        each["aggregate_digest"] for each in rounds
     }
-    assert file_digest(node.machine.file("/root/trained/adapter.safetensors")) in models
-    assert not list(node.machine.file("/opt/collegium/lib").glob("*/site-packages/torch"))
+    assert not list(node.file("/opt/collegium/lib").glob("*/site-packages/torch"))
+    assert deployed.page.commands_run + NETWORK_PAGE.commands_run <= 40
 
 
-def test_every_guide_step_was_run_and_command_counts_match() -> None:
-    assert PAGE.not_run == set()
-    counted = {
-        ("node",): 4,
-        ("hospital", "hospital starts"): 3,
-        ("task", "member approves", "hospital approves", "node approves", "fetch"): 6,
-    }
-    assert {steps: sum(len(commands_in(PAGE[step])) for step in steps) for steps in counted} == counted
+def test_hub_knows_every_version(deployed: Consortium) -> None:
+    for node in deployed.request("GET", "/v1/nodes").json()["items"]:
+        status = deployed.request("GET", f"/v1/nodes/{node['node']}/sites").json()
+        assert status["version"] == status["sites"][0]["version"] == collegium.__version__
+
+
+def test_restored_and_upgraded_machines_run_another_task(deployed: Consortium, tmp_path: Path) -> None:
+    machines = deployed.machines
+    with ExitStack() as stack:
+        for role, name in (("node", DIRECT), ("hospital", f"{DIRECT}-site")):
+            old = machines[name]
+            old.follow(MAINTENANCE_PAGE[f"{role} backup"])
+            old.run("systemctl stop 'collegium-*'")
+            machines[name] = stack.enter_context(
+                boot(tmp_path / name, old.host, old.file("/etc/hosts").read_text())
+            )
+            for file in (f"{role}-backup.zip", *(("notes.csv", "task.json") if role == "hospital" else ())):
+                old.copy(f"/root/{file}", machines[name])
+            machines[name].copy_packages(old)
+            machines[name].follow(f"deploy/install.sh {role}")
+        machines[DIRECT].follow(MAINTENANCE_PAGE["node restore"] + MAINTENANCE_PAGE["node starts"])
+        assert "User=collegium-server" in machines[DIRECT].run("systemctl show collegium-server")
+        provide_model(hospital := machines[f"{DIRECT}-site"])
+        hospital.follow(MAINTENANCE_PAGE["hospital restore"], MODEL=MODEL)
+        assert "paused" in run_json(hospital, "hospital status")["problems"]
+        assert run_json(hospital, "hospital withdraw --line 1 --dry-run")["rounds"]
+        hospital.follow(MAINTENANCE_PAGE["hospital resumes"])
+
+        for role, name in (("node", PROXIED), ("hospital", f"{PROXIED}-site")):
+            assert machines[name].attempt(f"collegium {role} upgrade")[0] == 3, "it refuses while running"
+            machines[name].follow(MAINTENANCE_PAGE["upgrade"], ROLE=role)
+
+        create = "--profile ~/consortium task create --folder ~/task --term rounds=1 --term min_seats=2"
+        deployed.sign(run_json(machines["author"], create)["action"])
+        run_task(deployed, 2)
+
+
+def test_every_step_of_the_pages_was_run() -> None:
+    assert NETWORK_PAGE.not_run | OFFLINE_PAGE.not_run | MAINTENANCE_PAGE.not_run == set()

@@ -172,7 +172,8 @@ def take_part(operators: Operators, hub: DemoHub) -> None:
     (closed,) = hub.client.rounds(1)
     assert (len(closed.proposals), closed.faults) == (2, ())
     operators.job("download")
-    assert file_digest(operators.folder / "adapter.safetensors") == closed.aggregate_digest
+    for name in ("adapter.safetensors", "adapter_model.safetensors"):
+        assert file_digest(operators.folder / name) == closed.aggregate_digest
 
 
 def do_routine_tasks(operators: Operators) -> None:
@@ -180,7 +181,9 @@ def do_routine_tasks(operators: Operators) -> None:
     assert operators.step("policy")["min_records"] == 50
     record = (operators.folder / "hospital/records/train.jsonl").read_text().splitlines()[0]
     (operators.folder / "record.jsonl").write_text(record)
-    assert [each["use"] for each in operators.step("withdraw")["rounds"]] == ["train"]
+    (notice,) = operators.step("withdraw")["notices"]
+    assert operators.step("report withdrawal", NOTICE=json.dumps(notice))["published_rounds"] == [1]
+    assert operators.step("hub token")["expires_unix_s"] > time.time() + 300 * 86_400
     headers = {"Authorization": f"Bearer {operators.step('token')['secret']}"}
     own, other = (httpx.get(f"http://127.0.0.1:{port}/metrics", headers=headers) for port in PORTS.values())
     assert 'collegium_site_connected{site="hospital-1"} 1.0' in own.text

@@ -8,7 +8,9 @@ from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 
 import httpx
+from pydantic import TypeAdapter, ValidationError
 
+import collegium
 from collegium.chain.provider_check import check_provider
 from collegium.client.errors import HubError
 from collegium.http.client import open_client
@@ -23,8 +25,10 @@ from collegium.system.checks import (
     ok,
 )
 from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, MAX_CLOCK_SKEW_S, describe_clock_skew
+from contracts.api.health import VERSION_HEADER
 from contracts.protocol.deployment import Deployment
 from contracts.task import TaskSpec
+from contracts.versions import Version, are_compatible, describe_mismatch
 from tier_global.cli.hub_link import connect_hub, request_token
 from tier_global.cli.inner_checks import run_inner_checks
 from tier_global.cli.membership import load_signing_key
@@ -35,7 +39,7 @@ from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import build_hub_transport, build_signer, read_deployment
 from tier_global.rounds.chain_view import JsonRpcChainView
-from tier_global.supernode.supervisor import is_running, require_free_port
+from tier_global.supernode.supervisor import is_running, needs_restart, require_free_port
 
 _TIMEOUT_S = 20.0
 _MAX_ADAPTERS_PER_ROUND = 40
@@ -96,7 +100,7 @@ def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool
             checks.extend(_check_hub(config, key, is_admitted))
         except (httpx.HTTPError, HubError, TierGlobalError) as error:
             checks.append(failed("hub", f"{config.hub_url}: {error}"))
-    must_run = spec is not None or (running is not None and running.state == "ok")
+    must_run = spec is not None or (running is not None and running.state != "failed")
     return [*checks, *run_inner_checks(config, spec, must_run=must_run)]
 
 
@@ -127,7 +131,7 @@ def describe_council(chain: JsonRpcChainView, deployment: Deployment) -> str:
 def _check_bundle(config: NodeConfig) -> Check:
     if (digest := installed_bundle()) in config.allowed_bundles:
         return ok("bundle", "the installed version's bundle is allowed")
-    return note("bundle", f"a hub of the installed version sends {digest}: add it to allowed_bundles")
+    return note("bundle", f"a hub of the installed version sends {digest}: run `collegium node upgrade`")
 
 
 def _check_running(config: NodeConfig, deployment: Deployment) -> Check | None:
@@ -139,6 +143,8 @@ def _check_running(config: NodeConfig, deployment: Deployment) -> Check | None:
         build_signer(config, deployment, _TIMEOUT_S).address()
     except (SetupError, NodeRefusalError) as error:
         return failed("node", str(error))
+    if needs_restart(config):
+        return note("node", f"running with older settings: restart it to apply {config.file}")
     return ok("node", "running")
 
 
@@ -155,6 +161,7 @@ def _check_hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterat
             )
             return
         yield _check_clock(response.headers.get("Date", ""), sent_unix_s, received_unix_s)
+        yield _check_version(response.headers.get(VERSION_HEADER))
         if is_admitted:
             request_token(config, key)
         yield ok(
@@ -172,6 +179,16 @@ def _check_hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterat
         if config.flower_key_file is not None:
             public_key = base64.b64encode(read_public_flower_key(config.flower_key_file, as_pem=True))
             yield _check_superlink(client, config.effective_superlink_url, public_key.decode(), is_admitted)
+
+
+def _check_version(header: str | None) -> Check:
+    try:
+        hub_version: str = TypeAdapter(Version).validate_python(header)
+    except ValidationError:
+        return note("version", f"the hub's response has no valid {VERSION_HEADER} header")
+    if are_compatible(hub_version, collegium.__version__):
+        return ok("version", f"the node runs {collegium.__version__}, and the hub {hub_version}")
+    return failed("version", describe_mismatch(hub=hub_version, node=collegium.__version__))
 
 
 def _check_clock(date: str, sent_unix_s: float, received_unix_s: float) -> Check:

@@ -1,15 +1,21 @@
 """Hub clients and API tokens for a node's commands."""
 
+import json
+from functools import partial
 from pathlib import Path
 
+from collegium.system.files import atomic_write, atomic_writer
 from collegium.system.privileges import create_folders, require_root_only
 from contracts.protocol.views import TaskView
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
+from contracts.task.peft_config import PEFT_CONFIG_FILE, PEFT_WEIGHTS_FILE, build_peft_config
 from tier_global.cli.sign_in import sign_in
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import build_hub_transport, read_deployment
 from tier_global.rounds.hub_client import HttpHub
+
+_CHUNK_BYTES = 1 << 20
 
 
 def connect_hub(config: NodeConfig, token: str | None) -> HttpHub:
@@ -30,12 +36,29 @@ def request_token(config: NodeConfig, key: SigningKey) -> str:
 def download_model(hub: HttpHub, task: TaskView, folder: Path) -> tuple[Path, Path]:
     """Download a task's spec and latest adapter into a folder, and return the two files.
 
+    The folder also gets the adapter in PEFT's format, unless the task uses full fine-tuning.
+
     Raises:
         HubError: The hub is unreachable, or a file does not match its digest on chain.
     """
-    spec, adapter = folder / "task.json", folder / "adapter.safetensors"
+    spec_file, adapter_file = folder / "task.json", folder / "adapter.safetensors"
     create_folders(folder)
     require_root_only(folder)
-    hub.download(task.terms.spec_digest, spec, MAX_SPEC_BYTES)
-    hub.download(task.parent_digest, adapter, TaskSpec.parse(spec.read_bytes()).parent_manifest.file_bytes)
-    return spec, adapter
+    hub.download(task.terms.spec_digest, spec_file, MAX_SPEC_BYTES)
+    spec = TaskSpec.parse(spec_file.read_bytes())
+    hub.download(task.parent_digest, adapter_file, spec.parent_manifest.file_bytes)
+    export_for_peft(spec, adapter_file)
+    return spec_file, adapter_file
+
+
+def export_for_peft(spec: TaskSpec, adapter_file: Path) -> None:
+    """Write PEFT's config and weights next to a round's result, without the outer optimizer's momentum."""
+    config_file, weights_file = map(adapter_file.with_name, (PEFT_CONFIG_FILE, PEFT_WEIGHTS_FILE))
+    # An earlier export must not pass for this one.
+    for file in (config_file, weights_file):
+        file.unlink(missing_ok=True)
+    if (config := build_peft_config(spec)) is not None:
+        with adapter_file.open("rb") as source, atomic_writer(weights_file) as target:
+            chunks = iter(partial(source.read, _CHUNK_BYTES), b"")
+            target.writelines(spec.manifest.extract_from(spec.parent_manifest, chunks))
+        atomic_write(config_file, f"{json.dumps(config, indent=2)}\n".encode())

@@ -165,11 +165,13 @@ def leave(
 
 def fetch(
     task: TaskOption,
-    out: Annotated[Path, typer.Option(help="Output folder for task.json and adapter.safetensors.")],
+    out: Annotated[
+        Path, typer.Option(help="Output folder for task.json, adapter.safetensors and the PEFT files.")
+    ],
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Download a task's spec and latest adapter, verified against the digests on chain."""
+    """Download a task's spec and latest adapter, verify them against the chain, and export it for PEFT."""
     with handle_errors(as_json):
         from collegium.http.ca_bundle import load_ssl_context
         from tier_global.cli.hub_link import connect_hub, download_model
@@ -210,18 +212,10 @@ def withdraw(
 ) -> None:
     """Report to the hub that consent for some records was withdrawn, and list the affected models."""
     with handle_errors(as_json):
-        from collegium.client.api import Client
-        from tier_global.cli.withdrawal import format_withdrawal, resolve_round
-        from tier_global.node.factory import build_hub_transport
+        from tier_global.cli.withdrawal import format_withdrawal, report_withdrawal
 
-        with (
-            _signed_in(config) as (settings, token),
-            Client(settings.hub_url, token, transport=build_hub_transport(settings)) as hub,
-        ):
-            number, first = resolve_round(hub, task, first_round)
-            withdrawal = hub.report_withdrawal(
-                settings.address, task=number, first_round=first, records=records
-            )
+        with _signed_in(config) as (settings, token):
+            withdrawal = report_withdrawal(settings, token, task, first_round, records)
     print_result(withdrawal.model_dump(mode="json"), format_withdrawal(withdrawal), as_json)
 
 
@@ -245,7 +239,7 @@ def rotate(
 
     The change is recorded on chain. It must be signed with the key of the account under which the node was
     admitted: --owner-key-file, or by default the current signing key. Afterwards, set key_file in node.toml
-    to the new file and restart the node.
+    to the new file. The running node then uses it.
     """
     from tier_global.keys import create_key, read_key
 
@@ -258,7 +252,7 @@ def rotate(
     print_result(
         {**message.model_dump(mode="json"), "key_file": str(new_key_file)},
         f"confirmed on chain: {message.signer} is the signing key of {message.node}; "
-        f"set key_file in {settings.file} to {new_key_file.resolve()} and restart the node. "
+        f"set key_file in {settings.file} to {new_key_file.resolve()}. "
         "Keep the account's own key: only that key can replace the signing key",
         as_json,
     )

@@ -1,11 +1,8 @@
 """Loading of node.toml with the privileges of the user who owns it."""
 
 import os
-import signal
-import threading
-import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 from collegium.http.ca_bundle import CA_VARIABLE
@@ -17,11 +14,9 @@ from collegium.system.privileges import (
     become_owner,
     switch_to_owner,
 )
-from collegium.system.settings_file import InvalidSettingsError, find_settings
+from collegium.system.settings_file import InvalidSettingsError, find_settings, stop_when_changed
 from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
-
-_KEY_CHECK_INTERVAL_S = 2.0
 
 
 def open_settings(config_file: Path | None) -> NodeConfig:
@@ -62,18 +57,9 @@ def settings_as_owner(config_file: Path | None) -> Iterator[tuple[NodeConfig, Ac
 
 def stop_when_key_changes(config: NodeConfig) -> None:
     """Terminate this process once node.toml names another `key_file`, so that it is restarted with that."""
-
-    def watch() -> None:
-        checked_ns, key_file = 0, config.key_file
-        while key_file == config.key_file:
-            time.sleep(_KEY_CHECK_INTERVAL_S)
-            # The operator may be in the middle of an edit.
-            with suppress(OSError, SetupError):
-                if (modified_ns := config.file.stat().st_mtime_ns) != checked_ns:
-                    checked_ns, key_file = modified_ns, NodeConfig.load(config.file).key_file
-        os.kill(os.getpid(), signal.SIGTERM)
-
-    threading.Thread(target=watch, daemon=True).start()
+    stop_when_changed(
+        config.file, lambda: NodeConfig.load(config.file).key_file != config.key_file, SetupError
+    )
 
 
 def _load(file: Path) -> NodeConfig:

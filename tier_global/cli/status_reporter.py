@@ -7,6 +7,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import NoReturn
 
+import collegium
 from collegium.client.api import Client
 from collegium.client.errors import HubError
 from collegium.system.checks import RENEWAL_WINDOW_DAYS
@@ -102,7 +103,9 @@ class StatusReporter:
             for site in observed.sites
         }
         status = merge_heartbeats(observed, heartbeats, self._clock.now_unix_s())
-        status = status.model_copy(update={"jobs": read_job_progress(self._state_folder)})
+        status = status.model_copy(
+            update={"jobs": read_job_progress(self._state_folder), "version": collegium.__version__}
+        )
         if status != self._reported:
             self._hub.report_sites(self._node, status)
             self._reported = status
@@ -140,6 +143,7 @@ def merge_heartbeats(
             problem=site.problem or heartbeat.problem or ("certificate_expiring" if expires_soon else None),
             certificate_expires_unix_s=expires_unix_s,
             shares_summary=heartbeat.summary is not None,
+            version=site.version,
         )
 
     return observed.model_copy(update={"sites": tuple(map(merge_site, observed.sites))})

@@ -69,6 +69,7 @@ _RETRY_NOW_CODES = ("too_early", "busy")
 _TRANSIENT_CODES = (
     "chain_unavailable",
     "hub_unavailable",
+    "incompatible_version",
     "wrong_key",
     "signer_unavailable",
     "node_failed",

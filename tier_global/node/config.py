@@ -8,7 +8,7 @@ from pydantic import BaseModel, ConfigDict, Field, PrivateAttr, model_validator
 from collegium.http.proxies import ProxyUrl
 from collegium.system.api_settings import ApiSettings
 from collegium.system.settings_file import InvalidSettingsError, read_settings
-from contracts.digests import Digest
+from contracts.digests import Digest, sha256_digest
 from contracts.protocol.invite import HttpUrl
 from contracts.protocol.messages import Address
 from tier_global.errors import SetupError
@@ -68,8 +68,8 @@ class NodeConfig(BaseModel):
     reports_status: bool = True
     """Whether the node reports the status of its sites to the hub.
 
-    A report contains their names, problems and certificate expiry, the summaries that hospitals share, and
-    the progress of running jobs.
+    A report contains their names, versions, problems and certificate expiry, the summaries that hospitals
+    share, and the progress of running jobs.
     """
     proxy_url: Annotated[ProxyUrl | None, Field(examples=["http://user:password@proxy.example:3128"])] = None
     """The HTTP proxy for HTTPS connections to the hub and the RPC endpoint.
@@ -107,6 +107,11 @@ class NodeConfig(BaseModel):
     def effective_superlink_url(self) -> str:
         """The URL of the hub's Flower server (SuperLink): ``superlink_url`` if set, else ``hub_url``."""
         return self.superlink_url or self.hub_url
+
+    def hash_startup_settings(self) -> str:
+        """Return a hash of the settings that a running node does not reload."""
+        reloaded = {"allowed_bundles", "api", "ca_folder", "key_file", "network"}
+        return sha256_digest(self.model_dump_json(exclude=reloaded).encode())
 
     @model_validator(mode="after")
     def _key_needs_tls(self) -> Self:

@@ -5,6 +5,7 @@ import ssl
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from pathlib import Path
 
 import httpx
 
@@ -84,10 +85,9 @@ def open_signer(config: NodeConfig) -> Iterator[ValidatingSigner]:
     """
     deployment = read_deployment(config)
     key = read_key(config.key_file, config.wallet)
-    # Keep the log out of the state folder, which the signer's clients can write to.
-    folder = config.state_folder if config.signer_socket is None else config.signer_socket.parent
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with SignatureLog(folder / _SIGNED_FILE) as database:
+    file = _get_signature_log_file(config)
+    file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with SignatureLog(file) as database:
         yield ValidatingSigner(
             KeySigner(config.address, key, deployment.rounds_domain),
             deployment.rounds_domain,
@@ -162,3 +162,15 @@ def read_deployment(config: NodeConfig) -> Deployment:
         raise SetupError(f"{config.deployment_file} cannot be read: {error.strerror}") from error
     except ProtocolError as error:
         raise SetupError(f"{config.deployment_file}: {error}") from error
+
+
+def list_database_files(config: NodeConfig) -> list[Path]:
+    """Return the SQLite files in which the node records what it has signed and replied."""
+    return [_get_signature_log_file(config), config.state_folder / _DATABASE_FILE]
+
+
+def _get_signature_log_file(config: NodeConfig) -> Path:
+    # Keep the log out of the state folder, which the signer's clients can write to.
+    return (
+        config.state_folder if config.signer_socket is None else config.signer_socket.parent
+    ) / _SIGNED_FILE

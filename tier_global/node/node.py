@@ -18,6 +18,7 @@ from pathlib import Path
 from secrets import token_bytes
 from typing import Any
 
+import collegium
 from collegium.client.errors import HubError
 from collegium.system.clock import Clock
 from contracts.aggregation.spec import get_weighting
@@ -31,6 +32,7 @@ from contracts.task import TaskSpec
 from contracts.task.parent import Parent
 from contracts.task.recipe import list_proposals
 from contracts.traffic import Activity, Tier, Traffic
+from contracts.versions import are_compatible, describe_mismatch
 from tier_global.errors import ChainUnavailableError, InnerJobError, NodeRefusalError
 from tier_global.node.catch_up import rebuild_parent
 from tier_global.node.database import NodeDatabase, StoredAttestation, StoredProposal, StoredVote
@@ -149,6 +151,9 @@ class Node:
         return reply
 
     def _dispatch(self, request: Request) -> Reply:
+        # Opening and revealing only complete earlier work, and withholding them would be a fault.
+        if isinstance(request, TrainRequest | CommitRequest | AttestRequest):
+            _require_compatible(request.hub_version)
         match request:
             case IdentifyRequest():
                 return self._identify(request)
@@ -453,3 +458,8 @@ def _upload_sealed_files(stored: StoredProposal, files: RoundFiles) -> None:
         )
     files.upload(stored.opening.adapter_digest)
     files.upload(files.write_bytes(stored.report.encode("utf-8")))
+
+
+def _require_compatible(hub_version: str) -> None:
+    if not are_compatible(hub_version, version := collegium.__version__):
+        raise NodeRefusalError("incompatible_version", describe_mismatch(hub=hub_version, node=version))

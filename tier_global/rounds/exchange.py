@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, StringConstraints
 
+import collegium
 from contracts.digests import Digest
 from contracts.protocol.messages import (
     Address,
@@ -23,6 +24,7 @@ from contracts.protocol.messages import (
 )
 from contracts.sanitize import sanitize_line
 from contracts.traffic import Communication
+from contracts.versions import Version
 
 Code = Annotated[str, StringConstraints(pattern=r"^[a-z][a-z_]{0,63}$")]
 ReasonText = Annotated[str, Field(max_length=500), AfterValidator(sanitize_line)]
@@ -41,6 +43,7 @@ class _Exchange(BaseModel):
 class _WorkRequest(_Exchange):
     grant: Annotated[str, StringConstraints(pattern=r"^[A-Za-z0-9_\-]{1,200}$"), Field(repr=False)]
     """A token that gives access to the round's files at the hub."""
+    hub_version: Version = Field(default_factory=lambda: collegium.__version__)
 
 
 class WorkReply(_Exchange):

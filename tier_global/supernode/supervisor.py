@@ -19,7 +19,7 @@ import httpx
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.http.proxies import PORTS
-from collegium.system.files import try_instance_lock, try_lock, write_private
+from collegium.system.files import atomic_write, try_instance_lock, try_lock, write_private
 from collegium.system.supervisor import Program, RestartPolicy, supervise
 from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
@@ -30,6 +30,7 @@ _RESTART_POLICY = RestartPolicy(
 )
 _HOST = "127.0.0.1"
 _LOCK_FILE = "running"
+_STARTUP_HASH_FILE = "startup-settings.hash"
 _DAEMON = "flower-supernode"
 _MESSAGE_HANDLER = "the message handler"
 
@@ -89,6 +90,8 @@ def build_supernode_commands(config: NodeConfig) -> dict[str, list[str]]:
 def single_instance_lock(config: NodeConfig) -> Iterator[None]:
     """Hold the lock that prevents a second instance of the node. It is released if the process dies.
 
+    Also records the settings with which the node starts, for `needs_restart`.
+
     Raises:
         SetupError: The node is already running.
     """
@@ -96,6 +99,7 @@ def single_instance_lock(config: NodeConfig) -> Iterator[None]:
     with (config.state_folder / _LOCK_FILE).open("ab") as lock:
         if not try_instance_lock(lock):
             raise SetupError(f"the node of {config.file} is already running")
+        atomic_write(config.file.with_name(_STARTUP_HASH_FILE), config.hash_startup_settings().encode())
         yield
 
 
@@ -106,6 +110,12 @@ def is_running(config: NodeConfig) -> bool:
             return not try_lock(lock, shared=True)
     except FileNotFoundError:
         return False
+
+
+def needs_restart(config: NodeConfig) -> bool:
+    """Return whether the node is running with settings that have since been changed."""
+    file = config.file.with_name(_STARTUP_HASH_FILE)
+    return is_running(config) and file.exists() and file.read_text() != config.hash_startup_settings()
 
 
 def require_free_port(config: NodeConfig) -> None:

@@ -8,7 +8,7 @@ also checks the membership of clients that do not, such as NVFlare's admin clien
 import socket
 import ssl
 from contextlib import ExitStack
-from typing import Annotated, Literal, Self
+from typing import Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
@@ -16,6 +16,7 @@ import collegium
 from collegium.http.ca_bundle import describe_certificate_error, is_unknown_ca
 from collegium.http.proxies import find_proxy
 from collegium.http.tunnel import ProxyError, open_tunnel
+from contracts.versions import Version, are_compatible, describe_mismatch
 from tier_local.errors import InvalidInputError, ServerUnavailableError
 from tier_local.network import SiteName
 from tier_local.provisioning.kit import Kit, Role
@@ -28,7 +29,6 @@ _MAX_GREETING_BYTES = 1 << 16
 
 Refusal = Literal["not_a_member", "key_replaced", "incompatible_version"]
 FailureCode = Refusal | Literal["unknown_host", "unreachable", "proxy_failed", "untrusted_ca", "tls_failed"]
-Version = Annotated[str, Field(pattern=r"^[0-9]{1,9}\.[0-9][0-9A-Za-z.+]{0,40}$")]
 
 
 class ConnectionFailedError(ServerUnavailableError):
@@ -75,7 +75,7 @@ class ClientGreeting(_Greeting):
     @property
     def is_compatible(self) -> bool:
         """Whether the client has the same major and minor version as this process."""
-        return self.version.split(".")[:2] == collegium.__version__.split(".")[:2]
+        return are_compatible(self.version, collegium.__version__)
 
 
 class ServerGreeting(_Greeting):
@@ -159,10 +159,8 @@ def _translate_tls_error(server: str, error: OSError) -> ConnectionFailedError:
 
 def _describe_refusal(kit: Kit, greeting: ClientGreeting, reply: ServerGreeting) -> str:
     if reply.refusal == "incompatible_version":
-        return (
-            f"the server runs Collegium {reply.version} and this machine runs {greeting.version}: "
-            "upgrade the older one, so that the first two numbers match"
-        )
+        party = "site" if kit.role is Role.SITE else "node"
+        return describe_mismatch(**{"server": reply.version, party: greeting.version})
     if kit.role is not Role.SITE:
         return "the node's key is not in the server's member list: run `collegium node renew`"
     if reply.refusal == "key_replaced":

@@ -28,6 +28,8 @@ from tier_local.job.job_folder import CONTROLLER_CLASS, EXECUTOR_CLASS
 
 _T = TypeVar("_T")
 
+CONFIG_FOLDERS = ("startup", "local", "request")
+"""The subfolders with a kit's keys, certificates and settings. The others are recreated when it starts."""
 SITE_FILES_FOLDER = "sites"
 NODE_NAME_MARKER = "@"
 """Occurs in every node's certificate name, and in no site's."""

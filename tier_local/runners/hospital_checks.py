@@ -1,5 +1,6 @@
 """The checks of `collegium hospital doctor`."""
 
+import os
 import subprocess
 import sys
 import tempfile
@@ -61,8 +62,7 @@ def hospital_checks(
         policy,
         egress_log,
         _run_check("withdrawals", lambda: _check_withdrawals(hospital)),
-        _run_check("records for training", lambda: _check_records(hospital, TRAINING_FILE)),
-        _run_check("records for voting", lambda: _check_records(hospital, HELDOUT_FILE)),
+        *_check_records(hospital, settings_file, is_needed=spec is not None),
     ]
     can_compute = with_workers or hospital.workers is None
     # A trial round checks the workers itself, which saves a second wait in Slurm's queue.
@@ -132,14 +132,23 @@ def _check_withdrawals(hospital: HospitalSettings) -> str:
         return f"{len(ledger.withdrawn_hashes())} records are left out"
 
 
-def _check_records(hospital: HospitalSettings, name: str) -> str:
-    try:
-        return f"{count_records(hospital.data_folder / name)} in {hospital.data_folder / name}"
-    except InnerRoundError as error:
-        raise InnerRoundError(
-            f"{error}; `collegium local data check` writes such files, and "
-            "`collegium hospital init --data-folder FOLDER` lets the site's user read them"
-        ) from error
+def _check_records(hospital: HospitalSettings, settings_file: Path, *, is_needed: bool) -> Iterator[Check]:
+    folder = hospital.data_folder
+    remedy = (
+        "run `collegium hospital dataset FILE --register`"
+        if folder.is_relative_to(settings_file.resolve().parent)
+        else "`collegium local data check --out` writes such files, and "
+        "`collegium hospital init --data-folder FOLDER` lets the site's user read them"
+    )
+    # Records are converted for a task, so a new site has none.
+    if not is_needed and os.access(folder, os.R_OK) and folder.is_dir() and not os.listdir(folder):
+        yield note("records", f"none yet; once there is a task, {remedy}")
+        return
+    for use, file in (("training", folder / TRAINING_FILE), ("voting", folder / HELDOUT_FILE)):
+        try:
+            yield ok(f"records for {use}", f"{count_records(file)} in {file}")
+        except (InnerRoundError, OSError) as error:
+            yield failed(f"records for {use}", f"{error}; {remedy}")
 
 
 def _check_connection(hospital: HospitalSettings, settings_file: Path, now: datetime) -> Iterator[Check]:

@@ -23,12 +23,17 @@ def get_network_status(network: Network) -> NetworkStatus:
         return NetworkStatus(sites=tuple(SiteStatus(name=name) for name in names))
     kit = Kit.load(network.admin_kit)
     certificate = None
+    versions: dict[str, str | None] = {}
     problems: dict[str, SiteProblem | None] = dict.fromkeys(names, "server_unreachable")
     with suppress(ConnectionFailedError):
         certificate, greeting = probe_server(kit)
-        problems = {name: None if greeting.sites.get(name) else "not_connected" for name in names}
+        versions = greeting.sites
+        problems = {name: None if versions.get(name) else "not_connected" for name in names}
     return NetworkStatus(
-        sites=tuple(SiteStatus(name=name, problem=problem) for name, problem in problems.items()),
+        sites=tuple(
+            SiteStatus(name=name, problem=problem, version=versions.get(name))
+            for name, problem in problems.items()
+        ),
         certificate_expires_unix_s=find_earliest_expiry(kit, certificate),
     )
 

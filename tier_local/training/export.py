@@ -19,6 +19,7 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning, PrefixTuning, PromptTuning
 from contracts.task.data import ChatData, ChoicesData
+from contracts.task.peft_config import PEFT_CONFIG_FILE, PEFT_WEIGHTS_FILE
 from tier_local.errors import InvalidInputError
 from tier_local.training.adapters import attach
 from tier_local.training.auto_class import resolve_auto_class
@@ -32,8 +33,6 @@ from tier_local.training.records import Message
 if TYPE_CHECKING:
     from transformers import GenerationConfig, PreTrainedTokenizerFast
 
-_CONFIG_FILE = "adapter_config.json"
-_WEIGHTS_FILE = "adapter_model.safetensors"
 _CARD_FILE = "README.md"
 _PROBE = "x"
 
@@ -75,8 +74,8 @@ def export_adapter(
     config = wrapped.peft_config["default"].to_dict()
     config |= {"base_model_name_or_path": base.name, "revision": base.revision, "inference_mode": True}
     plain = {key: sorted(value) if isinstance(value, set) else value for key, value in config.items()}
-    atomic_write(folder / _CONFIG_FILE, (json.dumps(plain, indent=2, sort_keys=True) + "\n").encode())
-    atomic_write(folder / _WEIGHTS_FILE, spec.manifest.encode(tensors))
+    atomic_write(folder / PEFT_CONFIG_FILE, (json.dumps(plain, indent=2, sort_keys=True) + "\n").encode())
+    atomic_write(folder / PEFT_WEIGHTS_FILE, spec.manifest.encode(tensors))
     generation.save_pretrained(folder)
     copy_licences(model_folder.iterdir(), folder)
     card = ModelCard(spec, base.name, rounds, is_merged=False, loader=resolve_auto_class(model.config))

@@ -157,7 +157,9 @@ def revoke_token(token: Number, ctx: PageContextDep) -> Response:
 @router.get(_WEBHOOKS, name="list_webhooks")
 def show_webhooks(ctx: PageContextDep) -> Response:
     """List webhooks, each with its latest delivery."""
-    return ctx.render("settings/webhooks", webhooks=ctx.services[WebhookService].with_newest_deliveries())
+    webhooks = ctx.services[WebhookService].with_newest_deliveries(ctx.session)
+    with ctx.read_consortium() as consortium:
+        return ctx.render("settings/webhooks", consortium=consortium, webhooks=webhooks)
 
 
 @form_route(router, _WEBHOOKS + "/new", "create_webhook")
@@ -176,7 +178,10 @@ def create_webhook(ctx: PageContextDep) -> Response:
 def send_test_event(webhook: Number, ctx: PageContextDep) -> Response:
     """Send a test event to a webhook."""
     return _confirm_and_return(
-        ctx, "test-webhook", _WEBHOOKS, lambda: ctx.services[WebhookService].send_test_event(webhook)
+        ctx,
+        "test-webhook",
+        _WEBHOOKS,
+        lambda: ctx.services[WebhookService].send_test_event(ctx.session, webhook),
     )
 
 
@@ -184,7 +189,7 @@ def send_test_event(webhook: Number, ctx: PageContextDep) -> Response:
 def delete_webhook(webhook: Number, ctx: PageContextDep) -> Response:
     """Remove a webhook and discard its pending deliveries."""
     return _confirm_and_return(
-        ctx, "remove-webhook", _WEBHOOKS, lambda: ctx.services[WebhookService].remove(webhook)
+        ctx, "remove-webhook", _WEBHOOKS, lambda: ctx.services[WebhookService].remove(ctx.session, webhook)
     )
 
 

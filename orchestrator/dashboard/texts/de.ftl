@@ -630,6 +630,8 @@ summary-networks-pending = { $n ->
     } offen.
 pending-enrolments = Offene Beitrittsanträge
 members = Mitglieder
+version = Version
+version-incompatible = Passt nicht zum Hub
 certificate-expires = Zertifikat gültig bis
 ready-of = { $n } von { $total } bereit
 
@@ -1117,6 +1119,7 @@ absence-reason-inner_failed = Der Job ist innerhalb des Verbunds fehlgeschlagen.
 absence-reason-too_late = Die Kliniken wurden nicht rechtzeitig fertig.
 absence-reason-policy_refused = Die Richtlinie einer Klinik hat den Job abgelehnt.
 absence-reason-not_approved = Der Verbund hat seine Zustimmung widerrufen.
+absence-reason-incompatible_version = Die Versionen von Node und Hub passen nicht zusammen.
 absence-reason-chain_unavailable = Der Node erreicht die Blockchain nicht.
 absence-reason-hub_unavailable = Der Node konnte keine Artefakte mit dem Hub austauschen. Die Ursache kann beim Hub liegen.
 absence-reason-wrong_key = Der Node signiert nicht mit dem registrierten Schlüssel.

@@ -630,6 +630,8 @@ summary-networks-pending = { $n ->
     } pending.
 pending-enrolments = Pending enrolments
 members = Members
+version = Version
+version-incompatible = Incompatible with the hub
 certificate-expires = Certificate expires
 ready-of = { $n } of { $total } ready
 
@@ -1120,6 +1122,7 @@ absence-reason-inner_failed = The job failed inside the network.
 absence-reason-too_late = Its hospitals did not finish in time.
 absence-reason-policy_refused = A hospital's policy refused the job.
 absence-reason-not_approved = It has revoked its approval.
+absence-reason-incompatible_version = Its node and the hub run incompatible versions.
 absence-reason-chain_unavailable = Its node cannot reach the chain.
 absence-reason-hub_unavailable = Its node could not exchange artifacts with the hub. The hub may be the cause.
 absence-reason-wrong_key = Its node signs with a key other than the registered one.

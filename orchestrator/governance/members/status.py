@@ -5,8 +5,10 @@ from dataclasses import dataclass
 
 from sqlalchemy import case, select
 
+import collegium
 from contracts.api.nodes import NetworkStatusResponse, PrivacySpentResponse, SiteEgressResponse, SiteResponse
 from contracts.api.status import EgressSummary, NetworkStatus, TaskEgress, derive_site_state
+from contracts.versions import are_compatible
 from orchestrator.chain.projection.lookups import require_node, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
@@ -49,7 +51,7 @@ class StatusService:
             require_node(unit, node)
             before = load_statuses(unit, node).get(node, NO_STATUS)
             jobs = [job.model_dump() for job in status.jobs]
-            unit.merge(Contact(node, now_unix_s, status.certificate_expires_unix_s, jobs))
+            unit.merge(Contact(node, now_unix_s, status.certificate_expires_unix_s, jobs, status.version))
             known = {site.name: site for site in unit.scalars(select(Site).filter_by(node=node))}
             for reported in status.sites:
                 site = known.pop(reported.name, None) or Site(
@@ -58,6 +60,7 @@ class StatusService:
                 if site.problem != reported.problem:
                     site.problem, site.since_unix_s = reported.problem, now_unix_s
                 site.certificate_expires_unix_s = reported.certificate_expires_unix_s
+                site.version = reported.version
                 if site.summary_unix_s is not None and not reported.shares_summary:
                     site.summary = site.summary_unix_s = None
                 unit.add(site)
@@ -65,10 +68,7 @@ class StatusService:
                 unit.delete(gone)
             unit.flush()
             after = load_statuses(unit, node)[node]
-            if (after.sites, after.certificate_expires_unix_s) != (
-                before.sites,
-                before.certificate_expires_unix_s,
-            ):
+            if after != before.model_copy(update={"last_contact_unix_s": now_unix_s}):
                 unit.note_change()
                 event = Announcement("sites.reported", node=node, facts={"sites": len(after.sites)})
                 unit[StreamRepository].append(event, now_unix_s)
@@ -102,11 +102,15 @@ class StatusService:
 def load_statuses(unit: UnitOfWork, node: str | None = None) -> dict[str, NetworkStatusResponse]:
     """Return the last reported status of one network or of all, keyed by node address."""
     only = {} if node is None else {"node": node}
-    sites = defaultdict(list)
+    sites, hub_version = defaultdict(list), collegium.__version__
     for site in sorted(unit.scalars(select(Site).filter_by(**only)), key=lambda site: site.name):
         sites[site.node].append(SiteResponse.from_source(site, state=derive_site_state(site.problem)))
     return {
-        contact.node: NetworkStatusResponse.from_source(contact, sites=sites[contact.node])
+        contact.node: NetworkStatusResponse.from_source(
+            contact,
+            sites=sites[contact.node],
+            is_compatible=are_compatible(contact.version or hub_version, hub_version),
+        )
         for contact in unit.scalars(select(Contact).filter_by(**only))
     }
 

@@ -22,6 +22,7 @@ class Contact(Record):
     certificate_expires_unix_s: Mapped[int | None]
     jobs: Mapped[list[dict[str, Any]]] = mapped_column(JSON, default_factory=list)
     """A `JobProgress` for each running job."""
+    version: Mapped[str | None] = mapped_column(String(50), default=None)
 
 
 class Site(Record):
@@ -36,6 +37,7 @@ class Site(Record):
     certificate_expires_unix_s: Mapped[int | None] = mapped_column(default=None)
     summary: Mapped[str | None] = mapped_column(Text, deferred=True, default=None)
     summary_unix_s: Mapped[int | None] = mapped_column(default=None)
+    version: Mapped[str | None] = mapped_column(String(50), default=None)
 
 
 class Withdrawal(Record):

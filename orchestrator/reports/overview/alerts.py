@@ -22,7 +22,7 @@ from orchestrator.rounds.comments.service import load_comments
 from orchestrator.rounds.flower.tables import FlowerRunRecord
 from orchestrator.web.access.permissions import may
 from orchestrator.web.access.principal import Principal
-from orchestrator.webhooks.tables import Delivery
+from orchestrator.webhooks.tables import Delivery, Subscription
 
 SILENT_CHAIN_S = 120
 LATE_ROUND_S = 30
@@ -47,7 +47,7 @@ def build_overview(consortium: Consortium, reader: Principal) -> OverviewRespons
     """
     statuses = load_statuses(consortium.unit, reader.node) if may(reader, "list_sites") else {}
     found = [
-        *_find_stored_alerts(consortium),
+        *_find_stored_alerts(consortium, reader),
         *_find_task_alerts(consortium, reader),
         *(() if reader.node else build_signature_alerts(consortium)),
     ]
@@ -160,7 +160,7 @@ def build_signature_alerts(consortium: Consortium) -> Iterator[Alert]:
             )
 
 
-def _find_stored_alerts(consortium: Consortium) -> Iterator[Alert]:
+def _find_stored_alerts(consortium: Consortium, reader: Principal) -> Iterator[Alert]:
     """Collect the alerts from the hub's small tables in a single query."""
     runs, deliveries = FlowerRunRecord, Delivery
     newest_runs = select(func.max(runs.id)).where(runs.task.in_(consortium.open_rounds)).group_by(runs.task)
@@ -191,6 +191,7 @@ def _find_stored_alerts(consortium: Consortium) -> Iterator[Alert]:
         ).where(runs.id.in_(newest_runs), runs.status.in_(("failed", "lost"))),
         _row("webhook", number=deliveries.subscription, detail=deliveries.error).where(
             deliveries.id.in_(newest_tried),
+            deliveries.subscription.in_(select(Subscription.id).filter_by(node=reader.node)),
             deliveries.status != DeliveryStatus.DELIVERED,
             deliveries.error.is_not(None),
         ),

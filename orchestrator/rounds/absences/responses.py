@@ -54,6 +54,10 @@ _EXPLANATIONS = {
         "the process that holds its signing key does not respond",
         'Its operator starts "collegium node start" again.',
     ),
+    AbsenceReason.INCOMPATIBLE_VERSION: (
+        "its node and the hub run incompatible versions",
+        "Upgrade the older one, so that the first two numbers match.",
+    ),
     AbsenceReason.REPLY_REJECTED: (
         "what its node sent breaks a rule of the protocol",
         "Its operator checks that node and hub run the same version.",

@@ -13,6 +13,7 @@ _ADMIN: tuple[Role, ...] = ("admin",)
 _ROUNDS: tuple[Role, ...] = ("admin", "coordinator")
 _NODES: tuple[Role, ...] = ("admin", "operator", "coordinator")
 _USERS: tuple[Role, ...] = ("admin", "operator", "auditor")
+_READ_PREFIXES = ("describe", "export_", "follow_", "get_", "list_")
 
 OPEN_OPERATIONS = frozenset({"health", "readiness", "create_challenge", "sign_in_node", "enrol"})
 """Operations without an API token. Enrolment presents an invite, and sign-in a signature."""
@@ -142,14 +143,14 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "delete_user": _ADMIN,
     "add_passkey": _USERS,
     "remove_passkey": _USERS,
-    # Metrics and webhooks.
+    # Metrics and webhooks. An operator manages only its own network's webhooks.
     "get_metrics": _ALL,
-    "create_webhook": _ADMIN,
-    "list_webhooks": _ADMIN,
-    "delete_webhook": _ADMIN,
-    "list_deliveries": _ADMIN,
-    "replay_delivery": _ADMIN,
-    "send_test_event": _ADMIN,
+    "create_webhook": ("admin", "operator"),
+    "list_webhooks": ("admin", "operator"),
+    "delete_webhook": ("admin", "operator"),
+    "list_deliveries": ("admin", "operator"),
+    "replay_delivery": ("admin", "operator"),
+    "send_test_event": ("admin", "operator"),
     # API tokens. An operator manages only its own node's; anyone can read, rotate and revoke their own token.
     "get_current_token": _ALL,
     "rotate_token": _ALL,
@@ -203,3 +204,11 @@ def require_recent_sign_in(principal: Principal, now_unix_s: int) -> None:
 def list_operations(role: Role) -> frozenset[str]:
     """Return the ids of all operations that a role may call."""
     return frozenset(operation for operation, roles in ALLOWED.items() if role in roles)
+
+
+def list_read_operations(role: Role) -> frozenset[str]:
+    """Return the ids of a role's operations that change nothing: the scope of a read-only token."""
+    # A webhook's URL often contains the receiver's secret.
+    return frozenset(each for each in list_operations(role) if each.startswith(_READ_PREFIXES)) - {
+        "list_webhooks"
+    }

@@ -13,15 +13,19 @@ from typing import Any
 
 import httpx
 
+from deploy.demo import random_llama
 from tests.chain.anvil import Anvil
 from tests.deploy.consortium import MEMBERS, WAIT_S
 from tests.deploy.containers.podman import Shell
 from tests.deploy.pages import Page
+from tests.support.local_world import draft
+from tier_local.training.model_cache import resolve_source
 
 PAGE = Page("containers.md")
 COLLEGIUM = Path(sys.executable).with_name("collegium")
 _ADDRESS = r"0x[0-9a-fA-F]{40}"
 _POLL_INTERVAL_S = 1.0
+_ROUND_TIMEOUT_S = 900.0
 
 
 def until(condition: Callable[[], object], what: str, timeout_s: float = WAIT_S) -> None:
@@ -113,6 +117,26 @@ class Hub:
             lambda: self.request("GET", f"/v1/governance-actions/{action}").json()["status"] == "executed",
             "the governance action",
         )
+
+    def create_task(self) -> Path:
+        """Create a task of one round for two networks, and return the folder of its base model."""
+        random_llama.write(model := self.site.home / "random-llama")
+        resolve_source(str(model), self.site.home / "models")
+        (self.site.home / "draft.json").write_text(json.dumps(draft()))
+        options = "--model-cache models --folder task --term rounds=1 --term min_seats=2"
+        self.execute_action(self.cli_json(f"task create --draft draft.json {options}")["action"])
+        return model
+
+    def wait_for_final_round(self) -> str:
+        """Wait for the task's round, check that both networks took part, and return its result's digest."""
+
+        def read() -> Any:
+            return self.request("GET", "/v1/tasks/1/rounds/1").json()
+
+        until(lambda: read().get("phase") in ("final", "rejected", "aborted"), "the round", _ROUND_TIMEOUT_S)
+        closed = read()
+        assert (closed["phase"], len(closed["proposals"]), closed["faults"]) == ("final", 2, [])
+        return str(closed["aggregate_digest"])
 
 
 def settle_bridges(shell: Shell) -> None:

@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from contracts.digests import sha256_digest
-from deploy.demo import random_llama
 from orchestrator.dashboard.assets import VENDOR_FILES
 from tests.deploy.containers.podman import Shell
 from tests.deploy.containers.site import (
@@ -23,13 +22,11 @@ from tests.deploy.containers.site import (
     settle_bridges,
     until,
 )
-from tests.support.local_world import draft, write_records
-from tier_local.training.model_cache import resolve_source
+from tests.support.local_world import write_records
 
 pytestmark = pytest.mark.timeout(3600)
 
 PARTS = ("api", "worker", "superlink", "proxy")
-ROUND_S = 900.0
 _FINGERPRINT = r"(?:[0-9A-Fa-f]{2}:?){32}"
 
 
@@ -76,21 +73,24 @@ def join(site: Site, at_hub: Shell, hub: Hub, name: str, number: int) -> Network
     home = site.home / name
     home.mkdir()
     values = {"NETWORK": name, "GROUP": str(number), "SERVER_HOST": f"fl.{name}.example"}
-    # Both networks share this machine, so each needs its own port and Compose project name.
+    # Both networks share this machine, so each needs its own ports and Compose project name.
     values |= {"SERVER_PORT": str(8101 + number), "COMPOSE_PROJECT_NAME": name, "HOME": str(home)}
     at_hub.run(PAGE["invite"], NETWORK=name, GROUP=str(number))
     shutil.copy(hub.folder / f"{name}.invite", home)
     site.shell.run(PAGE["network's folder"], **values)
     shell = site.shell.at(folder := home / "collegium-network", **values).after(PAGE["network's command"])
+    in_place_of_dns = {"node-api": {"extra_hosts": [f"fl.{name}.example:{site.address}"]}}
+    (folder / "compose.override.yaml").write_text(json.dumps({"services": in_place_of_dns}))
 
-    output = shell.run(PAGE["node"])
+    output = shell.run(PAGE["node"].replace("--site", f"--api-port {8120 + number} --site"))
     settle_bridges(shell)
     (ca_fingerprint,) = re.findall(rf"CA fingerprint:\s+(\S*{_FINGERPRINT})", output)
     hub.execute_action(hub.cli_json(f"enrolment approve {number}")["action"])
 
     for file, count in (("train.jsonl", 24), ("heldout.jsonl", 8)):
         write_records(folder / "records" / file, count, random.Random(count + number))
-    (key,) = re.findall(r"of your key: (\S+)", shell.run(PAGE["hospital"], CA_FINGERPRINT=ca_fingerprint))
+    init = f"{PAGE['hospital'].strip()} --api-port {8130 + number}"
+    (key,) = re.findall(r"of your key: (\S+)", shell.run(init, CA_FINGERPRINT=ca_fingerprint))
     carry(folder / "hospital" / "kit" / "request" / "hospital-1.request.zip", folder / "node")
     shell.run(PAGE["certify"], KEY=key)
     carry(folder / "node" / "hospital-1.signed.zip", folder / "hospital")
@@ -157,6 +157,13 @@ def test_nodes_are_enrolled_and_their_hospitals_connect(site: Site, networks: li
     socket.create_connection((site.address, 8102), 10).close()
 
 
+def test_both_apis_are_ready_on_the_hosts_loopback(site: Site, networks: list[Network]) -> None:
+    for port in (8121, 8131):
+        site.shell.run(
+            f"curl -sS --fail-with-body --noproxy '*' --retry 6 --retry-all-errors 127.0.0.1:{port}/readyz"
+        )
+
+
 def test_each_part_of_a_network_has_only_its_own_secrets(networks: list[Network]) -> None:
     aurora, services = networks[0], ("node", "server", "hospital")
     (ca_key,) = (aurora.shell.folder / "federation" / "ca").rglob("*.key")
@@ -181,13 +188,7 @@ def test_each_part_of_a_network_has_only_its_own_secrets(networks: list[Network]
 def test_round_becomes_final_and_its_adapter_can_be_fetched(
     site: Site, hub: Hub, networks: list[Network]
 ) -> None:
-    random_llama.write(model := site.home / "random-llama")
-    resolve_source(str(model), site.home / "models")
-    (site.home / "draft.json").write_text(json.dumps(draft()))
-    terms = "--term rounds=1 --term min_seats=2"
-    hub.execute_action(
-        hub.cli_json(f"task create --draft draft.json --model-cache models --folder task {terms}")["action"]
-    )
+    model = hub.create_task()
     for network in networks:
         network.shell.run(
             f"cp -r {model} {site.home}/task/task.json hospital/\n"
@@ -196,13 +197,7 @@ def test_round_becomes_final_and_its_adapter_can_be_fetched(
             f"collegium hospital fetch-model --task task.json --path random-llama\n"
             f"collegium node approve --task 1 --yes"
         )
-
-    def phase() -> str | None:
-        phase: str | None = hub.request("GET", "/v1/tasks/1/rounds/1").json().get("phase")
-        return phase
-
-    until(lambda: phase() in ("final", "aborted"), "the round's end", ROUND_S)
-    assert phase() == "final"
+    hub.wait_for_final_round()
     aurora = networks[0].shell
     aurora.run("collegium node fetch --task 1 --out trained")
     adapter = (aurora.folder / "node" / "trained" / "adapter.safetensors").read_bytes()

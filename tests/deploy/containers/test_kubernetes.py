@@ -5,20 +5,25 @@ and a firewall rule forwards the proxy's port.
 """
 
 import json
+import random
+import re
 import secrets
 import shlex
 from collections.abc import Iterator
+from pathlib import Path
 
 import psycopg
 import pytest
+import yaml
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from contracts.digests import sha256_digest
+from contracts.digests import file_digest, sha256_digest
 from contracts.protocol.deployment import Deployment
+from contracts.protocol.invite import Invite
 from tests.deploy.containers.podman import TOOLS, Shell
+from tests.deploy.containers.pods import MANIFESTS, PAGE, Pod
 from tests.deploy.containers.site import (
-    PAGE,
     Hub,
     Site,
     assert_sandboxed,
@@ -28,12 +33,12 @@ from tests.deploy.containers.site import (
 )
 from tests.deploy.pages import commands_in
 from tests.integration.orchestrator.governance.test_enrolment import ACCOUNT, statement
+from tests.support.local_world import write_records
 from tests.support.paths import REPOSITORY
 from tests.support.s3 import running_s3
 
 pytestmark = pytest.mark.timeout(3600)
 
-MANIFESTS = REPOSITORY / "deploy" / "kubernetes"
 APIS = ("collegium-api-pod-0-api", "collegium-api-pod-1-api")
 WORKERS = ("worker-1", "worker-2")
 
@@ -49,7 +54,7 @@ def container_address(shell: Shell, container: str) -> str:
 def make_secrets_of_the_page(site: Site) -> None:
     """Create the podman equivalents of the guide's ``kubectl create secret`` commands."""
     *creations, last = map(shlex.split, commands_in(PAGE["apply"]))
-    assert last == ["kubectl", "apply", "-f", "deploy/kubernetes/"]
+    assert last == ["kubectl", "apply", "-f", "deploy/kubernetes/hub/"]
     for arguments in creations:
         assert arguments[:4] == ["kubectl", "create", "secret", "generic"]
         assert set(arguments[5::2]) == {"--from-file"}
@@ -60,12 +65,14 @@ def make_secrets_of_the_page(site: Site) -> None:
 
 
 def play_rounds(site: Site) -> None:
-    site.shell.run(f"podman kube play --network cluster {MANIFESTS / 'rounds.yaml'}")
+    site.shell.run(f"podman kube play --network cluster {MANIFESTS / 'hub/rounds.yaml'}")
     settle_bridges(site.shell)
     proxy = container_address(site.shell, rounds_container("proxy"))
-    site.shell.run(
-        f"iptables -t nat -I OUTPUT -d {site.address} -p tcp --dport 443 -j DNAT --to {proxy}:8443"
-    )
+    for chain in ("OUTPUT", "PREROUTING"):
+        site.shell.run(
+            f"iptables -t nat -I {chain} -d {site.address} -p tcp --dport 443 -j DNAT --to {proxy}:8443"
+        )
+    site.shell.run(f"iptables -t nat -I POSTROUTING -d {proxy} -p tcp --dport 8443 -j MASQUERADE")
 
 
 def lease_holder(site: Site) -> str:
@@ -89,14 +96,18 @@ def hub(site: Site) -> Iterator[Hub]:
         hub = site.found(shell, PAGE["init for Kubernetes"], site.home / "hub")
         make_secrets_of_the_page(site)
         shell.run("podman network create cluster")
-        shell.run(f"podman kube play --network cluster:alias=collegium-api {MANIFESTS / 'api.yaml'}")
+        shell.run(f"podman kube play --network cluster:alias=collegium-api {MANIFESTS / 'hub/api.yaml'}")
         play_rounds(site)
         hub.wait_until_ready()
         yield hub
 
 
-def test_the_manifests_fit_the_schemas_of_kubernetes() -> None:
-    files = sorted(MANIFESTS.iterdir())
+def test_the_manifests_fit_the_schemas_of_kubernetes(tmp_path: Path) -> None:
+    patch = MANIFESTS / "hospital-gpu.patch.yaml"
+    _, deployment, _ = yaml.safe_load_all((MANIFESTS / "hospital.yaml").read_text())
+    deployment["spec"] |= yaml.safe_load(patch.read_text())["spec"]
+    (patched := tmp_path / "gpu.yaml").write_text(yaml.safe_dump(deployment))
+    files = [patched, *set(MANIFESTS.rglob("*.yaml")) - {patch}]
     output = Shell(REPOSITORY).run(shlex.join(map(str, [TOOLS / "kubernetes-validate", "--strict", *files])))
     assert output.count(" passed for ") == sum(file.read_text().count("\nkind: ") for file in files), output
 
@@ -177,6 +188,51 @@ def test_recreated_rounds_pod_registers_the_nodes_again(site: Site, hub: Hub) ->
         site.shell.attempt(f"podman exec {rounds_container('superlink')} test -e /hub/superlink/old")[0] == 1
     )
     until(lambda: registered(site) == 1, "the Flower key")
+
+
+def join(site: Site, hub: Hub, name: str, group: int) -> tuple[Pod, Pod]:
+    """Deploy a network's node and hospital, have the node admitted, and certify the hospital by REST."""
+    (folder := site.home / name).mkdir()
+    shell = site.shell.at(folder, NETWORK=name, SERVER_HOST=f"{name}-node")
+    node, hospital = (Pod.deploy(shell, role) for role in ("node", "hospital"))
+    invite = Invite.without_secret(
+        name,
+        shell.variables["HUB_URL"],
+        (hub.folder / "tls/ca.pem").read_text(),
+        Deployment.parse((hub.folder / "deployment.json").read_bytes()),
+    )
+    invited = hub.request("POST", "/v1/enrolments/invites", json={"network": name, "group": group}).json()
+    (folder / "invite").write_text(invite.to_json_with_secret(invited["secret"]))
+    (fingerprint,) = re.findall(r"CA fingerprint:\s+(\S+)", node.shell.run(PAGE["node"]))
+    hub.execute_action(hub.cli_json(f"enrolment approve {group}")["action"])
+    hospital.shell.run(PAGE["hospital"], CA_FINGERPRINT=fingerprint)
+    node.call("certify", KEY=hospital.call("request")["fingerprint"])
+    hospital.call("install")
+    return node, hospital
+
+
+def test_round_runs_on_nodes_and_sites_whose_pods_were_replaced(site: Site, hub: Hub) -> None:
+    networks = [join(site, hub, name, group) for group, name in enumerate(("boreas", "cygnus"), 2)]
+    for pod in networks[0]:
+        pod.replace()
+    model = hub.create_task()
+    for number, (node, hospital) in enumerate(networks):
+        hospital.wait_until_ready()
+        node.wait_until_ready()
+        terms = node.call("terms")["terms_digest"]
+        assert node.call("node approves", TERMS=terms)["error"]["code"] == "not_ready"
+        (offer,) = hospital.call("pending")["items"]
+        hospital.copy_into(model, "/data/hospital/import")
+        write_records(hospital.shell.folder / "notes.csv", 80, random.Random(number))
+        for step in ("hospital approves", "records"):
+            assert hospital.call(step, DIGEST=offer["digest"])["error"] is None
+        assert node.call("node approves", TERMS=terms)["error"] is None
+    digest = hub.wait_for_final_round()
+    node.call("download")
+    assert file_digest(node.shell.folder / "adapter.safetensors") == digest
+    for pod in networks[0]:
+        assert_sandboxed(site.shell, pod.container)
+    assert PAGE.not_run == set()
 
 
 def test_api_stays_available_when_one_pod_is_lost(site: Site, hub: Hub) -> None:

@@ -52,7 +52,11 @@ def test_api_serves_tls_and_cannot_read_outside_its_folder(tmp_path: Path) -> No
             until(responds, 120, "the API")
             assert not leftover.exists()
             assert client.get("/v1/log").json() == {"lines": ["a line"]}
-            set_settings(file, state_folder="../other")
+            (home / "state").rename(home / "old")
+            (home / "state").symlink_to(tmp_path / "other")
             assert "Permission denied" in client.get("/v1/log").json()["detail"]
+            # Its supervisor restarts it with the new settings.
+            set_settings(file, threads=2)
+            process.wait(60)
         finally:
             process.kill()

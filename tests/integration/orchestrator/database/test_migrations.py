@@ -19,7 +19,7 @@ from orchestrator.migrations.migrate import alembic_config, migrate
 from orchestrator.migrations.revision import UnknownSchemaError, is_migrated, revisions
 from tests.support.databases import Databases, all_rows
 
-SCHEMAS = {"0106": "fd7aeef56e8d5209"}
+SCHEMAS = {"0106": "fd7aeef56e8d5209", "0107": "cde6c81ad812cbdd"}
 """Schema digests by revision. A released digest never changes: add a migration and a new entry."""
 
 
@@ -60,6 +60,19 @@ def test_no_table_changes_without_a_migration() -> None:
     parts = [*map(CreateTable, tables), *(CreateIndex(index) for table in tables for index in table.indexes)]
     schema = sorted(" ".join(str(part.compile(dialect=postgresql.dialect())).split()) for part in parts)
     assert sha256(str(schema).encode()).hexdigest()[:16] == SCHEMAS[revisions()[-1]]
+
+
+def test_first_schema_is_migrated_to_that_of_the_models(tmp_path: Path, databases: Databases) -> None:
+    migrate(url := databases.empty(tmp_path))
+    engine = open_engine(url)
+    with engine.begin() as connection:
+        for column in ("contacts.version", "sites.version", "webhooks.node", "webhooks.signer"):
+            connection.exec_driver_sql("ALTER TABLE {} DROP COLUMN {}".format(*column.split(".")))
+        connection.exec_driver_sql("UPDATE alembic_version SET version_num = '0106'")
+    migrate(url)
+    with engine.begin() as connection:
+        assert compare_metadata(MigrationContext.configure(connection), all_tables()) == []
+    engine.dispose()
 
 
 def test_every_table_is_defined_in_a_tables_module() -> None:

@@ -18,6 +18,7 @@ from deploy.demo import random_llama
 from tests.integration.tier_local.training.test_architectures import TINY
 from tests.support.chat_tokenizer import make_tokenizer
 from tests.support.task_specs import changed, task_spec
+from tier_global.cli.hub_link import export_for_peft
 from tier_local.data.model_size import count_parameters
 from tier_local.errors import InvalidInputError
 from tier_local.training import adapters, model_cache
@@ -79,6 +80,17 @@ def test_exported_adapter_matches_the_trained_model(method: Adapter, model: Path
     loaded = peft.AutoPeftModelForCausalLM.from_pretrained(tmp_path)
     torch.testing.assert_close(logits(loaded), trained.logits)
     assert (tmp_path / "LICENSE.md").read_text() == "Only for research."
+
+
+@pytest.mark.parametrize("method", [*WEIGHTS, *BEFORE_RECORDS], ids=lambda method: method.method)
+def test_nodes_export_without_torch_matches_the_trained_model(
+    method: Adapter, model: Path, tmp_path: Path
+) -> None:
+    trained = Trained(method, model)
+    (file := tmp_path / "adapter.safetensors").write_bytes(trained.spec.manifest.encode(trained.tensors))
+    export_for_peft(trained.spec, file)
+    loaded = peft.PeftModel.from_pretrained(AutoModelForCausalLM.from_pretrained(model), tmp_path)
+    torch.testing.assert_close(logits(loaded), trained.logits)
 
 
 @pytest.mark.parametrize("method", [*WEIGHTS, FULL], ids=lambda method: method.method)

@@ -306,6 +306,13 @@ def test_own_adapter_is_validated_before_signing(sim: Sim, monkeypatch: pytest.M
     assert refusal_code(send(sim, train_request())) == "inner_failed"
 
 
+def test_hub_may_differ_only_in_the_patch_version(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("collegium.__version__", "1.2.0")
+    minor, patch = (train_request().model_copy(update={"hub_version": each}) for each in ("1.20.0", "1.2.7"))
+    assert refusal_code(send(sim, minor)) == "incompatible_version"
+    assert not isinstance(send(sim, patch), RefusalReply)
+
+
 def test_unreachable_chain_is_reported(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     def down(task: int, round_number: int) -> RoundView:
         raise ChainUnavailableError("eth_call failed: http://node.internal:8545 refused")

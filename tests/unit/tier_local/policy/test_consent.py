@@ -59,9 +59,8 @@ def test_withdrawal_lists_the_affected_rounds_and_the_notice_for_the_network(hos
     output = json.loads(withdraw(hospital, "--line", "1", "--line", "3", "--json").stdout)["data"]
     rounds = [(each["round"], each["use"], each["records"]) for each in output["rounds"]]
     assert rounds == [(1, "evaluate", 1), (2, "train", 1), (3, "train", 2)]
-    assert output["network_commands"] == [
-        f"collegium node withdraw --task {hospital.spec.digest} --round {SECOND_PARENT} --records 2"
-    ]
+    notice = {"task_digest": hospital.spec.digest, "parent_digest": SECOND_PARENT, "records": 2}
+    assert output["notices"] == [notice]
     assert (
         admitted(hospital).drop_withdrawn(RECORDS)
         == admitted(hospital, "evaluate").drop_withdrawn(RECORDS)

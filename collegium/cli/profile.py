@@ -1,0 +1,37 @@
+"""Profiles: folders with everything that commands on another machine need to reach the hub."""
+
+import os
+from pathlib import Path
+
+from collegium.system.files import atomic_write
+from collegium.system.privileges import require_root_only
+from collegium.system.text_file import read_text
+
+TOKEN_FILE = "token"
+_URL_FILE, _DEPLOYMENT_FILE, _CA_FILE = "url", "deployment.json", "ca.pem"
+
+
+def write_profile(folder: Path, hub_url: str, deployment: bytes, ca_certificate: bytes | None) -> None:
+    """Write all files of a profile but the token. `ca_certificate` is None if the hub's CA is public."""
+    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    require_root_only(folder)
+    atomic_write(folder / _URL_FILE, f"{hub_url}\n".encode())
+    atomic_write(folder / _DEPLOYMENT_FILE, deployment)
+    if ca_certificate is not None:
+        atomic_write(folder / _CA_FILE, ca_certificate)
+
+
+def apply_profile(folder: Path) -> None:
+    """Set the environment variables of the options that a profile provides.
+
+    Raises:
+        OSError: The folder is not a profile.
+        UnsafePathError: This process is root, and another user can change the folder.
+    """
+    folder = folder.absolute()
+    require_root_only(folder, recursive=True)
+    os.environ["COLLEGIUM_URL"] = read_text(folder / _URL_FILE).strip()
+    os.environ["COLLEGIUM_TOKEN_FILE"] = str(folder / TOKEN_FILE)
+    os.environ["COLLEGIUM_DEPLOYMENT_FILE"] = str(folder / _DEPLOYMENT_FILE)
+    if (folder / _CA_FILE).exists():
+        os.environ["COLLEGIUM_CA_FILE"] = str(folder / _CA_FILE)

@@ -1,0 +1,56 @@
+"""PEFT's `adapter_config.json` for a task's adapter, derived without PyTorch or the base model."""
+
+from contracts.task.adapter import FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning
+from contracts.task.base_model import HubSource
+from contracts.task.spec import TaskSpec
+
+PEFT_CONFIG_FILE = "adapter_config.json"
+PEFT_WEIGHTS_FILE = "adapter_model.safetensors"
+
+
+def build_peft_config(spec: TaskSpec) -> dict[str, object] | None:
+    """Return the config with which `PeftModel.from_pretrained` loads the task's adapter.
+
+    The adapted modules are read from the tensor names in the manifest. Returns None for full fine-tuning,
+    which PEFT has no format for.
+    """
+    source = spec.base_model.source
+    config: dict[str, object] = {
+        "task_type": "CAUSAL_LM",
+        "inference_mode": True,
+        "base_model_name_or_path": source.name if isinstance(source, HubSource) else None,
+        "revision": source.revision if isinstance(source, HubSource) else None,
+    }
+    match spec.adapter:
+        case Lora(method=method, rank=rank, alpha=alpha):
+            return config | {
+                "peft_type": "LORA",
+                "r": rank,
+                "lora_alpha": alpha,
+                "use_rslora": method == "rslora",
+                "use_dora": method == "dora",
+                "target_modules": sorted(_find_module_shapes(spec, ".lora_A.weight")),
+            }
+        case Ia3():
+            shapes = _find_module_shapes(spec, ".ia3_l")
+            return config | {
+                "peft_type": "IA3",
+                "target_modules": sorted(shapes),
+                # Their vectors are rows, which scale the input; the others are columns.
+                "feedforward_modules": sorted(name for name, shape in shapes.items() if shape[:1] == (1,)),
+            }
+        case PromptTuning() | PrefixTuning() as tuning:
+            return config | {
+                "peft_type": tuning.method.upper(),
+                "num_virtual_tokens": tuning.num_virtual_tokens,
+            }
+        case FullFineTuning():
+            return None
+
+
+def _find_module_shapes(spec: TaskSpec, suffix: str) -> dict[str, tuple[int, ...]]:
+    return {
+        tensor.name.removeprefix("base_model.model.").removesuffix(suffix): tensor.shape
+        for tensor in spec.manifest.tensors
+        if tensor.name.endswith(suffix)
+    }

@@ -1,0 +1,87 @@
+#!/usr/bin/env bash
+# Installs or upgrades Collegium in /opt/collegium, from a source checkout or from an offline bundle.
+set -euo pipefail
+
+prefix=/opt/collegium
+python=${PYTHON:-python3}
+here=$(dirname "$(realpath "$0")")
+
+fail() {
+  echo "error: $*" >&2
+  exit 2
+}
+
+require_packages() {
+  local package missing=()
+  for package in "$@"; do
+    [[ $(dpkg-query -W -f '${db:Status-Status}' "$package" 2> /dev/null) == installed ]] || missing+=("$package")
+  done
+  ((${#missing[@]})) || return 0
+  command -v apt-get > /dev/null || fail "without apt-get, install from a bundle or by hand: see the README"
+  apt-get update -qq
+  apt-get install -y --no-install-recommends "${missing[@]}"
+}
+
+install_from_source() {
+  cd "$here/.."
+  require_packages python3-venv acl
+  if [[ $role == hub ]]; then
+    # Only for the dashboard's browser libraries.
+    command -v npm > /dev/null || require_packages npm
+    npm ci --prefix orchestrator/dashboard --no-audit --no-fund
+  fi
+  [[ -x $prefix/bin/pip ]] || "$python" -m venv "$prefix"
+  # Setuptools would pack the stale files of an earlier build.
+  rm -rf build
+  "$prefix/bin/pip" install -c constraints.txt ".[${role/hospital/hospital,nf4}]"
+}
+
+install_from_bundle() {
+  cd "$here"
+  find . -type f ! -name SHA256SUMS -print0 | LC_ALL=C sort -z | xargs -0 sha256sum | diff SHA256SUMS - >&2 ||
+    fail "the files above differ from the bundle that was built: copy it again, into a new folder"
+  local target
+  target="$role $("$python" -c 'import sysconfig; print(sysconfig.get_config_var("SOABI"))')"
+  [[ $target == "$(< TARGET)" ]] || fail "the bundle is for '$(< TARGET)', not for '$target': build another"
+  # Debian's Python has no pip of its own, so pip runs from its wheel.
+  [[ -x $prefix/bin/python ]] || "$python" -m venv --without-pip "$prefix"
+  local pip=("$prefix/bin/python" "$(echo wheels/pip-*.whl)/pip" --isolated install --no-index --no-deps)
+  "${pip[@]}" wheels/*.whl
+  # Two builds of Collegium can have the same version number.
+  "${pip[@]}" --force-reinstall wheels/collegium-*.whl
+  if [[ -d models ]]; then
+    local model
+    model=$(echo models/*)
+    rm -rf "${prefix:?}/$model"
+    cp -r --parents --no-preserve=mode "$model" "$prefix"
+    echo "To use the bundle's base model: collegium hospital init --model $prefix/$model"
+  fi
+}
+
+create_database() {
+  require_packages postgresql
+  systemctl start postgresql
+  cd /
+  runuser -u postgres -- psql --quiet --set ON_ERROR_STOP=1 << 'SQL'
+SELECT 'CREATE USER collegium' WHERE NOT EXISTS (SELECT FROM pg_roles WHERE rolname = 'collegium') \gexec
+SELECT 'CREATE DATABASE collegium OWNER collegium'
+  WHERE NOT EXISTS (SELECT FROM pg_database WHERE datname = 'collegium') \gexec
+SQL
+}
+
+case "$*" in
+  council | node | hospital | hub | "hub --postgresql") role=$1 ;;
+  *) fail "usage: $0 council | node | hospital | hub [--postgresql]" ;;
+esac
+((EUID == 0)) || fail "only root can write $prefix; the README shows how to install without root"
+if systemctl is-active --quiet 'collegium-*.service' 2> /dev/null; then
+  fail "running services would mix old and new code: first run systemctl stop 'collegium-*'"
+fi
+
+# The services' users must be able to read the installation.
+umask 022
+[[ $role != hub ]] || require_packages nginx-light
+if [[ -d $here/wheels ]]; then install_from_bundle; else install_from_source; fi
+ln -sf "$prefix/bin/collegium" /usr/local/bin/
+[[ ${2:-} != --postgresql ]] || create_database
+echo "Installed $("$prefix/bin/collegium" --version) for the role $role."

@@ -1,0 +1,127 @@
+"""The ``backup``, ``restore`` and ``upgrade`` commands of a node and of a hospital."""
+
+import os
+import time
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, BinaryIO, Protocol
+
+import typer
+
+from collegium.cli.output import JsonOption, print_result
+from deploy.network.token_cli import ConfigOption
+
+if TYPE_CHECKING:
+    from collegium.system.settings_file import Machine
+
+
+class _Maintenance(Protocol):
+    """The interface of the modules `node_maintenance` and `hospital_maintenance`."""
+
+    RESTORE_NOTICE: str
+
+    def back_up(self, file: Path, out: BinaryIO) -> list[str]: ...
+
+    def upgrade(self, file: Path) -> dict[str, str]: ...
+
+
+def build_maintenance_app(machine: "Machine") -> typer.Typer:
+    """Build the ``backup``, ``restore`` and ``upgrade`` commands of a node or a hospital."""
+    app = typer.Typer()
+
+    @app.command()
+    def backup(
+        out: Annotated[Path, typer.Option(help="The ZIP file to create.")],
+        config: ConfigOption = None,
+        as_json: JsonOption = False,
+    ) -> None:
+        """Back up the settings, keys and logs that a new machine would need. The service may keep running."""
+        from collegium.system.files import atomic_writer
+        from collegium.system.privileges import create_folders
+        from collegium.system.settings_file import find_settings
+        from deploy.network.machine import MachineCommandError, exit_on_error
+
+        with exit_on_error(as_json):
+            file = find_settings(machine, config)
+            if out.exists():
+                raise MachineCommandError(f"{out} exists: choose a new file")
+            create_folders(out.absolute().parent)
+            with atomic_writer(out, is_private=True, overwrite=False) as opened:
+                notices = _load(machine).back_up(file, opened)
+        lines = [f"The backup is {out}. It holds private keys and is not encrypted.", *notices]
+        print_result({"file": str(out), "notices": notices}, "\n".join(lines), as_json)
+
+    @app.command()
+    def restore(
+        file: Annotated[Path, typer.Argument(help="A file from `backup`.")],
+        folder: Annotated[
+            Path | None, typer.Option(readable=False, help="A new or empty folder, if not the default.")
+        ] = None,
+        as_json: JsonOption = False,
+    ) -> None:
+        """Set up a new machine from a backup, instead of `init`. Repeat the command if it is interrupted."""
+        from collegium.system.privileges import resolve_folder
+        from collegium.system.settings_file import default_folder
+        from deploy.network.machine import exit_on_error
+
+        with exit_on_error(as_json), file.open("rb", buffering=0) as opened:
+            home = resolve_folder(folder or default_folder(machine))
+            notices = _restore(machine, opened, home)
+        print_result({"folder": str(home), "notices": notices}, "\n".join(notices), as_json)
+
+    @app.command()
+    def upgrade(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+        """After installing a new version: check the settings, and regenerate the service files."""
+        import collegium
+        from collegium.system.settings_file import find_settings
+        from deploy.network.machine import exit_on_error
+
+        with exit_on_error(as_json):
+            notices = _upgrade(machine, find_settings(machine, config))
+        lines = [f"The {machine} is ready to start with Collegium {collegium.__version__}.", *notices]
+        print_result({"version": collegium.__version__, "notices": notices}, "\n".join(lines), as_json)
+
+    return app
+
+
+def _load(machine: "Machine") -> _Maintenance:
+    # Imported by name, because a hospital lacks a node's dependencies.
+    return import_module(f"deploy.network.{machine}_maintenance")
+
+
+def _is_system_install(machine: "Machine", home: Path) -> bool:
+    from collegium.system.settings_file import default_folder
+
+    return os.geteuid() == 0 and home.resolve() == default_folder(machine).resolve()
+
+
+def _upgrade(machine: "Machine", file: Path) -> list[str]:
+    from collegium.system.privileges import resolve_folder
+    from deploy.network.units import install_units
+
+    home = resolve_folder(file.parent)
+    units = _load(machine).upgrade(home / file.name)
+    return install_units(units, home, is_system_install=_is_system_install(machine, home))
+
+
+def _restore(machine: "Machine", backup: BinaryIO, home: Path) -> list[str]:
+    from deploy.network.api_store import API_FOLDER, FIRST_TOKEN_FILE
+    from deploy.network.backup_archive import RESTORE_MARKER, extract_backup, verify_backup
+    from deploy.network.machine import make_folder, run_as_owner
+
+    manifest, file = verify_backup(backup, machine), home / f"{machine}.toml"
+    is_system_install = _is_system_install(machine, home)
+    make_folder(home, f"collegium-{machine}" if is_system_install else None)
+    notices = run_as_owner(home, list[str], lambda: extract_backup(backup, manifest, home))
+    if machine == "node":
+        from deploy.network.node_maintenance import restore_server_access
+
+        restore_server_access(file, "collegium-server" if is_system_install else None)
+    notices += _upgrade(machine, file)
+    run_as_owner(home, type(None), (home / RESTORE_MARKER).unlink)
+    return [
+        f"{home} has the state of {time.strftime('%F %R UTC', time.gmtime(manifest.created_unix_s))}.",
+        _load(machine).RESTORE_NOTICE,
+        f"All API tokens are revoked. A new one is in {home / API_FOLDER / FIRST_TOKEN_FILE}.",
+        *notices,
+    ]
