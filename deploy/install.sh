@@ -30,7 +30,7 @@ install_from_source() {
     command -v npm > /dev/null || require_packages npm
     npm ci --prefix orchestrator/dashboard --no-audit --no-fund
   fi
-  [[ -x $prefix/bin/pip ]] || "$python" -m venv "$prefix"
+  [[ -x $prefix/bin/pip ]] || "$python" -I -m venv "$prefix"
   # Setuptools would pack the stale files of an earlier build.
   rm -rf build
   "$prefix/bin/pip" install -c constraints.txt ".[${role/hospital/hospital,nf4}]"
@@ -38,13 +38,14 @@ install_from_source() {
 
 install_from_bundle() {
   cd "$here"
-  find . -type f ! -name SHA256SUMS -print0 | LC_ALL=C sort -z | xargs -0 sha256sum | diff SHA256SUMS - >&2 ||
+  [[ -z $(find . ! -type f ! -type d) ]] || fail "links or special files were added to the bundle: copy it again"
+  find . -type f ! -path ./SHA256SUMS -print0 | LC_ALL=C sort -z | xargs -0 sha256sum | diff SHA256SUMS - >&2 ||
     fail "the files above differ from the bundle that was built: copy it again, into a new folder"
   local target
-  target="$role $("$python" -c 'import sysconfig; print(sysconfig.get_config_var("SOABI"))')"
+  target="$role $("$python" -I -c 'import sysconfig; print(sysconfig.get_config_var("SOABI"))')"
   [[ $target == "$(< TARGET)" ]] || fail "the bundle is for '$(< TARGET)', not for '$target': build another"
   # Debian's Python has no pip of its own, so pip runs from its wheel.
-  [[ -x $prefix/bin/python ]] || "$python" -m venv --without-pip "$prefix"
+  [[ -x $prefix/bin/python ]] || "$python" -I -m venv --without-pip "$prefix"
   local pip=("$prefix/bin/python" "$(echo wheels/pip-*.whl)/pip" --isolated install --no-index --no-deps)
   "${pip[@]}" wheels/*.whl
   # Two builds of Collegium can have the same version number.
@@ -80,7 +81,11 @@ fi
 
 # The services' users must be able to read the installation.
 umask 022
-[[ $role != hub ]] || require_packages nginx-light
+if [[ $role == hub && ! -x /usr/sbin/nginx ]]; then
+  require_packages nginx-light
+  # The hub runs its own nginx. Debian's would serve a default page on port 80.
+  systemctl disable --now nginx || echo "warning: could not disable Debian's nginx service" >&2
+fi
 if [[ -d $here/wheels ]]; then install_from_bundle; else install_from_source; fi
 ln -sf "$prefix/bin/collegium" /usr/local/bin/
 [[ ${2:-} != --postgresql ]] || create_database

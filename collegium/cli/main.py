@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from collegium.cli.plugins import RootGroup
-from collegium.cli.profile import apply_profile
+from collegium.cli.profile import PROFILE_VARIABLE, apply_profile
 from collegium.system.garbage_collection import reduce_full_collections
 from collegium.system.privileges import UnsafePathError
 from collegium.system.redaction import redact_secrets
@@ -36,7 +36,7 @@ def _root(
     _: bool = typer.Option(False, "--version", callback=_print_version, help="Print the version and exit."),
     profile: Annotated[
         Path | None,
-        typer.Option(envvar="COLLEGIUM_PROFILE", help="Folder with the hub's address and your token for it."),
+        typer.Option(envvar=PROFILE_VARIABLE, help="Folder with the hub's address and your token for it."),
     ] = None,
 ) -> None:
     if profile is not None:

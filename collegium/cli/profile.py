@@ -7,6 +7,7 @@ from collegium.system.files import atomic_write
 from collegium.system.privileges import require_root_only
 from collegium.system.text_file import read_text
 
+PROFILE_VARIABLE = "COLLEGIUM_PROFILE"
 TOKEN_FILE = "token"
 _URL_FILE, _DEPLOYMENT_FILE, _CA_FILE = "url", "deployment.json", "ca.pem"
 
@@ -17,12 +18,14 @@ def write_profile(folder: Path, hub_url: str, deployment: bytes, ca_certificate:
     require_root_only(folder)
     atomic_write(folder / _URL_FILE, f"{hub_url}\n".encode())
     atomic_write(folder / _DEPLOYMENT_FILE, deployment)
-    if ca_certificate is not None:
+    if ca_certificate is None:
+        (folder / _CA_FILE).unlink(missing_ok=True)
+    else:
         atomic_write(folder / _CA_FILE, ca_certificate)
 
 
 def apply_profile(folder: Path) -> None:
-    """Set the environment variables of the options that a profile provides.
+    """Select a profile, and use its deployment file and CA unless the environment names the user's own.
 
     Raises:
         OSError: The folder is not a profile.
@@ -30,8 +33,15 @@ def apply_profile(folder: Path) -> None:
     """
     folder = folder.absolute()
     require_root_only(folder, recursive=True)
-    os.environ["COLLEGIUM_URL"] = read_text(folder / _URL_FILE).strip()
-    os.environ["COLLEGIUM_TOKEN_FILE"] = str(folder / TOKEN_FILE)
-    os.environ["COLLEGIUM_DEPLOYMENT_FILE"] = str(folder / _DEPLOYMENT_FILE)
+    (folder / _URL_FILE).stat()
+    os.environ[PROFILE_VARIABLE] = str(folder)
+    os.environ.setdefault("COLLEGIUM_DEPLOYMENT_FILE", str(folder / _DEPLOYMENT_FILE))
     if (folder / _CA_FILE).exists():
-        os.environ["COLLEGIUM_CA_FILE"] = str(folder / _CA_FILE)
+        os.environ.setdefault("COLLEGIUM_CA_FILE", str(folder / _CA_FILE))
+
+
+def read_selected_hub() -> tuple[str, Path] | None:
+    """Return the hub's URL and the token file of the selected profile, or None if there is none."""
+    if not (folder := os.environ.get(PROFILE_VARIABLE)):
+        return None
+    return read_text(Path(folder, _URL_FILE)).strip(), Path(folder, TOKEN_FILE)

@@ -11,7 +11,6 @@ import threading
 import time
 import tomllib
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import suppress
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Any, Literal, TypeVar
@@ -194,7 +193,7 @@ def stop_when_changed(path: Path, needs_restart: Callable[[], bool], error_type:
 
     Args:
         path: The file.
-        needs_restart: Called after each edit.
+        needs_restart: Called once at first, and then after each edit.
         error_type: What it raises for invalid settings. The error is printed, and the process keeps running.
     """
 
@@ -203,12 +202,10 @@ def stop_when_changed(path: Path, needs_restart: Callable[[], bool], error_type:
         while not must_stop:
             time.sleep(_WATCH_INTERVAL_S)
             try:
-                # Some editors move the file away while they save it.
-                with suppress(OSError):
-                    if (modified_ns := path.stat().st_mtime_ns) != checked_ns:
-                        checked_ns = modified_ns
-                        must_stop = needs_restart()
-            except error_type as error:
+                if (modified_ns := path.stat().st_mtime_ns) != checked_ns:
+                    checked_ns = modified_ns
+                    must_stop = needs_restart()
+            except (OSError, error_type) as error:
                 sys.stderr.write(f"the edited settings were not applied: {error}\n")
         os.kill(os.getpid(), signal.SIGTERM)
 

@@ -23,6 +23,8 @@ services:
     volumes:
       - ./node:/node
       - ./node/node.toml:/node/node.toml:ro
+      # An empty volume hides the API's tokens.
+      - /node/api
       - ./federation/admin:/node/federation/admin
 
   # The NVFlare server that hospitals connect to. It gets none of the node's files.
@@ -47,6 +49,7 @@ services:
       - ./hospital:/hospital
       - ./hospital/hospital.toml:/hospital/hospital.toml:ro
       - ./hospital/policy:/hospital/policy:ro
+      - /hospital/api
       - ${RECORDS:-./records}:/records:ro
 
   # The REST APIs share the host's network, so that they can listen on its loopback interface.

@@ -37,6 +37,7 @@ spec:
           image: localhost/collegium-hospital:0.1.0
           # fsGroup can open all files to the group, but Collegium accepts only private keys.
           # A new pod waits for `init` or `restore`, which write the folder systemd last.
+          # With invalid settings it stays up, so that `kubectl exec` can repair them.
           command:
             - tini
             - --
@@ -44,8 +45,8 @@ spec:
             - -ec
             - |
               if test -d /data/hospital; then chmod -R go= /data/hospital; fi
-              if test -d /data/hospital/systemd; then collegium hospital upgrade; fi
-              until test -d /data/hospital/systemd; do sleep 1; done
+              if test -d /data/hospital/systemd; then until collegium hospital upgrade; do sleep 10; done; fi
+              until test -d /data/hospital/systemd && test ! -e /data/hold; do sleep 1; done
               exec collegium hospital start
           workingDir: /tmp
           env:

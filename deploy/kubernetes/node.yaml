@@ -37,6 +37,7 @@ spec:
           image: localhost/collegium-node:0.1.0
           # fsGroup can open all files to the group, but Collegium accepts only private keys.
           # A new pod waits for `init` or `restore`, which write the folder systemd last.
+          # With invalid settings it stays up, so that `kubectl exec` can repair them.
           command:
             - tini
             - --
@@ -44,8 +45,8 @@ spec:
             - -ec
             - |
               if test -d /data/node; then chmod -R go= /data/node; fi
-              if test -d /data/node/systemd; then collegium node upgrade; fi
-              until test -d /data/node/systemd; do sleep 1; done
+              if test -d /data/node/systemd; then until collegium node upgrade; do sleep 10; done; fi
+              until test -d /data/node/systemd && test ! -e /data/hold; do sleep 1; done
               exec collegium node start
           workingDir: /tmp
           env:

@@ -38,6 +38,7 @@ class BackupManifest(BaseModel):
     """The origin of a backup."""
 
     machine: Machine
+    folder: Path
     version: Version
     created_unix_s: UnixSeconds
 
@@ -71,7 +72,9 @@ class BackupWriter:
 @contextmanager
 def open_backup(out: BinaryIO, machine: Machine, home: Path) -> Iterator[BackupWriter]:
     """Start a backup of the machine whose folder is `home`, and complete it when the block ends."""
-    manifest = BackupManifest(machine=machine, version=collegium.__version__, created_unix_s=int(time.time()))
+    manifest = BackupManifest(
+        machine=machine, folder=home, version=collegium.__version__, created_unix_s=int(time.time())
+    )
     with ZipFile(out, "w", ZIP_DEFLATED) as archive:
         yield BackupWriter(archive, home)
         archive.writestr(_MANIFEST_FILE, manifest.model_dump_json())
@@ -128,12 +131,12 @@ def extract_backup(backup: BinaryIO, manifest: BackupManifest, home: Path) -> li
     """
     marker, settings_file = home / RESTORE_MARKER, home / f"{manifest.machine}.toml"
     if not (marker.exists() and marker.read_text() == manifest.model_dump_json()):
-        if any(files for _, _, files in os.walk(home)):
+        if any(not name.startswith(PARTIAL_PREFIX) for _, _, files in os.walk(home) for name in files):
             message = f"{home} is not empty, and may be newer than the backup: move it away first"
             raise ConflictError(message, "not_empty")
         atomic_write(marker, manifest.model_dump_json().encode())
     if settings_file.exists():
-        return []
+        return ["An earlier attempt had extracted all files."]
     with ZipFile(backup) as archive:
         targets = _map_targets(archive, home)
         settings = archive.read(targets.pop(settings_file))
@@ -175,6 +178,7 @@ def _read_regular_file(path: Path) -> bytes:
 def _read_database(path: Path) -> bytes:
     try:
         with closing(sqlite3.connect(path, timeout=_LOCK_TIMEOUT_S)) as database:
+            # The query takes a read lock, which the transaction holds until the copy is complete.
             database.executescript("BEGIN; SELECT count(*) FROM sqlite_master;")
             return database.serialize() if database.execute("PRAGMA page_count").fetchone()[0] else b""
     except sqlite3.Error as error:

@@ -15,7 +15,7 @@ import typer
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import JsonOption, exit_with_checks, print_result, print_status
 from deploy.network.maintenance_cli import build_maintenance_app
-from deploy.network.token_cli import build_token_app
+from deploy.network.token_cli import audit_command, build_token_app
 
 if TYPE_CHECKING:
     from contracts.task import TaskSpec
@@ -245,6 +245,7 @@ def pause(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Stop all work, even in the middle of a round, until `resume`."""
     with _open_hospital(config, as_json) as hospital:
         hospital.set_paused(True)
+        audit_command(hospital.file, "pause")
     print_result({"is_paused": True}, "the site refuses all work", as_json)
 
 
@@ -253,6 +254,7 @@ def resume(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Allow work again after `pause`."""
     with _open_hospital(config, as_json) as hospital:
         hospital.set_paused(False)
+        audit_command(hospital.file, "resume")
     print_result({"is_paused": False}, "the site accepts work on approved tasks", as_json)
 
 
@@ -292,6 +294,7 @@ def approve(
             if sys.stdin.readline().strip().lower() != "yes":
                 raise MachineCommandError("nothing was approved; scripts can pass --yes", ExitCode.REFUSED)
         hospital.approve_task(review.digest)
+        audit_command(hospital.file, f"approve task {review.digest}")
         if hospital.read_policy().tasks == "any":
             message = f'{settings.policy_file} says "tasks": "any", so every task is permitted already.'
         else:
@@ -307,6 +310,7 @@ def revoke(digest: DigestArgument, config: ConfigOption = None, as_json: JsonOpt
     """
     with _open_hospital(config, as_json) as hospital:
         hospital.revoke_task(digest := _parse_digest(digest))
+        audit_command(hospital.file, f"revoke task {digest}")
         message = f"{digest} is no longer approved.{_restart_hint(hospital.settings)}"
     print_result({"digest": digest}, message, as_json)
 
@@ -316,6 +320,7 @@ def refuse(digest: DigestArgument, config: ConfigOption = None, as_json: JsonOpt
     """Refuse a task, so that it is no longer listed as pending. Revokes its approval if it has one."""
     with _open_hospital(config, as_json) as hospital:
         hospital.refuse_task(digest := _parse_digest(digest))
+        audit_command(hospital.file, f"refuse task {digest}")
     print_result({"digest": digest}, f"{digest} is refused.", as_json)
 
 
@@ -352,6 +357,7 @@ def fetch_model(
     spec = _read_spec(task, as_json)
     with _open_hospital(config, as_json) as hospital:
         folder = hospital.fetch_model(spec or _find_latest_task(hospital), path, print_status)
+        audit_command(hospital.file, f"fetch model {folder.name}")
     print_result({"folder": str(folder)}, f"the base model is in {folder}; no restart is needed", as_json)
 
 
@@ -382,6 +388,8 @@ def dataset(
     ):
         spec = spec or _find_latest_task(hospital)
         report = hospital.check_dataset(spec, copy, column or (), print_status, register=register)
+        if register:
+            audit_command(hospital.file, f"register records for task {spec.digest}")
     print_result(report, format_check_report(report), as_json)
 
 
@@ -390,6 +398,7 @@ def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Create a new key and certificate request. The old key stays in use until the request is signed."""
     with _open_hospital(config, as_json) as hospital:
         hospital.renew_key()
+        audit_command(hospital.file, "renew the key")
         request = hospital.settings, hospital.file, hospital.read_request_fingerprint()
     lines = ["Next:", *_request_instructions(*request), "  Restart the site."]
     print_result(_request_data(*request), "\n".join(lines), as_json)
@@ -419,6 +428,8 @@ def withdraw(
         named = [] if records is None else list(read_messages_by_line(records).values())
     with _open_hospital(config, as_json) as hospital:
         withdrawal = hospital.withdraw(named, line or [], heldout_line or [], dry_run=dry_run)
+        if not dry_run:
+            audit_command(hospital.file, f"withdraw {withdrawal.records} records")
     print_result(withdrawal.model_dump(), "\n".join(_describe_withdrawal(withdrawal)), as_json)
 
 

@@ -9,7 +9,7 @@ from deploy.network.backup_archive import open_backup
 from deploy.network.machine import REFUSALS_FOLDER, ConflictError, run_as_owner
 from deploy.network.units import render_hospital_units
 from tier_local.policy import consent, egress
-from tier_local.policy.approval import OFFERED_TASKS_FOLDER
+from tier_local.policy.approval import OFFERED_TASKS_FOLDER, replace_policy
 from tier_local.policy.enforcer import SITE_LOG_FILE
 from tier_local.policy.schema import read_policy
 from tier_local.provisioning.hospital import HospitalSettings, init_hospital
@@ -27,6 +27,25 @@ def back_up(file: Path, out: BinaryIO) -> list[str]:
     """Back up a site's settings, key, policy, egress log and consent ledger, and return notices about it."""
     run_as_owner(file.parent, type(None), lambda: _write_backup(file.resolve(), out))
     return ["It contains no records, checkpoints or base models."]
+
+
+def finish_restore(file: Path, old_folder: Path) -> None:
+    """Point the policy's data sets that were in the site's old folder at the new one."""
+
+    def move(folder: Path) -> str:
+        return str(
+            file.parent / folder.relative_to(old_folder) if folder.is_relative_to(old_folder) else folder
+        )
+
+    def update_policy() -> None:
+        policy = read_policy(policy_file := HospitalSettings.read(file).policy_file)
+        datasets = tuple(
+            each.model_copy(update={"folder": move(Path(each.folder))}) for each in policy.datasets
+        )
+        replace_policy(policy_file, policy.model_copy(update={"datasets": datasets}))
+
+    if old_folder != file.parent:
+        run_as_owner(file.parent, type(None), update_policy)
 
 
 def upgrade(file: Path) -> dict[str, str]:

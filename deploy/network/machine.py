@@ -165,7 +165,8 @@ def make_folder(folder: Path, user: str | None) -> None:
     create_folders(folder.parent)
     folder.mkdir(mode=0o700, exist_ok=True)
     with open_folder(folder) as descriptor:
-        if not os.listdir(descriptor):
+        # A new ext4 volume is not quite empty.
+        if set(os.listdir(descriptor)) <= {"lost+found"}:
             # The network's server runs as another user, and must reach its subfolder.
             os.fchmod(descriptor, _TRAVERSABLE_MODE)
             if user is not None:

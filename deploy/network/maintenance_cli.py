@@ -22,6 +22,8 @@ class _Maintenance(Protocol):
 
     def back_up(self, file: Path, out: BinaryIO) -> list[str]: ...
 
+    def finish_restore(self, file: Path, old_folder: Path, /) -> None: ...
+
     def upgrade(self, file: Path) -> dict[str, str]: ...
 
 
@@ -57,6 +59,9 @@ def build_maintenance_app(machine: "Machine") -> typer.Typer:
         folder: Annotated[
             Path | None, typer.Option(readable=False, help="A new or empty folder, if not the default.")
         ] = None,
+        user: Annotated[
+            str | None, typer.Option(help="The service's system user (as root), if not the default.")
+        ] = None,
         as_json: JsonOption = False,
     ) -> None:
         """Set up a new machine from a backup, instead of `init`. Repeat the command if it is interrupted."""
@@ -66,7 +71,7 @@ def build_maintenance_app(machine: "Machine") -> typer.Typer:
 
         with exit_on_error(as_json), file.open("rb", buffering=0) as opened:
             home = resolve_folder(folder or default_folder(machine))
-            notices = _restore(machine, opened, home)
+            notices = _restore(machine, opened, home, user)
         print_result({"folder": str(home), "notices": notices}, "\n".join(notices), as_json)
 
     @app.command()
@@ -89,34 +94,32 @@ def _load(machine: "Machine") -> _Maintenance:
     return import_module(f"deploy.network.{machine}_maintenance")
 
 
-def _is_system_install(machine: "Machine", home: Path) -> bool:
-    from collegium.system.settings_file import default_folder
-
-    return os.geteuid() == 0 and home.resolve() == default_folder(machine).resolve()
-
-
 def _upgrade(machine: "Machine", file: Path) -> list[str]:
     from collegium.system.privileges import resolve_folder
+    from collegium.system.settings_file import default_folder
     from deploy.network.units import install_units
 
     home = resolve_folder(file.parent)
     units = _load(machine).upgrade(home / file.name)
-    return install_units(units, home, is_system_install=_is_system_install(machine, home))
+    is_system_install = os.geteuid() == 0 and home == default_folder(machine).resolve()
+    return install_units(units, home, is_system_install=is_system_install)
 
 
-def _restore(machine: "Machine", backup: BinaryIO, home: Path) -> list[str]:
+def _restore(machine: "Machine", backup: BinaryIO, home: Path, user: str | None) -> list[str]:
     from deploy.network.api_store import API_FOLDER, FIRST_TOKEN_FILE
     from deploy.network.backup_archive import RESTORE_MARKER, extract_backup, verify_backup
-    from deploy.network.machine import make_folder, run_as_owner
+    from deploy.network.machine import ConflictError, make_folder, owner_name, run_as_owner
 
     manifest, file = verify_backup(backup, machine), home / f"{machine}.toml"
-    is_system_install = _is_system_install(machine, home)
-    make_folder(home, f"collegium-{machine}" if is_system_install else None)
+    # The old machine's service user chose the backup's paths and settings, so root must not act on them.
+    user = user or (f"collegium-{machine}" if os.geteuid() == 0 else None)
+    make_folder(home, user)
+    if user not in (None, owner_name(home)):
+        raise ConflictError(
+            f"{home} is not empty, and belongs to {owner_name(home)}: move it away", "not_empty"
+        )
     notices = run_as_owner(home, list[str], lambda: extract_backup(backup, manifest, home))
-    if machine == "node":
-        from deploy.network.node_maintenance import restore_server_access
-
-        restore_server_access(file, "collegium-server" if is_system_install else None)
+    _load(machine).finish_restore(file, manifest.folder)
     notices += _upgrade(machine, file)
     run_as_owner(home, type(None), (home / RESTORE_MARKER).unlink)
     return [

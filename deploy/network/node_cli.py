@@ -12,7 +12,7 @@ import typer
 
 from collegium.cli.output import JsonOption, print_result
 from deploy.network.maintenance_cli import build_maintenance_app
-from deploy.network.token_cli import build_token_app
+from deploy.network.token_cli import audit_command, build_token_app
 from tier_global.cli import main
 from tier_global.cli.common import ConfigOption
 from tier_global.cli.member_commands import OwnerKeyOption
@@ -213,11 +213,13 @@ def certify(
 
     with exit_on_error(as_json):
         file, request_bytes = find_settings("node", config), request.read_bytes()
-        signed, ca_fingerprint = run_as_owner(
-            file.parent,
-            tuple[bytes, str],
-            lambda: node_setup.certify(file, hospital, request_bytes, fingerprint),
-        )
+
+        def sign() -> tuple[bytes, str]:
+            result = node_setup.certify(file, hospital, request_bytes, fingerprint)
+            audit_command(file, f"certify hospital {hospital} with key {fingerprint}")
+            return result
+
+        signed, ca_fingerprint = run_as_owner(file.parent, tuple[bytes, str], sign)
         out = request.with_name(hospital + SIGNED_SUFFIX)
         atomic_write(out, signed)
     print_result(
@@ -269,6 +271,7 @@ def add_hospital(
     """Add a hospital, or change its approved policy. Unless min_sites is set, rounds need it from now on."""
     with _open_node(config, as_json) as node:
         node.put_hospital(name, {} if policy_digest is None else {"policy_digest": policy_digest or None})
+        audit_command(node.config.file, f"put hospital {name}")
     print_result({"name": name}, f"{name} is listed; it can connect after `collegium node certify`", as_json)
 
 
@@ -277,6 +280,7 @@ def remove_hospital(name: NameArgument, config: ConfigOption = None, as_json: Js
     """Remove a hospital. The server disconnects it, and refuses its certificate from now on."""
     with _open_node(config, as_json) as node:
         node.remove_hospital(name)
+        audit_command(node.config.file, f"remove hospital {name}")
     print_result({"name": name}, f"{name} is removed, and can no longer connect", as_json)
 
 

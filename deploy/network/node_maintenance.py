@@ -3,6 +3,7 @@
 from pathlib import Path
 from typing import BinaryIO
 
+from collegium.system.privileges import find_owner
 from collegium.system.settings_file import resolve_paths, update_setting
 from deploy.network.api_store import API_FOLDER, DATABASE_FILE
 from deploy.network.backup_archive import open_backup, read_entries
@@ -24,6 +25,7 @@ from tier_local.provisioning.kit import CONFIG_FOLDERS, Kit
 from tier_local.provisioning.members import edit_members
 from tier_local.runners.participant import get_running_pid
 
+_ServerAddress = tuple[str | None, int | None]
 RESTORE_NOTICE = (
     "The server will accept the hospitals and keys of that time. Before you start the node, check "
     "`collegium node hospital list`, and remove every hospital that has left or replaced its key since."
@@ -43,13 +45,13 @@ def back_up(file: Path, out: BinaryIO) -> list[str]:
 def upgrade(file: Path) -> dict[str, str]:
     """Adapt a stopped node's files to the installed version, and return its systemd units."""
     config = load_checked_config(file)
-    (port,) = run_as_owner(file.parent, tuple[int | None], lambda: (_upgrade_node(NodeConfig.load(file)),))
+    _, port = run_as_owner(file.parent, _ServerAddress, lambda: _upgrade_node(NodeConfig.load(file)))
     if (kit := config.server_kit) is not None:
         run_as_owner(kit, type(None), lambda: _upgrade_kit(kit))
     return render_node_units(file, kit, config.ca_folder, port, has_api=config.api is not None)
 
 
-def restore_server_access(file: Path, server_user: str | None) -> None:
+def finish_restore(file: Path, _old_folder: Path) -> None:
     """Give the server its kit and let it read the member list. A restore makes all files the node's."""
     config, home = load_checked_config(file), file.parent
     if config.server_kit is None:
@@ -61,8 +63,8 @@ def restore_server_access(file: Path, server_user: str | None) -> None:
                 folder.parent.chmod(0o711)
 
     run_as_owner(home, type(None), share_members)
-    if server_user is not None and config.server_kit == home / SERVER_KIT:
-        chown_subfolder(home, SERVER_KIT, server_user)
+    if find_owner(home) is not None and config.server_kit == home / SERVER_KIT:
+        chown_subfolder(home, SERVER_KIT, "collegium-server")
 
 
 def _read_kit(kit: Path) -> dict[Path, bytes]:
@@ -93,8 +95,8 @@ def _write_backup(config: NodeConfig, server_files: dict[Path, bytes], out: Bina
     return notices
 
 
-def _upgrade_node(config: NodeConfig) -> int | None:
-    """Allow this version's Flower app, and return the server's port."""
+def _upgrade_node(config: NodeConfig) -> _ServerAddress:
+    """Allow this version's Flower app, and return the server's host and port."""
     if is_running(config):
         raise ConflictError("the node is running: stop it first", "running")
     if (bundle := installed_bundle()) not in config.allowed_bundles:
@@ -102,7 +104,7 @@ def _upgrade_node(config: NodeConfig) -> int | None:
     network = Network.read(config.file)
     if network.admin_kit is not None:
         _upgrade_kit(network.admin_kit)
-    return read_server_address(network)[1]
+    return read_server_address(network)
 
 
 def _upgrade_kit(folder: Path) -> None:

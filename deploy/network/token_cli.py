@@ -69,6 +69,13 @@ def build_token_app(machine: "Machine") -> typer.Typer:
     return app
 
 
+def audit_command(settings_file: Path, action: str) -> None:
+    """Record a completed command in the audit log of a machine's API. Call it as the service's user."""
+    from deploy.network.api_store import ApiStore
+
+    ApiStore(settings_file).add_command_event(action)
+
+
 @contextmanager
 def _open_store(machine: "Machine", config: Path | None, as_json: bool) -> "Iterator[ApiStore]":
     from collegium.system.privileges import become_owner

@@ -8,7 +8,6 @@ import shutil
 import sys
 import tempfile
 from dataclasses import replace
-from functools import partial
 from importlib import import_module
 from pathlib import Path
 
@@ -32,8 +31,14 @@ def _serve(api: MachineApi, file: Path, scratch: Path) -> None:
     scratch.mkdir(mode=0o700)
     os.chdir(scratch)
     os.environ["TMPDIR"] = os.environ["HOME"] = tempfile.tempdir = str(scratch)
-    reload = translate_errors()(partial(api.reload, file))
-    started_with = reload()
+    started_with = api.read_startup_settings(file)
+
+    @translate_errors()
+    def apply_edit() -> bool:
+        if api.apply_settings is not None:
+            api.apply_settings(file)
+        return api.read_startup_settings(file) != started_with
+
     settings, sandbox = api.configure(file)
     if settings is None:
         raise MachineCommandError(f"{file} does not set `api`")
@@ -59,7 +64,7 @@ def _serve(api: MachineApi, file: Path, scratch: Path) -> None:
         raise MachineCommandError(f"api.certificate_file or api.key_file is unusable: {error}") from error
     enter_sandbox(replace(sandbox, write=(file.parent, *sandbox.write)))
     # Only now, because the sandbox does not cover threads that exist already.
-    stop_when_changed(file, lambda: reload() != started_with, MachineCommandError)
+    stop_when_changed(file, apply_edit, MachineCommandError)
     uvicorn.Server(config).run()
 
 

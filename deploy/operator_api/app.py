@@ -90,15 +90,17 @@ class MachineApi:
         routers: The machine's own endpoints.
         configure: Given the settings file, returns its `api` setting and the access that the API needs
             outside the machine's folder.
-        reload: Applies an edited settings file. If the result differs from the first, the API restarts.
+        read_startup_settings: Returns the settings that the API reads only once. It restarts if they change.
         read_health: Given the settings file, returns the machine's current state.
+        apply_settings: Called at the start and after each edit of the settings file.
     """
 
     title: str
     routers: Sequence[APIRouter]
     configure: Callable[[Path], tuple[ApiSettings | None, Sandbox]]
-    reload: Callable[[Path], object]
+    read_startup_settings: Callable[[Path], object]
     read_health: Callable[[Path], Health]
+    apply_settings: Callable[[Path], None] | None = None
 
 
 def create_app(api: MachineApi, settings_file: Path) -> FastAPI:

@@ -12,6 +12,7 @@ from fastapi import Depends, Query, Response
 from fastapi.responses import FileResponse
 from pydantic import BaseModel, ConfigDict
 
+from collegium.cli.output import print_status
 from collegium.system.api_settings import ApiSettings
 from collegium.system.checks import all_pass
 from collegium.system.sandbox import Sandbox
@@ -255,11 +256,15 @@ def _configure(file: Path) -> tuple[ApiSettings | None, Sandbox]:
     )
 
 
-def _reload(file: Path) -> object:
-    node = Node.load(file)
-    for name in node.revoke_unlisted_hospitals():
+def _read_startup_settings(file: Path) -> object:
+    config = Node.load(file).config
+    return config.hash_startup_settings(), config.api, config.ca_folder
+
+
+def _revoke_unlisted(file: Path) -> None:
+    for name in Node.load(file).revoke_unlisted_hospitals():
+        print_status(f"{name} is no longer in `sites`, so its key is revoked; to undo that, certify it again")
         ApiStore(file).add_event(file.name, f"remove hospital {name}", "ok")
-    return node.config.hash_startup_settings(), node.config.api, node.config.ca_folder
 
 
 def _read_health(file: Path) -> Health:
@@ -268,4 +273,11 @@ def _read_health(file: Path) -> Health:
     return Health(overview.problems, versions, overview.certificate_expires_unix_s)
 
 
-API = MachineApi("Collegium node", (read, operate, policy), _configure, _reload, _read_health)
+API = MachineApi(
+    "Collegium node",
+    (read, operate, policy),
+    _configure,
+    _read_startup_settings,
+    _read_health,
+    _revoke_unlisted,
+)

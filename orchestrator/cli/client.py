@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from collegium.cli.output import bad_input
+from collegium.cli.profile import read_selected_hub
 from collegium.system.text_file import read_text
 from orchestrator.cli.server import ConfigOption, load_hub_settings
 from orchestrator.common.settings_file import settings_file
@@ -33,7 +34,7 @@ def load_local_settings() -> "Settings | None":
 def open_hub(
     url: UrlOption = None, token_file: TokenFileOption = None, _config: ConfigOption = None
 ) -> "Client":
-    """Create an API client for the given hub, or for the hub on this machine.
+    """Create an API client for the given hub, the profile's hub, or the hub on this machine.
 
     Args:
         url: The hub's URL. Defaults to the hub on this machine.
@@ -45,6 +46,10 @@ def open_hub(
     """
     from collegium.client.api import Client
 
+    if (profile := read_selected_hub()) is not None:
+        if url or token_file or _config:
+            raise bad_input("a profile cannot be combined with --url, --token-file or --config", "bad_usage")
+        url, token_file = profile
     reader: AbstractContextManager[None] = nullcontext()
     # Never send the admin token to a URL from the command line or the environment.
     if url is None and (settings := load_local_settings()) is not None:

@@ -128,9 +128,10 @@ def approve(
     yes: YesOption = False,
     wait_s: Wait = None,
 ) -> CommandResult:
-    """Fetch actions from the hub, confirm and sign each, and submit the signatures."""
+    """Fetch actions from the hub, and submit your signatures once you have confirmed them all."""
     files = [_validate(_fetch(api, digest), deployment) for digest in digests]
-    submitted = [api.submit_action(_confirm_and_sign(file, key_file, yes)) for file in files]
+    signed = [_confirm_and_sign(file, key_file, yes) for file in files]
+    submitted = [api.submit_action(file) for file in signed]
     results = [action_result(api, action, wait_s) for action in submitted]
     if len(results) == 1:
         return results[0]

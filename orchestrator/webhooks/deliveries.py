@@ -163,6 +163,10 @@ class WebhookDeliveries:
             status = self.receivers.post(subscription.url, body.encode(), headers)
         except (WebhookRefusedError, WebhookDeliveryError) as error:
             return None, str(error)
+        except Exception as error:
+            # Any operator can choose a receiver, and its response must not fail the worker's loop.
+            logger.exception("webhook %d: unexpected error", subscription.id)
+            return None, type(error).__name__
         if 200 <= status < 300:
             return status, None
         return status, f"the receiver responded with {status}"

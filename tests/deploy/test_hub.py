@@ -63,6 +63,12 @@ def test_new_hub_passes_the_doctor(deployed: Consortium) -> None:
         assert deployed.request("GET", f"/static/vendor/{name}").is_success, name
 
 
+def test_profile_never_sends_its_token_to_another_url(deployed: Consortium) -> None:
+    council, command = deployed.machines["council"], "collegium --profile ~/ADA/consortium council members"
+    council.run(command)
+    assert council.attempt(f"{command} --url https://chain.example.org")[0] == 2
+
+
 def test_root_opens_the_database_as_the_hubs_user(deployed: Consortium) -> None:
     assert deployed.cli_json("audit verify --from-database")["rows"] > 0
     code, output = deployed.hub.attempt("collegium projection rebuild --scratch /root")

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
+from zipfile import ZipFile
 
 import pytest
 
@@ -109,7 +110,7 @@ def set_up_hospital(deployed: Consortium, network: str, ca_fingerprint: str) -> 
         provide_model(builder := deployed.machines["council"])
         builder.run(OFFLINE_PAGE["build"], online=True, MODEL=MODEL)
         builder.copy(f"{SOURCES}/dist/collegium-hospital", hospital, "/root/collegium-hospital")
-        (planted := hospital.file("/root/collegium-hospital/wheels/planted.whl")).touch()
+        (planted := hospital.file("/root/collegium-hospital/wheels/planted.whl")).symlink_to("/etc/hosts")
         assert hospital.attempt(OFFLINE_PAGE["install"])[0] == 2
         planted.unlink()
         model = find(r"--model (\S+)", hospital.run(OFFLINE_PAGE["install"]))
@@ -201,6 +202,18 @@ def test_hub_knows_every_version(deployed: Consortium) -> None:
         assert status["version"] == status["sites"][0]["version"] == collegium.__version__
 
 
+def test_restore_never_writes_with_roots_privileges(deployed: Consortium) -> None:
+    hospital = deployed.machines[f"{DIRECT}-site"]
+    hospital.run(
+        "collegium hospital backup --out ~/forged.zip; mkdir -p /srv/volume/lost+found /srv/used/folder"
+    )
+    with ZipFile(hospital.file("/root/forged.zip"), "a") as archive:
+        archive.writestr("external/etc/planted", "")
+    for folder, code in (("new", 2), ("volume", 2), ("used", 3)):
+        assert hospital.attempt(f"collegium hospital restore ~/forged.zip --folder /srv/{folder}")[0] == code
+    assert not hospital.file("/etc/planted").exists()
+
+
 def test_restored_and_upgraded_machines_run_another_task(deployed: Consortium, tmp_path: Path) -> None:
     machines = deployed.machines
     with ExitStack() as stack:
@@ -225,7 +238,8 @@ def test_restored_and_upgraded_machines_run_another_task(deployed: Consortium, t
 
         for role, name in (("node", PROXIED), ("hospital", f"{PROXIED}-site")):
             assert machines[name].attempt(f"collegium {role} upgrade")[0] == 3, "it refuses while running"
-            machines[name].follow(MAINTENANCE_PAGE["upgrade"], ROLE=role)
+            installer = "deploy/" if role == "node" else "bash ~/collegium-hospital/"
+            machines[name].follow(MAINTENANCE_PAGE["upgrade"].replace("deploy/", installer), ROLE=role)
 
         create = "--profile ~/consortium task create --folder ~/task --term rounds=1 --term min_seats=2"
         deployed.sign(run_json(machines["author"], create)["action"])

@@ -38,7 +38,7 @@ class NodeConfig(BaseModel):
     deployment_file: Path = Path("deployment.json")
     """The addresses of the consortium's contracts. Never replace it with a new copy from the hub."""
     key_file: Path = Path("node.key")
-    """The signing key. Back it up: it can be replaced only if the node's account has a separate key."""
+    """The signing key. If it is lost, it can be replaced only if the node's account has a separate key."""
     wallet: Annotated[Address | None, Field(examples=["0x…"])] = None
     """The contract wallet (ERC-1271) registered as the node's signer, if the key signs for one."""
     signer_socket: Annotated[Path | None, Field(examples=["signer/socket"])] = None

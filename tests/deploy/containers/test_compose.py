@@ -173,6 +173,8 @@ def test_each_part_of_a_network_has_only_its_own_secrets(networks: list[Network]
         "federation/server/startup/server.key": {"server"},
         "hospital/kit/startup/client.key": {"hospital"},
         str(ca_key): set(),
+        "node/api/operator.token": set(),
+        "hospital/api/operator.token": set(),
     }
     secrets = {name: (aurora.shell.folder / name).read_bytes() for name in expected}
     found = find_secret_readers(aurora.shell, [aurora.container(each) for each in services], secrets)

@@ -20,7 +20,6 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from contracts.digests import file_digest, sha256_digest
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.invite import Invite
 from tests.deploy.containers.podman import TOOLS, Shell
 from tests.deploy.containers.pods import MANIFESTS, PAGE, Pod
 from tests.deploy.containers.site import (
@@ -195,14 +194,8 @@ def join(site: Site, hub: Hub, name: str, group: int) -> tuple[Pod, Pod]:
     (folder := site.home / name).mkdir()
     shell = site.shell.at(folder, NETWORK=name, SERVER_HOST=f"{name}-node")
     node, hospital = (Pod.deploy(shell, role) for role in ("node", "hospital"))
-    invite = Invite.without_secret(
-        name,
-        shell.variables["HUB_URL"],
-        (hub.folder / "tls/ca.pem").read_text(),
-        Deployment.parse((hub.folder / "deployment.json").read_bytes()),
-    )
-    invited = hub.request("POST", "/v1/enrolments/invites", json={"network": name, "group": group}).json()
-    (folder / "invite").write_text(invite.to_json_with_secret(invited["secret"]))
+    shell.run(PAGE["invite"], GROUP=str(group))
+    (hub.folder / f"{name}.invite").rename(folder / "invite")
     (fingerprint,) = re.findall(r"CA fingerprint:\s+(\S+)", node.shell.run(PAGE["node"]))
     hub.execute_action(hub.cli_json(f"enrolment approve {group}")["action"])
     hospital.shell.run(PAGE["hospital"], CA_FINGERPRINT=fingerprint)

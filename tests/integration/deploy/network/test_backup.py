@@ -1,6 +1,7 @@
 """Backup, restore and upgrade of nodes and hospitals. `tests/deploy` covers root, systemd and rounds."""
 
 import json
+import os
 import shutil
 from pathlib import Path
 from typing import Any
@@ -25,6 +26,7 @@ from tier_local.policy.consent import open_ledger
 from tier_local.provisioning import provision
 from tier_local.provisioning.members import edit_members, read_members
 
+AS_SELF = ["--user=root"] if os.geteuid() == 0 else []
 PATIENT = "Zyxwvut"
 
 
@@ -40,7 +42,7 @@ def back_up(home: Path, exit_code: int = 0) -> Path:
 
 
 def restore(file: Path, exit_code: int = 0) -> Path:
-    run(file.stem, "restore", file, "--folder", home := file.with_name("new"), exit_code=exit_code)
+    run(file.stem, "restore", file, "--folder", home := file.with_name("new"), *AS_SELF, exit_code=exit_code)
     return home
 
 
@@ -91,6 +93,8 @@ def test_restored_hospital_keeps_key_and_withdrawals_but_is_paused(hospital: Pat
         assert len(ledger.withdrawn_hashes()) == 1
     tokens = [(home / "api/operator.token").read_text().strip() for home in (hospital, new)]
     assert [ApiStore(after.file).authenticate(token) is not None for token in tokens] == [False, True]
+    assert [each.folder for each in after.read_policy().datasets] == [str(new / "records")]
+    assert len(ApiStore(after.file).list_events()) == 2, "the withdrawal and the restore"
     assert file.stat().st_mode & 0o077 == 0
     restore(file, exit_code=3)
 

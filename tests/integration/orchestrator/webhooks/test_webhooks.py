@@ -48,6 +48,7 @@ class Receiver:
     statuses: list[int] = field(default_factory=list)
     """The statuses of the next responses; 204 once the list is empty."""
     got: list[tuple[dict[str, str], bytes]] = field(default_factory=list)
+    location: str | None = None
     hang: threading.Event | None = None
 
     def __post_init__(self) -> None:
@@ -62,7 +63,9 @@ class Receiver:
                 status = receiver.statuses.pop(0) if receiver.statuses else 204
                 self.send_response(status)
                 if 300 <= status < 400:
-                    self.send_header("Location", f"http://127.0.0.1:{receiver.port}/elsewhere")
+                    self.send_header(
+                        "Location", receiver.location or f"http://127.0.0.1:{receiver.port}/elsewhere"
+                    )
                 self.send_header("Content-Length", "0")
                 self.end_headers()
 
@@ -208,6 +211,14 @@ def test_delivery_that_keeps_failing_is_marked_dead_and_can_be_replayed(rig: Rig
     rig.post(f"/v1/webhooks/{made['id']}/deliveries/{delivery['id']}/replay", {})
     work_until(rig, lambda: list_deliveries(rig, made["id"])[0]["status"] == "delivered")
     assert len({headers["webhook-id"] for headers, _ in receiver.got}) == 1
+
+
+@pytest.mark.parametrize("location", ["mailto:x", "https://xn--/"])
+def test_malformed_redirect_fails_only_its_delivery(rig: Rig, receiver: Receiver, location: str) -> None:
+    receiver.statuses, receiver.location = [302], location
+    made = subscribe(rig, receiver.url)
+    publish_event(rig, "round.final")
+    work_until(rig, lambda: any(each["error"] for each in list_deliveries(rig, made["id"])))
 
 
 def test_a_redirect_is_not_followed(rig: Rig, receiver: Receiver) -> None:
