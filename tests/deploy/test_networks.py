@@ -21,7 +21,7 @@ from contracts.digests import file_digest
 from deploy.demo import random_llama, toy_data
 from tests.deploy.consortium import CERTIFICATE, NETWORK_PAGE, WAIT_S, Consortium, consortium
 from tests.deploy.machines import SOURCES, Machine, boot
-from tests.deploy.pages import Page
+from tests.deploy.pages import Page, commands_in
 from tests.support.flower_rig import until
 from tests.support.tinyproxy import CREDENTIALS
 
@@ -128,6 +128,13 @@ def wait_until_ready(node: Machine) -> None:
     node.run("curl -sS --fail-with-body --retry 100 --retry-delay 3 --retry-all-errors 127.0.0.1:8111/readyz")
 
 
+def approve_at_hospitals(deployed: Consortium) -> None:
+    for network in NETWORKS:
+        hospital = deployed.machines[f"{network}-site"]
+        deployed.machines["author"].copy("/root/task/task.json", hospital, "/root/task.json")
+        hospital.follow(NETWORK_PAGE["hospital approves"], typed="yes\n")
+
+
 def run_task(deployed: Consortium, task: int) -> list[Any]:
     """Approve a task at both nodes, wait for its end, and return its rounds."""
     path = f"/v1/tasks/{task}"
@@ -184,9 +191,9 @@ def test_first_model_takes_at_most_40_commands(deployed: Consortium) -> None:
     hospitals[0].copy("/root/notes.csv", author)
     deployed.send_profile("admin", author, "/root")
     deployed.sign(find_action(author.follow(NETWORK_PAGE["task"], MODEL=MODEL)))
+    approve_at_hospitals(deployed)
     for hospital in hospitals:
-        author.copy("/root/task/task.json", hospital, "/root/task.json")
-        hospital.follow(NETWORK_PAGE["hospital approves"] + NETWORK_PAGE["records"], typed="yes\n")
+        hospital.follow(NETWORK_PAGE["records"])
     rounds = run_task(deployed, 1)
     node.follow(NETWORK_PAGE["fetch"])
     assert file_digest(node.file("/root/trained/adapter.safetensors")) in {
@@ -241,8 +248,10 @@ def test_restored_and_upgraded_machines_run_another_task(deployed: Consortium, t
             installer = "deploy/" if role == "node" else "bash ~/collegium-hospital/"
             machines[name].follow(MAINTENANCE_PAGE["upgrade"].replace("deploy/", installer), ROLE=role)
 
-        create = "--profile ~/consortium task create --folder ~/task --term rounds=1 --term min_seats=2"
-        deployed.sign(run_json(machines["author"], create)["action"])
+        author, create = machines["author"], commands_in(NETWORK_PAGE["task"])[-1]
+        author.run("sed -i s/my-task/second-task/ ~/task.toml; rm -r ~/task")
+        deployed.sign(find_action(author.run(create.replace("rounds=3", "rounds=1"))))
+        approve_at_hospitals(deployed)
         run_task(deployed, 2)
 
 
