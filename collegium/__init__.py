@@ -27,8 +27,10 @@ if TYPE_CHECKING:
     from contracts.protocol.deployment import Deployment
     from contracts.task import TaskSpec
 
-    __version__: str
     """The installed version of Collegium, such as ``"0.1.0"``."""
+
+# Not read from the package metadata, which a sandbox can hide and an upgrade changes under running code.
+__version__ = "0.1.0"
 
 __all__ = [
     "ChainError",
@@ -61,9 +63,6 @@ _MODULES = {
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> object:
-        if name == "__version__":
-            # Cached, because a running process keeps its old code when the package is upgraded.
-            return globals().setdefault(name, import_module("importlib.metadata").version("collegium"))
         if name not in _MODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return getattr(import_module(_MODULES[name]), name)

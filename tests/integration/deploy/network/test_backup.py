@@ -24,6 +24,7 @@ from tier_global.rounds.stages import Stage
 from tier_global.supernode.supervisor import needs_restart, single_instance_lock
 from tier_local.policy.consent import open_ledger
 from tier_local.provisioning import provision
+from tier_local.provisioning.hospital import build_default_policy, write_policy
 from tier_local.provisioning.members import edit_members, read_members
 
 AS_SELF = ["--user=root"] if os.geteuid() == 0 else []
@@ -76,7 +77,9 @@ def templates(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def hospital(templates: Path, tmp_path: Path) -> Path:
-    return shutil.copytree(templates / "hospital", tmp_path / "hospital")
+    home = shutil.copytree(templates / "hospital", tmp_path / "hospital")
+    write_policy(home / "policy/policy.json", build_default_policy("north", home / "records"))
+    return home
 
 
 @pytest.fixture

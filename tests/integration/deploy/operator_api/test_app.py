@@ -36,7 +36,17 @@ def client(file: Path) -> TestClient:
     ("api", "policy_operations"),
     [
         (hospital.API, {"approve_task", "change_policy"}),
-        (node.API, {"approve_task", "put_hospital", "certify_hospital", "remove_hospital", "rotate_key"}),
+        (
+            node.API,
+            {
+                "approve_task",
+                "put_hospital",
+                "certify_hospital",
+                "remove_hospital",
+                "rotate_key",
+                "create_hub_token",
+            },
+        ),
     ],
 )
 def test_each_operation_needs_its_scope(api: MachineApi, policy_operations: set[str], file: Path) -> None:

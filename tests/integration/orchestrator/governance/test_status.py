@@ -82,7 +82,13 @@ def changes(rig: Rig) -> tuple[int, int]:
 
 
 def test_unchanged_report_counts_as_contact_but_not_as_a_change(rig: Rig) -> None:
-    assert rig.get(SITES) == {"last_contact_unix_s": None, "certificate_expires_unix_s": None, "sites": []}
+    assert rig.get(SITES) == {
+        "last_contact_unix_s": None,
+        "certificate_expires_unix_s": None,
+        "sites": [],
+        "version": None,
+        "is_compatible": True,
+    }
     first_unix_s = rig.clock.unix_s
     report(rig, NODE, b=summary(1.0), a=None)
     assert changes(rig) == (2, 1)
