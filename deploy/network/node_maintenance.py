@@ -25,7 +25,6 @@ from tier_local.provisioning.kit import CONFIG_FOLDERS, Kit
 from tier_local.provisioning.members import edit_members
 from tier_local.runners.participant import get_running_pid
 
-_ServerAddress = tuple[str | None, int | None]
 RESTORE_NOTICE = (
     "The server will accept the hospitals and keys of that time. Before you start the node, check "
     "`collegium node hospital list`, and remove every hospital that has left or replaced its key since."
@@ -45,7 +44,9 @@ def back_up(file: Path, out: BinaryIO) -> list[str]:
 def upgrade(file: Path) -> dict[str, str]:
     """Adapt a stopped node's files to the installed version, and return its systemd units."""
     config = load_checked_config(file)
-    _, port = run_as_owner(file.parent, _ServerAddress, lambda: _upgrade_node(NodeConfig.load(file)))
+    _, port = run_as_owner(
+        file.parent, tuple[str | None, int | None], lambda: _upgrade_node(NodeConfig.load(file))
+    )
     if (kit := config.server_kit) is not None:
         run_as_owner(kit, type(None), lambda: _upgrade_kit(kit))
     return render_node_units(file, kit, config.ca_folder, port, has_api=config.api is not None)
@@ -95,7 +96,7 @@ def _write_backup(config: NodeConfig, server_files: dict[Path, bytes], out: Bina
     return notices
 
 
-def _upgrade_node(config: NodeConfig) -> _ServerAddress:
+def _upgrade_node(config: NodeConfig) -> tuple[str | None, int | None]:
     """Allow this version's Flower app, and return the server's host and port."""
     if is_running(config):
         raise ConflictError("the node is running: stop it first", "running")
