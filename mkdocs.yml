@@ -77,6 +77,7 @@ nav:
           - how-to/withdrawal.md
           - how-to/compliance-reports.md
       - Train and verify:
+          - how-to/hospital-data.md
           - how-to/simulate.md
           - how-to/custom-trainer.md
           - how-to/validators.md

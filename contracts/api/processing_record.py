@@ -82,7 +82,7 @@ class ProcessingRecordResponse(ResponseModel):
     rounds_played: int
     base_model: str
     method: str
-    record_kind: Literal["chat", "choices"]
+    record_kind: Literal["chat", "choices", "text"]
     strata: tuple[str, ...]
     participants: tuple[ParticipantResponse, ...]
     members: tuple[NetworkResponse, ...]

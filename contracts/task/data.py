@@ -35,11 +35,21 @@ class ChatData(_Data):
     """Conversations that end with a free-form completion.
 
     A record's loss is the mean over its completion tokens, in nats. If ``strata`` is set, every record names
-    its stratum and all strata have equal weight. Otherwise all records form one stratum.
+    its stratum and all strata have equal weight. Otherwise all records form one stratum. With ``reasoning``,
+    the model also learns the reasoning before each completion, in its own thinking mode.
     """
 
     kind: Literal["chat"]
     strata: Annotated[tuple[ShortName, ...], Field(min_length=2, max_length=1000)] | None = None
+    reasoning: bool = False
+
+
+class TextData(_Data):
+    """Continued pre-training on raw notes, without a chat template. A record's loss is its mean per token."""
+
+    kind: Literal["text"]
+    template: Literal["plain"] = "plain"
+    system: None = None
 
 
 class ChoicesData(_Data):
@@ -92,12 +102,19 @@ class ChoicesData(_Data):
         return label_words
 
 
-Data = Annotated[ChatData | ChoicesData, Field(discriminator="kind")]
+Data = Annotated[ChatData | ChoicesData | TextData, Field(discriminator="kind")]
 
 
-def get_strata(data: ChatData | ChoicesData) -> tuple[str, ...]:
+def get_strata(data: Data) -> tuple[str, ...]:
     """Return the names of the subsets of records (strata) that are evaluated separately, in reporting order.
 
     These are the labels for ``ChoicesData``, and otherwise ``data.strata``, or ``("all",)`` if it has none.
     """
-    return data.labels if isinstance(data, ChoicesData) else data.strata or ("all",)
+    if isinstance(data, ChoicesData):
+        return data.labels
+    return data.strata if isinstance(data, ChatData) and data.strata else ("all",)
+
+
+def uses_reasoning(data: Data) -> bool:
+    """Return whether a task trains the model in its thinking mode."""
+    return isinstance(data, ChatData) and data.reasoning

@@ -5,7 +5,7 @@ from typing import Annotated
 from pydantic import StringConstraints
 
 from contracts.spec_model import SpecModel
-from contracts.task.data import ChatData, ChoicesData
+from contracts.task.data import ChoicesData, Data, TextData
 
 _Text = Annotated[str, StringConstraints(max_length=10_000, pattern=r"\S")]
 
@@ -17,7 +17,7 @@ class ExampleRecord(SpecModel):
     completion: _Text
 
 
-def example_parts(data: ChatData | ChoicesData, example: ExampleRecord) -> list[tuple[str, bool]]:
+def example_parts(data: Data, example: ExampleRecord) -> list[tuple[str, bool]]:
     """Split a task's synthetic example record into the text segments that the trainer would see.
 
     The chat template's markup is omitted, because it needs the tokenizer.
@@ -32,4 +32,4 @@ def example_parts(data: ChatData | ChoicesData, example: ExampleRecord) -> list[
             data.completions[data.labels.index(completion)],
         )
     system = [] if data.system is None else [(data.system, False)]
-    return [*system, (prompt, False), (completion, True)]
+    return [*system, (prompt, isinstance(data, TextData)), (completion, True)]

@@ -22,7 +22,7 @@ from pydantic import TypeAdapter
 from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import atomic_write
 from collegium.system.garbage_collection import reduce_full_collections
-from contracts.task.data import ChatData, ChoicesData, Data
+from contracts.task.data import ChatData, Data
 from deploy.demo.layout import write_json
 from deploy.demo.partitioning import MAX_BATCH_SIZE, MIN_RECORDS, Workload, partition
 from tier_local.data import drafts
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from transformers import PreTrainedTokenizerFast
 
 DEMO_MODEL = str(read_draft(Path(__file__).with_name("icd10_task.json")).base_model.source)
-_DATA: TypeAdapter[ChatData | ChoicesData] = TypeAdapter(Data)
+_DATA: TypeAdapter[Data] = TypeAdapter(Data)
 
 _MAX_ROWS = 4000
 """More rows than eight hospitals can train on in three rounds."""
@@ -143,7 +143,7 @@ def prepare(
 
 def _check_records(
     data: Mapping[str, Any], tokenizer: "PreTrainedTokenizerFast", layouts: Mapping[RowFile, Layout]
-) -> tuple[ChatData | ChoicesData, CheckResult]:
+) -> tuple[Data, CheckResult]:
     """Validate and encode the records. Truncate chats if over 90% of the records stay usable."""
     data_spec = _DATA.validate_json(json.dumps(data))
     if isinstance(data_spec, ChatData) and data_spec.max_tokens > _CHAT_TOKENS:

@@ -26,6 +26,7 @@ app = typer.Typer(help="Set up, check and run a hospital's site.", add_completio
 app.add_typer(build_token_app("hospital"), name="token")
 app.add_typer(build_maintenance_app("hospital"))
 
+_MAX_OPT_OUT_BYTES = 256 << 20
 ConfigOption = Annotated[
     Path | None,
     typer.Option(
@@ -363,7 +364,7 @@ def fetch_model(
 
 @app.command()
 def dataset(
-    file: Annotated[Path, typer.Argument(help="JSON Lines, JSON, CSV, TSV, Parquet or Arrow.")],
+    file: Annotated[Path, typer.Argument(help="JSON Lines, JSON, CSV, TSV, Excel, Parquet or Arrow.")],
     register: Annotated[
         bool, typer.Option("--register", help="Replace the site's records, for all tasks.")
     ] = False,
@@ -406,6 +407,9 @@ def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
 
 @app.command()
 def withdraw(
+    patients: Annotated[
+        Path | None, typer.Option(help="File with one patient identifier per line, such as an opt-out list.")
+    ] = None,
     records: Annotated[
         Path | None, typer.Option(help="File with the records, one per line as in train.jsonl.")
     ] = None,
@@ -420,16 +424,21 @@ def withdraw(
     as_json: JsonOption = False,
 ) -> None:
     """Exclude records from future training and voting, and list the rounds that used them. Irreversible."""
+    from collegium.system.text_file import read_text
     from deploy.network.machine import exit_on_error
-    from tier_local.training.records import read_messages_by_line
+    from tier_local.training.records import read_records_by_line
 
     # Read the caller's file before root switches to the site's user.
     with exit_on_error(as_json):
-        named = [] if records is None else list(read_messages_by_line(records).values())
+        named = [] if records is None else list(read_records_by_line(records).values())
+        rows = [] if patients is None else read_text(patients, _MAX_OPT_OUT_BYTES).splitlines()
+        identifiers = [row for row in rows if row.strip()]
     with _open_hospital(config, as_json) as hospital:
-        withdrawal = hospital.withdraw(named, line or [], heldout_line or [], dry_run=dry_run)
+        withdrawal = hospital.withdraw(named, line or [], heldout_line or [], identifiers, dry_run=dry_run)
         if not dry_run:
-            audit_command(hospital.file, f"withdraw {withdrawal.records} records")
+            audit_command(
+                hospital.file, f"withdraw {withdrawal.records} records, {withdrawal.patients} patients"
+            )
     print_result(withdrawal.model_dump(), "\n".join(_describe_withdrawal(withdrawal)), as_json)
 
 
@@ -440,6 +449,8 @@ def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
         "this site no longer trains or votes on them" if withdrawal.is_withdrawn else "nothing was changed"
     )
     yield f"{withdrawal.records} records; {outcome}."
+    if withdrawal.patients_not_found:
+        yield f"Warning: the site knows no record of {withdrawal.patients_not_found} of the patients."
     if withdrawal.records_not_found:
         yield f"Warning: {withdrawal.records_not_found} of them match none of the site's current records."
     for each in withdrawal.rounds:

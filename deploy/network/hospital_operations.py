@@ -35,7 +35,7 @@ from tier_local.report import Progress
 from tier_local.rules import Rule
 from tier_local.runners.hospital_checks import hospital_checks
 from tier_local.runners.participant import get_running_pid, has_changed_since_start
-from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, Message, read_messages_by_line
+from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, Record, read_records_by_line
 
 _STAGING_FOLDER = "staging"
 _MAX_READ_BYTES = 1 << 20
@@ -89,11 +89,14 @@ class Withdrawal(BaseModel):
     """The rounds that used some records, and the notices that the network must pass on to the hub.
 
     `records_not_found` counts those that match no readable record of the site, for example because of a typo.
+    `patients_not_found` counts the patients of whom the site knows no record. Their future ones are excluded.
     """
 
     records: int
     records_not_found: int
     records_never_used: int
+    patients: int
+    patients_not_found: int
     is_withdrawn: bool
     rounds: list[RoundUse]
     notices: list[WithdrawalNotice]
@@ -310,14 +313,17 @@ class Hospital:
         model = model_cache.find(spec.base_model, self.settings.model_cache)
         layouts = detect_layouts([file], columns)
         _, checked = check_files(spec, model, layouts, lambda done: progress(f"checked {done} records"))
-        split = write_split(checked, self.settings.data_folder) if register else None
+        split = None
+        if register:
+            split = write_split(checked, self.settings.data_folder, self._hash_patients(checked.patients))
         return build_check_report(layouts, spec.data, checked, split)
 
     def withdraw(
         self,
-        records: Sequence[Sequence[Message]],
+        records: Sequence[Record],
         lines: Sequence[int],
         heldout_lines: Sequence[int],
+        patients: Sequence[str] = (),
         *,
         dry_run: bool,
     ) -> Withdrawal:
@@ -327,24 +333,39 @@ class Hospital:
             records: Records by their content.
             lines: Records by their line number in `train.jsonl`, from 1.
             heldout_lines: Likewise for `heldout.jsonl`.
+            patients: Identifiers of patients whose past, present and future records are withdrawn.
             dry_run: Only find the rounds.
         """
         selected = [*records, *self._read_lines(TRAINING_FILE, lines)]
         selected += self._read_lines(HELDOUT_FILE, heldout_lines)
-        if not selected:
-            raise MachineCommandError("select at least one record, by its content or its line number")
+        if not (selected or patients):
+            raise MachineCommandError("select a patient, or a record by its content or its line number")
         present = self._read_all_records()
+        if patients and any(record.patient is None for record in present):
+            raise ConflictError(
+                "nothing was withdrawn: the site's records name no patients. Register them with a patient "
+                "column, or select the records themselves",
+                "no_patient_column",
+            )
         with consent.open_ledger(self.settings.state_folder) as ledger:
-            hashes = ledger.hash_records(selected)
+            hashes = ledger.hash_records(record.messages for record in selected)
+            not_found = hashes - ledger.hash_records(record.messages for record in present)
+            ledger.link_patients(present)
+            by_patient = {
+                each: ledger.find_patient_records(each) for each in map(ledger.hash_patient, patients)
+            }
             if not dry_run:
                 ledger.withdraw(hashes, int(time.time()))
-            uses, not_found = ledger.find_uses(hashes), hashes - ledger.hash_records(present)
+                ledger.withdraw_patients(by_patient, int(time.time()))
+            uses = ledger.find_uses(hashes := hashes.union(*by_patient.values()))
         if not dry_run:
             delete_checkpoints(self.settings.state_folder)
         return Withdrawal(
             records=len(hashes),
             records_not_found=len(not_found),
             records_never_used=len(hashes.difference(*(use.hashes for use in uses))),
+            patients=len(by_patient),
+            patients_not_found=sum(not found for found in by_patient.values()),
             is_withdrawn=not dry_run,
             rounds=[
                 RoundUse(**asdict(use.round_info), records=len(use.hashes), time_unix_s=use.time_unix_s)
@@ -381,6 +402,13 @@ class Hospital:
             Path(folder, SIGNED_FILE).write_bytes(signed)
             provisioning.install_certificate(self.settings, Path(folder, SIGNED_FILE))
 
+    def _hash_patients(self, identifiers: Sequence[str]) -> list[bytes]:
+        with consent.open_ledger(self.settings.state_folder) as ledger:
+            if not identifiers and ledger.has_withdrawn_patients():
+                message = "patients have withdrawn, so the file needs a patient column to leave them out"
+                raise ConflictError(message, "no_patient_column")
+            return list(map(ledger.hash_patient, identifiers))
+
     def _get_refusal_file(self, digest: str) -> Path:
         return self.file.with_name(REFUSALS_FOLDER) / digest
 
@@ -389,17 +417,17 @@ class Hospital:
             return "approved"
         return "refused" if self._get_refusal_file(digest).exists() else "pending"
 
-    def _read_all_records(self) -> list[Sequence[Message]]:
-        records: list[Sequence[Message]] = []
+    def _read_all_records(self) -> list[Record]:
+        records: list[Record] = []
         for name in (TRAINING_FILE, HELDOUT_FILE):
             # A missing or damaged file must not prevent a withdrawal.
             with suppress(InvalidInputError):
-                records += read_messages_by_line(self.settings.data_folder / name).values()
+                records += read_records_by_line(self.settings.data_folder / name).values()
         return records
 
-    def _read_lines(self, name: str, numbers: Sequence[int]) -> list[Sequence[Message]]:
+    def _read_lines(self, name: str, numbers: Sequence[int]) -> list[Record]:
         file = self.settings.data_folder / name
-        by_line = read_messages_by_line(file) if numbers else {}
+        by_line = read_records_by_line(file) if numbers else {}
         if missing := set(numbers) - by_line.keys():
             raise MachineCommandError(f"{file} has no record in line {min(missing)}")
         return [by_line[number] for number in numbers]

@@ -50,7 +50,7 @@ from orchestrator.web.preconditions import ExpectedVersions, entity_tag
 from tier_local.policy.egress import EgressRow, lock_egress_log
 from tier_local.policy.schema import MAX_POLICY_BYTES, Policy
 from tier_local.runners.sandbox_profiles import build_site_profile
-from tier_local.training.records import InvalidRecordError, parse_messages
+from tier_local.training.records import InvalidRecordError, parse_record
 
 IMPORT_FOLDER = "import"
 """The folder, next to `hospital.toml`, from which the API takes base models that cannot be downloaded."""
@@ -75,7 +75,7 @@ LineNumbers = list[Annotated[StrictInteger, Field(ge=1)]]
 
 
 class WithdrawalRequest(BaseModel):
-    """Records by their content, as in `train.jsonl`, or by their line in that file or in `heldout.jsonl`.
+    """Patients by their identifier, or records by their content or line in `train.jsonl` or `heldout.jsonl`.
 
     Those line numbers differ from the ones in an uploaded file.
     """
@@ -85,6 +85,7 @@ class WithdrawalRequest(BaseModel):
         json_schema_extra={"examples": [{"records": [{"text": "A cough", "label": "J"}], "dry_run": True}]},
     )
 
+    patients: list[Annotated[str, Field(pattern=r"\S", max_length=500)]] = []
     records: list[dict[str, Any]] = []
     lines: LineNumbers = []
     heldout_lines: LineNumbers = []
@@ -178,7 +179,7 @@ async def upload_dataset(
 ) -> Job:
     """Check a data file against an approved task, and optionally register it as the site's records.
 
-    The body is JSON Lines, JSON, CSV, TSV, Parquet or Arrow. The upload is deleted when the job ends.
+    The body is JSON Lines, JSON, CSV, TSV, Excel, Parquet or Arrow. The upload is deleted when the job ends.
     """
     await run_in_threadpool(hospital.require_approved, spec)
     if register:
@@ -199,12 +200,14 @@ def withdraw_records(body: WithdrawalRequest, hospital: HospitalDep, context: Co
 
     This cannot be undone. With `dry_run`, nothing changes.
     """
-    context.audit(json.dumps(body.model_dump() | {"records": len(body.records)}))
+    context.audit(
+        json.dumps(body.model_dump() | {"records": len(body.records), "patients": len(body.patients)})
+    )
     try:
-        records = [parse_messages(json.dumps(record).encode()) for record in body.records]
+        records = [parse_record(json.dumps(record).encode()) for record in body.records]
     except InvalidRecordError as error:
         raise MachineCommandError(f"records: {error}") from None
-    return hospital.withdraw(records, body.lines, body.heldout_lines, dry_run=body.dry_run)
+    return hospital.withdraw(records, body.lines, body.heldout_lines, body.patients, dry_run=body.dry_run)
 
 
 @read.get("/v1/policy")

@@ -14,7 +14,7 @@ from tier_local.job.site_cache import SiteCache
 from tier_local.job.trainer import handle_assignment
 from tier_local.job.transfers import fetch_adapter, publish_adapter
 from tier_local.policy import consent
-from tier_local.training.records import read_messages_by_line
+from tier_local.training.records import read_records_by_line
 
 
 @dataclass
@@ -71,6 +71,8 @@ class TrainingSite:
     def withdraw_first_record(self) -> set[bytes]:
         """Withdraw consent for the first training record, and return its hash."""
         with consent.open_ledger(self.state) as ledger:
-            hashes = ledger.hash_records([read_messages_by_line(self.world.hospital(1) / "train.jsonl")[1]])
+            hashes = ledger.hash_records(
+                [read_records_by_line(self.world.hospital(1) / "train.jsonl")[1].messages]
+            )
             ledger.withdraw(hashes, 1)
         return hashes

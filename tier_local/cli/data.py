@@ -16,13 +16,13 @@ data_app = typer.Typer(
 
 FilesArgument = Annotated[
     list[Path],
-    typer.Argument(help="Data files: JSON Lines, JSON, CSV, TSV, Parquet or Arrow, optionally compressed."),
+    typer.Argument(help="Data files: JSON Lines, JSON, CSV, TSV, Excel, Parquet (also a folder) or Arrow."),
 ]
 ColumnOption = Annotated[
     list[str] | None,
     typer.Option(
         metavar="ROLE=NAME",
-        help="Assign a column by name: prompt=Question, completion=Reply, stratum=Ward, options=a,b,c,d.",
+        help="Assign a column by name: prompt=Question, completion=Reply, patient=MRN, options=a,b,c,d.",
     ),
 ]
 

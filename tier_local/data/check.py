@@ -7,7 +7,7 @@ agree. Rejection reasons never quote a record.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
@@ -17,10 +17,10 @@ import numpy as np
 
 from collegium.system.files import atomic_writer
 from contracts.sanitize import sanitize_text
-from contracts.task.data import ChatData, ChoicesData
+from contracts.task.data import Data
 from tier_local.data.layouts import Conversation, Layout
 from tier_local.data.row_files import RowFile
-from tier_local.data.split import Split, split_records
+from tier_local.data.split import Split, split_patients, split_records
 from tier_local.data.synthetic import build_synthetic_conversation
 from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
@@ -57,6 +57,7 @@ class CheckResult:
     Attributes:
         lines: The usable records, as JSON lines in the trainer's format.
         strata: The stratum index of each line.
+        patients: The patient's identifier for each line; empty if the files have no such column.
         lengths: Tokens per record, including the completion, before truncation. Also covers records that were
             rejected as too long.
         rejected: The rejected records, by reason.
@@ -68,6 +69,7 @@ class CheckResult:
     lengths: list[int] = field(default_factory=list)
     rejected: dict[str, Rejections] = field(default_factory=dict)
     truncated: int = 0
+    patients: list[str] = field(default_factory=list)
 
 
 class DataChecker:
@@ -81,7 +83,7 @@ class DataChecker:
         InvalidInputError: The chat template or tokenizer cannot represent the task.
     """
 
-    def __init__(self, data: ChatData | ChoicesData, tokenizer: PreTrainedTokenizerFast) -> None:
+    def __init__(self, data: Data, tokenizer: PreTrainedTokenizerFast) -> None:
         self._data, self._tokenizer = data, tokenizer
         self._reader = RecordReader(data)
         self._encoder = Encoder(tokenizer, data)
@@ -97,8 +99,10 @@ class DataChecker:
             progress: Called every 1,000 rows with the number done.
 
         Raises:
-            InvalidInputError: A file is too corrupt to read to the end.
+            InvalidInputError: A file is too corrupt to read to the end, or only some name their patients.
         """
+        if len({"patient" in layout.columns for layout in files.values()}) > 1:
+            raise InvalidInputError("only some of the files have a patient column: give all of them one")
         result = CheckResult()
         done = 0
         for file, layout in files.items():
@@ -107,7 +111,7 @@ class DataChecker:
                 try:
                     if isinstance(row.fields, InvalidRecordError):
                         raise row.fields
-                    self._add(result, layout.parse_row(row.fields).to_json_line(self._data))
+                    self._add(result, layout.parse_row(row.fields))
                 except (InvalidRecordError, InvalidInputError) as reason:
                     result.rejected.setdefault(str(reason), Rejections()).add(
                         f"{named}{file.unit} {row.number}"
@@ -173,8 +177,8 @@ class DataChecker:
             parts.append(f"⟦{text}⟧" if loss_mask[start] else text)
         return sanitize_text("".join(parts))
 
-    def _add(self, result: CheckResult, line: bytes) -> None:
-        record = self._reader.record(line)
+    def _add(self, result: CheckResult, conversation: Conversation) -> None:
+        record = self._reader.record(line := conversation.to_json_line(self._data))
         tokens = self._count_tokens(self._encode_untruncated(record))
         result.lengths.append(tokens)
         if tokens > self._data.max_tokens:
@@ -183,6 +187,8 @@ class DataChecker:
             result.truncated += 1
         result.lines.append(line)
         result.strata.append(record.stratum)
+        if conversation.patient is not None:
+            result.patients.append(conversation.patient)
 
     def _count_tokens(self, example: Example) -> int:
         return len(example.input_ids) + max(map(len, self._encoder.label_token_ids), default=0)
@@ -198,35 +204,50 @@ class DataChecker:
             return None
 
 
-def write_split(checked: CheckResult, folder: Path) -> Split:
+def write_split(checked: CheckResult, folder: Path, patient_hashes: Sequence[bytes] = ()) -> Split:
     """Hold out about 10% of the usable records; write `train.jsonl` and `heldout.jsonl` into `folder`.
 
-    The split is deterministic and keeps near-duplicates on one side. The folder is created if needed.
-    Existing files are replaced, and only their owner can read the new ones.
+    The split is deterministic, and keeps each patient, or else near-duplicates, on one side. Existing files
+    are replaced, and only their owner can read the new ones.
+
+    Args:
+        checked: The usable records.
+        folder: Created if needed.
+        patient_hashes: The keyed hash of each record's patient. Without them, the files name no patient.
 
     Raises:
         InvalidInputError: One of the two sets would be empty, or the files cannot be written.
     """
-    split = split_records(
-        [record_text(line) for line in checked.lines], np.array(checked.strata, dtype=np.int64)
+    texts, strata_N = list(map(record_text, checked.lines)), np.array(checked.strata, dtype=np.int64)
+    split = (
+        split_patients(checked.patients, texts, strata_N)
+        if checked.patients
+        else split_records(texts, strata_N)
     )
     is_held_out = split.is_held_out
     if is_held_out.all() or not is_held_out.any():
+        if checked.patients:
+            raise InvalidInputError("cannot hold out any records: no stratum has two patients")
         raise InvalidInputError(
             "cannot hold out any records: no stratum has two usable records that are not near-duplicates; "
             "move text that all records share to the start of the prompt, or into a system message"
         )
+    lines = map(_add_patient, checked.lines, patient_hashes) if patient_hashes else checked.lines
     make_output_folder(folder)
     try:
         with (
             atomic_writer(folder / TRAINING_FILE, is_private=True) as train,
             atomic_writer(folder / HELDOUT_FILE, is_private=True) as heldout,
         ):
-            for line, is_out in zip(checked.lines, is_held_out.tolist(), strict=True):
+            for line, is_out in zip(lines, is_held_out.tolist(), strict=True):
                 (heldout if is_out else train).write(line + b"\n")
     except OSError as error:
         raise InvalidInputError(f"cannot write into {folder}: {error.strerror}") from error
     return split
+
+
+def _add_patient(line: bytes, patient: bytes) -> bytes:
+    return json.dumps(json.loads(line) | {"patient": patient.hex()}, ensure_ascii=False).encode()
 
 
 def record_text(line: bytes) -> str:

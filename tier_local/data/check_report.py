@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 
 from contracts.task import TaskSpec
-from contracts.task.data import ChatData, ChoicesData, get_strata
+from contracts.task.data import Data, get_strata
 from tier_local.data.check import CheckResult, DataChecker
 from tier_local.data.layouts import Layout
 from tier_local.data.model_size import require_fits_context
@@ -45,7 +45,7 @@ def check_files(
 
 def build_check_report(
     layouts: Mapping[RowFile, Layout],
-    data: ChatData | ChoicesData,
+    data: Data,
     result: CheckResult,
     split: Split | None,
 ) -> dict[str, Any]:
@@ -72,6 +72,7 @@ def build_check_report(
             for file, layout in layouts.items()
         ],
         "usable": usable,
+        "patients": len(set(result.patients)) or None,
         "rejected": [
             {"reason": reason, "records": rejected.records, "first": rejected.locations}
             for reason, rejected in sorted(result.rejected.items(), key=lambda each: -each[1].records)
@@ -87,6 +88,7 @@ def build_check_report(
         "strata": strata,
         "kept_in_training": 0 if split is None else split.kept_in_training,
         "possible_leaks": 0 if split is None else split.possible_leaks,
+        "shared_between_patients": 0 if split is None else split.shared_between_patients,
         "min_stratum_records": data.min_stratum_records,
     }
 
@@ -116,6 +118,13 @@ def format_check_report(report: Mapping[str, Any]) -> str:
         ]
     if report["usable"]:
         lines += _strata_lines(report["strata"], report["min_stratum_records"])
+        lines.append(
+            f"{report['patients']} patients; each is either trained on or held out"
+            if report["patients"]
+            else "warning: without --column patient=NAME, a patient can be both trained on and held out"
+        )
+    if shared := report["shared_between_patients"]:
+        lines.append(f"{shared} held-out records are near-duplicates of other patients' training records")
     if kept := report["kept_in_training"]:
         lines.append(f"{kept} records stay in the training set because their near-duplicates are there")
     if alike := report["possible_leaks"]:

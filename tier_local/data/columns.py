@@ -1,7 +1,7 @@
 """Detection of column roles (prompt, completion, …) from `--column` options and common column names.
 
 Recognized formats: `messages`, prompt/completion, Alpaca, ShareGPT, text/label, and question/answer with or
-without options. Names are case-insensitive, and `outer.inner` selects a nested field.
+without options. Names are case-insensitive, and `outer.0.inner` selects a nested field.
 
 Users often concatenate datasets of different formats. The prompt, completion and messages roles can therefore
 have several columns each, as long as no row fills more than one of them.
@@ -32,8 +32,14 @@ COLUMN_ALIASES: Mapping[str, Sequence[str]] = {
     "history": ("history",),
     "system": ("system", "system_prompt"),
     "stratum": ("stratum",),
+    "patient": ("patient_id", "person_id", "subject_id", "mrn", "subject.reference", "patient.reference"),
+    "labels": (),
+    "note": (),
 }
-"""The column names that are recognized for each role, in order of priority."""
+"""The column names that are recognized for each role, in order of priority.
+
+`labels` holds a set of labels, and `note` a raw text. They are detected from the data, not by name.
+"""
 _DATASET_FORMATS: Mapping[tuple[str, ...], str] = {
     ("messages",): "messages",
     ("conversations",): "ShareGPT",
@@ -44,7 +50,9 @@ _DATASET_FORMATS: Mapping[tuple[str, ...], str] = {
 }
 _MAIN_ROLES = ("messages", "prompt", "completion")
 _MAIN_NAMES = frozenset(name for role in _MAIN_ROLES for name in COLUMN_ALIASES[role])
+_COMPLETE_ROLES = ({"messages"}, {"prompt", "completion"}, {"prompt", "labels"}, {"note"})
 _SAMPLE_ROWS = 1000
+_MAX_LIST_ITEMS = 20
 
 
 def parse_column_options(options: Sequence[str]) -> dict[str, tuple[str, ...]]:
@@ -69,6 +77,10 @@ def parse_column_options(options: Sequence[str]) -> dict[str, tuple[str, ...]]:
                 f"--column {option}: expected ROLE=NAME, where ROLE is one of {', '.join(COLUMN_ALIASES)}"
             )
         named[role] = tuple(names.split(",")) if role == "options" else (names,)
+    if "note" in named and named.keys() - {"note", "patient"}:
+        raise InvalidInputError("--column note=NAME can be combined only with patient=NAME")
+    if "labels" in named and named.keys() & {"messages", "completion", "options"}:
+        raise InvalidInputError("--column labels=NAME replaces messages, completion and options")
     return named
 
 
@@ -107,8 +119,8 @@ def detect_columns(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, .
     finder = _ColumnFinder([name for fields in rows for name in _names(fields)], together)
     finder.use_named(file.path, named)
     finder.find()
-    columns = finder.columns
-    is_known = "messages" in columns or {"prompt", "completion"} <= columns.keys()
+    columns = _refine_by_values(finder.columns, named, rows)
+    is_known = any(roles <= columns.keys() for roles in _COMPLETE_ROLES)
     # A single object is probably pandas' column-oriented JSON, or records nested under a key.
     is_table = not is_known or all(isinstance(value, Mapping) for value in rows[0].values())
     if file.format == "JSON lines" and len(sample) == 1 and is_table:
@@ -119,11 +131,31 @@ def detect_columns(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, .
         where = " in its first line" if file.format == "CSV" else ""
         raise InvalidInputError(
             f"{file.path} has no recognized prompt and completion columns{where}; name them with --column "
-            "prompt=NAME --column completion=NAME (for a nested field: OUTER.NAME)"
+            "prompt=NAME --column completion=NAME (for a nested field: OUTER.NAME), "
+            "or learn raw text with --column note=NAME"
         )
     taken = [name for names in columns.values() for name in names]
     used = {"", *taken, *(name.partition(".")[0] for name in taken)}
     return columns, tuple(dict.fromkeys(name for fields in rows for name in fields if name not in used))
+
+
+def _refine_by_values(found: Columns, named: Columns, rows: Sequence[Mapping[str, Any]]) -> Columns:
+    """Correct the roles that a column's name suggests but its values contradict."""
+
+    def has_type(role: str, kind: type) -> bool:
+        return any(isinstance(row.get(name), kind) for name in found.get(role, ()) for row in rows)
+
+    columns, names = dict(found), {role: each[0].strip().casefold() for role, each in found.items()}
+    # FHIR's `context` is an encounter.
+    if "context" not in named and has_type("context", Mapping):
+        del columns["context"]
+    if "completion" not in named and names.get("completion") == "label" and has_type("completion", list):
+        columns["labels"] = columns.pop("completion")
+    # With any other column, the user may have meant that one as the completion.
+    only = {"patient", *found.get("prompt", ()), *found.get("patient", ())}
+    if "prompt" not in named and names.get("prompt") == "text" and all(row.keys() <= only for row in rows):
+        columns["note"] = columns.pop("prompt")
+    return columns
 
 
 def describe_format(columns: Columns) -> str:
@@ -166,7 +198,12 @@ class _ColumnFinder:
 
     def find(self) -> None:
         """Detect the columns for the remaining roles."""
-        if self.columns.keys() & {"prompt", "completion"}:
+        self._detect("patient")
+        if "note" in self.columns:
+            return
+        if "labels" in self.columns:
+            self._detect("prompt", "context")
+        elif self.columns.keys() & {"prompt", "completion"}:
             self._find_prompt_columns()
         elif "messages" not in self.columns:
             self._detect("messages")
@@ -234,3 +271,6 @@ def _names(fields: Mapping[str, Any]) -> Iterator[str]:
             yield outer + name
             if isinstance(value, Mapping):
                 pending.append((f"{outer}{name}.", value))
+            elif isinstance(value, list):
+                items = enumerate(value[:_MAX_LIST_ITEMS])
+                pending.append((f"{outer}{name}.", {str(index): item for index, item in items}))

@@ -20,7 +20,7 @@ import numpy as np
 
 from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.task.base_model import Source
-from contracts.task.data import ChatData, ChoicesData
+from contracts.task.data import ChatData, ChoicesData, Data, TextData
 from tier_local.data.check import UNLIMITED_TOKENS, DataChecker
 from tier_local.data.layouts import Conversation, Layout, normalize_label
 from tier_local.data.model_size import (
@@ -31,6 +31,7 @@ from tier_local.data.model_size import (
 )
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
+from tier_local.training.chat_templates import split_reasoning
 from tier_local.training.records import InvalidRecordError
 
 if TYPE_CHECKING:
@@ -67,6 +68,8 @@ class _DatasetStats:
     records: int = 0
     options: int = 0
     multi_turn: int = 0
+    reasoning: int = 0
+    roles: frozenset[str] = frozenset()
     completions: Counter[str] = field(default_factory=Counter)
     systems: Counter[str] = field(default_factory=Counter)
     strata: Counter[str] = field(default_factory=Counter)
@@ -78,6 +81,7 @@ class _DatasetStats:
         self.records += 1
         self.options += conversation.choice is not None
         self.multi_turn += len(turns) - len(systems) > 2
+        self.reasoning += bool(split_reasoning(str(turns[-1]["content"]))[0])
         self.completions[conversation.choice[0] if conversation.choice else str(turns[-1]["content"])] += 1
         self.systems["".join(systems)] += 1
         if conversation.stratum is not None:
@@ -85,6 +89,8 @@ class _DatasetStats:
 
     def labels(self) -> tuple[str, ...] | None:
         """Return the sorted labels if the dataset looks like a classification task, otherwise None."""
+        if self.reasoning or "labels" in self.roles:
+            return None
         if self.multi_turn or len(self.systems) > 1 or len(self.system) > _MAX_SYSTEM_CHARACTERS:
             return None
         return _frequent_names(_merge_spellings(self.completions), self.records)
@@ -112,16 +118,17 @@ def build_draft(
     Raises:
         InvalidInputError: The files have no usable record.
     """
-    stats, rejected = _DatasetStats(), Counter[str]()
+    roles = frozenset(role for layout in layouts.values() for role in layout.columns)
+    stats, rejected = _DatasetStats(roles=roles), Counter[str]()
     for conversation in _conversations(layouts, rejected):
         stats.add(conversation)
     if not stats.records:
-        raise InvalidInputError(
-            f"no record has both a prompt and a completion{_most_common_reason(rejected)}"
-        )
+        raise InvalidInputError(f"no record is usable for training{_most_common_reason(rejected)}")
     try:
         data, lengths = _sample_lengths(stats, "model", tokenizer, layouts)
-    except InvalidInputError:
+    except InvalidInputError as error:
+        if stats.reasoning and tokenizer.chat_template is not None:
+            raise InvalidInputError(f"the base model cannot learn the records' reasoning: {error}") from error
         data, lengths = _sample_lengths(stats, "plain", tokenizer, layouts)
     tokens, prompt_lengths = np.array(lengths).T
     needed = np.minimum(tokens, prompt_lengths + _MAX_COMPLETION_TOKENS)
@@ -143,7 +150,7 @@ def _sample_lengths(
     template: Literal["model", "plain"],
     tokenizer: PreTrainedTokenizerFast,
     layouts: Mapping[RowFile, Layout],
-) -> tuple[ChatData | ChoicesData, list[tuple[int, int]]]:
+) -> tuple[Data, list[tuple[int, int]]]:
     """Build the `data` section for a template; also return sampled (total, prompt) token counts."""
     data = _build_data_spec(stats, template)
     checker = DataChecker(data, tokenizer)
@@ -207,8 +214,10 @@ def _round_up_tokens(tokens: float) -> int:
     return math.ceil(tokens / _TOKENS_STEP) * _TOKENS_STEP
 
 
-def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) -> ChatData | ChoicesData:
+def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) -> Data:
     """Build the spec's `data` section, without a token limit."""
+    if "note" in stats.roles:
+        return TextData(kind="text", max_tokens=UNLIMITED_TOKENS)
     labels = stats.labels()
     if labels is None:
         return ChatData(
@@ -216,6 +225,7 @@ def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) 
             template=template,
             max_tokens=UNLIMITED_TOKENS,
             strata=_frequent_names(stats.strata, stats.records),
+            reasoning=stats.reasoning > 0,
         )
     hint = ""
     if stats.options:
@@ -235,7 +245,7 @@ def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) 
 
 def render_draft(
     source: Source,
-    data: ChatData | ChoicesData,
+    data: Data,
     parameters: int,
     max_tokens: int,
     fitting: float,
@@ -293,7 +303,7 @@ layers_to_transform = "all"
 # {math.floor(100 * fitting)}% of the records fit into this length. Longer sequences need more memory.
 # Longer records are truncated ("cut") or left out ("skip").
 max_tokens = {max_tokens}
-too_long = {_toml("cut" if isinstance(data, ChatData) or fitting < _MIN_COVERAGE else "skip")}
+too_long = {_toml("cut" if data.kind != "choices" or fitting < _MIN_COVERAGE else "skip")}
 # A stratum is ignored if the whole network has fewer records in it.
 min_stratum_records = 2
 # Held-out examples that each hospital evaluates in a vote.
@@ -342,7 +352,9 @@ method = "quantized_delta"
 """
 
 
-def _data_lines(data: ChatData | ChoicesData) -> str:
+def _data_lines(data: Data) -> str:
+    if isinstance(data, TextData):
+        return '# "text" continues pre-training on the whole of each note.\nkind = "text"'
     lines = [f"kind = {_toml(data.kind)}"]
     if isinstance(data, ChatData):
         lines.insert(
@@ -355,6 +367,8 @@ def _data_lines(data: ChatData | ChoicesData) -> str:
     if data.template == "plain":
         lines.append("# The base model has no usable chat template, so messages are joined with newlines.")
     lines.append(f"template = {_toml(data.template)}")
+    if isinstance(data, ChatData) and data.reasoning:
+        lines += ["# Also learn the reasoning before each completion.", "reasoning = true"]
     if data.system is not None:
         lines.append(f"system = {_toml(data.system)}")
     if isinstance(data, ChoicesData):

@@ -5,6 +5,7 @@ The output is a JSON line for `tier_local.training.records`, which does the vali
 
 import json
 import math
+import re
 from ast import literal_eval
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -15,12 +16,13 @@ from string import ascii_uppercase
 from typing import Any
 
 from contracts.sanitize import sanitize_excerpt
-from contracts.task.data import ChatData, ChoicesData
+from contracts.task.data import ChatData, Data, TextData
 from tier_local.data.columns import Columns, describe_format, detect_columns, has_value, parse_column_options
 from tier_local.data.multiple_choice import OptionParser, format_question, infer_option_parser, match_letter
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
-from tier_local.training.records import InvalidRecordError, Record, RecordReader
+from tier_local.training.chat_templates import join_reasoning
+from tier_local.training.records import InvalidRecordError, Record, RecordReader, normalize_patient_id
 
 _ROLE_ALIASES = {
     "developer": "system",
@@ -34,6 +36,11 @@ _ROLE_ALIASES = {
 }
 _ROLE_KEYS, _CONTENT_KEYS = ("role", "from", "speaker"), ("content", "value", "text")
 """Keys under which datasets store a message's role and content."""
+_REASONING_KEYS = ("reasoning_content", "reasoning", "thinking")
+_TOOL_KEYS = ("tool_calls", "function_call", "tool_call_id")
+_WEIGHT_KEYS = ("weight", "train", "loss")
+_KNOWN_KEYS = frozenset((*_ROLE_KEYS, *_CONTENT_KEYS, *_REASONING_KEYS, *_TOOL_KEYS, *_WEIGHT_KEYS))
+_NO_LABELS = "none"
 _SHOWN_UNUSED = 12
 
 Turn = dict[str, Any]
@@ -47,21 +54,29 @@ class Conversation:
         turns: The messages, each with `role` and `content`.
         stratum: The row's stratum, if it names one.
         choice: In a multiple-choice row, the letter and text of the correct option.
+        patient: The patient's identifier, if the file has such a column. It is never written to a file.
     """
 
     turns: tuple[Turn, ...]
     stratum: str | None = None
     choice: tuple[str, str] | None = None
+    patient: str | None = None
 
-    def to_json_line(self, data: ChatData | ChoicesData) -> bytes:
+    def to_json_line(self, data: Data) -> bytes:
         """Serialize the row as one line of the trainer's JSON Lines format, without the newline.
 
         A chat task gets `messages`, plus `stratum` if it has strata. A classification task gets `text` and
-        `label`, where the label is matched to the task's labels ignoring case.
+        `label`, where the label is matched to the task's labels ignoring case. A text task gets `text`.
 
         Raises:
             InvalidRecordError: The row does not fit a classification task, or is not valid Unicode.
         """
+        if isinstance(data, TextData):
+            if len(self.turns) != 1:
+                raise InvalidRecordError(
+                    "note", "a text task needs one column: name it with --column note=NAME"
+                )
+            return _json({"text": self.turns[0]["content"]})
         if isinstance(data, ChatData):
             return _json({"messages": self.turns} | ({"stratum": self.stratum} if data.strata else {}))
         turns = self.turns
@@ -130,6 +145,7 @@ class Layout:
         """
         columns, unused = detect_columns(file, named)
         layout = cls(columns, unused)
+        layout = replace(layout, unused=(*unused, *layout._find_unused_message_fields(file)))
         if "options" not in columns:
             return layout
         # Use all rows, because files are often sorted by label.
@@ -147,6 +163,8 @@ class Layout:
             if self.unused
             else ""
         )
+        if len(self.unused) > _SHOWN_UNUSED:
+            unused += f" and {len(self.unused) - _SHOWN_UNUSED} more"
         return f"{describe_format(self.columns)} ({' '.join(columns)}){unused}"
 
     def parse_row(self, fields: Mapping[str, Any]) -> Conversation:
@@ -158,6 +176,11 @@ class Layout:
         Raises:
             InvalidRecordError: The prompt or completion is missing, or a field is malformed.
         """
+        patient = normalize_patient_id(self._text(fields, "patient")) if "patient" in self.columns else None
+        if patient == "":
+            raise InvalidRecordError("patient", "empty")
+        if "note" in self.columns:
+            return Conversation((_turn("user", self._text(fields, "note")),), patient=patient)
         stratum = self._text(fields, "stratum") or None
         system = _text("system", _join_text_parts(self._value(fields, "system")))
         if "messages" in self.columns and (
@@ -174,13 +197,35 @@ class Layout:
                 *(
                     [_turn("assistant", f"{choice[0]}. {choice[1]}")]
                     if choice
-                    else _turns("completion", self._value(fields, "completion"), "assistant")
+                    else self._completion_turns(fields)
                 ),
             ]
         turns = _trim_turns(turns)
         if system and turns and turns[0]["role"] != "system":
             turns = [_turn("system", system), *turns]
-        return Conversation(tuple(turns), stratum, choice)
+        return Conversation(tuple(turns), stratum, choice, patient)
+
+    def _completion_turns(self, fields: Mapping[str, Any]) -> list[Turn]:
+        if "labels" not in self.columns:
+            return _turns("completion", self._value(fields, "completion"), "assistant")
+        # A missing value may mean "not coded yet". Only an empty list says that no label applies.
+        if (value := self._value(fields, "labels")) is None:
+            raise InvalidRecordError("labels", "empty; write [] if no label applies")
+        items = _parse_cell(value)
+        if not isinstance(items, list):
+            items = re.split("[,;|]", _text("labels", value))
+        labels = sorted({_text("labels", item) for item in items} - {""})
+        return [_turn("assistant", "; ".join(labels) or _NO_LABELS)]
+
+    def _find_unused_message_fields(self, file: RowFile) -> list[str]:
+        names: set[str] = set()
+        for fields in (row.fields for row in file.rows() if isinstance(row.fields, Mapping)):
+            for role in ("messages", "prompt", "completion"):
+                value = self._value(fields, role)
+                if _has_turns(turns := _parse_cell(value) if role == "messages" else value):
+                    keys = (key for turn in turns if isinstance(turn, Mapping) for key in turn)
+                    names.update(f"{role}.{key}" for key in keys if key not in _KNOWN_KEYS)
+        return sorted(names)
 
     def _value(self, fields: Mapping[str, Any], field: str) -> Any:
         values = (_get_nested(fields, name) for name in self.columns.get(field, ()))
@@ -249,7 +294,7 @@ class Layout:
         return ascii_uppercase[index], options[index]
 
 
-def load_records(path: Path, columns: Sequence[str], data: ChatData | ChoicesData) -> tuple[Record, ...]:
+def load_records(path: Path, columns: Sequence[str], data: Data) -> tuple[Record, ...]:
     """Load all records from a file in any supported format.
 
     Args:
@@ -288,6 +333,8 @@ def _get_nested(fields: Mapping[str, Any], name: str) -> Any:
         return fields[name]
     outer, _, inner = name.partition(".")
     within = fields.get(outer)
+    if isinstance(within, list):
+        within = {str(index): item for index, item in enumerate(within)}
     return _get_nested(within, inner) if isinstance(within, Mapping) else None
 
 
@@ -326,21 +373,33 @@ def _trim_turns(turns: list[Turn]) -> list[Turn]:
     return [*system, *dialogue]
 
 
+def _parse_turn(field: str, message: Mapping[str, Any]) -> Turn:
+    """Convert one message. A field that would change what is learnt is either applied or refused."""
+    role, content = (
+        next((message[key] for key in keys if key in message), None) for keys in (_ROLE_KEYS, _CONTENT_KEYS)
+    )
+    turn = _turn(role, content)
+    is_learnt = turn["role"] == "assistant"
+    if turn["role"] in ("tool", "function") or any(map(message.get, _TOOL_KEYS)):
+        raise InvalidRecordError(field, "tool calls and their results are not supported")
+    if any(message.get(key) not in (None, is_learnt) for key in _WEIGHT_KEYS):
+        raise InvalidRecordError(
+            field, "weights are not supported: all assistant messages are learnt, and no others"
+        )
+    if reasoning := _text(field, [message[key] for key in _REASONING_KEYS if has_value(message.get(key))]):
+        if not (is_learnt and isinstance(turn["content"], str)):
+            raise InvalidRecordError(field, "reasoning must belong to an assistant's text")
+        turn["content"] = join_reasoning(reasoning, turn["content"])
+    return turn
+
+
 def _turns(field: str, value: Any, role: str) -> list[Turn]:
     """Convert a message list or a text to messages. `RecordReader` validates them later."""
     value = _parse_cell(value) if field == "messages" else value
     if _has_turns(value) or (field == "messages" and isinstance(value, list)):
         if not value or not all(isinstance(turn, Mapping) for turn in value):
             raise InvalidRecordError(field, "not a list of messages")
-        turns = [
-            _turn(
-                *(
-                    next((turn[name] for name in names if name in turn), None)
-                    for names in (_ROLE_KEYS, _CONTENT_KEYS)
-                )
-            )
-            for turn in value
-        ]
+        turns = [_parse_turn(field, turn) for turn in value]
         # Many tools write a system message for every record, empty or not.
         if dialogue := [turn for turn in turns if turn["content"] or turn["role"] != "system"]:
             return dialogue
@@ -368,6 +427,8 @@ def _parse_cell(value: Any) -> Any:
 
 
 def _text(field: str, value: Any) -> str:
+    if isinstance(value, InvalidRecordError):
+        raise value
     if isinstance(value, str):
         return value.strip()
     if value is None or (isinstance(value, float | Decimal) and not math.isfinite(value)):

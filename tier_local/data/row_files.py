@@ -1,4 +1,4 @@
-"""Streaming readers for JSON Lines, JSON arrays, CSV, TSV, Parquet and Arrow, compressed or not.
+"""Streaming readers for JSON Lines, JSON arrays, CSV, TSV, Parquet, Arrow and Excel, and FHIR exports.
 
 The format is detected from the content, not the file name. Nothing is decompressed to disk, and only a few
 rows are in memory at a time. An unreadable row is yielded as an error that does not quote it.
@@ -15,7 +15,7 @@ import re
 import zipfile
 import zlib
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Literal, cast
@@ -23,6 +23,7 @@ from typing import IO, TYPE_CHECKING, Any, Literal, cast
 import chardet
 from chardet import EncodingEra
 
+from tier_local.data.fhir import decode_attachments
 from tier_local.errors import InvalidInputError
 from tier_local.training.records import InvalidRecordError
 
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     import pyarrow
 
 Compression = Literal["gzip", "bzip2", "xz", "zstd", "zip"]
-FileFormat = Literal["JSON lines", "JSON array", "CSV", "Parquet", "Arrow"]
+FileFormat = Literal["JSON lines", "JSON array", "CSV", "Parquet", "Arrow", "Excel"]
 
 _COMPRESSION_MAGIC: Mapping[bytes, Compression] = {
     b"\x1f\x8b": "gzip",
@@ -101,15 +102,21 @@ class RowFile:
     def detect(cls, path: Path) -> "RowFile":
         """Detect a file's format, compression, encoding and separator from its content.
 
+        A folder is a table of Parquet parts, as Spark writes it.
+
         Raises:
             InvalidInputError: The file is unreadable, empty or in an unsupported format.
         """
         with _translate_errors(path):
+            if path.is_dir():
+                return cls(path, "Parquet")
             with path.open("rb") as file:
                 start = file.read(8)
             compression = next(
                 (found for magic, found in _COMPRESSION_MAGIC.items() if start.startswith(magic)), None
             )
+            if compression == "zip" and _is_xlsx(path):
+                return cls(path, "Excel")
             with _open_decompressed(path, compression) as file:
                 start = file.read(8)
             if start.startswith(_OLD_WORKBOOK):
@@ -135,13 +142,13 @@ class RowFile:
     @property
     def unit(self) -> str:
         """What `Row.number` counts, for messages: `line`, `row` or `record`."""
-        return {"JSON array": "record", "Parquet": "row", "Arrow": "row"}.get(self.format, "line")
+        return {"JSON array": "record", "JSON lines": "line", "CSV": "line"}.get(self.format, "row")
 
     def __str__(self) -> str:
         parts: list[str] = [self.format]
         if self.format == "CSV":
             parts.append({"\t": "tabs", ";": "semicolons", ",": "commas"}.get(self.separator, "bars"))
-        if self.format not in _TABLE_MAGIC.values():
+        if self.unit != "row":
             parts.append("UTF-8" if self.encoding == "utf-8-sig" else self.encoding)
         return ", ".join([*parts, *([] if self.compression is None else [self.compression])])
 
@@ -152,6 +159,9 @@ class RowFile:
             InvalidInputError: The file is too corrupt to find the remaining rows.
         """
         with _translate_errors(self.path):
+            if self.format == "Excel":
+                yield from _excel_rows(self.path)
+                return
             if self.format in _TABLE_MAGIC.values():
                 yield from _table_rows(self.path, self.format)
                 return
@@ -211,8 +221,54 @@ def _open_zip_member(path: Path) -> IO[bytes]:
     return archive.open(files[0])
 
 
+def _is_xlsx(path: Path) -> bool:
+    with zipfile.ZipFile(path) as archive:
+        return "xl/workbook.xml" in archive.namelist()
+
+
+def _excel_rows(path: Path) -> Iterator[Row]:
+    """Read a workbook's only filled sheet. A formula has the value that was saved with it."""
+    import openpyxl
+
+    try:
+        with (
+            path.open("rb") as file,
+            closing(openpyxl.load_workbook(file, read_only=True, data_only=True)) as book,
+        ):
+            sheets = [sheet for sheet in book.worksheets if any(_read_sheet(sheet))]
+            if len(sheets) != 1:
+                raise InvalidInputError(f"{path} has {len(sheets)} sheets with data; save exactly one")
+            rows = _read_sheet(sheets[0])
+            names = _parse_header(path, ["" if cell is None else str(cell) for cell in next(rows)[1]])
+            for number, cells in rows:
+                yield Row(number, dict(zip(names, [*cells, *[None] * len(names)], strict=False)))
+    except (LookupError, SyntaxError, TypeError, ValueError) as error:
+        raise InvalidInputError(f"{path} is damaged or truncated") from error
+
+
+def _read_sheet(sheet: Any) -> Iterator[tuple[int, list[object]]]:
+    """Yield the number and the values of each filled row. An error such as `#N/A` counts as empty."""
+    from openpyxl.utils.escape import unescape
+
+    # Some programs declare too small a range, which would hide rows.
+    sheet.reset_dimensions()
+    for number, cells in enumerate(sheet.iter_rows(), 1):
+        if any(cell.value is not None for cell in cells):
+            values = (None if cell.data_type == "e" else cell.value for cell in cells)
+            yield number, [unescape(value) if isinstance(value, str) else value for value in values]
+
+
+def _parse_header(path: Path, cells: list[str]) -> list[str]:
+    names = [cell.strip() for cell in cells]
+    if len(set(filter(None, names))) < sum(map(bool, names)):
+        raise InvalidInputError(f"{path}: two columns have the same name; rename one")
+    return names
+
+
 def _workbook_error(path: Path) -> InvalidInputError:
-    return InvalidInputError(f"{path} is a spreadsheet workbook; save it as CSV")
+    return InvalidInputError(
+        f"{path} is an old, encrypted or unknown kind of workbook; save it as CSV or .xlsx"
+    )
 
 
 def _open_text(path: Path, compression: Compression | None, encoding: str) -> IO[str]:
@@ -255,7 +311,9 @@ def _detect_encoding(path: Path, compression: Compression | None, start: bytes) 
 
 
 def _fields(value: object) -> Mapping[str, Any] | InvalidRecordError:
-    return value if isinstance(value, dict) else InvalidRecordError("the record", "not a JSON object")
+    if not isinstance(value, dict):
+        return InvalidRecordError("the record", "not a JSON object")
+    return dict(decode_attachments(value)) if "resourceType" in value else value
 
 
 def _json_lines(text: IO[str]) -> Iterator[Row]:
@@ -338,9 +396,7 @@ def _csv_rows(path: Path, text: IO[str], separator: str) -> Iterator[Row]:
         if not any(cells) or (names is None and cells[0].startswith("sep=")):
             continue
         if names is None:
-            names = [cell.strip() for cell in cells]
-            if len(set(filter(None, names))) < sum(map(bool, names)):
-                raise InvalidInputError(f"{path}: two columns have the same name; rename one")
+            names = _parse_header(path, cells)
         elif len(cells) < len(names) or any(cells[len(names) :]):
             yield Row(
                 position, InvalidRecordError("the record", "the number of fields differs from the header")
@@ -371,7 +427,9 @@ def _batches(path: Path, file_format: FileFormat) -> "Iterator[pyarrow.RecordBat
     import pyarrow
     import pyarrow.parquet
 
-    if file_format == "Parquet":
+    if path.is_dir():
+        yield from _read_parts(path)
+    elif file_format == "Parquet":
         with pyarrow.parquet.ParquetFile(path) as file:
             yield from file.iter_batches(batch_size=1000)
     else:
@@ -380,6 +438,26 @@ def _batches(path: Path, file_format: FileFormat) -> "Iterator[pyarrow.RecordBat
                 # An invalid length in a corrupt file would crash the process.
                 batch.validate(full=True)
                 yield batch
+
+
+def _read_parts(folder: Path) -> "Iterator[pyarrow.RecordBatch]":
+    """Read Parquet parts in the order of their paths. A subfolder named `ward=3` provides a column."""
+    import pyarrow
+    from pyarrow.dataset import dataset
+
+    if any((folder / name).is_dir() for name in ("_delta_log", ".hoodie")):
+        raise InvalidInputError(f"{folder} is a versioned table, whose parts include deleted rows; export it")
+    try:
+        parts = dataset(folder, format="parquet", partitioning="hive")
+        schemas = [part.physical_schema for part in parts.get_fragments()]
+        schema = pyarrow.unify_schemas(schemas, promote_options="permissive")
+    except pyarrow.ArrowException as error:
+        raise InvalidInputError(f"{folder} must hold only the Parquet parts of one table") from error
+    # As strings, or the partition `person_id=007` would become the number 7.
+    keys = pyarrow.schema((name, pyarrow.string()) for name in parts.schema.names if name not in schema.names)
+    partitioning = pyarrow.dataset.partitioning(keys, flavor="hive")
+    table = dataset(folder, pyarrow.unify_schemas([schema, keys]), "parquet", partitioning=partitioning)
+    yield from table.to_batches(batch_size=1000, use_threads=False)
 
 
 def _arrow_batches(file: "pyarrow.NativeFile") -> "Iterator[pyarrow.RecordBatch]":

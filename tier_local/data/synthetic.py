@@ -3,9 +3,10 @@
 import json
 from string import ascii_uppercase
 
-from contracts.task.data import ChatData, ChoicesData
+from contracts.task.data import ChoicesData, Data, TextData
 from tier_local.data.layouts import Conversation, Turn
 from tier_local.data.multiple_choice import format_question
+from tier_local.training.chat_templates import join_reasoning
 
 _TEXTS = {
     "system": "You help the doctors of a hospital.",
@@ -15,9 +16,7 @@ _TEXTS = {
 _OPTIONS = ("one tablet", "two tablets", "three tablets", "four tablets")
 
 
-def build_synthetic_conversation(
-    line: bytes, data: ChatData | ChoicesData, has_options: bool
-) -> Conversation:
+def build_synthetic_conversation(line: bytes, data: Data, has_options: bool) -> Conversation:
     """Build a record with placeholder text, to preview a task's format without showing patient data.
 
     Args:
@@ -25,12 +24,16 @@ def build_synthetic_conversation(
         data: The `data` section of the task spec.
         has_options: Whether to build a multiple-choice question.
     """
+    if isinstance(data, TextData):
+        return Conversation((_turn("user", _TEXTS["assistant"]),))
     question = format_question(_TEXTS["user"], _OPTIONS) if has_options else _TEXTS["user"]
     if isinstance(data, ChoicesData):
         return Conversation((_turn("user", question), _turn("assistant", data.labels[0])))
     turns = [_turn(turn["role"], _TEXTS[turn["role"]]) for turn in json.loads(line)["messages"]]
     if has_options:
         turns[-2:] = [_turn("user", question), _turn("assistant", f"{ascii_uppercase[1]}. {_OPTIONS[1]}")]
+    if data.reasoning:
+        turns[-1]["content"] = join_reasoning("One tablet lasts twelve hours.", turns[-1]["content"])
     return Conversation(tuple(turns), None if data.strata is None else data.strata[0])
 
 

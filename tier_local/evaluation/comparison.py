@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
-from contracts.task.data import ChatData, ChoicesData
+from contracts.task.data import Data
 from tier_local.evaluation.intervals import (
     Interval,
     bootstrap_mean,
@@ -115,7 +115,7 @@ class ModelComparison:
     def __init__(
         self,
         spec: TaskSpec,
-        data: ChatData | ChoicesData,
+        data: Data,
         folder: Path,
         adapters: Mapping[str, Tensors],
         threads: int,

@@ -18,7 +18,7 @@ from pydantic import BaseModel, ConfigDict
 from contracts.adapter.manifest import Tensors
 from contracts.digests import Digest
 from contracts.task import TaskSpec
-from contracts.task.data import ChatData, ChoicesData
+from contracts.task.data import ChatData, ChoicesData, Data, TextData
 from tier_local.data.model_size import get_context_length
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.comparison import (
@@ -180,7 +180,7 @@ class _Results:
 
 def _evaluate_records(
     models: ModelComparison,
-    data: ChatData | ChoicesData,
+    data: Data,
     records: Sequence[Record],
     limits: EvaluationLimits,
 ) -> _Results:
@@ -203,6 +203,8 @@ def _evaluate_records(
             name: _count_by_stratum(data.labels, strata_B, found.is_correct)
             for name, found in metrics.items()
         }
+    elif isinstance(data, TextData):
+        samples, majority, strata = [], None, {}
     else:
         samples = _generate_last_turns(
             models, data, _sample_evenly(records, max(limits.num_generated, limits.num_samples))
@@ -244,7 +246,7 @@ def _generate_last_turns(models: ModelComparison, data: ChatData, records: Seque
 
 def _generate_samples(
     models: ModelComparison,
-    data: ChatData | ChoicesData,
+    data: Data,
     conversations: Sequence[Sequence[Message]],
     reference: Sequence[str],
     max_tokens: int,

@@ -1,4 +1,4 @@
-"""Consent ledger: which records each round used, and which records were withdrawn.
+"""Consent ledger: which records each round used, and which records and patients were withdrawn.
 
 The ledger is a SQLite database that never leaves the hospital. It stores keyed hashes, not text. A round
 counts as using every record that it could sample from, even if its steps drew only some.
@@ -24,7 +24,7 @@ from collegium.system.files import atomic_write
 from tier_local.errors import PolicyRefusalError
 from tier_local.policy.schema import DataUse
 from tier_local.rules import Rule
-from tier_local.training.records import Message, Record
+from tier_local.training.records import Message, Record, normalize_patient_id
 
 LEDGER_FILE = "records.sqlite"
 KEY_FILE = "records.key"
@@ -34,6 +34,9 @@ _LOCK_TIMEOUT_S = 60.0
 _TABLES = """
 CREATE TABLE IF NOT EXISTS key (fingerprint BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS withdrawn (hash BLOB PRIMARY KEY, time_unix_s INTEGER NOT NULL);
+CREATE TABLE IF NOT EXISTS withdrawn_patients (hash BLOB PRIMARY KEY, time_unix_s INTEGER NOT NULL);
+-- Patients may withdraw after their records have left the data files.
+CREATE TABLE IF NOT EXISTS patient_records (patient BLOB, hash BLOB, PRIMARY KEY (patient, hash));
 -- Most rounds use the same set of records, so each set is stored once.
 CREATE TABLE IF NOT EXISTS sets (digest BLOB PRIMARY KEY, hashes BLOB NOT NULL);
 CREATE TABLE IF NOT EXISTS uses (
@@ -75,10 +78,22 @@ class ConsentLedger:
         return set(map(self._hash, records))
 
     def without_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
-        """Return the records whose patients have not withdrawn consent, in their original order."""
+        """Return the records whose patients have not withdrawn consent, in their original order.
+
+        Raises:
+            PolicyRefusalError: Patients were withdrawn, and a record does not say whose it is.
+        """
+        if self.has_withdrawn_patients() and any(record.patient is None for record in records):
+            raise PolicyRefusalError(
+                Rule.CONSENT, "patients were withdrawn, but records name no patient: register them again"
+            )
         withdrawn = self.withdrawn_hashes()
         return (
-            [record for record in records if self._hash(record.messages) not in withdrawn]
+            [
+                record
+                for record in records
+                if withdrawn.isdisjoint((self._hash(record.messages), record.patient))
+            ]
             if withdrawn
             else records
         )
@@ -95,8 +110,9 @@ class ConsentLedger:
             PolicyRefusalError: One of the records has been withdrawn in the meantime.
         """
         hashes = self.hash_records(record.messages for record in records)
-        if hashes & self.withdrawn_hashes():
+        if self.withdrawn_hashes() & {*hashes, *(record.patient for record in records)}:
             raise PolicyRefusalError(Rule.CONSENT, "records were withdrawn while the job was using them")
+        self.link_patients(records)
         joined = b"".join(sorted(hashes))
         digest = hashlib.sha256(joined).digest()
         self._database.execute("INSERT OR IGNORE INTO sets VALUES (?, ?)", (digest, joined))
@@ -107,6 +123,29 @@ class ConsentLedger:
         """Mark records as withdrawn, given their hashes from `hash_records`, so no later job uses them."""
         rows = [(each, now_unix_s) for each in hashes]
         self._database.executemany("INSERT OR IGNORE INTO withdrawn VALUES (?, ?)", rows)
+
+    def hash_patient(self, identifier: str) -> bytes:
+        """Return the keyed hash that stands for a patient's identifier in the ledger and the data files."""
+        return self.keyed_hash(b"patient\0" + normalize_patient_id(identifier).encode(errors="surrogatepass"))
+
+    def link_patients(self, records: Iterable[Record]) -> None:
+        """Remember to which patient each record belongs, if it names one."""
+        rows = [(each.patient, self._hash(each.messages)) for each in records if each.patient is not None]
+        self._database.executemany("INSERT OR IGNORE INTO patient_records VALUES (?, ?)", rows)
+
+    def find_patient_records(self, patient: bytes) -> set[bytes]:
+        """Return the hashes of all records that were ever linked to a patient."""
+        rows = self._database.execute("SELECT hash FROM patient_records WHERE patient = ?", (patient,))
+        return {each for (each,) in rows}
+
+    def withdraw_patients(self, patients: Iterable[bytes], now_unix_s: int) -> None:
+        """Exclude all present and future records of these patients, given by their keyed hashes."""
+        rows = [(each, now_unix_s) for each in patients]
+        self._database.executemany("INSERT OR IGNORE INTO withdrawn_patients VALUES (?, ?)", rows)
+
+    def has_withdrawn_patients(self) -> bool:
+        """Return whether any patient was withdrawn as a whole."""
+        return self._database.execute("SELECT 1 FROM withdrawn_patients").fetchone() is not None
 
     def find_uses(self, hashes: set[bytes]) -> list[RecordUse]:
         """Return the rounds that used any of the records with these hashes, oldest first."""
@@ -123,8 +162,9 @@ class ConsentLedger:
         ]
 
     def withdrawn_hashes(self) -> set[bytes]:
-        """Return the keyed hashes of all records whose patients have withdrawn consent."""
-        return {each for (each,) in self._database.execute("SELECT hash FROM withdrawn")}
+        """Return the keyed hashes of all withdrawn records and patients."""
+        rows = self._database.execute("SELECT hash FROM withdrawn UNION SELECT hash FROM withdrawn_patients")
+        return {each for (each,) in rows}
 
     def vote_groups(self, min_records: int) -> list[list[bytes]]:
         """Return the stored groups of held-out records, as keyed hashes, formed with this minimum size.

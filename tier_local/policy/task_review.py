@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning, Ia3, Lora
-from contracts.task.data import ChatData, ChoicesData, get_strata
+from contracts.task.data import ChatData, ChoicesData, TextData, get_strata
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.policy.schema import Policy
 
@@ -53,8 +53,11 @@ def describe_task(spec: TaskSpec) -> list[str]:
         rows.append(("Prompt", _quote(data.prompt)))
         if data.label_words:
             rows.append(("Label words", _quote_all(data.completions)))
+    elif isinstance(data, TextData):
+        rows.append(("Learns", "to write the whole text of your records"))
     else:
-        rows.append(("Learns", "to write the responses in your records"))
+        reasoning = ", and the reasoning before them" if data.reasoning else ""
+        rows.append(("Learns", f"to write the responses in your records{reasoning}"))
     if data.system is not None:
         rows.append(("System text", _quote(data.system)))
     too_long = "left out" if data.too_long == "skip" else "truncated"
@@ -195,7 +198,7 @@ def _data_risks(spec: TaskSpec) -> Iterator[Risk]:
             f"A vote uses only about {data.max_vote_examples} of your records, so each of them has a visible "
             "effect on your network's public scores.",
         )
-    if isinstance(data, ChatData):
+    if isinstance(data, ChatData | TextData):
         yield Risk(
             "free_text",
             "The model learns free text. Whoever gets the model may make it repeat responses from your "

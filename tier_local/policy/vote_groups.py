@@ -7,6 +7,7 @@ every difference of sums from any two votes on the same adapter, is then made of
 * A record that is withdrawn, deleted, edited or unusable for the task takes its group out of the vote.
 * The other members are never regrouped: old group minus new group would be the missing record.
 * New records wait until there are enough of them for a group.
+* If records name their patient, only one record of each joins a group, so that a group is never one person.
 
 The groups are stored in the hospital's consent ledger (`consent`), as keyed hashes.
 """
@@ -16,13 +17,13 @@ import random
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 
-from contracts.task.data import ChatData, ChoicesData
+from contracts.task.data import ChoicesData, Data
 from tier_local.policy.consent import ConsentLedger
 from tier_local.training.records import Record
 
 
 def select_records(
-    ledger: ConsentLedger, records: Sequence[Record], data: ChatData | ChoicesData, min_records: int
+    ledger: ConsentLedger, records: Sequence[Record], data: Data, min_records: int
 ) -> dict[int, bool]:
     """Choose the held-out records to evaluate, so that no reported loss can single out a patient.
 
@@ -49,13 +50,16 @@ def select_records(
     strata = {member: records[index].stratum for member, index in indices.items()}
     groups = ledger.vote_groups(min_records)
     grouped = {member for group in groups for member in group}
-    new_groups = _form_groups({each: strata[each] for each in strata.keys() - grouped}, min_records)
+    patients = {member: records[index].patient or member for member, index in indices.items()}
+    represented = {patients[member] for member in grouped & patients.keys()}
+    waiting = {patients[member]: member for member in sorted(patients) if patients[member] not in represented}
+    new_groups = _form_groups({member: strata[member] for member in waiting.values()}, min_records)
     ledger.add_vote_groups(min_records, new_groups)
     complete = [group for group in (*groups, *new_groups) if all(member in indices for member in group)]
     return _select_groups([[indices[member] for member in group] for group in complete], records, data)
 
 
-def select_ungrouped(records: Sequence[Record], data: ChatData | ChoicesData) -> dict[int, bool]:
+def select_ungrouped(records: Sequence[Record], data: Data) -> dict[int, bool]:
     """Sample the held-out records on which a hospital scores adapters, without privacy grouping.
 
     Used where the loss of a single record may be reported. Samples evenly, with a fixed seed, from each
@@ -71,9 +75,7 @@ def select_ungrouped(records: Sequence[Record], data: ChatData | ChoicesData) ->
     return _select_groups([[index] for index in order], records, data)
 
 
-def _select_groups(
-    groups: Sequence[Sequence[int]], records: Sequence[Record], data: ChatData | ChoicesData
-) -> dict[int, bool]:
+def _select_groups(groups: Sequence[Sequence[int]], records: Sequence[Record], data: Data) -> dict[int, bool]:
     """Take whole groups until `max_vote_examples` is reached, evenly from all strata."""
     taken = Counter[frozenset[int]]()
     ranked = []
@@ -92,7 +94,7 @@ def _select_groups(
     return dict(sorted(selected.items()))
 
 
-def _content(record: Record, data: ChatData | ChoicesData) -> bytes:
+def _content(record: Record, data: Data) -> bytes:
     """Serialize all that the record's loss depends on, so that any correction makes it another record."""
     label = data.labels[record.stratum] if isinstance(data, ChoicesData) else None
     return json.dumps([label, [(message.role, message.content) for message in record.messages]]).encode()

@@ -129,7 +129,7 @@ def _check_egress_log(hospital: HospitalSettings, now: datetime) -> str:
 
 def _check_withdrawals(hospital: HospitalSettings) -> str:
     with consent.open_ledger(hospital.state_folder) as ledger:
-        return f"{len(ledger.withdrawn_hashes())} records are left out"
+        return f"{len(ledger.withdrawn_hashes())} records and patients are left out"
 
 
 def _check_records(hospital: HospitalSettings, settings_file: Path, *, is_needed: bool) -> Iterator[Check]:

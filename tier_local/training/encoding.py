@@ -1,7 +1,8 @@
 """Tokenization of records: chat templates, loss masks and batch collation.
 
 The loss mask covers what the template adds after the generation prompt: the completion and its end-of-turn
-token. The model is therefore prompted the same way in training and in inference.
+token. The model is therefore prompted the same way in training and in inference. Some templates render a turn
+differently once another follows; such a turn is learnt as it appears in the conversation's history.
 
 Record text never produces control tokens. Where a note contains `<|im_end|>`, for example, the string is
 split and its two parts are tokenized separately.
@@ -26,8 +27,9 @@ from typing import TYPE_CHECKING
 import numpy as np
 from numpy.typing import NDArray
 
-from contracts.task.data import ChatData, ChoicesData
+from contracts.task.data import ChoicesData, Data, TextData, uses_reasoning
 from tier_local.errors import InvalidInputError
+from tier_local.training.chat_templates import get_chat_template, has_reasoning_markup, split_reasoning
 from tier_local.training.model_files import PROCESSOR_TEMPLATE_FILE
 from tier_local.training.records import Message, Record
 
@@ -41,7 +43,8 @@ _SPLIT_MARKER = "\ufdd0"
 _DATE = "2026-01-01"
 _FIXED_DATE_MACRO = f"{{% macro strftime_now(format) %}}{_DATE}{{% endmacro %}}"
 """Pins the date that some templates insert, so that every site renders the same text on every day."""
-_DISABLE_THINKING = "{% set enable_thinking = false %}"
+_PLACEHOLDER = "\ufdd1"
+"""Stands for a completion, to find where the template puts it."""
 _PROBE = "x"
 
 
@@ -159,23 +162,6 @@ def _load_processor_template(tokenizer: PreTrainedTokenizerFast, file: Path) -> 
         tokenizer.chat_template = template
 
 
-def get_chat_template(tokenizer: PreTrainedTokenizerFast) -> str:
-    """Return the tokenizer's chat template, with thinking mode disabled if it has one.
-
-    Records contain no reasoning traces, so the model must complete a prompt directly.
-
-    Raises:
-        InvalidInputError: The tokenizer has no chat template, or several and no default.
-    """
-    if tokenizer.chat_template is None:
-        raise InvalidInputError('the base model has no chat template; set data.template to "plain"')
-    try:
-        template: str = tokenizer.get_chat_template()
-    except ValueError as error:
-        raise InvalidInputError("the base model has several chat templates and no default") from error
-    return _DISABLE_THINKING + template if "enable_thinking" in template else template
-
-
 def get_control_tokens(tokenizer: PreTrainedTokenizerFast) -> list[str]:
     """Return the added tokens that are markup rather than text, longest first.
 
@@ -198,10 +184,12 @@ class Encoder:
             completions.
     """
 
-    def __init__(self, tokenizer: PreTrainedTokenizerFast, data: ChatData | ChoicesData) -> None:
+    def __init__(self, tokenizer: PreTrainedTokenizerFast, data: Data) -> None:
         self._tokenizer, self._data = tokenizer, data
         self._template = (
-            _FIXED_DATE_MACRO + get_chat_template(tokenizer) if data.template == "model" else None
+            _FIXED_DATE_MACRO + get_chat_template(tokenizer, reasoning=uses_reasoning(data))
+            if data.template == "model"
+            else None
         )
         self._control = re.compile("|".join(map(re.escape, get_control_tokens(tokenizer))) or r"(?!)")
         first = tokenizer("").input_ids[:1]
@@ -265,9 +253,11 @@ class Encoder:
         """
         if isinstance(self._data, ChoicesData):
             text = self._render_prompt(self._data, messages[-1].content)
+        elif isinstance(self._data, TextData):
+            text = self._escape(messages[-1].content)
         else:
             text = self._render(
-                self._with_system(list(map(self._escape_control_tokens, messages))),
+                self._with_system(list(map(self._prepare_message, messages))),
                 add_generation_prompt=True,
             )
         return self._tokenize(text)[0]
@@ -282,6 +272,9 @@ class Encoder:
     def _encode_record(self, record: Record) -> Example | None:
         if isinstance(self._data, ChoicesData):
             return self._encode_classification(self._data, record)
+        if isinstance(self._data, TextData):
+            tokens = self._tokenize(self._append_eos(self._escape(record.messages[0].content)))[0]
+            return Example(tokens, np.arange(len(tokens)) > 0, record.stratum)
         return self._encode_chat(record)
 
     def _truncate(self, example: Example) -> Example | None:
@@ -293,8 +286,8 @@ class Encoder:
         return cut if self._data.too_long == "cut" and cut.loss_mask.any() else None
 
     def _encode_chat(self, record: Record) -> Example:
-        """Tokenize a chat, training on each assistant turn that later turns do not re-render."""
-        messages = self._with_system([self._escape_control_tokens(message) for message in record.messages])
+        """Tokenize a chat, training on every assistant turn."""
+        messages = self._with_system([self._prepare_message(message) for message in record.messages])
         full = self._append_eos(self._render(messages))
         spans: list[tuple[int, int]] = []
         for index, message in enumerate(messages):
@@ -304,17 +297,48 @@ class Encoder:
             is_last = index == len(messages) - 1
             completed = full if is_last else self._render(messages[: index + 1])
             if full.startswith(prompt) and full.startswith(completed) and len(prompt) < len(completed):
-                spans.append((len(prompt), self._end_of_turn(completed)))
+                start, end = len(prompt), self._end_of_turn(completed)
+                # GLM has no end-of-turn token: it stops by starting the user's turn.
+                if not self._control.search(full, start, end) and (stop := self._control.match(full, end)):
+                    end = stop.end()
             elif is_last:
                 raise InvalidInputError(
                     "the base model's chat template renders the prompt differently once a completion "
                     'follows, so the loss mask cannot be built; set data.template to "plain"'
                 )
+            else:
+                start, end = self._find_rewritten_turn(messages, index, full)
+            self._require_reasoning_learnt(message, full[start:end])
+            spans.append((start, end))
         tokens, starts, ends = self._tokenize(full)
         loss_mask = np.zeros(len(tokens), dtype=np.bool_)
         for start, end in spans:
             loss_mask |= (ends > start) & (starts < end)
         return Example(tokens, loss_mask, record.stratum)
+
+    def _find_rewritten_turn(self, messages: list[dict[str, str]], index: int, full: str) -> tuple[int, int]:
+        """Return the span of an earlier completion in the rendered chat, with its end-of-turn token."""
+        masked = [*messages[:index], messages[index] | {"content": _PLACEHOLDER}, *messages[index + 1 :]]
+        before, found, after = self._append_eos(self._render(masked)).partition(_PLACEHOLDER)
+        if not (found and full.startswith(before) and full.endswith(after)):
+            raise InvalidInputError("the base model's chat template drops or moves an earlier completion")
+        prompt = self._render(messages[:index], add_generation_prompt=True)
+        start, end = len(prompt if before.startswith(prompt) else before), len(full) - len(after)
+        if stop := self._control.match(after, len(after) - len(after.lstrip())):
+            return start, end + stop.end()
+        ending = self._render(masked[: index + 1]).partition(_PLACEHOLDER)[2]
+        return start, end + len(ending) if after.startswith(ending) else end
+
+    def _require_reasoning_learnt(self, message: dict[str, str], completion: str) -> None:
+        """Raise unless the model would learn a message's reasoning."""
+        if "reasoning_content" not in message:
+            return
+        if not uses_reasoning(self._data):
+            raise InvalidInputError("the record has reasoning: set data.reasoning to true, or remove it")
+        if message["reasoning_content"] not in completion:
+            raise InvalidInputError(
+                "the base model's chat template drops reasoning; most keep only that of the last turn"
+            )
 
     def _encode_classification(self, data: ChoicesData, record: Record) -> Example | None:
         limit = data.max_tokens - max(map(len, self.label_token_ids))
@@ -340,7 +364,7 @@ class Encoder:
     def _prompt_messages(self, data: ChoicesData, text: str) -> list[dict[str, str]]:
         # Not str.format: the prompt may contain other braces.
         prompt = data.prompt.replace("{text}", text)
-        return self._with_system([self._escape_control_tokens(Message(role="user", content=prompt))])
+        return self._with_system([self._prepare_message(Message(role="user", content=prompt))])
 
     def _encode_labels(self, data: ChoicesData) -> tuple[tuple[int, ...], ...]:
         """Tokenize each label as a continuation of the prompt, which ends the same for all records."""
@@ -369,12 +393,19 @@ class Encoder:
             labels = [(*label, self.end_of_turn_token_id) for label in labels]
         return tuple(labels)
 
-    def _escape_control_tokens(self, message: Message) -> dict[str, str]:
-        content = self._control.sub(
-            lambda found: found[0][0] + _SPLIT_MARKER + found[0][1:],
-            message.content.replace(_SPLIT_MARKER, ""),
+    def _prepare_message(self, message: Message) -> dict[str, str]:
+        reasoning, content = "", message.content
+        if message.role == "assistant" and has_reasoning_markup(self._template or ""):
+            reasoning, content = split_reasoning(content)
+        # Templates differ in the field that they read.
+        fields = dict.fromkeys(
+            ("reasoning_content", "thinking") if reasoning else (), self._escape(reasoning)
         )
-        return _message(message.role, content)
+        return _message(message.role, self._escape(content)) | fields
+
+    def _escape(self, text: str) -> str:
+        text = text.replace(_SPLIT_MARKER, "").replace(_PLACEHOLDER, "")
+        return self._control.sub(lambda found: found[0][0] + _SPLIT_MARKER + found[0][1:], text)
 
     def _with_system(self, messages: list[dict[str, str]]) -> list[dict[str, str]]:
         if self._data.system is None or messages[0]["role"] == "system":

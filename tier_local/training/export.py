@@ -18,12 +18,13 @@ from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning, PrefixTuning, PromptTuning
-from contracts.task.data import ChatData, ChoicesData
+from contracts.task.data import Data, TextData, uses_reasoning
 from contracts.task.peft_config import PEFT_CONFIG_FILE, PEFT_WEIGHTS_FILE
 from tier_local.errors import InvalidInputError
 from tier_local.training.adapters import attach
 from tier_local.training.auto_class import resolve_auto_class
-from tier_local.training.encoding import Encoder, get_chat_template, load_tokenizer
+from tier_local.training.chat_templates import get_chat_template
+from tier_local.training.encoding import Encoder, load_tokenizer
 from tier_local.training.generation import get_stop_token_ids
 from tier_local.training.language_model import load_model_as_stored, load_model_for_merging
 from tier_local.training.model_card import ModelCard
@@ -151,15 +152,14 @@ def _write_tokenizer_and_card(tokenizer: PreTrainedTokenizerFast, card: ModelCar
     atomic_write(folder / _CARD_FILE, card.text(_supports_system_role(tokenizer)).encode())
 
 
-def _build_chat_template(
-    tokenizer: PreTrainedTokenizerFast, encoder: Encoder, data: ChatData | ChoicesData
-) -> str:
+def _build_chat_template(tokenizer: PreTrainedTokenizerFast, encoder: Encoder, data: Data) -> str:
     """Return a chat template that makes other tools produce the same tokens as in training."""
-    template = (
-        get_chat_template(tokenizer)
-        if data.template == "model"
-        else "{% for message in messages %}{{ message['content'] + '\\n' }}{% endfor %}"
-    )
+    if isinstance(data, TextData):
+        template = "{{ messages[-1]['content'] }}"
+    elif data.template == "model":
+        template = get_chat_template(tokenizer, reasoning=uses_reasoning(data))
+    else:
+        template = "{% for message in messages %}{{ message['content'] + '\\n' }}{% endfor %}"
     prompt_ids = tokenizer.apply_chat_template(
         [{"role": "user", "content": _PROBE}],
         chat_template=template,

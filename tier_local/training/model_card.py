@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.base_model import HubSource
-from contracts.task.data import ChoicesData
+from contracts.task.data import ChoicesData, TextData
 from tier_local.training.auto_class import AutoClassName
 
 
@@ -115,6 +115,8 @@ print(tokenizer.decode(output[0, inputs["input_ids"].shape[1] :], skip_special_t
     def _prompt_example(self, supports_system_role: bool) -> tuple[str, str]:
         """Return a note on the labels, if any, and Python source for the example's `messages`."""
         data, sentence, content = self.spec.data, "", "text"
+        if isinstance(data, TextData):
+            sentence = "The model continues a text. Its chat template passes the message through unchanged. "
         if isinstance(data, ChoicesData):
             # The task's author chose the labels: keep them from injecting lines.
             sentence = f"The model's possible responses are: {sanitize_line(', '.join(data.completions))}. "

@@ -1,8 +1,8 @@
 """Reading and validation of a hospital's JSON Lines datasets.
 
 A line is `{"text": …, "label": …}` in a classification task. In a chat task it is `{"messages": [{"role": …,
-"content": …}, …]}`, plus `stratum` if the task has strata. `collegium local data check` converts other
-formats to these.
+"content": …}, …]}`, plus `stratum` if the task has strata. In a text task it is `{"text": …}`. Any line may
+have a `patient`. `collegium local data check` converts other formats to these.
 
 Errors name the file, the line and the problem. They never quote a record, because they end up in logs.
 """
@@ -16,7 +16,7 @@ from typing import Annotated, Literal, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field, StrictStr, ValidationError
 
-from contracts.task.data import ChatData, ChoicesData, get_strata
+from contracts.task.data import Data, get_strata
 from tier_local.errors import InvalidInputError
 
 TRAINING_FILE = "train.jsonl"
@@ -44,22 +44,45 @@ class Record:
 
     Attributes:
         messages: In a chat task, the conversation, ending with the assistant's completion. In a
-            classification task, one user message with the text.
+            classification or text task, one user message with the text.
         stratum: Index of the record's stratum, which in a classification task is its label.
+        patient: The keyed hash of the patient's identifier, if the site has registered one.
     """
 
     messages: tuple[Message, ...]
     stratum: int
+    patient: bytes | None = None
 
 
-class _ClassificationLine(_Part):
+class _Line(_Part):
+    patient: Annotated[StrictStr, Field(pattern="^[0-9a-f]{32}$")] | None = None
+
+    def to_record(self, messages: tuple[Message, ...], stratum: int = 0) -> Record:
+        return Record(messages, stratum, None if self.patient is None else bytes.fromhex(self.patient))
+
+
+class _TextLine(_Line):
     text: StrictStr
+
+    @property
+    def messages(self) -> tuple[Message, ...]:
+        return (Message(role="user", content=self.text),)
+
+
+class _ClassificationLine(_TextLine):
     label: StrictStr
 
 
-class _ChatLine(_Part):
+class _ChatLine(_Line):
     messages: Annotated[tuple[Message, ...], Field(min_length=2, max_length=1000)]
     stratum: StrictStr | None = None
+
+
+_LINE_TYPES: Mapping[str, type[_TextLine | _ChatLine]] = {
+    "chat": _ChatLine,
+    "choices": _ClassificationLine,
+    "text": _TextLine,
+}
 
 
 class InvalidRecordError(ValueError):
@@ -75,7 +98,7 @@ class InvalidRecordError(ValueError):
 
 
 def read_records(
-    path: Path, data: ChatData | ChoicesData, on_unusable: Callable[[str], None] | None = None
+    path: Path, data: Data, on_unusable: Callable[[str], None] | None = None
 ) -> tuple[Record, ...]:
     """Read and validate the records of a file, in order, skipping empty lines.
 
@@ -116,31 +139,33 @@ def count_records(path: Path) -> int:
     Raises:
         InvalidInputError: The file is unreadable or empty, or a line is malformed.
     """
-    return len(_read(path, lambda line: bool(parse_messages(line))))
+    return len(_read(path, lambda line: bool(parse_record(line))))
 
 
-def read_messages_by_line(path: Path) -> dict[int, tuple[Message, ...]]:
-    """Return each record's messages by line number (from 1), without reference to a task.
+def read_records_by_line(path: Path) -> dict[int, Record]:
+    """Return each record by its line number (from 1), without reference to a task.
 
     Raises:
         InvalidInputError: The file is unreadable or empty, or a line is malformed.
     """
-    return _read(path, parse_messages)
+    return _read(path, parse_record)
 
 
-def parse_messages(line: bytes) -> tuple[Message, ...]:
-    """Return the messages of one JSON line, without reference to a task. Raises `InvalidRecordError`."""
-    parsed = _parse_line(_ChatLine if _is_chat_line(line) else _ClassificationLine, line)
-    return (
-        (Message(role="user", content=parsed.text),)
-        if isinstance(parsed, _ClassificationLine)
-        else parsed.messages
-    )
+def parse_record(line: bytes) -> Record:
+    """Parse one JSON line without reference to a task, so with stratum 0. Raises `InvalidRecordError`."""
+    kind = "chat" if _has_key(line, b"messages") else "choices" if _has_key(line, b"label") else "text"
+    parsed = _parse_line(_LINE_TYPES[kind], line)
+    return parsed.to_record(parsed.messages)
 
 
-def _is_chat_line(line: bytes) -> bool:
+def normalize_patient_id(identifier: str) -> str:
+    """Return a patient's identifier without spaces around it, and without the URL of a FHIR reference."""
+    return re.sub(r"^(.*/)?Patient/|^urn:uuid:|/_history/[^/]*$", "", identifier.strip())
+
+
+def _has_key(line: bytes, key: bytes) -> bool:
     # Inside a JSON string the quotation marks would be escaped, so this matches only a key.
-    return re.search(rb'"messages"\s*:', line) is not None
+    return re.search(rb'"%s"\s*:' % key, line) is not None
 
 
 def _read(
@@ -167,11 +192,9 @@ def _read(
 class RecordReader:
     """Parser that validates JSON lines against the `data` section of a task spec."""
 
-    def __init__(self, data: ChatData | ChoicesData) -> None:
-        self._line: type[_ClassificationLine] | type[_ChatLine] = (
-            _ClassificationLine if isinstance(data, ChoicesData) else _ChatLine
-        )
-        self._has_strata = isinstance(data, ChoicesData) or data.strata is not None
+    def __init__(self, data: Data) -> None:
+        self._line = _LINE_TYPES[data.kind]
+        self._has_strata = len(get_strata(data)) > 1
         self._strata: Mapping[str, int] = {name: index for index, name in enumerate(get_strata(data))}
 
     def record(self, line: bytes) -> Record:
@@ -181,17 +204,17 @@ class RecordReader:
             InvalidRecordError: The line is malformed or does not fit the task.
         """
         parsed = _parse_line(self._line, line)
-        if isinstance(parsed, _ClassificationLine):
-            return self._choice(parsed)
-        return self._conversation(parsed)
+        return self._conversation(parsed) if isinstance(parsed, _ChatLine) else self._text(parsed)
 
-    def _choice(self, parsed: _ClassificationLine) -> Record:
+    def _text(self, parsed: _TextLine) -> Record:
         if not parsed.text.strip():
             raise InvalidRecordError("text", "empty")
+        if not isinstance(parsed, _ClassificationLine):
+            return parsed.to_record(parsed.messages)
         label = self._strata.get(parsed.label)
         if label is None:
             raise InvalidRecordError("label", "not one of the task's labels")
-        return Record((Message(role="user", content=parsed.text),), label)
+        return parsed.to_record(parsed.messages, label)
 
     def _conversation(self, parsed: _ChatLine) -> Record:
         roles = [message.role for message in parsed.messages]
@@ -203,16 +226,14 @@ class RecordReader:
         if any(not message.content.strip() for message in parsed.messages):
             raise InvalidRecordError("messages", "a message is empty")
         if not self._has_strata:
-            return Record(parsed.messages, 0)
+            return parsed.to_record(parsed.messages, 0)
         stratum = None if parsed.stratum is None else self._strata.get(parsed.stratum)
         if stratum is None:
             raise InvalidRecordError("stratum", "not one of the task's strata")
-        return Record(parsed.messages, stratum)
+        return parsed.to_record(parsed.messages, stratum)
 
 
-def _parse_line(
-    kind: type[_ClassificationLine] | type[_ChatLine], line: bytes
-) -> _ClassificationLine | _ChatLine:
+def _parse_line(kind: type[_TextLine | _ChatLine], line: bytes) -> _TextLine | _ChatLine:
     if len(line) > MAX_RECORD_BYTES:
         raise InvalidRecordError("the line", f"exceeds the limit of {MAX_RECORD_BYTES} bytes")
     try:

@@ -1148,6 +1148,7 @@ processing = Verarbeitungstätigkeit
 description = Beschreibung
 processing-description = Kliniken trainieren auf eigenen Rechnern einen Adapter ({ $method }) für das Sprachmodell { $model }. Die Vorschläge der Verbünde werden bewertet und aggregiert.
 records-choices = Texte mit je einem dieser Labels: { $labels }.
+records-text = Freitexte, die das Modell vollständig lernt.
 records-chat = Prompts oder Dialoge mit je einer ausformulierten Antwort.
 period = Zeitraum
 period-over = Vom { $begin } bis { $end }.

@@ -1151,6 +1151,7 @@ processing = Processing activity
 description = Description
 processing-description = Hospitals train an adapter ({ $method }) for the language model { $model } on their own machines. The networks' proposals are scored and aggregated.
 records-choices = Texts, each with one of these labels: { $labels }.
+records-text = Raw notes, of which the model learns the whole text.
 records-chat = Prompts or conversations, each with a written completion.
 period = Period
 period-over = From { $begin } to { $end }.

@@ -23,6 +23,8 @@ from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS, MAX_START_DELAY_
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Lora
+from contracts.task.data import uses_reasoning
+from orchestrator.common.errors import UnprocessableError
 
 _FIELDS = tuple(TaskDraft.model_fields)
 _DATA_FIELDS = {"kind", "system", "prompt", "labels", "label_words", "strata", "max_tokens", "too_long"}
@@ -199,7 +201,12 @@ def build_draft(spec: TaskSpec, terms: Terms, taken: Collection[str]) -> TaskDra
         spec: The existing task's spec.
         terms: Its terms.
         taken: Task names that are already in use.
+
+    Raises:
+        UnprocessableError: The form cannot express the task.
     """
+    if spec.data.kind == "text" or uses_reasoning(spec.data):
+        raise UnprocessableError("the form has no raw text and no reasoning: use `collegium task create`")
     stem, _, number = spec.name.rpartition("-")
     stem, last = (stem, int(number)) if stem and number.isdecimal() and len(number) < 7 else (spec.name, 1)
     names = (f"{stem[:_NAME_STEM_CHARACTERS]}-{number}" for number in count(last + 1))
