@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from fastapi import FastAPI
 
+from collegium import __version__
 from contracts.api.identity import Role
 from contracts.api.status import EgressSummary, JobProgress, NetworkStatus
 from contracts.digests import ZERO_DIGEST
@@ -124,12 +125,12 @@ def report_status(
     """Report the status of a network's two hospitals; `problem` applies to the second."""
     name = NAMES.get(node, "Some").split()[0]
     sites = [
-        {"name": f"{name} General", "shares_summary": True},
+        {"name": f"{name} General", "shares_summary": True, "version": __version__},
         {"name": f"{name} West", "problem": problem},
     ]
     expires_unix_s = services.clock.now_unix_s() + days_left * DAY_S
     status = NetworkStatus.model_validate(
-        {"sites": sites, "jobs": jobs, "certificate_expires_unix_s": expires_unix_s}
+        {"sites": sites, "jobs": jobs, "certificate_expires_unix_s": expires_unix_s, "version": __version__}
     )
     with audit_as(audit_context(operator_principal(node), "report_sites", node=node)):
         services[StatusService].report(operator_principal(node), node, status)
