@@ -277,7 +277,7 @@ class Hospital:
 
     def require_own_data_folder(self) -> None:
         """Raise unless the records are in the site's folder. Any other folder belongs to the hospital."""
-        if not self.settings.data_folder.resolve().is_relative_to(self.file.resolve().parent):
+        if not self._has_own_data_folder():
             raise ConflictError(
                 f"the site does not change {self.settings.data_folder}, which is outside its folder; "
                 "write the records there with `collegium local data check --out`",
@@ -341,7 +341,8 @@ class Hospital:
         if not (selected or patients):
             raise MachineCommandError("select a patient, or a record by its content or its line number")
         present = self._read_all_records()
-        if patients and any(record.patient is None for record in present):
+        # Only `check_dataset` writes patients' hashes, and only into the site's own folder.
+        if patients and not (self._has_own_data_folder() and all(record.patient for record in present)):
             raise ConflictError(
                 "nothing was withdrawn: the site's records name no patients. Register them with a patient "
                 "column, or select the records themselves",
@@ -354,10 +355,12 @@ class Hospital:
             by_patient = {
                 each: ledger.find_patient_records(each) for each in map(ledger.hash_patient, patients)
             }
+            # Their known records stay withdrawn even if a later export uses other identifiers.
+            hashes.update(*by_patient.values())
             if not dry_run:
                 ledger.withdraw(hashes, int(time.time()))
                 ledger.withdraw_patients(by_patient, int(time.time()))
-            uses = ledger.find_uses(hashes := hashes.union(*by_patient.values()))
+            uses = ledger.find_uses(hashes)
         if not dry_run:
             delete_checkpoints(self.settings.state_folder)
         return Withdrawal(
@@ -401,6 +404,9 @@ class Hospital:
         with tempfile.TemporaryDirectory() as folder:
             Path(folder, SIGNED_FILE).write_bytes(signed)
             provisioning.install_certificate(self.settings, Path(folder, SIGNED_FILE))
+
+    def _has_own_data_folder(self) -> bool:
+        return self.settings.data_folder.resolve().is_relative_to(self.file.resolve().parent)
 
     def _hash_patients(self, identifiers: Sequence[str]) -> list[bytes]:
         with consent.open_ledger(self.settings.state_folder) as ledger:

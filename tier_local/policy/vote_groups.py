@@ -7,7 +7,7 @@ every difference of sums from any two votes on the same adapter, is then made of
 * A record that is withdrawn, deleted, edited or unusable for the task takes its group out of the vote.
 * The other members are never regrouped: old group minus new group would be the missing record.
 * New records wait until there are enough of them for a group.
-* If records name their patient, only one record of each joins a group, so that a group is never one person.
+* If records name their patient, a group has at most one of each, so that it is never a single person.
 
 The groups are stored in the hospital's consent ledger (`consent`), as keyed hashes.
 """

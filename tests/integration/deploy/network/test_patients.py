@@ -106,6 +106,7 @@ def test_withdrawal_covers_a_patients_past_and_future_records(home: Path, task: 
         assert set(list_patients(records)) - set(list_patients(ledger.without_withdrawn(records))) == {
             patient
         }
+        assert ledger.without_withdrawn([Record(trained[0].messages, 0, b"another identifier")]) == []
         with pytest.raises(PolicyRefusalError):
             ledger.log_use(round_info, records, 2)
         with pytest.raises(PolicyRefusalError):
