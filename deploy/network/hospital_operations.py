@@ -35,7 +35,13 @@ from tier_local.report import Progress
 from tier_local.rules import Rule
 from tier_local.runners.hospital_checks import hospital_checks
 from tier_local.runners.participant import get_running_pid, has_changed_since_start
-from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, Record, read_records_by_line
+from tier_local.training.records import (
+    HELDOUT_FILE,
+    TRAINING_FILE,
+    Record,
+    is_plain_patient_id,
+    read_records_by_line,
+)
 
 _STAGING_FOLDER = "staging"
 _MAX_READ_BYTES = 1 << 20
@@ -340,6 +346,11 @@ class Hospital:
         selected += self._read_lines(HELDOUT_FILE, heldout_lines)
         if not (selected or patients):
             raise MachineCommandError("select a patient, or a record by its content or its line number")
+        for number, identifier in enumerate(patients, 1):
+            if not is_plain_patient_id(identifier.strip()):
+                raise MachineCommandError(
+                    f"patient {number}: give only the identifier, without quotation marks"
+                )
         present = self._read_all_records()
         # Only `check_dataset` writes patients' hashes, and only into the site's own folder.
         if patients and not (self._has_own_data_folder() and all(record.patient for record in present)):
@@ -428,7 +439,7 @@ class Hospital:
         for name in (TRAINING_FILE, HELDOUT_FILE):
             # A missing or damaged file must not prevent a withdrawal.
             with suppress(InvalidInputError):
-                records += read_records_by_line(self.settings.data_folder / name).values()
+                records += read_records_by_line(self.settings.data_folder / name, lambda _: None).values()
         return records
 
     def _read_lines(self, name: str, numbers: Sequence[int]) -> list[Record]:

@@ -147,13 +147,16 @@ def _refine_by_values(found: Columns, named: Columns, rows: Sequence[Mapping[str
 
     columns, names = dict(found), {role: each[0].strip().casefold() for role, each in found.items()}
     # FHIR's `context` is an encounter.
-    if "context" not in named and has_type("context", Mapping):
+    if "context" not in named and has_type("context", Mapping) and "resourceType" in rows[0]:
         del columns["context"]
     if "completion" not in named and names.get("completion") == "label" and has_type("completion", list):
         columns["labels"] = columns.pop("completion")
     # With any other column, the user may have meant that one as the completion.
     only = {"patient", *found.get("prompt", ()), *found.get("patient", ())}
-    if "prompt" not in named and names.get("prompt") == "text" and all(row.keys() <= only for row in rows):
+    is_text = (
+        "prompt" not in named and names.get("prompt") == "text" and found.keys() <= {"prompt", "patient"}
+    )
+    if is_text and all(row.keys() <= only for row in rows):
         columns["note"] = columns.pop("prompt")
     return columns
 
@@ -202,7 +205,7 @@ class _ColumnFinder:
         if "note" in self.columns:
             return
         if "labels" in self.columns:
-            self._detect("prompt", "context")
+            self._detect("prompt", "context", "input")
         elif self.columns.keys() & {"prompt", "completion"}:
             self._find_prompt_columns()
         elif "messages" not in self.columns:

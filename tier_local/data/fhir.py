@@ -31,7 +31,7 @@ def decode_attachments(value: Any, field: str = "") -> Any:
 def _decode(attachment: dict[str, Any]) -> str | InvalidRecordError:
     header = Message()
     header["Content-Type"] = str(attachment.get("contentType", "text/plain"))
-    if header.get_content_type() not in ("text/plain", "text/markdown"):
+    if str(header["Content-Type"]).partition(";")[0].strip().lower() not in ("text/plain", "text/markdown"):
         return InvalidRecordError("attachment", "not plain text; convert PDF, RTF and HTML first")
     try:
         data = b64decode("".join(str(attachment["data"]).split()), validate=True)

@@ -22,7 +22,13 @@ from tier_local.data.multiple_choice import OptionParser, format_question, infer
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.training.chat_templates import join_reasoning
-from tier_local.training.records import InvalidRecordError, Record, RecordReader, normalize_patient_id
+from tier_local.training.records import (
+    InvalidRecordError,
+    Record,
+    RecordReader,
+    is_plain_patient_id,
+    normalize_patient_id,
+)
 
 _ROLE_ALIASES = {
     "developer": "system",
@@ -177,8 +183,8 @@ class Layout:
             InvalidRecordError: The prompt or completion is missing, or a field is malformed.
         """
         patient = normalize_patient_id(self._text(fields, "patient")) if "patient" in self.columns else None
-        if patient == "":
-            raise InvalidRecordError("patient", "empty")
+        if patient is not None and not is_plain_patient_id(patient):
+            raise InvalidRecordError("patient", "empty, or not a plain identifier")
         if "note" in self.columns:
             return Conversation((_turn("user", self._text(fields, "note")),), patient=patient)
         stratum = self._text(fields, "stratum") or None
@@ -214,7 +220,11 @@ class Layout:
         items = _parse_cell(value)
         if not isinstance(items, list):
             items = re.split("[,;|]", _text("labels", value))
-        labels = sorted({_text("labels", item) for item in items} - {""})
+        # Numbers may be a multi-hot vector, or codes that have lost their zeros.
+        if not all(isinstance(item, str) and not re.search(r"[\[\]{};]", item) for item in items):
+            raise InvalidRecordError("labels", "neither a JSON list of strings, nor labels with separators")
+        if not (labels := sorted({item.strip() for item in items} - {""})) and items:
+            raise InvalidRecordError("labels", "empty; write [] if no label applies")
         return [_turn("assistant", "; ".join(labels) or _NO_LABELS)]
 
     def _find_unused_message_fields(self, file: RowFile) -> list[str]:
@@ -224,7 +234,9 @@ class Layout:
                 value = self._value(fields, role)
                 if _has_turns(turns := _parse_cell(value) if role == "messages" else value):
                     keys = (key for turn in turns if isinstance(turn, Mapping) for key in turn)
-                    names.update(f"{role}.{key}" for key in keys if key not in _KNOWN_KEYS)
+                    for key in set(map(str, keys)) - _KNOWN_KEYS:
+                        # Any other key could be a record's text.
+                        names.add(f"{role}.{key if re.fullmatch('[a-z_]+', key) else '*'}")
         return sorted(names)
 
     def _value(self, fields: Mapping[str, Any], field: str) -> Any:

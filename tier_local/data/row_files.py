@@ -242,8 +242,8 @@ def _excel_rows(path: Path) -> Iterator[Row]:
             names = _parse_header(path, ["" if cell is None else str(cell) for cell in next(rows)[1]])
             for number, cells in rows:
                 yield Row(number, dict(zip(names, [*cells, *[None] * len(names)], strict=False)))
-    except (LookupError, SyntaxError, TypeError, ValueError) as error:
-        raise InvalidInputError(f"{path} is damaged or truncated") from error
+    except (AttributeError, LookupError, NotImplementedError, SyntaxError, TypeError, ValueError) as error:
+        raise InvalidInputError(f"{path} cannot be read as a workbook; save it as CSV") from error
 
 
 def _read_sheet(sheet: Any) -> Iterator[tuple[int, list[object]]]:
@@ -313,7 +313,11 @@ def _detect_encoding(path: Path, compression: Compression | None, start: bytes) 
 def _fields(value: object) -> Mapping[str, Any] | InvalidRecordError:
     if not isinstance(value, dict):
         return InvalidRecordError("the record", "not a JSON object")
-    return dict(decode_attachments(value)) if "resourceType" in value else value
+    if "resourceType" not in value:
+        return value
+    if "entered-in-error" in (value.get("status"), value.get("docStatus")):
+        return InvalidRecordError("status", "entered in error")
+    return dict(decode_attachments(value))
 
 
 def _json_lines(text: IO[str]) -> Iterator[Row]:

@@ -52,7 +52,10 @@ def select_records(
     grouped = {member for group in groups for member in group}
     patients = {member: records[index].patient or member for member, index in indices.items()}
     represented = {patients[member] for member in grouped & patients.keys()}
-    waiting = {patients[member]: member for member in sorted(patients) if patients[member] not in represented}
+    # A patient's last record wins. It is from their rarest stratum, which the vote would otherwise miss.
+    sizes = Counter(strata.values())
+    ordered = sorted(patients, key=lambda member: (-sizes[strata[member]], member))
+    waiting = {patients[member]: member for member in ordered if patients[member] not in represented}
     new_groups = _form_groups({member: strata[member] for member in waiting.values()}, min_records)
     ledger.add_vote_groups(min_records, new_groups)
     complete = [group for group in (*groups, *new_groups) if all(member in indices for member in group)]

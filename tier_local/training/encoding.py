@@ -274,6 +274,8 @@ class Encoder:
             return self._encode_classification(self._data, record)
         if isinstance(self._data, TextData):
             tokens = self._tokenize(self._append_eos(self._escape(record.messages[0].content)))[0]
+            if len(tokens) < 2:
+                raise InvalidInputError("the record has no text")
             return Example(tokens, np.arange(len(tokens)) > 0, record.stratum)
         return self._encode_chat(record)
 
@@ -287,6 +289,7 @@ class Encoder:
 
     def _encode_chat(self, record: Record) -> Example:
         """Tokenize a chat, training on every assistant turn."""
+        self._check_reasoning(record)
         messages = self._with_system([self._prepare_message(message) for message in record.messages])
         full = self._append_eos(self._render(messages))
         spans: list[tuple[int, int]] = []
@@ -299,8 +302,11 @@ class Encoder:
             if full.startswith(prompt) and full.startswith(completed) and len(prompt) < len(completed):
                 start, end = len(prompt), self._end_of_turn(completed)
                 # GLM has no end-of-turn token: it stops by starting the user's turn.
-                if not self._control.search(full, start, end) and (stop := self._control.match(full, end)):
+                has_stop = any(found.end() == end for found in self._control.finditer(full, start, end))
+                if not has_stop and (stop := self._control.match(full, end)):
                     end = stop.end()
+            elif is_last and uses_reasoning(self._data):
+                raise InvalidInputError("the base model's thinking mode does not fit the record's last turn")
             elif is_last:
                 raise InvalidInputError(
                     "the base model's chat template renders the prompt differently once a completion "
@@ -308,13 +314,24 @@ class Encoder:
                 )
             else:
                 start, end = self._find_rewritten_turn(messages, index, full)
-            self._require_reasoning_learnt(message, full[start:end])
+            if message.get("reasoning_content", "") not in full[start:end]:
+                raise InvalidInputError(
+                    "the base model's chat template drops reasoning; most keep only that of the last turn"
+                )
             spans.append((start, end))
         tokens, starts, ends = self._tokenize(full)
         loss_mask = np.zeros(len(tokens), dtype=np.bool_)
         for start, end in spans:
             loss_mask |= (ends > start) & (starts < end)
         return Example(tokens, loss_mask, record.stratum)
+
+    def _check_reasoning(self, record: Record) -> None:
+        for message in (each for each in record.messages if each.role == "assistant"):
+            reasoning, response = split_reasoning(message.content)
+            if reasoning and not uses_reasoning(self._data):
+                raise InvalidInputError("the record has reasoning: set data.reasoning to true, or remove it")
+            if reasoning and not response:
+                raise InvalidInputError("the record has reasoning, but no response after it")
 
     def _find_rewritten_turn(self, messages: list[dict[str, str]], index: int, full: str) -> tuple[int, int]:
         """Return the span of an earlier completion in the rendered chat, with its end-of-turn token."""
@@ -328,17 +345,6 @@ class Encoder:
             return start, end + stop.end()
         ending = self._render(masked[: index + 1]).partition(_PLACEHOLDER)[2]
         return start, end + len(ending) if after.startswith(ending) else end
-
-    def _require_reasoning_learnt(self, message: dict[str, str], completion: str) -> None:
-        """Raise unless the model would learn a message's reasoning."""
-        if "reasoning_content" not in message:
-            return
-        if not uses_reasoning(self._data):
-            raise InvalidInputError("the record has reasoning: set data.reasoning to true, or remove it")
-        if message["reasoning_content"] not in completion:
-            raise InvalidInputError(
-                "the base model's chat template drops reasoning; most keep only that of the last turn"
-            )
 
     def _encode_classification(self, data: ChoicesData, record: Record) -> Example | None:
         limit = data.max_tokens - max(map(len, self.label_token_ids))

@@ -142,13 +142,15 @@ def count_records(path: Path) -> int:
     return len(_read(path, lambda line: bool(parse_record(line))))
 
 
-def read_records_by_line(path: Path) -> dict[int, Record]:
+def read_records_by_line(path: Path, on_unusable: Callable[[str], None] | None = None) -> dict[int, Record]:
     """Return each record by its line number (from 1), without reference to a task.
+
+    With `on_unusable`, malformed lines are skipped as in `read_records`.
 
     Raises:
         InvalidInputError: The file is unreadable or empty, or a line is malformed.
     """
-    return _read(path, parse_record)
+    return _read(path, parse_record, on_unusable)
 
 
 def parse_record(line: bytes) -> Record:
@@ -159,8 +161,16 @@ def parse_record(line: bytes) -> Record:
 
 
 def normalize_patient_id(identifier: str) -> str:
-    """Return a patient's identifier without spaces around it, and without the URL of a FHIR reference."""
-    return re.sub(r"^(.*/)?Patient/|^urn:uuid:|/_history/[^/]*$", "", identifier.strip())
+    """Return a patient's identifier without the parts that depend on how it was exported."""
+    identifier = re.sub(r"^(.*/)?Patient/|^urn:uuid:|/_history/[^/]*$", "", identifier.strip())
+    # Excel drops a number's leading zeros, and pandas appends ".0".
+    number = re.fullmatch(r"([0-9]+)(\.0)?", identifier)
+    return (number[1].lstrip("0") or "0") if number else identifier
+
+
+def is_plain_patient_id(identifier: str) -> bool:
+    """Return whether a text is one identifier, and not a CSV row or an unresolved FHIR reference."""
+    return identifier.isprintable() and re.fullmatch(r'[^#?",;]+', identifier) is not None
 
 
 def _has_key(line: bytes, key: bytes) -> bool:

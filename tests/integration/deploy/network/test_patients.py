@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from contracts.task.data import ChoicesData
 from deploy.demo import random_llama
 from deploy.network.hospital_operations import Hospital
 from deploy.operator_api.hospital import API
@@ -19,7 +20,7 @@ from tier_local.policy.consent import RoundInfo, open_ledger
 from tier_local.policy.vote_groups import select_records
 from tier_local.runners.commands import read_spec
 from tier_local.training.encoding import load_tokenizer
-from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, Record, read_records_by_line
+from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, Message, Record, read_records_by_line
 
 NOTE = "--column=note=note_text"
 DIGEST = "0x" + "11" * 32
@@ -122,7 +123,29 @@ def test_opt_out_list_is_refused_if_it_could_have_no_effect(home: Path, task: Pa
     command = ("hospital", "withdraw", "--config", home, "--patients", opt_outs)
     assert run(*command, "--dry-run")["data"]["records"] == 6
     register(home, task, export(tmp_path / "note.csv", 1, "unrecognized"))
+    for file in (home / "records").iterdir():
+        file.write_text(file.read_text() + "a damaged line")
     run(*command, exit_code=3)
+    opt_outs.write_text("MRN1,a second column")
+    run(*command, exit_code=2)
+
+
+def test_vote_keeps_a_rare_label_of_patients_with_many_records(tmp_path: Path) -> None:
+    data = ChoicesData(kind="choices", labels=("common", "rare"), max_tokens=64)
+    records = [
+        Record(
+            (Message(role="user", content=f"{patient} {note}"),),
+            int(patient < 5 and note == 0),
+            bytes([patient]),
+        )
+        for patient in range(15)
+        for note in range(20)
+    ]
+    with open_ledger(tmp_path) as ledger:
+        assert (
+            sorted(records[index].stratum for index in select_records(ledger, records, data, 5))
+            == [0] * 10 + [1] * 5
+        )
 
 
 def test_raw_notes_are_trained_evaluated_and_exported(home: Path, task: Path, tmp_path: Path) -> None:

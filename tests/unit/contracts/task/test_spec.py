@@ -96,6 +96,7 @@ def test_defaults_are_frozen() -> None:
         "BaseModelSpec.precision": "float32",
         "ChatData.max_vote_examples": None,
         "ChatData.min_stratum_records": 1,
+        "ChatData.reasoning": False,
         "ChatData.strata": None,
         "ChatData.system": None,
         "ChatData.template": "model",

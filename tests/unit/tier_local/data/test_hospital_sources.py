@@ -83,6 +83,17 @@ def test_order_of_a_label_set_does_not_matter(tmp_path: Path, codes: object) -> 
     assert parse(tmp_path, {"text": "a", "label": codes}, *columns)[1].turns[1]["content"] == "E11.9; I10"
 
 
+@pytest.mark.parametrize("codes", [[0, 1, 0], "{I10,E11}", "['I10' 'E11']", ";", None])
+def test_label_set_that_could_be_misread_is_refused(tmp_path: Path, codes: object) -> None:
+    with pytest.raises(InvalidRecordError):
+        parse(tmp_path, {"text": "a", "codes": codes}, "labels=codes")
+
+
+@pytest.mark.parametrize("identifier", [7, 7.0, "7.0", "0007", "Patient/7/_history/2"])
+def test_patient_is_the_same_in_every_kind_of_export(tmp_path: Path, identifier: object) -> None:
+    assert parse(tmp_path, {"text": "a", "mrn": identifier})[1].patient == "7"
+
+
 def test_text_is_a_raw_note_only_if_no_column_could_be_its_completion(tmp_path: Path) -> None:
     assert parse(tmp_path, {"text": "a", "mrn": 1})[0].columns.keys() == {"note", "patient"}
     with pytest.raises(InvalidInputError):

@@ -81,7 +81,12 @@ def test_reasoning_is_learnt_once(name: str) -> None:
 
 @pytest.mark.parametrize(
     ("name", "reasoning", "more"),
-    [("qwen3", False, ()), ("qwen3", True, ("ASK2", "SAY2")), ("deepseek_r1_distill", True, ())],
+    [
+        ("llama3", False, ()),
+        ("qwen3", False, ()),
+        ("qwen3", True, ("ASK2", "SAY2")),
+        ("deepseek_r1_distill", True, ()),
+    ],
 )
 def test_reasoning_that_would_be_lost_is_refused(name: str, reasoning: bool, more: tuple[str, ...]) -> None:
     with pytest.raises(InvalidInputError):
