@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from io import FileIO
 from pathlib import Path
 
-from collegium.system.files import sync_folder, try_lock
+from collegium.system.files import locked_folder, sync_folder, try_lock
 from orchestrator.artifacts import receiving
 from orchestrator.artifacts.ports import (
     ArtifactStore,
@@ -213,8 +213,10 @@ class FolderArtifactStore(ArtifactStore):
         if _touch(path):
             temporary.unlink(missing_ok=True)
             return False
-        receiving.require_room(0, self._space)
-        _rename_durably(temporary, path)
+        # Locked, because the quota check would miss a file that another upload moves meanwhile.
+        with translate_disk_errors(), locked_folder(self._folder):
+            receiving.require_room(0, self._space)
+            _rename_durably(temporary, path)
         return True
 
     def _parts_folder(self) -> Path:

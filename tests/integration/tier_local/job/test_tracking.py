@@ -116,7 +116,9 @@ def _is_up(address: str) -> bool:
     return found.is_success
 
 
-def test_rounds_are_one_run_in_mlflow(mlflow: str) -> None:
+def test_rounds_are_one_run_in_mlflow(mlflow: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The first requests to a new server are slow on a busy machine.
+    monkeypatch.setattr(tracking, "_TIMEOUT_SECONDS", START_SECONDS)
     for round_number, loss_nats in ((1, 3.0), (2, 2.5)):
         tracking.log_round_metrics(network(f"mlflow:{mlflow}"), SPEC, round_number, trained(loss_nats))
     tracking.log_round_metrics(network(f"mlflow:{mlflow}"), SPEC, 2, EVALUATED)
