@@ -87,7 +87,7 @@ test: setup ## run all checks and the default test suites
 # A file's tests run in one process, because they share expensive fixtures.
 BY_FILE := --dist loadfile --no-loadscope-reorder
 # Slowest suites first.
-TESTS := $(addprefix tests/,integration faults chain browser/test_live.py property unit)
+TESTS := $(addprefix tests/,e2e/test_tabular_task.py integration faults chain browser/test_live.py property unit)
 
 .PHONY: test-python
 test-python: setup ## run the Python tests in four processes, except those marked `slow` or `fault`
@@ -179,7 +179,7 @@ test-contracts: setup ## run the Solidity tests (Forge, with fuzzing)
 	cd $(EVM) && $(FORGE) test --offline
 
 .PHONY: bench
-bench: setup ## run the benchmarks and compare them with their targets; ONLY=gas,incentives,aggregation,verify,api,artifacts,chain,sse,pages,scale,start,inner,learning,rivals,training; DATA=folder of MedQuAD; SEEDS=n; writes var/bench/NAME.json
+bench: setup ## run the benchmarks and compare them with their targets; ONLY=gas,incentives,aggregation,verify,api,artifacts,chain,sse,pages,scale,start,inner,learning,rivals,training,kinds; DATA=folder of data sets; SEEDS=n; writes var/bench/NAME.json
 	DATA=$(DATA) $(BIN)/python -m tests.bench $(if $(ONLY),--only $(ONLY))
 
 .PHONY: rivals-plot

@@ -52,6 +52,7 @@ nav:
   - Tutorials:
       - tutorials/demo.md
       - tutorials/train.md
+      - tutorials/risk-model.md
   - How-to guides:
       - Deploy:
           - how-to/deploy-hub.md
@@ -78,8 +79,10 @@ nav:
           - how-to/compliance-reports.md
       - Train and verify:
           - how-to/hospital-data.md
+          - how-to/feasibility.md
           - how-to/simulate.md
           - how-to/custom-trainer.md
+          - how-to/custom-kind.md
           - how-to/validators.md
   - Reference:
       - reference/glossary.md
@@ -91,6 +94,7 @@ nav:
           - reference/limits.md
       - Configuration:
           - reference/task-spec.md
+          - reference/task-kinds.md
           - reference/adapters.md
           - reference/hospital-policy.md
           - reference/hub-settings.md

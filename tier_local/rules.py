@@ -24,6 +24,7 @@ class Rule(Enum):
     BASE_MODELS = "base_models"
     PRECISIONS = "precisions"
     TRAINERS = "trainers"
+    KINDS = "kinds"
     DATASETS = "datasets"
     STEPS_PER_ROUND = "steps_per_round"
     EPOCHS_PER_ROUND = "epochs_per_round"
@@ -58,6 +59,7 @@ _PUBLIC_MESSAGES = {
     Rule.BASE_MODELS: "the policy does not permit this base model",
     Rule.PRECISIONS: "the policy does not permit a base model in this precision",
     Rule.TRAINERS: "the policy does not permit this trainer",
+    Rule.KINDS: "the policy does not permit this kind of task with this code",
     Rule.DATASETS: "the policy does not permit this use of the dataset",
     Rule.STEPS_PER_ROUND: "the task needs more steps per round than the policy permits",
     Rule.EPOCHS_PER_ROUND: "the task needs more epochs per round than the policy permits",
@@ -70,7 +72,7 @@ _PUBLIC_MESSAGES = {
     Rule.DEVICE: "the site cannot use its GPU; the hospital's staff can run `collegium hospital doctor`",
     Rule.WORKERS: "the site's workers did not start, or do not support this task; the hospital's staff can "
     "run `collegium hospital doctor`",
-    Rule.METRICS: "the policy withholds metrics, so the hospital cannot evaluate adapters",
+    Rule.METRICS: "the policy withholds metrics, so the hospital cannot evaluate adapters or count records",
     Rule.GRADIENTS: "the policy does not permit gradient averaging, or not with batches this small",
     Rule.PRIVACY_BUDGET: "the annual privacy budget is used up",
     Rule.EGRESS_LOG: "the hospital cannot read or write its egress log",

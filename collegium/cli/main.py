@@ -20,7 +20,7 @@ app = typer.Typer(
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,
-    help="Federated fine-tuning of language models across hospital networks, without a trusted third party."
+    help="Federated learning across hospital networks, without a trusted third party."
     "\n\nExit codes: 0 success, 1 failure, 2 invalid usage or input, 3 refused, 4 timed out.",
 )
 

@@ -21,6 +21,7 @@ from contracts.api.ledger import FaultResponse, PointsResponse
 from contracts.api.models import ModelResponse
 from contracts.api.nodes import NodeResponse
 from contracts.api.rounds import RoundResponse
+from contracts.api.statistics import DatasetStatistics, StatisticsResponse
 from contracts.api.status import EgressSummary, NetworkStatus
 from contracts.api.tasks import ImprovementResponse, TaskResponse
 from contracts.api.withdrawals import WithdrawalResponse
@@ -151,6 +152,10 @@ class Client(Session):
         """
         self.send("PUT", f"/v1/nodes/{node}/sites/{site}/egress", json=summary.model_dump(mode="json"))
 
+    def report_statistics(self, node: str, template: str, statistics: DatasetStatistics) -> None:
+        """Replace the counts of the operator's own network for the task template with this digest."""
+        self.send("PUT", f"/v1/nodes/{node}/statistics/{template}", json=statistics.model_dump())
+
     def report_withdrawal(
         self, node: str, *, task: int, first_round: int, records: int
     ) -> WithdrawalResponse:
@@ -233,6 +238,10 @@ class Client(Session):
     def delete_task_template(self, spec_digest: str) -> None:
         """Remove a task template."""
         self.delete(f"/v1/task-templates/{spec_digest}")
+
+    def statistics(self, template: str) -> Iterator[StatisticsResponse]:
+        """List the counts that the networks have reported for the task template with this digest."""
+        return self._list(StatisticsResponse, f"/v1/task-templates/{template}/statistics")
 
     def model_card(self, digest: str) -> str:
         """Return the text of the model card for the model with this digest."""

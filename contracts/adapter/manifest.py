@@ -66,7 +66,7 @@ class TensorSpec(SpecModel):
 
     name: TensorName
     dtype: DtypeName
-    shape: Annotated[tuple[Dimension, ...], Field(min_length=1, max_length=4)]
+    shape: Annotated[tuple[Dimension, ...], Field(min_length=1, max_length=5)]
 
     @property
     def size_bytes(self) -> int:

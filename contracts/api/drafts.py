@@ -31,20 +31,23 @@ class TaskTemplateResponse(ResponseModel):
     """A base model, adapter configuration and initial adapter from which tasks can be drafted.
 
     `task_template` is the digest of the template's spec, and `template` the kind of chat template.
-    `max_tokens` and the fields after it are the defaults for drafts.
+    `max_tokens` and the fields after it are the defaults for drafts. `template` and `max_tokens` are null
+    unless the model is a causal language model.
     """
 
     task_template: Digest
+    name: str = "template"
+    kind: str = "chat"
     base_model: str
     base_model_digest: Digest
     precision: str
-    template: Literal["model", "plain"]
+    template: Literal["model", "plain"] | None
     method: str
     rank: int | None
     adapter_bytes: int
     initial_adapter_digest: Digest
     trainer: str
-    max_tokens: int
+    max_tokens: int | None
     steps: int
     epochs: float | None
     inner_rounds: int
@@ -52,6 +55,7 @@ class TaskTemplateResponse(ResponseModel):
     batch_size: int
     learning_rate: float
     rule: str
+    min_improvement_micronats: int = DRAFT_EARLY_STOPPING.min_improvement_micronats
 
 
 def _default(term: str) -> Any:
@@ -67,6 +71,8 @@ class TaskDraft(BaseModel):
     default to the template's values. `requested_nodes` are the nodes that the dashboard asks for approval
     (all, if empty); the list is not stored on chain.
 
+    The kind `template` keeps the template's whole data section. Any model other than a causal language model
+    needs it. `tolerance_micronats` and `min_improvement_micronats` default to the template's, if it has them.
     An `early_stopping_rounds` of 0 turns early stopping off.
     """
 
@@ -77,7 +83,7 @@ class TaskDraft(BaseModel):
     task_template: Digest
     start_from: Digest | None = None
 
-    kind: Literal["chat", "choices"] = "chat"
+    kind: Literal["chat", "choices", "template"] = "chat"
     system: str | None = None
     prompt: str | None = None
     labels: tuple[str, ...] | None = None
@@ -98,11 +104,11 @@ class TaskDraft(BaseModel):
 
     rounds: StrictInteger = _default("rounds")
     early_stopping_rounds: StrictInteger = DRAFT_EARLY_STOPPING.rounds
-    min_improvement_micronats: StrictInteger = DRAFT_EARLY_STOPPING.min_improvement_micronats
+    min_improvement_micronats: StrictInteger | None = None
     proposers: StrictInteger = _default("proposers")
     voters: StrictInteger = _default("voters")
     min_seats: StrictInteger = _default("min_seats")
-    tolerance_micronats: StrictInteger = _default("tolerance_micronats")
+    tolerance_micronats: StrictInteger | None = None
     training_s: StrictInteger = _default("training_s")
     committing_s: StrictInteger = _default("committing_s")
     revealing_s: StrictInteger = _default("revealing_s")

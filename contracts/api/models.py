@@ -53,7 +53,7 @@ class ReportResponse(ResponseModel):
 
 
 class AccuracyResponse(ResponseModel):
-    """Accuracy on a set of records. `correct` is null for free-text generation, which has only a loss."""
+    """Accuracy on a set of records. `correct` is null if the task has no labels."""
 
     records: Annotated[int, Field(ge=1)]
     correct: Annotated[int, Field(ge=0)] | None
@@ -83,6 +83,15 @@ class StratumResponse(AccuracyResponse):
     name: str
 
 
+class MetricResponse(ResponseModel):
+    """A metric such as `rmse` or `auroc`, with the 95% confidence interval that its evaluator computed."""
+
+    name: str
+    value: float
+    low: float | None
+    high: float | None
+
+
 class EvaluationResponse(AccuracyResponse):
     """Evaluation of the adapter `digest` on the test set `name`. Round 0 is the initial adapter."""
 
@@ -92,6 +101,7 @@ class EvaluationResponse(AccuracyResponse):
     digest: str
     test_set_digest: str | None = None
     loss_nats: float
+    metrics: tuple[MetricResponse, ...] = ()
 
 
 class ResultsResponse(EvaluationResponse):
@@ -168,6 +178,7 @@ class ModelCardResponse(ResponseModel):
 
     model: ModelResponse
     spec_digest: str
+    kind: str
     base_model: str
     base_model_digest: str
     method: str

@@ -82,7 +82,8 @@ class ProcessingRecordResponse(ResponseModel):
     rounds_played: int
     base_model: str
     method: str
-    record_kind: Literal["chat", "choices", "text"]
+    record_kind: str
+    columns: tuple[str, ...]
     strata: tuple[str, ...]
     participants: tuple[ParticipantResponse, ...]
     members: tuple[NetworkResponse, ...]

@@ -27,6 +27,9 @@ class Lora(SpecModel):
 
     ``rslora`` scales by the square root of the rank (arXiv:2312.03732). ``dora`` trains the weights'
     magnitude separately from their direction (arXiv:2402.09353).
+
+    ``trainable_token_indices`` also trains these tokens' rows in the embeddings and the output head of a
+    causal language model: ``all``, or the ids of tokens that were added after pre-training.
     """
 
     method: Literal["lora", "rslora", "dora"]
@@ -34,6 +37,7 @@ class Lora(SpecModel):
     alpha: Annotated[float, Field(gt=0, le=4096)]
     target_modules: TargetModules = "all_linear"
     layers_to_transform: LayerIndices = "all"
+    trainable_token_indices: Literal["all"] | tuple[Annotated[int, Field(ge=0, lt=1 << 24)], ...] = ()
 
 
 class Ia3(SpecModel):
@@ -58,7 +62,7 @@ class PrefixTuning(SpecModel):
 
 
 class FullFineTuning(SpecModel):
-    """Training of all weights. The adapter is their difference from the base model."""
+    """Training of all weights. The adapter holds them, or for a causal language model their change."""
 
     method: Literal["full"]
 

@@ -1,10 +1,10 @@
 """The frozen base model: its source, digest and precision."""
 
-from typing import Annotated, Literal
+from typing import Annotated, Literal, Self
 
-from pydantic import Field, StringConstraints, ValidationError
+from pydantic import Field, StringConstraints, ValidationError, model_validator
 
-from contracts.digests import Digest
+from contracts.digests import ZERO_DIGEST, Digest
 from contracts.spec_model import SpecModel
 
 Precision = Literal["float32", "bfloat16", "float16", "nf4"]
@@ -45,6 +45,15 @@ class FolderSource(SpecModel):
         return f"folder:{self.name}"
 
 
+class NoSource(SpecModel):
+    """No pretrained model: the task trains from scratch, and its adapter holds all weights."""
+
+    kind: Literal["none"]
+
+    def __str__(self) -> str:
+        return "none"
+
+
 Source = Annotated[HubSource | PackageSource | FolderSource, Field(discriminator="kind")]
 """Where a model comes from. As text: ``hub:NAME@COMMIT``, ``package:NAME`` or ``folder:NAME``."""
 
@@ -77,9 +86,15 @@ class BaseModelSpec(SpecModel):
 
     ``digest`` covers everything that affects the model's output: weights, configuration, tokenizer and chat
     template (see ``tier_local.training.model_files``). A network with different files detects that before
-    training.
+    training. Without a pretrained model, it is all zeros.
     """
 
-    source: Source
+    source: Annotated[HubSource | PackageSource | FolderSource | NoSource, Field(discriminator="kind")]
     digest: Digest
     precision: Precision = "float32"
+
+    @model_validator(mode="after")
+    def _check_digest(self) -> Self:
+        if isinstance(self.source, NoSource) and self.digest != ZERO_DIGEST:
+            raise ValueError("without a base model, the digest must be all zeros")
+        return self

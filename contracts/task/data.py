@@ -1,16 +1,57 @@
-"""The data section of a task spec: how records become prompts and completions."""
+"""The data section of a task spec: the kind of task, and how records become examples."""
 
-from typing import Annotated, Literal
+from typing import Annotated, Literal, Self, get_args
 
-from pydantic import Field, StringConstraints, ValidationInfo, field_validator
+import rfc8785
+from pydantic import (
+    Discriminator,
+    Field,
+    JsonValue,
+    StringConstraints,
+    Tag,
+    ValidationInfo,
+    field_validator,
+    model_validator,
+)
 
+from contracts.digests import Digest
+from contracts.errors import InvalidTaskSpecError
 from contracts.spec_model import SpecModel
 
 ShortName = Annotated[str, StringConstraints(min_length=1, max_length=200)]
+KindName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63}$")]
+StratumWeights = Literal["equal", "examples"]
+
+LANGUAGE_KINDS = ("chat", "choices", "text")
+BuiltinKind = Literal[
+    "embedding-classification",
+    "forecasting",
+    "image-classification",
+    "tabular-classification",
+    "tabular-regression",
+    "text-classification",
+    "token-classification",
+]
+"""The task kinds that every site has, besides those of causal language models."""
 
 
 class _Data(SpecModel):
-    """Options shared by all data kinds.
+    """Options shared by all task kinds.
+
+    Attributes:
+        stratum_weights: Governs training and voting alike. With ``equal``, every stratum or label weighs the
+            same, however rare. With ``examples``, every example does, which keeps probabilities calibrated.
+        min_stratum_records: With equal weights, a vote ignores a stratum with fewer records in the network.
+        max_vote_examples: Held-out examples that a site evaluates in a vote; None means all of them.
+    """
+
+    stratum_weights: StratumWeights = "equal"
+    min_stratum_records: Annotated[int, Field(ge=1, le=10_000)] = 1
+    max_vote_examples: Annotated[int, Field(ge=1, le=10_000_000)] | None = None
+
+
+class _LanguageData(_Data):
+    """Options shared by the tasks of causal language models.
 
     Attributes:
         template: ``model`` applies the base model's chat template. ``plain`` concatenates the texts, for
@@ -19,32 +60,30 @@ class _Data(SpecModel):
         max_tokens: Maximum length of an example.
         too_long: ``skip`` drops longer records. ``cut`` truncates the end of the prompt text (``choices``) or
             of the completion (``chat``).
-        min_stratum_records: A stratum with fewer records in the whole network is ignored.
-        max_vote_examples: Held-out examples that a site evaluates in a vote; None means all of them.
     """
 
     template: Literal["model", "plain"] = "model"
     system: Annotated[str, StringConstraints(min_length=1, max_length=10_000)] | None = None
     max_tokens: Annotated[int, Field(ge=2, le=1 << 20)]
     too_long: Literal["skip", "cut"] = "skip"
-    min_stratum_records: Annotated[int, Field(ge=1, le=10_000)] = 1
-    max_vote_examples: Annotated[int, Field(ge=1, le=10_000_000)] | None = None
 
 
-class ChatData(_Data):
+class ChatData(_LanguageData):
     """Conversations that end with a free-form completion.
 
     A record's loss is the mean over its completion tokens, in nats. If ``strata`` is set, every record names
-    its stratum and all strata have equal weight. Otherwise all records form one stratum. With ``reasoning``,
-    the model also learns the reasoning before each completion, in its own thinking mode.
+    its stratum. Otherwise all records form one. With ``reasoning``, the model also learns the
+    reasoning before each completion, in its own thinking mode.
     """
 
     kind: Literal["chat"]
     strata: Annotated[tuple[ShortName, ...], Field(min_length=2, max_length=1000)] | None = None
     reasoning: bool = False
+    multi_label: bool = False
+    """Whether a completion is a set of labels, separated by semicolons. Evaluation then reports F1."""
 
 
-class TextData(_Data):
+class TextData(_LanguageData):
     """Continued pre-training on raw notes, without a chat template. A record's loss is its mean per token."""
 
     kind: Literal["text"]
@@ -52,7 +91,7 @@ class TextData(_Data):
     system: None = None
 
 
-class ChoicesData(_Data):
+class ChoicesData(_LanguageData):
     """Classification: the model picks one of a fixed set of labels by log-probability.
 
     A record's loss is the cross-entropy over the labels, in nats, and its stratum is its label.
@@ -102,15 +141,71 @@ class ChoicesData(_Data):
         return label_words
 
 
-Data = Annotated[ChatData | ChoicesData | TextData, Field(discriminator="kind")]
+class ModuleData(_Data):
+    """A task for any other PyTorch module. The kind's code is installed at each site, and never sent.
+
+    Attributes:
+        kind: The name of a built-in kind, or of a third party's.
+        code_digest: Identifies the code of a third party's kind.
+        inputs: The columns from which the model predicts.
+        target: The column that it predicts.
+        labels: In a classification task, the target's values. A record's stratum is then its label.
+        options: The kind's own settings, which the sites validate.
+    """
+
+    kind: KindName
+    code_digest: Digest | None = None
+    inputs: Annotated[tuple[ShortName, ...], Field(max_length=2000)] = ()
+    target: ShortName
+    labels: Annotated[tuple[ShortName, ...], Field(min_length=2, max_length=1000)] | None = None
+    options: dict[ShortName, JsonValue] = Field(default_factory=dict)
+
+    @property
+    def columns(self) -> tuple[str, ...]:
+        """All columns that the task reads: the inputs, then the target."""
+        return (*self.inputs, self.target)
+
+    @model_validator(mode="after")
+    def _check_fields(self) -> Self:
+        if (self.kind in get_args(BuiltinKind)) != (self.code_digest is None):
+            raise ValueError("set code_digest if, and only if, the kind is not built in")
+        if len({*self.columns, "patient"}) <= len(self.columns):
+            raise ValueError('inputs and target must be different columns, and none may be named "patient"')
+        if self.labels and len(set(self.labels)) != len(self.labels):
+            raise ValueError("labels must be unique")
+        # Raises `ValueError` for numbers that have no canonical form, and so no digest.
+        rfc8785.dumps(self.options)
+        return self
+
+
+def _get_tag(data: object) -> str:
+    kind = data.get("kind") if isinstance(data, dict) else getattr(data, "kind", None)
+    return str(kind) if kind in LANGUAGE_KINDS else "module"
+
+
+LanguageData = ChatData | ChoicesData | TextData
+Data = Annotated[
+    Annotated[ChatData, Tag("chat")]
+    | Annotated[ChoicesData, Tag("choices")]
+    | Annotated[TextData, Tag("text")]
+    | Annotated[ModuleData, Tag("module")],
+    Discriminator(_get_tag),
+]
+
+
+def require_language_data(data: Data) -> LanguageData:
+    """Return a task's data section, or raise `InvalidTaskSpecError` if it has no causal language model."""
+    if isinstance(data, ModuleData):
+        raise InvalidTaskSpecError(f"this needs a causal language model, but the task's kind is {data.kind}")
+    return data
 
 
 def get_strata(data: Data) -> tuple[str, ...]:
     """Return the names of the subsets of records (strata) that are evaluated separately, in reporting order.
 
-    These are the labels for ``ChoicesData``, and otherwise ``data.strata``, or ``("all",)`` if it has none.
+    These are the labels of a classification task, or ``data.strata``, or else ``("all",)``.
     """
-    if isinstance(data, ChoicesData):
+    if isinstance(data, ChoicesData | ModuleData) and data.labels:
         return data.labels
     return data.strata if isinstance(data, ChatData) and data.strata else ("all",)
 

@@ -5,7 +5,7 @@ from typing import Annotated
 from pydantic import StringConstraints
 
 from contracts.spec_model import SpecModel
-from contracts.task.data import ChoicesData, Data, TextData
+from contracts.task.data import ChoicesData, Data, TextData, require_language_data
 
 _Text = Annotated[str, StringConstraints(max_length=10_000, pattern=r"\S")]
 
@@ -25,6 +25,7 @@ def example_parts(data: Data, example: ExampleRecord) -> list[tuple[str, bool]]:
     Returns:
         ``(text, is_in_loss)`` pairs in order: the system message if any, the prompt, the completion.
     """
+    data = require_language_data(data)
     prompt, completion = example.text, example.completion
     if isinstance(data, ChoicesData):
         prompt, completion = (

@@ -2,10 +2,15 @@
 
 from contracts.task.adapter import FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning
 from contracts.task.base_model import HubSource
+from contracts.task.data import LANGUAGE_KINDS
 from contracts.task.spec import TaskSpec
 
 PEFT_CONFIG_FILE = "adapter_config.json"
 PEFT_WEIGHTS_FILE = "adapter_model.safetensors"
+PEFT_TASK_TYPES = dict.fromkeys(LANGUAGE_KINDS, "CAUSAL_LM") | {
+    "text-classification": "SEQ_CLS",
+    "token-classification": "TOKEN_CLS",
+}
 
 
 def build_peft_config(spec: TaskSpec) -> dict[str, object] | None:
@@ -16,13 +21,17 @@ def build_peft_config(spec: TaskSpec) -> dict[str, object] | None:
     """
     source = spec.base_model.source
     config: dict[str, object] = {
-        "task_type": "CAUSAL_LM",
+        "task_type": PEFT_TASK_TYPES.get(spec.data.kind),
         "inference_mode": True,
         "base_model_name_or_path": source.name if isinstance(source, HubSource) else None,
         "revision": source.revision if isinstance(source, HubSource) else None,
     }
     match spec.adapter:
-        case Lora(method=method, rank=rank, alpha=alpha):
+        case Lora(method=method, rank=rank, alpha=alpha, trainable_token_indices=tokens):
+            token_rows = {
+                name: sorted(range(shape[0]) if tokens == "all" else set(tokens))
+                for name, shape in _find_module_shapes(spec, ".token_adapter.trainable_tokens_delta").items()
+            }
             return config | {
                 "peft_type": "LORA",
                 "r": rank,
@@ -30,6 +39,8 @@ def build_peft_config(spec: TaskSpec) -> dict[str, object] | None:
                 "use_rslora": method == "rslora",
                 "use_dora": method == "dora",
                 "target_modules": sorted(_find_module_shapes(spec, ".lora_A.weight")),
+                "modules_to_save": _find_head(spec) or None,
+                "trainable_token_indices": token_rows or None,
             }
         case Ia3():
             shapes = _find_module_shapes(spec, ".ia3_l")
@@ -46,6 +57,12 @@ def build_peft_config(spec: TaskSpec) -> dict[str, object] | None:
             }
         case FullFineTuning():
             return None
+
+
+def _find_head(spec: TaskSpec) -> list[str]:
+    """Return the modules that are trained in full: an encoder's pooler, and its top-level layers."""
+    names = (name for name in _find_module_shapes(spec, ".weight") if ".lora_" not in name)
+    return sorted({"pooler" if "pooler" in name else name.partition(".")[0] for name in names})
 
 
 def _find_module_shapes(spec: TaskSpec, suffix: str) -> dict[str, tuple[int, ...]]:

@@ -17,12 +17,13 @@ from contracts.aggregation.spec import AggregationRule, NoOuterOptimiser, OuterO
 from contracts.digests import Digest, sha256_digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.protocol.early_stopping import EarlyStopping
+from contracts.protocol.terms import DEFAULT_TERMS
 from contracts.sanitize import sanitize_excerpt
 from contracts.spec_model import SpecModel
-from contracts.task.adapter import Adapter, FullFineTuning, PrefixTuning
-from contracts.task.base_model import BaseModelSpec
+from contracts.task.adapter import Adapter, FullFineTuning, Lora, PrefixTuning
+from contracts.task.base_model import BaseModelSpec, NoSource
 from contracts.task.compression import Compression, NoCompression
-from contracts.task.data import ChoicesData, Data
+from contracts.task.data import ChoicesData, Data, ModuleData
 from contracts.task.example import ExampleRecord
 from contracts.task.training import Training
 
@@ -50,6 +51,8 @@ class TaskSpec(SpecModel):
     data: Data
     example: ExampleRecord | None = None
     training: Training
+    tolerance_micronats: Annotated[int, Field(ge=0, le=2_000_000)] | None = None
+    """The tolerance that suits this task's loss. It is a default for the terms, which alone are binding."""
     early_stopping: EarlyStopping | None = None
     aggregation: AggregationRule
     outer_optimiser: OuterOptimiser = NoOuterOptimiser()
@@ -88,9 +91,34 @@ class TaskSpec(SpecModel):
         return self
 
     @model_validator(mode="after")
+    def _check_kind(self) -> Self:
+        if not isinstance(self.data, ModuleData):
+            if isinstance(self.base_model.source, NoSource):
+                raise ValueError(f"a {self.data.kind} task needs a base model")
+            return self
+        language_only = {
+            "example": self.example is not None,
+            f"the precision {self.base_model.precision}": self.base_model.precision != "float32",
+            f"the method {self.adapter.method}": not isinstance(self.adapter, Lora | FullFineTuning),
+            "trainable_token_indices": self._trains_tokens,
+            "gradient_checkpointing": self.training.gradient_checkpointing,
+            "aggregation space 'updates'": self.aggregation.space != "factors",
+        }
+        for setting, is_set in language_only.items():
+            if is_set:
+                raise ValueError(f"{setting} is only for causal language models, not for {self.data.kind}")
+        return self
+
+    @property
+    def _trains_tokens(self) -> bool:
+        return isinstance(self.adapter, Lora) and bool(self.adapter.trainable_token_indices)
+
+    @model_validator(mode="after")
     def _check_aggregation_space(self) -> Self:
         if self.aggregation.space == "factors":
             return self
+        if self._trains_tokens:
+            raise ValueError('trainable_token_indices needs aggregation.space = "factors"')
         if self.adapter.method not in ("lora", "rslora"):
             raise ValueError(
                 "aggregation space 'updates' supports only lora and rslora, "
@@ -102,6 +130,12 @@ class TaskSpec(SpecModel):
             )
         validate_lora_shapes({tensor.name: tensor.shape for tensor in self.manifest.tensors})
         return self
+
+    @property
+    def default_terms(self) -> dict[str, object]:
+        """The fields of the task's on-chain terms, before its creator overrides any."""
+        own = self.model_dump(include={"initial_adapter_digest", "tolerance_micronats"}, exclude_none=True)
+        return DEFAULT_TERMS | own | {"spec_digest": self.digest}
 
     @property
     def parent_manifest(self) -> Manifest:

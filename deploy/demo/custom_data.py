@@ -22,14 +22,13 @@ from pydantic import TypeAdapter
 from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import atomic_write
 from collegium.system.garbage_collection import reduce_full_collections
-from contracts.task.data import ChatData, Data
+from contracts.task.data import ChatData, LanguageData
 from deploy.demo.layout import write_json
 from deploy.demo.partitioning import MAX_BATCH_SIZE, MIN_RECORDS, Workload, partition
 from tier_local.data import drafts
 from tier_local.data.check import CheckResult, DataChecker, record_text
 from tier_local.data.columns import parse_column_options
 from tier_local.data.layouts import Layout
-from tier_local.data.model_size import count_parameters
 from tier_local.data.near_duplicates import group_near_duplicates
 from tier_local.data.row_files import Row, RowFile
 from tier_local.data.task_files import read_draft
@@ -37,12 +36,13 @@ from tier_local.errors import InnerRoundError, InvalidInputError
 from tier_local.files import make_output_folder
 from tier_local.training import model_cache as models
 from tier_local.training.encoding import Encoder, load_tokenizer
+from tier_local.training.model_size import count_parameters
 
 if TYPE_CHECKING:
     from transformers import PreTrainedTokenizerFast
 
 DEMO_MODEL = str(read_draft(Path(__file__).with_name("icd10_task.json")).base_model.source)
-_DATA: TypeAdapter[Data] = TypeAdapter(Data)
+_DATA: TypeAdapter[LanguageData] = TypeAdapter(LanguageData)
 
 _MAX_ROWS = 4000
 """More rows than eight hospitals can train on in three rounds."""
@@ -143,7 +143,7 @@ def prepare(
 
 def _check_records(
     data: Mapping[str, Any], tokenizer: "PreTrainedTokenizerFast", layouts: Mapping[RowFile, Layout]
-) -> tuple[Data, CheckResult]:
+) -> tuple[LanguageData, CheckResult]:
     """Validate and encode the records. Truncate chats if over 90% of the records stay usable."""
     data_spec = _DATA.validate_json(json.dumps(data))
     if isinstance(data_spec, ChatData) and data_spec.max_tokens > _CHAT_TOKENS:

@@ -45,6 +45,7 @@ def _load_models(task: Path, cache_folder: Path, _test_set: Path) -> Incremental
     """Load the base model once for each task and test set."""
     spec = read_spec(task)
     folder = model_cache.find(spec.base_model, cache_folder)
+    assert folder is not None
     return IncrementalComparison(spec, spec.data, folder, {}, torch.get_num_threads())
 
 

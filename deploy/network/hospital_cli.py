@@ -5,7 +5,7 @@ import shlex
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -263,6 +263,9 @@ def resume(config: ConfigOption = None, as_json: JsonOption = False) -> None:
 def approve(
     digest: Annotated[str | None, typer.Argument(help="SHA-256 digest of the task spec.")] = None,
     task: Annotated[Path | None, typer.Option(help="A task.json, instead of an offered task.")] = None,
+    dataset: Annotated[
+        str | None, typer.Option(help="Name of the data set, new or existing, that the task uses.")
+    ] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask; needs DIGEST or --task.")] = False,
     config: ConfigOption = None,
     as_json: JsonOption = False,
@@ -286,16 +289,18 @@ def approve(
                 f"{task} has the digest {review.digest}, not {digest}: ask the task's author"
             )
         warnings = [f"WARNING ({risk.code}): {risk.message}" for risk in review.warnings]
-        print_status("\n".join([*review.description, "", *warnings]))
-        if not yes and review.status != "approved":
+        print_status(
+            "\n".join([*review.description, f"Data set:    {dataset or review.dataset}", "", *warnings])
+        )
+        if not yes and (review.status != "approved" or dataset not in (None, review.dataset)):
             print_status("Compare the digest with the one that the consortium's council signed.")
             typer.echo(
                 f"Type yes to let {review.name} use the records of {settings.name}: ", nl=False, err=True
             )
             if sys.stdin.readline().strip().lower() != "yes":
                 raise MachineCommandError("nothing was approved; scripts can pass --yes", ExitCode.REFUSED)
-        hospital.approve_task(review.digest)
-        audit_command(hospital.file, f"approve task {review.digest}")
+        hospital.approve_task(review.digest, dataset)
+        audit_command(hospital.file, f"approve task {review.digest}" + (f" on {dataset}" if dataset else ""))
         if hospital.read_policy().tasks == "any":
             message = f'{settings.policy_file} says "tasks": "any", so every task is permitted already.'
         else:
@@ -358,15 +363,20 @@ def fetch_model(
     spec = _read_spec(task, as_json)
     with _open_hospital(config, as_json) as hospital:
         folder = hospital.fetch_model(spec or _find_latest_task(hospital), path, print_status)
-        audit_command(hospital.file, f"fetch model {folder.name}")
-    print_result({"folder": str(folder)}, f"the base model is in {folder}; no restart is needed", as_json)
+        if folder is not None:
+            audit_command(hospital.file, f"fetch model {folder.name}")
+    text = f"the base model is in {folder}; no restart is needed" if folder else "the task has no base model"
+    print_result({"folder": folder and str(folder)}, text, as_json)
 
 
 @app.command()
 def dataset(
-    file: Annotated[Path, typer.Argument(help="JSON Lines, JSON, CSV, TSV, Excel, Parquet or Arrow.")],
+    file: Annotated[
+        Path,
+        typer.Argument(help="JSON, CSV, Excel, Parquet or Arrow; a Parquet or image folder; a .sql query."),
+    ],
     register: Annotated[
-        bool, typer.Option("--register", help="Replace the site's records, for all tasks.")
+        bool, typer.Option("--register", help="Replace the records of the task's data set.")
     ] = False,
     column: Annotated[
         list[str] | None, typer.Option(metavar="ROLE=NAME", help="Assign a column by name. Repeatable.")
@@ -375,23 +385,43 @@ def dataset(
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Check a data file against a task, and optionally register it as the site's records."""
+    """Check a data file against a task, and optionally register it as the task's data set."""
     from deploy.network.machine import exit_on_error
     from tier_local.data.check_report import format_check_report
 
     spec = _read_spec(task, as_json)
-    # Open the caller's file before root switches to the site's user.
+    # Open the caller's file before root switches to the site's user, who must be able to read a folder.
     with (
         exit_on_error(as_json),
-        file.open("rb") as source,
+        nullcontext() if file.is_dir() else file.open("rb") as source,
         _open_hospital(config, as_json) as hospital,
-        hospital.stage_file(source, file.name) as copy,
+        hospital.stage_file(source, file.name) if source else nullcontext(file) as copy,
     ):
         spec = spec or _find_latest_task(hospital)
         report = hospital.check_dataset(spec, copy, column or (), print_status, register=register)
         if register:
             audit_command(hospital.file, f"register records for task {spec.digest}")
     print_result(report, format_check_report(report), as_json)
+
+
+@app.command()
+def datasets(
+    delete: Annotated[str | None, typer.Option(help="First delete the records of this data set.")] = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """List the registered data sets, and the approved tasks that use each."""
+    with _open_hospital(config, as_json) as hospital:
+        if delete is not None:
+            hospital.delete_dataset(delete)
+            audit_command(hospital.file, f"delete data set {delete}")
+        found = hospital.list_datasets()
+    lines = []
+    for each in found:
+        lines.append(f"{each.name}: {each.records} records of {each.patients or 'unnamed'} patients")
+        lines += (f"  {task}" for task in each.tasks)
+    data = {"datasets": [each.model_dump() for each in found]}
+    print_result(data, "\n".join(lines) or "No data set is registered.", as_json)
 
 
 @app.command()
@@ -419,6 +449,7 @@ def withdraw(
     heldout_line: Annotated[
         list[int] | None, typer.Option(min=1, help="Line number in heldout.jsonl. Repeatable.")
     ] = None,
+    dataset: Annotated[str, typer.Option(help="The data set to which line numbers refer.")] = "default",
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list the rounds that used them.")] = False,
     config: ConfigOption = None,
     as_json: JsonOption = False,
@@ -434,7 +465,9 @@ def withdraw(
         rows = [] if patients is None else read_text(patients, _MAX_OPT_OUT_BYTES).splitlines()
         identifiers = [row for row in rows if row.strip()]
     with _open_hospital(config, as_json) as hospital:
-        withdrawal = hospital.withdraw(named, line or [], heldout_line or [], identifiers, dry_run=dry_run)
+        withdrawal = hospital.withdraw(
+            named, line or [], heldout_line or [], identifiers, dry_run=dry_run, dataset=dataset
+        )
         if not dry_run:
             audit_command(
                 hospital.file, f"withdraw {withdrawal.records} records, {withdrawal.patients} patients"
@@ -455,7 +488,8 @@ def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
         yield f"Warning: {withdrawal.records_not_found} of them match none of the site's current records."
     for each in withdrawal.rounds:
         day = time.strftime("%Y-%m-%d", time.gmtime(each.time_unix_s))
-        yield f"  {day}  {each.task_name}, round {each.round}: {each.records} for {JOB_KIND_LABELS[each.use]}"
+        work = JOB_KIND_LABELS.get(each.use, each.use)
+        yield f"  {day}  {each.task_name}, round {each.round}: {each.records} for {work}"
     if withdrawal.rounds:
         yield "A round counts every record that it could have sampled. Aborted rounds are not numbered."
     if unused := withdrawal.records_never_used:

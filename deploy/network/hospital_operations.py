@@ -24,8 +24,17 @@ from deploy.network.machine import REFUSALS_FOLDER, ConflictError, MachineComman
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.job.checkpoints import delete_checkpoints
 from tier_local.policy import approval, consent
+from tier_local.policy.approval import DEFAULT_DATASET
 from tier_local.policy.enforcer import SITE_LOG_FILE
-from tier_local.policy.schema import DataUse, Policy, parse_policy, read_policy, require_kill_switch_off
+from tier_local.policy.schema import (
+    DataUse,
+    Policy,
+    WorkRequest,
+    find_kind_refusal,
+    parse_policy,
+    read_policy,
+    require_kill_switch_off,
+)
 from tier_local.policy.task_review import Risk, describe_task, find_risks
 from tier_local.provisioning import hospital as provisioning
 from tier_local.provisioning.connection import CONNECTION_FILE, ConnectionState
@@ -70,6 +79,16 @@ class TaskSummary(BaseModel):
     digest: str
     name: str | None
     status: Literal["pending", "approved", "refused"]
+    dataset: str
+
+
+class DatasetSummary(BaseModel):
+    """A registered data set, including any withdrawn records, and the approved tasks that use it."""
+
+    name: str
+    records: int
+    patients: int
+    tasks: list[str]
 
 
 class TaskReview(TaskSummary):
@@ -222,9 +241,36 @@ class Hospital:
         """Return the offered tasks, newest first, followed by the other approved ones."""
         policy, names = self.read_policy(), {spec.digest: spec.name for spec in self.list_offers()}
         return [
-            TaskSummary(digest=digest, name=names.get(digest), status=self._get_status(digest, policy))
+            TaskSummary(
+                digest=digest,
+                name=names.get(digest),
+                status=self._get_status(digest, policy),
+                dataset=policy.task_datasets.get(digest, DEFAULT_DATASET),
+            )
             for digest in dict.fromkeys([*names, *(() if policy.tasks == "any" else policy.tasks)])
         ]
+
+    def list_datasets(self) -> list[DatasetSummary]:
+        """Return the data sets that have records."""
+        approved, found = [task for task in self.list_tasks() if task.status == "approved"], []
+        for name, folder in self.settings.find_datasets().items():
+            patients = [record.patient for record in _read_dataset(folder)]
+            tasks = [task.digest for task in approved if task.dataset == name]
+            found.append(
+                DatasetSummary(
+                    name=name, records=len(patients), patients=len({*patients} - {None}), tasks=tasks
+                )
+            )
+        return found
+
+    def delete_dataset(self, name: str) -> None:
+        """Delete a data set's records. The consent ledger still knows which rounds used them."""
+        self.require_own_data_folder()
+        folder = self._find_dataset(name)
+        for file in (TRAINING_FILE, HELDOUT_FILE):
+            (folder / file).unlink(missing_ok=True)
+        if folder != self.settings.data_folder and not any(folder.iterdir()):
+            folder.rmdir()
 
     def review_task(self, spec: TaskSpec) -> TaskReview:
         """Describe a task for the person who decides about it."""
@@ -233,13 +279,14 @@ class Hospital:
             digest=spec.digest,
             name=spec.name,
             status=self._get_status(spec.digest, policy),
+            dataset=policy.task_datasets.get(spec.digest, DEFAULT_DATASET),
             description=describe_task(spec),
             warnings=list(find_risks(spec, policy)),
         )
 
-    def approve_task(self, digest: str) -> None:
-        """Let a task use the hospital's records, even if it was refused before."""
-        approval.approve_task(self.settings.policy_file, digest)
+    def approve_task(self, digest: str, dataset: str | None = None) -> None:
+        """Let a task use a data set, even if it was refused before. None keeps the task's current one."""
+        approval.approve_task(self.settings.policy_file, digest, dataset)
         self._get_refusal_file(digest).unlink(missing_ok=True)
 
     def revoke_task(self, digest: str) -> None:
@@ -261,7 +308,7 @@ class Hospital:
         if not self.read_policy().approves(spec.digest):
             raise ConflictError(f"approve the task {spec.name} ({spec.digest}) first", "not_approved")
 
-    def fetch_model(self, spec: TaskSpec, copy: Path | None, progress: Callable[[str], None]) -> Path:
+    def fetch_model(self, spec: TaskSpec, copy: Path | None, progress: Callable[[str], None]) -> Path | None:
         """Download a task's base model, or take it from `copy`; verify it, and return its folder."""
         apply_proxy_settings(self.settings.proxy_url, self.settings.no_proxy)
         progress(f"fetching {spec.base_model.source} …")
@@ -306,23 +353,26 @@ class Hospital:
             file: The data, in any supported format.
             columns: Column assignments, as `ROLE=NAME`.
             progress: Receives a message every 1,000 records.
-            register: Whether the usable records replace the site's records.
+            register: Whether the usable records replace those of the task's data set.
         """
         # Imported late, because they load PyArrow and Transformers.
         from tier_local.data.check import write_split
         from tier_local.data.check_report import build_check_report, check_files
-        from tier_local.data.layouts import detect_layouts
         from tier_local.training import model_cache
 
         if register:
             self.require_own_data_folder()
+        policy = self.read_policy()
+        if refusal := find_kind_refusal(policy, WorkRequest.from_spec(spec, "train", None)):
+            raise ConflictError(refusal.detail, "kind_not_allowed")
         model = model_cache.find(spec.base_model, self.settings.model_cache)
-        layouts = detect_layouts([file], columns)
-        _, checked = check_files(spec, model, layouts, lambda done: progress(f"checked {done} records"))
-        split = None
+        checked = check_files(spec, model, [file], columns, lambda done: progress(f"checked {done} records"))
+        split, name = None, policy.task_datasets.get(spec.digest)
         if register:
-            split = write_split(checked, self.settings.data_folder, self._hash_patients(checked.patients))
-        return build_check_report(layouts, spec.data, checked, split)
+            hashes = self._hash_patients(checked.result.patients)
+            split = write_split(checked.result, self.settings.data_folder / (name or ""), hashes)
+        report = build_check_report(checked.layouts, spec.data, checked.result, split)
+        return report | {"dataset": name or DEFAULT_DATASET}
 
     def withdraw(
         self,
@@ -332,6 +382,7 @@ class Hospital:
         patients: Sequence[str] = (),
         *,
         dry_run: bool,
+        dataset: str = DEFAULT_DATASET,
     ) -> Withdrawal:
         """Exclude records from all future training and voting, and find the rounds that used them.
 
@@ -341,9 +392,10 @@ class Hospital:
             heldout_lines: Likewise for `heldout.jsonl`.
             patients: Identifiers of patients whose past, present and future records are withdrawn.
             dry_run: Only find the rounds.
+            dataset: The data set to which the line numbers refer. A withdrawal applies to all.
         """
-        selected = [*records, *self._read_lines(TRAINING_FILE, lines)]
-        selected += self._read_lines(HELDOUT_FILE, heldout_lines)
+        selected = [*records, *self._read_lines(dataset, TRAINING_FILE, lines)]
+        selected += self._read_lines(dataset, HELDOUT_FILE, heldout_lines)
         if not (selected or patients):
             raise MachineCommandError("select a patient, or a record by its content or its line number")
         for number, identifier in enumerate(patients, 1):
@@ -351,17 +403,19 @@ class Hospital:
                 raise MachineCommandError(
                     f"patient {number}: give only the identifier, without quotation marks"
                 )
-        present = self._read_all_records()
+        present = [
+            each for folder in self.settings.find_datasets().values() for each in _read_dataset(folder)
+        ]
         # Only `check_dataset` writes patients' hashes, and only into the site's own folder.
         if patients and not (self._has_own_data_folder() and all(record.patient for record in present)):
             raise ConflictError(
-                "nothing was withdrawn: the site's records name no patients. Register them with a patient "
+                "nothing was withdrawn: a data set names no patients. Register it with a patient "
                 "column, or select the records themselves",
                 "no_patient_column",
             )
         with consent.open_ledger(self.settings.state_folder) as ledger:
-            hashes = ledger.hash_records(record.messages for record in selected)
-            not_found = hashes - ledger.hash_records(record.messages for record in present)
+            hashes = ledger.hash_records(selected)
+            not_found = hashes - ledger.hash_records(present)
             ledger.link_patients(present)
             by_patient = {
                 each: ledger.find_patient_records(each) for each in map(ledger.hash_patient, patients)
@@ -434,17 +488,15 @@ class Hospital:
             return "approved"
         return "refused" if self._get_refusal_file(digest).exists() else "pending"
 
-    def _read_all_records(self) -> list[Record]:
-        records: list[Record] = []
-        for name in (TRAINING_FILE, HELDOUT_FILE):
-            # A missing or damaged file must not prevent a withdrawal.
-            with suppress(InvalidInputError):
-                records += read_records_by_line(self.settings.data_folder / name, lambda _: None).values()
-        return records
+    def _find_dataset(self, name: str) -> Path:
+        if (folder := self.settings.find_datasets().get(name)) is None:
+            raise NotFoundError(f"the site has no data set {name!r}")
+        return folder
 
-    def _read_lines(self, name: str, numbers: Sequence[int]) -> list[Record]:
-        file = self.settings.data_folder / name
-        by_line = read_records_by_line(file) if numbers else {}
+    def _read_lines(self, dataset: str, name: str, numbers: Sequence[int]) -> list[Record]:
+        if not numbers:
+            return []
+        by_line = read_records_by_line(file := self._find_dataset(dataset) / name)
         if missing := set(numbers) - by_line.keys():
             raise MachineCommandError(f"{file} has no record in line {min(missing)}")
         return [by_line[number] for number in numbers]
@@ -453,6 +505,13 @@ class Hospital:
 def hash_policy(policy: Policy) -> str:
     """Return a hash of the whole policy. Unlike its digest, this covers the approved tasks."""
     return sha256_digest(policy.model_dump_json().encode())
+
+
+def _read_dataset(folder: Path) -> Iterator[Record]:
+    for name in (TRAINING_FILE, HELDOUT_FILE):
+        # A missing or damaged file must not prevent a withdrawal.
+        with suppress(InvalidInputError):
+            yield from read_records_by_line(folder / name, lambda _: None).values()
 
 
 def _get_fixed_fields(policy: Policy) -> tuple[str, str, set[str]]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import JsonOption, print_result
+from collegium.cli.output import JsonOption, print_result, print_status
 from deploy.network.maintenance_cli import build_maintenance_app
 from deploy.network.token_cli import audit_command, build_token_app
 from tier_global.cli import main
@@ -243,6 +243,31 @@ def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
         f"the certificates are valid until {until:%Y-%m-%d}; restart the node and its server to use them",
         as_json,
     )
+
+
+@app.command()
+def statistics(
+    template: Annotated[str, typer.Argument(help="Digest of a task template, from the hub's admin.")],
+    share: Annotated[bool, typer.Option(help="Send the network's totals to the hub.")] = True,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Count the hospitals' records by label and feature, to see whether a task is feasible.
+
+    The first call offers the template to the hospitals, which must approve it and register their data.
+    """
+    from contracts.sanitize import sanitize_line
+
+    with _open_node(config, as_json) as node:
+        found = node.report_statistics(template, print_status, share=share)
+        audit_command(node.config.file, f"{'share' if share else 'collect'} statistics for {template}")
+    lines = [
+        f"at least {found.records} records, {found.heldout_records} held out, at {found.sites} hospital(s)"
+    ]
+    for name, counts in [("labels", found.labels), *found.features.items()]:
+        if counts:
+            lines.append(f"{name}: " + ", ".join(f"{cell} ({count})" for cell, count in counts.items()))
+    print_result(found.model_dump(), "\n".join(map(sanitize_line, lines)), as_json)
 
 
 @hospital_app.command("list")

@@ -14,12 +14,16 @@ from typing import Annotated, Any, Literal, Self
 from pydantic import BaseModel, Field
 
 import collegium
+from collegium.client.api import Client
 from collegium.system.checks import all_pass, format_checks
 from collegium.system.files import locked_folder, sync_folder
 from collegium.system.settings_file import update_setting
+from contracts.api.statistics import DatasetStatistics
 from contracts.api.withdrawals import WithdrawalNotice, WithdrawalResponse
+from contracts.digests import is_digest
 from contracts.protocol.messages import Approval, Revocation
 from contracts.protocol.terms import DAY_S
+from contracts.task import TaskSpec
 from deploy.network.machine import (
     REFUSALS_FOLDER,
     ConflictError,
@@ -35,7 +39,7 @@ from tier_global.cli.membership import Member, load_signing_key
 from tier_global.cli.withdrawal import report_withdrawal
 from tier_global.keys import create_key, read_key
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import build_inner_process, read_deployment
+from tier_global.node.factory import build_hub_transport, build_inner_process, read_deployment
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.hub_client import HttpHub
 from tier_global.supernode.supervisor import is_running, needs_restart
@@ -45,6 +49,7 @@ from tier_local.provisioning.kit import NODE_NAME_MARKER, Kit
 from tier_local.provisioning.kit_checks import probe_server
 from tier_local.provisioning.members import edit_members, read_members
 from tier_local.provisioning.provision import check_site_name
+from tier_local.runners.commands import collect_statistics
 from tier_local.runners.network_status import find_earliest_expiry
 
 _NEXT_KEY_FILE = "next.key"
@@ -258,6 +263,22 @@ class Node:
         """Pass a hospital's notice on to the hub. `task` is needed only if several tasks share the spec."""
         task_name, token = str(task or notice.task_digest), self.request_hub_token()
         return report_withdrawal(self.config, token, task_name, notice.parent_digest, notice.records)
+
+    def report_statistics(
+        self, template: str, progress: Callable[[str], None], *, share: bool = True
+    ) -> DatasetStatistics:
+        """Count the hospitals' records for a task template, and with `share` send the hub the sum."""
+        if not is_digest(template):
+            raise MachineCommandError(f"{template!r} is not a digest: 0x and 64 hex digits are needed")
+        config, spec = self.config, TaskSpec.parse(self._sign_in().spec_bytes(template))
+        progress(f"asking the hospitals for their counts for {spec.name}")
+        statistics = collect_statistics(spec, Network.read(config.file))
+        if share:
+            with Client(
+                config.hub_url, self.request_hub_token(), transport=build_hub_transport(config)
+            ) as hub:
+                hub.report_statistics(config.address, template, statistics)
+        return statistics
 
     def request_hub_token(self) -> str:
         """Sign in to the hub, and return an operator token that is valid for one hour."""

@@ -25,6 +25,7 @@ from contracts.digests import Digest
 from contracts.task import TaskSpec
 from deploy.network.api_store import Job
 from deploy.network.hospital_operations import (
+    DatasetSummary,
     Hospital,
     HospitalStatus,
     TaskReview,
@@ -47,8 +48,9 @@ from orchestrator.common.errors import RequestTimeoutError, TooLargeError
 from orchestrator.web.body_limits import BODY_TIMEOUT_S
 from orchestrator.web.pagination import PagingDep
 from orchestrator.web.preconditions import ExpectedVersions, entity_tag
+from tier_local.policy.approval import DEFAULT_DATASET
 from tier_local.policy.egress import EgressRow, lock_egress_log
-from tier_local.policy.schema import MAX_POLICY_BYTES, Policy
+from tier_local.policy.schema import MAX_POLICY_BYTES, DatasetName, Policy
 from tier_local.runners.sandbox_profiles import build_site_profile
 from tier_local.training.records import InvalidRecordError, parse_record
 
@@ -77,7 +79,7 @@ LineNumbers = list[Annotated[StrictInteger, Field(ge=1)]]
 class WithdrawalRequest(BaseModel):
     """Patients by their identifier, or records by their content or line in `train.jsonl` or `heldout.jsonl`.
 
-    Those line numbers differ from the ones in an uploaded file.
+    Those line numbers refer to `dataset`, and differ from the ones in an uploaded file.
     """
 
     model_config = ConfigDict(
@@ -89,6 +91,7 @@ class WithdrawalRequest(BaseModel):
     records: list[dict[str, Any]] = []
     lines: LineNumbers = []
     heldout_lines: LineNumbers = []
+    dataset: DatasetName = DEFAULT_DATASET
     dry_run: StrictBool = False
 
 
@@ -143,9 +146,9 @@ def review_task(spec: OfferDep, hospital: HospitalDep) -> TaskReview:
 
 
 @policy.put("/v1/tasks/{digest}/approval")
-def approve_task(spec: OfferDep, hospital: HospitalDep) -> TaskReview:
-    """Let an offered task use the records."""
-    hospital.approve_task(spec.digest)
+def approve_task(spec: OfferDep, hospital: HospitalDep, dataset: DatasetName | None = None) -> TaskReview:
+    """Let an offered task use the records. `dataset` maps it to a new or existing named data set."""
+    hospital.approve_task(spec.digest, dataset)
     return hospital.review_task(spec)
 
 
@@ -175,9 +178,9 @@ async def upload_dataset(
     column: Annotated[
         list[str] | None, Query(description="Assigns a column, as ROLE=NAME.", examples=[["prompt=Question"]])
     ] = None,
-    register: Annotated[bool, Query(description="Replace the site's records, for all tasks.")] = False,
+    register: Annotated[bool, Query(description="Replace the records of the task's data set.")] = False,
 ) -> Job:
-    """Check a data file against an approved task, and optionally register it as the site's records.
+    """Check a data file against an approved task, and optionally register it as the task's data set.
 
     The body is JSON Lines, JSON, CSV, TSV, Excel, Parquet or Arrow. The upload is deleted when the job ends.
     """
@@ -194,6 +197,18 @@ async def upload_dataset(
     return job
 
 
+@read.get("/v1/datasets")
+def list_datasets(hospital: HospitalDep, paging: PagingDep) -> ListPage[DatasetSummary]:
+    """List the registered data sets, and the approved tasks that use each."""
+    return paginate("datasets", hospital.list_datasets(), paging)
+
+
+@operate.delete("/v1/datasets/{name}", status_code=HTTPStatus.NO_CONTENT)
+def delete_dataset(name: DatasetName, hospital: HospitalDep) -> None:
+    """Delete the records of a data set."""
+    hospital.delete_dataset(name)
+
+
 @operate.post("/v1/withdrawals")
 def withdraw_records(body: WithdrawalRequest, hospital: HospitalDep, context: ContextDep) -> Withdrawal:
     """Exclude records from all future training and voting, and list the rounds that used them.
@@ -207,7 +222,9 @@ def withdraw_records(body: WithdrawalRequest, hospital: HospitalDep, context: Co
         records = [parse_record(json.dumps(record).encode()) for record in body.records]
     except InvalidRecordError as error:
         raise MachineCommandError(f"records: {error}") from None
-    return hospital.withdraw(records, body.lines, body.heldout_lines, body.patients, dry_run=body.dry_run)
+    return hospital.withdraw(
+        records, body.lines, body.heldout_lines, body.patients, dry_run=body.dry_run, dataset=body.dataset
+    )
 
 
 @read.get("/v1/policy")

@@ -209,6 +209,15 @@ def download_model(task: Id, file: ModelFile, context: ContextDep) -> Response:
     return FileResponse(path, media_type="application/octet-stream", filename=file)
 
 
+@policy.post("/v1/task-templates/{digest}/statistics", status_code=HTTPStatus.ACCEPTED)
+def report_statistics(digest: Digest, node: NodeDep, context: ContextDep, share: bool = True) -> Job:
+    """Count the hospitals' records for a task template, and with `share` send the totals to the hub.
+
+    The first call offers the template to the hospitals, which must approve it and register their data.
+    """
+    return context.start_job(partial(node.report_statistics, digest, share=share))
+
+
 @operate.post("/v1/withdrawals")
 def report_withdrawal(
     notice: WithdrawalNotice, node: NodeDep, context: ContextDep, task: TaskQuery = None

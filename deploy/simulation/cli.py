@@ -15,14 +15,14 @@ from collegium.cli.output import JsonOption, print_result, print_status, progres
 from collegium.system.files import atomic_write
 from contracts.errors import ProtocolError
 from contracts.protocol.settlement import Standing
-from contracts.protocol.terms import DEFAULT_TERMS, Terms, parse_term_assignments
+from contracts.protocol.terms import Terms, parse_term_assignments
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
 from contracts.task.proposal import get_proposal_format
 from deploy.simulation.consortium import SimulatedRound, simulate_rounds
 from deploy.simulation.data import check_records, find_hospitals, partition_records
 from tier_local.cli.common import handle_errors
-from tier_local.cli.model import CacheOption
+from tier_local.cli.model import DEFAULT_CACHE, CacheOption
 from tier_local.data.task_files import read_draft
 from tier_local.errors import InvalidInputError
 from tier_local.files import mmap_copy
@@ -48,8 +48,8 @@ def simulate(
             "folders that each have both."
         ),
     ],
-    model_cache: CacheOption,
     out: Annotated[Path, typer.Option(help="New folder for the task, the trained adapter and the report.")],
+    model_cache: CacheOption = DEFAULT_CACHE,
     networks: Annotated[
         int | None, typer.Option(min=2, max=256, help="Networks to partition the data among. Default: 3.")
     ] = None,
@@ -102,10 +102,9 @@ def _parse_terms(assignments: list[str], draft: TaskSpec) -> Terms:
     overrides = parse_term_assignments(assignments)
     if unknown := sorted(overrides.keys() - set(_SIMULATED_TERMS)):
         raise InvalidInputError(f"--term {unknown[0]}: a simulation uses only {', '.join(_SIMULATED_TERMS)}")
-    # Terms must name both digests, but only a chain would read them.
-    digests = dict.fromkeys(("spec_digest", "initial_adapter_digest"), draft.digest)
     try:
-        return Terms.parse(DEFAULT_TERMS | digests | overrides)
+        # A draft has no adapter yet. Terms must name one, but only a chain would read it.
+        return Terms.parse(draft.default_terms | {"initial_adapter_digest": draft.digest} | overrides)
     except ProtocolError as error:
         raise InvalidInputError(str(error)) from error
 

@@ -63,13 +63,20 @@ def simulate_rounds(
     """
     improvements: list[int] = []
     for number in range(1, terms.rounds + 1):
-        with tempfile.TemporaryDirectory() as folder:
-            result = _Round(spec, terms, number, parent, networks, RoundFiles(Path(folder), _NoHub())).play()
+        result = simulate_round(spec, terms, number, parent, networks)
         yield result
         parent = result.model
         improvements.append(result.improvement_micronats)
         if spec.early_stopping is not None and spec.early_stopping.should_stop(improvements):
             return
+
+
+def simulate_round(
+    spec: TaskSpec, terms: Terms, number: int, parent: Parent, networks: Mapping[str, InProcessNetwork]
+) -> SimulatedRound:
+    """Simulate the round with this number, from 1. The other arguments are those of `simulate_rounds`."""
+    with tempfile.TemporaryDirectory() as folder:
+        return _Round(spec, terms, number, parent, networks, RoundFiles(Path(folder), _NoHub())).play()
 
 
 def draw_networks(

@@ -1,13 +1,15 @@
 """`collegium models`: list the adapters of final rounds, and manage task templates."""
 
+from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from collegium.cli.output import CommandGroup, CommandResult, bad_input, list_result
 from orchestrator.cli.client import Hub
+from orchestrator.cli.inputs import read_json_object
 from orchestrator.cli.task_folder import build_task_folder, read_task_folder, upload_task
 
 if TYPE_CHECKING:
@@ -24,6 +26,48 @@ def list_models(api: Hub) -> CommandResult:
         lambda each: f"{each.digest}  task {each.task}, round {each.round}" + ", newest" * each.is_latest,
         "no adapters found: no round is final yet",
     )
+
+
+@app.result_command("add-evaluation")
+def add_evaluation(
+    api: Hub,
+    report: Annotated[Path, typer.Argument(help="The output of `collegium local evaluate --json`.")],
+    name: Annotated[str, typer.Option(help="A name for the test set.")] = "test",
+) -> CommandResult:
+    """Record the metrics of the hub's models in a report, for the dashboard. Needs an admin token."""
+    try:
+        bodies = list(_list_evaluations(read_json_object(report)["data"]))
+    except (AttributeError, KeyError, TypeError):
+        raise bad_input(
+            f"{report} is not the output of `collegium local evaluate --json`", "bad_report"
+        ) from None
+    models = {model.digest: model for model in api.models()}
+    if not bodies or any(body["digest"] not in models for body in bodies):
+        raise bad_input("evaluate only adapters that `collegium models list` shows", "unknown_model")
+    for body in bodies:
+        model = models[body["digest"]]
+        api.post(f"/v1/tasks/{model.task}/rounds/{model.round}/evaluations", body | {"name": name})
+    return CommandResult(
+        {"models": [body["digest"] for body in bodies]}, f"recorded {len(bodies)} evaluation(s)"
+    )
+
+
+def _list_evaluations(report: Any) -> Iterator[dict[str, Any]]:
+    """Yield the request for each adapter. Sample records, which a report may hold, are never sent."""
+    for adapter, digest in report["adapter_digests"].items():
+        metrics, strata = report["models"][adapter], report["strata"].get(adapter, [])
+        yield {
+            "digest": digest,
+            "records": report["records"],
+            "correct": sum(each["correct"] for each in strata) if strata else None,
+            "loss_nats": metrics["loss_nats"]["value"],
+            "strata": strata,
+            "metrics": [
+                {"name": name, **{key: each[key] for key in ("value", "low", "high")}}
+                for name, each in metrics.items()
+                if each["value"] is not None and name != "loss_nats" and not (strata and name == "accuracy")
+            ],
+        }
 
 
 @app.result_command("add-template")
@@ -78,5 +122,10 @@ def remove_template(
 
 def _format_template(template: "TaskTemplateResponse") -> str:
     rank = f" of rank {template.rank}" if template.rank else ""
-    details = f"{template.base_model}, {template.method}{rank}, at most {template.max_tokens} tokens"
+    data = (
+        f"at most {template.max_tokens} tokens"
+        if template.max_tokens
+        else f"{template.kind} ({template.name})"
+    )
+    details = f"{template.base_model}, {template.method}{rank}, {data}"
     return f"{template.task_template}  {details}"

@@ -37,14 +37,16 @@ def create(
     wait_s: Wait = None,
 ) -> CommandResult:
     """Upload a task and draft the governance action that creates it. Needs an admin token."""
-    from contracts.protocol.terms import DEFAULT_TERMS, Terms, parse_term_assignments
+    from contracts.protocol.terms import Terms, parse_term_assignments
 
-    values = DEFAULT_TERMS | (read_json_object(terms) if terms else {}) | parse_term_assignments(term or ())
+    overrides = (read_json_object(terms) if terms else {}) | parse_term_assignments(term or ())
     if draft is not None:
         build_task_folder("init-adapter", "--draft", draft, "--model-cache", model_cache, "--out", folder)
     spec = read_task_folder(folder)
     task_terms = Terms.parse(
-        values | {"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest}
+        spec.default_terms
+        | overrides
+        | {"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest}
     )
     upload_task(api, spec, folder)
     return action_result(api, api.create_task(name=name or spec.name, terms=task_terms), wait_s)

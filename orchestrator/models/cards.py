@@ -22,6 +22,7 @@ def render_markdown(card: ModelCardResponse) -> str:
     """Render a model card as a Markdown document."""
     model = card.model
     facts = (
+        ("kind", card.kind),
         ("base model", f"{card.base_model}, {card.base_model_digest}"),
         ("method", card.method if card.rank is None else f"{card.method}, rank {card.rank}"),
         ("size", f"{card.adapter_bytes} bytes"),
@@ -51,6 +52,11 @@ def render_markdown(card: ModelCardResponse) -> str:
     )
     evaluations = ((e.round, e.name, *_accuracy(e), f"{e.loss_nats:.4f}") for e in card.evaluations)
     strata = ((each.name, part.name, *_accuracy(part)) for each in card.results for part in each.strata)
+    metrics = (
+        (each.round, each.name, metric.name, *map(_number, (metric.value, metric.low, metric.high)))
+        for each in card.evaluations
+        for metric in each.metrics
+    )
     paragraphs = (
         f"# Model {model.digest}",
         f"The adapter that round {model.round} of task {model.task} ({model.task_name or 'unnamed'}) "
@@ -66,6 +72,8 @@ def render_markdown(card: ModelCardResponse) -> str:
         _table(("network", "hospitals", "training records", "first loss (nats)", "last loss (nats)"), data),
         "## Evaluations",
         _table(("round", "test set", *_ACCURACY, "loss (nats)"), evaluations),
+        "## Other metrics",
+        _table(("round", "test set", "metric", "value", "95 % interval from", "to"), metrics),
         "## Results by stratum",
         _table(("test set", "stratum", *_ACCURACY), strata),
         "## Communication cost, as reported by the networks",

@@ -35,10 +35,19 @@ class StratumRequest(Body):
     correct: NonNegativeInt
 
 
+class MetricRequest(Body):
+    """A metric such as `rmse` or `auroc`, optionally with its 95% confidence interval."""
+
+    name: Annotated[str, Field(min_length=1, max_length=50), NoNullBytes]
+    value: Float
+    low: Float | None = None
+    high: Float | None = None
+
+
 class EvaluationRequest(Body):
     """Result of the adapter `digest` on the test set `name`. The hub computes accuracy and intervals.
 
-    Omit `correct` to record only a loss. The counts in `strata` must add up to the totals. `test_set_digest`
+    Omit `correct` if there are no labels. The counts in `strata` must add up to the totals. `test_set_digest`
     is the SHA-256 of the test file, and identifies a test set more reliably than its name.
     """
 
@@ -49,6 +58,7 @@ class EvaluationRequest(Body):
     correct: NonNegativeInt | None = None
     loss_nats: Annotated[Float, Field(ge=0)]
     strata: Annotated[tuple[StratumRequest, ...], Field(max_length=MAX_STRATA)] = ()
+    metrics: Annotated[tuple[MetricRequest, ...], Field(max_length=20)] = ()
 
     @model_validator(mode="after")
     def _consistent(self) -> Self:

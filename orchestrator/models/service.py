@@ -114,6 +114,7 @@ def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) ->
             unit, [state], {each.digest: EvaluationResponse.from_source(each) for each in results[:1]}
         )[0],
         spec_digest=terms.spec_digest,
+        kind=spec.data.kind,
         base_model=str(spec.base_model.source),
         base_model_digest=spec.base_model.digest,
         method=spec.adapter.method,

@@ -24,3 +24,4 @@ class EvaluationRecord(Record):
     # Deferred, because lists do not need it and it can have a thousand entries.
     strata: Mapped[list[dict[str, Any]]] = mapped_column(JSON, deferred=True, default_factory=list)
     """`name`, `records` and `correct` of each stratum."""
+    metrics: Mapped[list[dict[str, Any]]] = mapped_column(JSON, server_default="[]", default_factory=list)

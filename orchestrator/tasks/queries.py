@@ -3,9 +3,10 @@
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from sqlalchemy import func, select, union
+from sqlalchemy import delete, func, select, union
 
 from contracts.api.drafts import TaskTemplateResponse
+from contracts.api.statistics import StatisticsResponse
 from contracts.protocol.early_stopping import EarlyStopping
 from contracts.task import TaskSpec
 from orchestrator.chain.projection.state import TaskState
@@ -13,7 +14,7 @@ from orchestrator.chain.projection.tables import NameRow
 from orchestrator.database import Repository
 from orchestrator.database.base import DigestText
 from orchestrator.tasks.rules import find_early_stop
-from orchestrator.tasks.tables import SpecMetadata
+from orchestrator.tasks.tables import SpecMetadata, TemplateStatistics
 
 _OF_A_TASK = func.length(NameRow.subject) == DigestText.length
 _SAME_SPEC = SpecMetadata.spec_digest == NameRow.subject
@@ -117,6 +118,15 @@ class SpecRepository(Repository):
                 task_template.task_template,
             ),
         )
+
+    def list_statistics(self, template: str) -> list[StatisticsResponse]:
+        """Return each network's statistics for a task template, sorted by node."""
+        found = self._session.scalars(select(TemplateStatistics).filter_by(spec_digest=template))
+        return sorted(map(StatisticsResponse.model_validate, found), key=lambda each: each.node)
+
+    def delete_statistics(self, template: str) -> None:
+        """Delete all statistics for a task template."""
+        self._session.execute(delete(TemplateStatistics).filter_by(spec_digest=template))
 
     def references_digest(self, digest: str) -> bool:
         """Return whether a task template needs this artifact."""

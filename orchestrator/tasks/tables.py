@@ -1,11 +1,11 @@
-"""Database table for task spec metadata."""
+"""Database tables for task spec metadata, and for the networks' statistics."""
 
 from typing import Any
 
 from sqlalchemy import JSON, Text
 from sqlalchemy.orm import Mapped, mapped_column
 
-from orchestrator.database.base import DigestText, Record
+from orchestrator.database.base import Address, DigestText, Record
 
 
 class SpecMetadata(Record):
@@ -21,3 +21,14 @@ class SpecMetadata(Record):
     early_stopping: Mapped[dict[str, int] | None] = mapped_column(JSON(none_as_null=True), default=None)
     """A copy of the spec's section, so that a task's status does not depend on the artifact store."""
     task_template: Mapped[dict[str, Any] | None] = mapped_column(JSON(none_as_null=True), default=None)
+
+
+class TemplateStatistics(Record):
+    """A network's latest `DatasetStatistics` for a task template."""
+
+    __tablename__ = "template_statistics"
+
+    spec_digest: Mapped[str] = mapped_column(DigestText, primary_key=True)
+    node: Mapped[str] = mapped_column(Address, primary_key=True)
+    reported_unix_s: Mapped[int]
+    statistics: Mapped[dict[str, Any]] = mapped_column(JSON)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from contracts.task import TaskSpec
 from contracts.task.parent import extract_adapter
+from tier_local.kinds import load_kind
 from tier_local.training import model_cache as cache
 from tier_local.training.records import TRAINING_FILE, read_records
 
@@ -30,7 +31,7 @@ def main(spec_file: str, parent_file: str, model_cache: str, data_folder: str, r
     start_s = time.perf_counter()
     base = cache.find(spec.base_model, Path(model_cache))
     encoder = Encoder(load_tokenizer(base), spec.data)
-    learner = Learner(base, spec, encoder, 1)
+    learner = Learner(load_kind(spec.data, base), spec, 1)
     model_s = time.perf_counter() - start_s
     steps_s = []
     examples = encoder.encode(read_records(Path(data_folder) / TRAINING_FILE, spec.data)).examples

@@ -17,7 +17,9 @@ from tests.bench._size import TINY
 def find_medquad() -> Iterator[Path | None]:
     """Yield the folder of nine `.jsonl.gz` files with the fields `question` and `answer`; None if unknown."""
     if not TINY:
-        yield Path(data) if (data := os.environ.get("DATA")) else None
+        data = os.environ.get("DATA")
+        # The `kinds` benchmark needs `DATA` to be the folder above.
+        yield next(Path(data).glob("medquad"), Path(data)) if data else None
         return
     generator = random.Random(1)
     with tempfile.TemporaryDirectory() as folder:

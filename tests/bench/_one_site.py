@@ -25,6 +25,7 @@ from deploy.demo.custom_data import DEMO_MODEL
 from tests.bench._rows import Row
 from tests.bench._size import TINY
 from tests.support.task_specs import changed, task_spec
+from tier_local.kinds import load_kind
 from tier_local.training import model_cache
 from tier_local.training.records import Message, Record
 
@@ -141,7 +142,7 @@ def _task(model: Path, file: Path) -> tuple["Encoder", Tensors, Sequence["Exampl
 def _learner(model: Path, spec: TaskSpec, encoder: "Encoder") -> "Learner":
     from tier_local.training.learner import Learner
 
-    return Learner(model, spec, encoder, THREADS)
+    return Learner(load_kind(spec.data, model), spec, THREADS)
 
 
 def _trainer_throughput(model: Path, file: Path) -> float:

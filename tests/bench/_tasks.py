@@ -25,16 +25,18 @@ from tests.support.task_specs import changed
 from tier_local.data.check import DataChecker, record_text
 from tier_local.data.drafts import render_draft
 from tier_local.data.layouts import Layout
-from tier_local.data.model_size import count_parameters
 from tier_local.data.split import split_records
 from tier_local.data.task_files import read_draft
+from tier_local.kinds.causal_lm import CausalLm
 from tier_local.policy.resources import restore_memory_limit
 from tier_local.report import ADAPTER_FILE
 from tier_local.runners.commands import init_adapter
 from tier_local.training import model_cache
 from tier_local.training.activation_cache import ActivationCache
+from tier_local.training.causal_lm_model import CausalLmModel
 from tier_local.training.encoding import Encoder, Example, load_tokenizer
 from tier_local.training.learner import Learner
+from tier_local.training.model_size import count_parameters
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, count_lines, read_records
 
 PROFILE = profile.TINY if TINY else profile.DEMO
@@ -139,9 +141,15 @@ class _SharedLearner(Learner):
 
     def with_spec(self, spec: TaskSpec) -> Self:
         learner = copy.copy(self)
-        learner._spec = spec
+        learner.model = copy.copy(self.model)
+        learner._spec = learner.model._spec = spec
         return learner
 
+    def _load(self, kind: CausalLm, attn_implementation: None) -> CausalLmModel:
+        return _SharedModel(kind.model_folder, self._spec, kind.encoder, self.device, attn_implementation)
+
+
+class _SharedModel(CausalLmModel):
     def _create_cache(self, frozen_blocks: Sequence[torch.nn.Module]) -> ActivationCache:
         return ActivationCache(self._model, frozen_blocks, self.device, _CACHE_BYTES)
 
@@ -152,7 +160,7 @@ _load_tokenizer = cache(load_tokenizer)
 @lru_cache(maxsize=1)
 def _load_learner(model: Path, spec_json: bytes) -> _SharedLearner:
     spec = TaskSpec.parse(spec_json)
-    return _SharedLearner(model, spec, Encoder(_load_tokenizer(model), spec.data), threads=1)
+    return _SharedLearner(CausalLm(spec.data, model), spec, threads=1)
 
 
 @cache

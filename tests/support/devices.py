@@ -9,6 +9,7 @@ from contracts.task import TaskSpec
 from tests.support.one_hospital import make_site
 from tests.support.task_specs import changed
 from tier_local.devices import AttnImplementation
+from tier_local.kinds import load_kind
 from tier_local.provisioning.hospital import (
     HospitalSettings,
     build_default_policy,
@@ -18,7 +19,6 @@ from tier_local.provisioning.hospital import (
 )
 from tier_local.runners.hospital_checks import hospital_checks
 from tier_local.training.adapters import create_initial_adapter
-from tier_local.training.encoding import Encoder, load_tokenizer
 from tier_local.training.language_model import load_model
 from tier_local.training.learner import Learner, TrainedAdapter
 from tier_local.training.trainers import TrainingContext
@@ -69,6 +69,5 @@ def train_on(
         training={"steps": 8, "batch_size": 12, "learning_rate": 0.003, "seed": 1},
     )
     parent = create_initial_adapter(spec.adapter, load_model(folder, "float32", torch.device("cpu")), seed=1)
-    encoder = Encoder(load_tokenizer(folder), spec.data)
-    learner = Learner(folder, spec, encoder, 1, torch.device(device), attn_implementation)
+    learner = Learner(load_kind(spec.data, folder), spec, 1, torch.device(device), attn_implementation)
     return learner.train(parent, context.examples, context.seed, 1, context.progress)

@@ -71,8 +71,6 @@ class TrainingSite:
     def withdraw_first_record(self) -> set[bytes]:
         """Withdraw consent for the first training record, and return its hash."""
         with consent.open_ledger(self.state) as ledger:
-            hashes = ledger.hash_records(
-                [read_records_by_line(self.world.hospital(1) / "train.jsonl")[1].messages]
-            )
+            hashes = ledger.hash_records([read_records_by_line(self.world.hospital(1) / "train.jsonl")[1]])
             ledger.withdraw(hashes, 1)
         return hashes

@@ -16,9 +16,10 @@ from tenacity import Retrying, retry_if_not_result, stop_after_delay, wait_fixed
 from contracts.adapter.manifest import Manifest, Tensors
 from tests.support.devices import ADAPTERS, make_hospital
 from tests.support.task_specs import changed
+from tier_local.kinds import load_kind
 from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.training.adapters import create_initial_adapter
-from tier_local.training.encoding import Encoder, Example, load_tokenizer
+from tier_local.training.encoding import Example
 from tier_local.training.language_model import load_model
 from tier_local.training.learner import Learner
 from tier_local.training.trainers import TrainingContext
@@ -106,8 +107,7 @@ class Comparison:
         model = load_model(folder, "float32", torch.device("cpu"))
         self.parent = create_initial_adapter(spec.adapter, model, seed=1)
         self.spec = spec = changed(spec, manifest=Manifest.from_tensors(self.parent).model_dump(mode="json"))
-        encoder = Encoder(load_tokenizer(folder), spec.data)
-        self.alone = Learner(folder, spec, encoder, 1, torch.device(group.device_type))
+        self.alone = Learner(load_kind(spec.data, folder), spec, 1, torch.device(group.device_type))
         self.workers = RemoteLearner(group, folder, spec, strategy, None, ignore)
         random = np.random.default_rng(1)
         self.examples = [

@@ -8,6 +8,7 @@ import typer
 
 from collegium.cli.output import JsonOption, print_result
 from tier_local.cli.common import handle_errors
+from tier_local.cli.model import DEFAULT_CACHE, CacheOption
 from tier_local.errors import InvalidInputError
 
 data_app = typer.Typer(
@@ -16,13 +17,14 @@ data_app = typer.Typer(
 
 FilesArgument = Annotated[
     list[Path],
-    typer.Argument(help="Data files: JSON Lines, JSON, CSV, TSV, Excel, Parquet (also a folder) or Arrow."),
+    typer.Argument(help="JSON, CSV, Excel, Parquet or Arrow files; Parquet or image folders; .sql queries."),
 ]
 ColumnOption = Annotated[
     list[str] | None,
     typer.Option(
         metavar="ROLE=NAME",
-        help="Assign a column by name: prompt=Question, completion=Reply, patient=MRN, options=a,b,c,d.",
+        help="Assign a column by name: prompt=Question, completion=Reply, patient=MRN, options=a,b,c,d. "
+        "For other kinds of task, ROLE is one of its columns; in a draft, target or inputs.",
     ),
 ]
 
@@ -31,7 +33,7 @@ ColumnOption = Annotated[
 def check(
     files: FilesArgument,
     task: Annotated[Path, typer.Option(help="The task spec or a task draft.")],
-    model_cache: Annotated[Path, typer.Option(help="Folder of cached base models.")],
+    model_cache: CacheOption = DEFAULT_CACHE,
     column: ColumnOption = None,
     show: Annotated[
         int | None,
@@ -46,36 +48,24 @@ def check(
 
     No real record is printed unless you request one with --show.
     """
-    from tier_local.data.layouts import detect_layouts
+    from contracts.task.data import LANGUAGE_KINDS
+    from tier_local.data.check import write_split
+    from tier_local.data.check_report import build_check_report, check_files, format_check_report
     from tier_local.data.task_files import read_task
 
     with handle_errors(as_json):
         spec, folder = read_task(task, model_cache)
-        layouts = detect_layouts(files, column or ())
-        if show is not None and len(layouts) > 1:
-            raise InvalidInputError("--show works with only one data file")
-        # Imported late, so that invalid files are rejected before the slow import of transformers.
-        from tier_local.data.check import write_split
-        from tier_local.data.check_report import build_check_report, check_files, format_check_report
-
-        checker, checked = check_files(spec, folder, layouts, _print_progress)
-        if show is None:
-            record = checker.preview_synthetic(
-                checked.lines[0], any("options" in each.columns for each in layouts.values())
-            )
-        else:
-            record = checker.preview_row(*next(iter(layouts.items())), show)
-        split = None if out is None else write_split(checked, out)
-    report = build_check_report(layouts, spec.data, checked, split)
-    title = "a synthetic record" if show is None else f"the record at {show}"
-    lines = [
-        format_check_report(report),
-        f"{title}; the loss is computed on the text between ⟦ and ⟧:",
-        "",
-        record,
-        "",
-    ]
-    print_result(report | {"shown": record}, "\n".join(lines), as_json)
+        if show is not None and (len(files) > 1 or spec.data.kind not in LANGUAGE_KINDS):
+            raise InvalidInputError("--show works with only one data file, and a causal language model")
+        checked = check_files(spec, folder, files, column or (), _print_progress)
+        record = checked.preview(show) if checked.preview else None
+        split = None if out is None else write_split(checked.result, out)
+    report = build_check_report(checked.layouts, spec.data, checked.result, split)
+    text = format_check_report(report)
+    if record is not None:
+        title = "a synthetic record" if show is None else f"the record at {show}"
+        text += f"\n{title}; the loss is computed on the text between ⟦ and ⟧:\n\n{record}\n"
+    print_result(report | {"shown": record}, text, as_json)
 
 
 def _print_progress(records: int) -> None:

@@ -11,6 +11,7 @@ from tier_local.errors import InvalidInputError
 
 model_app = typer.Typer(help="Manage the local cache of base models.", no_args_is_help=True)
 
+DEFAULT_CACHE = Path("models")
 CacheOption = Annotated[Path, typer.Option(help="Folder of cached base models.")]
 
 
@@ -47,3 +48,13 @@ def list_models(model_cache: CacheOption, as_json: JsonOption = False) -> None:
     known = read_known_sources(model_cache)
     lines = [f"{source} {digest}" for source, digest in sorted(known.items())]
     print_result({"models": known}, "\n".join(lines) or f"no base models in {model_cache}", as_json)
+
+
+def kinds(as_json: JsonOption = False) -> None:
+    """List the kinds of task, with the code digest by which a policy allows each that is not built in."""
+    from tier_local.kinds.registry import compute_code_digest, list_kinds
+
+    with handle_errors(as_json):
+        found = {name: compute_code_digest(name) for name in list_kinds()}
+    lines = [f"{name} {digest or '(built in)'}" for name, digest in found.items()]
+    print_result({"kinds": found}, "\n".join(lines), as_json)

@@ -9,7 +9,7 @@ from collegium.cli.output import JsonOption, print_result
 from collegium.system.files import atomic_write
 from tier_local.cli.common import handle_errors
 from tier_local.cli.data import ColumnOption, FilesArgument
-from tier_local.cli.model import CacheOption
+from tier_local.cli.model import DEFAULT_CACHE, CacheOption
 from tier_local.errors import InvalidInputError
 
 app = typer.Typer(help="Draft a task and create its initial adapter.", no_args_is_help=True)
@@ -18,33 +18,45 @@ app = typer.Typer(help="Draft a task and create its initial adapter.", no_args_i
 @app.command()
 def draft(
     files: FilesArgument,
-    model: Annotated[
-        str, typer.Option(help="hub:NAME, package:NAME, folder:NAME, or the path of a model's folder.")
-    ],
-    model_cache: CacheOption,
     out: Annotated[Path, typer.Option(help="New .toml file for the draft.")],
+    model: Annotated[
+        str | None, typer.Option(help="hub:NAME, package:NAME, folder:NAME, or the path of a model's folder.")
+    ] = None,
+    model_cache: CacheOption = DEFAULT_CACHE,
+    kind: Annotated[
+        str | None,
+        typer.Option(help="One of `collegium local kinds`. Omit it for a causal language model."),
+    ] = None,
     column: ColumnOption = None,
+    option: Annotated[
+        list[str] | None, typer.Option(metavar="NAME=VALUE", help="Set an option of --kind. Repeatable.")
+    ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Write a task draft for a base model and sample data, with a comment that explains each choice."""
-    from tier_local.data.columns import parse_column_options
-    from tier_local.data.layouts import Layout
-    from tier_local.data.row_files import RowFile
-    from tier_local.training import model_cache as models
+    """Write a task draft for sample data, with a comment that explains each choice."""
+    from contracts.task.data import LANGUAGE_KINDS
+    from tier_local.data.drafts import build_draft
+    from tier_local.data.layouts import detect_layouts
+    from tier_local.training.encoding import load_tokenizer
+    from tier_local.training.model_cache import obtain
 
     with handle_errors(as_json):
         if out.suffix != ".toml" or out.exists():
             raise InvalidInputError(f"--out {out}: must be a new file whose name ends in .toml")
-        columns = parse_column_options(column or ())
-        layouts = {file: Layout.detect(file, columns) for file in map(RowFile.detect, files)}
-        source = models.resolve_source(model, model_cache)
-        get_digest = models.add if source.kind == "hub" else models.resolve_digest
-        folder = models.model_path(get_digest(source, model_cache), model_cache)
-        # Imported late, so that invalid files are rejected before the slow import of transformers.
-        from tier_local.data import drafts
-        from tier_local.training.encoding import load_tokenizer
+        if kind is not None and kind not in LANGUAGE_KINDS:
+            from tier_local.data.module_drafts import build_module_draft
 
-        text = drafts.build_draft(source, folder, load_tokenizer(folder), layouts)
+            base_model = obtain(model, model_cache) if model else None
+            text = build_module_draft(kind, files, column or (), option or (), base_model)
+        elif model is None or kind or option:
+            raise InvalidInputError(
+                "a causal language model needs --model, and neither --kind nor --option: its kind follows "
+                "from the columns. For any other model, pass --kind"
+            )
+        else:
+            layouts = detect_layouts(files, column or ())
+            source, folder = obtain(model, model_cache)
+            text = build_draft(source, folder, load_tokenizer(folder), layouts)
         atomic_write(out, text.encode())
     print_result(
         {"draft": str(out)},
@@ -57,30 +69,33 @@ def draft(
 @app.command()
 def init_adapter(
     draft: Annotated[Path, typer.Option(help="The task draft, in TOML or JSON.")],
-    model_cache: CacheOption,
     out: Annotated[Path, typer.Option(help="Output folder for task.json and the initial adapter.")],
+    model_cache: CacheOption = DEFAULT_CACHE,
     as_json: JsonOption = False,
 ) -> None:
     """Turn a draft into a task spec, and create the initial adapter that round 1 starts from."""
-    from tier_local.data.model_size import estimate_step_cost
+    from contracts.task.data import LANGUAGE_KINDS
     from tier_local.report import ADAPTER_FILE, SPEC_FILE
     from tier_local.runners import commands
     from tier_local.training.model_cache import model_path
+    from tier_local.training.model_size import estimate_step_cost, estimate_weight_bytes
 
     with handle_errors(as_json):
         spec = commands.init_adapter(draft, model_cache, out)
     task, adapter = out / SPEC_FILE, out / ADAPTER_FILE
-    memory_bytes, core_s = estimate_step_cost(spec, model_path(spec.base_model.digest, model_cache))
-    print_result(
-        {
-            "task": str(task),
-            "digest": spec.digest,
-            "adapter": str(adapter),
+    result: dict[str, object] = {"task": str(task), "digest": spec.digest, "adapter": str(adapter)}
+    text = f"wrote the task spec {task} and the initial adapter {adapter}\ndigest {spec.digest}"
+    if spec.data.kind in LANGUAGE_KINDS:
+        folder = model_path(spec.base_model.digest, model_cache)
+        memory_bytes, core_s = estimate_step_cost(spec, folder)
+        weight_bytes = estimate_weight_bytes(folder, spec.base_model.precision)
+        result |= {
+            "weight_bytes": weight_bytes,
             "step_memory_bytes": memory_bytes,
             "step_core_seconds": core_s,
-        },
-        f"wrote the task spec {task} and the initial adapter {adapter}\ndigest {spec.digest}\n"
-        f"a training step needs up to about {memory_bytes / 1e9:.1f} GB of memory besides the model, "
-        f"and {core_s:.0f} CPU core-seconds without a GPU",
-        as_json,
-    )
+        }
+        text += (
+            f"\na training step needs up to about {memory_bytes / 1e9:.1f} GB of memory besides the model "
+            f"({weight_bytes / 1e9:.1f} GB), and {core_s:.0f} CPU core-seconds without a GPU"
+        )
+    print_result(result, text, as_json)

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -14,14 +14,17 @@ from collegium.cli.output import JsonOption, print_result, progress_bars
 from contracts.sanitize import sanitize_text
 from tier_local.cli.common import handle_errors
 from tier_local.cli.data import ColumnOption
-from tier_local.cli.model import CacheOption
+from tier_local.cli.model import DEFAULT_CACHE, CacheOption
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.medical_sets import MedicalSet
 
 if TYPE_CHECKING:
+    from contracts.adapter.manifest import Tensors
     from contracts.task import TaskSpec
     from tier_local.evaluation.evaluation import EvaluationReport
     from tier_local.evaluation.intervals import Interval
+    from tier_local.kinds.module import ModuleKind
+    from tier_local.training.records import Record
 
 trained_app = typer.Typer()
 
@@ -46,7 +49,7 @@ def evaluate(
         Path,
         typer.Option(help="Test records not used in training, in any format that `data check` reads."),
     ],
-    model_cache: CacheOption,
+    model_cache: CacheOption = DEFAULT_CACHE,
     adapter: Annotated[
         list[str] | None, typer.Option(help="An adapter to evaluate, as NAME=FILE. Repeatable.")
     ] = None,
@@ -68,9 +71,14 @@ def evaluate(
     as_json: JsonOption = False,
 ) -> None:
     """Compare adapters with the base model on test records, with 95% confidence intervals."""
+    from contracts.digests import sha256_digest
+    from contracts.task.data import ModuleData
     from tier_local.cli.jobs import parse_named_files
+    from tier_local.data.fields import load_field_records
     from tier_local.data.layouts import load_records
     from tier_local.evaluation.medical_sets import load_benchmark
+    from tier_local.files import mmap_file
+    from tier_local.kinds.registry import load_module_kind
     from tier_local.runners import commands
 
     with handle_errors(as_json):
@@ -79,32 +87,42 @@ def evaluate(
         spec = commands.read_spec(task)
         files = parse_named_files(adapter or (), "--adapter", reserved=["base"])
         adapters = {name: commands.load_adapter_tensors(spec, file, name) for name, file in files.items()}
-        test_records = (
-            load_benchmark(records, medical_set)
-            if medical_set
-            else load_records(records, column or (), spec.data)
-        )
-        folder = _prepare_base_model(spec, model_cache)
-        # Imported late, so that invalid input is rejected before the slow import of torch.
-        from tier_local.evaluation import evaluation
-
-        limits = evaluation.EvaluationLimits(
-            max_records=limit, num_generated=num_generated, num_samples=num_samples
-        )
-        with progress_bars() as on_progress:
-            report = evaluation.evaluate(
-                spec, folder, adapters, test_records, limits, _thread_count(threads), on_progress
+        if isinstance(spec.data, ModuleData):
+            if medical_set or num_samples:
+                raise InvalidInputError("--medical-set and --num-samples need a causal language model")
+            kind = load_module_kind(spec.data, _prepare_base_model(spec, model_cache))
+            report = _evaluate_module(
+                spec, kind, adapters, load_field_records(kind, records, column or ()), limit, threads
             )
+        else:
+            test_records = (
+                load_benchmark(records, medical_set)
+                if medical_set
+                else load_records(records, column or (), spec.data)
+            )
+            folder = _prepare_base_model(spec, model_cache)
+            assert folder is not None
+            # Imported late, so that invalid input is rejected before the slow import of torch.
+            from tier_local.evaluation import evaluation
+
+            limits = evaluation.EvaluationLimits(limit, num_generated, num_samples)
+            with progress_bars() as on_progress:
+                report = evaluation.evaluate(
+                    spec, folder, adapters, test_records, limits, _thread_count(threads), on_progress
+                )
+        digests = {name: sha256_digest(mmap_file(file)) for name, file in files.items()}
     # Round-trip through JSON text, which turns NaN and infinity into null.
-    print_result(json.loads(report.model_dump_json()), _format_report(report), as_json)
+    print_result(
+        json.loads(report.model_dump_json()) | {"adapter_digests": digests}, _format_report(report), as_json
+    )
 
 
 @trained_app.command()
 def export(
     task: TaskOption,
     adapter: Annotated[Path, typer.Option(help="The trained adapter.")],
-    model_cache: CacheOption,
     out: Annotated[Path, typer.Option(help="Output folder.")],
+    model_cache: CacheOption = DEFAULT_CACHE,
     base: Annotated[
         str | None,
         typer.Option(
@@ -120,30 +138,28 @@ def export(
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Export an adapter for PEFT or Transformers, including its chat template and end-of-turn token."""
+    """Export a trained model with its card: for PEFT or Transformers if pretrained, otherwise to ONNX."""
+    from contracts.task.data import ModuleData
     from tier_local.files import make_output_folder
+    from tier_local.kinds import load_kind
     from tier_local.runners import commands
+    from tier_local.training.task_kind import ExportOptions
 
     with handle_errors(as_json):
         spec = commands.read_spec(task)
         tensors = commands.load_adapter_tensors(spec, adapter, "adapter")
-        name = None if merged else _base_name(spec, base)
+        is_whole = merged or (isinstance(spec.data, ModuleData) and spec.adapter.method == "full")
+        name, revision = (None, None) if is_whole else _base_name(spec, base)
         folder = _prepare_base_model(spec, model_cache)
         make_output_folder(out)
-        # Imported late, so that invalid input is rejected before the slow import of torch.
-        from tier_local.training import export as exporter
-
-        if name is None:
-            exporter.export_merged(spec, tensors, folder, rounds, out)
-        else:
-            exporter.export_adapter(spec, tensors, folder, exporter.BaseModelName(*name), rounds, out)
+        load_kind(spec.data, folder).export(spec, tensors, ExportOptions(name, revision, rounds), out)
     print_result({"folder": str(out)}, f"exported to {out}; see {out / 'README.md'} for usage", as_json)
 
 
 @trained_app.command()
 def chat(
     task: TaskOption,
-    model_cache: CacheOption,
+    model_cache: CacheOption = DEFAULT_CACHE,
     adapter: Annotated[
         Path | None, typer.Option(help="The trained adapter. Default: the base model alone.")
     ] = None,
@@ -151,6 +167,7 @@ def chat(
     threads: ThreadsOption = None,
 ) -> None:
     """Chat with a model in the terminal, or pipe one prompt to stdin."""
+    from contracts.task.data import ModuleData
     from tier_local.runners import commands
 
     with handle_errors(False):
@@ -159,6 +176,8 @@ def chat(
             {} if adapter is None else {"adapter": commands.load_adapter_tensors(spec, adapter, "adapter")}
         )
         folder = _prepare_base_model(spec, model_cache)
+        if folder is None or isinstance(spec.data, ModuleData):
+            raise InvalidInputError(f"a {spec.data.kind} model cannot chat")
         # Imported late, so that invalid input is rejected before the slow import of torch.
         from tier_local.evaluation.chat import ChatSession
         from tier_local.evaluation.comparison import BASE, ModelComparison
@@ -172,6 +191,24 @@ def chat(
                     typer.secho(f"{name}: ", bold=True, nl=False)
                 session.send(prompt, lambda text: typer.echo(sanitize_text(text), nl=False))
                 typer.echo()
+
+
+def _evaluate_module(
+    spec: "TaskSpec",
+    kind: "ModuleKind[Any]",
+    adapters: "dict[str, Tensors]",
+    records: "list[Record]",
+    limit: int | None,
+    threads: int | None,
+) -> "EvaluationReport":
+    import torch
+
+    from tier_local.evaluation.evaluation import sample_evenly
+    from tier_local.evaluation.modules import evaluate_module
+
+    torch.set_num_threads(_thread_count(threads))
+    with progress_bars() as on_progress:
+        return evaluate_module(spec, kind, adapters, sample_evenly(records, limit), on_progress)
 
 
 def _read_prompts() -> Iterator[str]:
@@ -203,7 +240,7 @@ def _base_name(spec: "TaskSpec", requested: str | None) -> tuple[str, str | None
     return source.name, source.revision
 
 
-def _prepare_base_model(spec: "TaskSpec", model_cache: Path) -> Path:
+def _prepare_base_model(spec: "TaskSpec", model_cache: Path) -> Path | None:
     from tier_local.policy.resources import limit_to_free_memory
     from tier_local.training import model_cache as models
 
@@ -226,6 +263,7 @@ _HEADINGS = {
     "loss_nats": "loss (nats)",
     "exact_match": "exact match",
     "chrf": "chrF",
+    **{name: name.upper() for name in ("auroc", "auprc", "f1", "rmse", "mae", "mard")},
 }
 
 
@@ -236,10 +274,9 @@ def _format_report(report: "EvaluationReport") -> str:
         lines.append(f"majority baseline: accuracy {report.majority_baseline:.3f}")
     metrics = next(iter(report.models.values()))
     for metric in metrics:
-        suffix = (
-            f", over {report.generated} generated completions" if metric in ("exact_match", "chrf") else ""
-        )
-        lines.append(f"\n{_HEADINGS[metric]}{suffix}")
+        is_generated = report.generated and metric in ("exact_match", "chrf", "f1")
+        suffix = f", over {report.generated} generated completions" if is_generated else ""
+        lines.append(f"\n{_HEADINGS.get(metric, metric)}{suffix}")
         width = max(map(len, report.models))
         for name, results in report.models.items():
             result = results[metric]

@@ -7,19 +7,21 @@ agree. Rejection reasons never quote a record.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from hashlib import sha256
 from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Protocol
 
 import numpy as np
 
 from collegium.system.files import atomic_writer
 from contracts.sanitize import sanitize_text
-from contracts.task.data import Data
+from contracts.task.data import LanguageData
+from tier_local.data.columns import Columns
 from tier_local.data.layouts import Conversation, Layout
-from tier_local.data.row_files import RowFile
+from tier_local.data.row_files import Row, RowFile
 from tier_local.data.split import Split, split_patients, split_records
 from tier_local.data.synthetic import build_synthetic_conversation
 from tier_local.errors import InvalidInputError
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
     from transformers import PreTrainedTokenizerFast
 
 _MAX_LOCATIONS = 5
+_MIN_PROSE_WORDS = 5
 _PROGRESS_RECORDS = 1000
 UNLIMITED_TOKENS = 1 << 20
 """A `max_tokens` that no record exceeds, because a record has at most this many bytes."""
@@ -62,6 +65,7 @@ class CheckResult:
             rejected as too long.
         rejected: The rejected records, by reason.
         truncated: Number of usable records that will be truncated.
+        features: For each feature, the number of usable records in each of its bins.
     """
 
     lines: list[bytes] = field(default_factory=list)
@@ -70,6 +74,45 @@ class CheckResult:
     rejected: dict[str, Rejections] = field(default_factory=dict)
     truncated: int = 0
     patients: list[str] = field(default_factory=list)
+    features: dict[str, dict[str, int]] = field(default_factory=dict)
+
+    def add(self, line: bytes, stratum: int, patient: str | None) -> None:
+        """Keep one usable record."""
+        self.lines.append(line)
+        self.strata.append(stratum)
+        if patient is not None:
+            self.patients.append(patient)
+
+
+class AnyLayout(Protocol):
+    """The assignment of a file's columns, for any kind of task."""
+
+    @property
+    def columns(self) -> Columns:
+        """The column names by role."""
+
+    def read(self, file: RowFile) -> Iterator[Row]:
+        """Return one row for each of the file's records."""
+
+
+def check_rows(
+    files: Mapping[RowFile, AnyLayout],
+    add: Callable[[RowFile, Mapping[str, Any]], None],
+    result: CheckResult,
+    progress: Callable[[int], None],
+) -> None:
+    """Call `add` with every row. If it raises, count the row in `result` as rejected for that reason."""
+    if len({"patient" in layout.columns for layout in files.values()}) > 1:
+        raise InvalidInputError("only some of the files have a patient column: give all of them one")
+    rows = ((file, row) for file, layout in files.items() for row in layout.read(file))
+    for done, (file, row) in enumerate(rows, 1):
+        try:
+            add(file, row.require_fields())
+        except (InvalidRecordError, InvalidInputError) as reason:
+            named = f"{file.path.name} " if len(files) > 1 else ""
+            result.rejected.setdefault(str(reason), Rejections()).add(f"{named}{file.unit} {row.number}")
+        if done % _PROGRESS_RECORDS == 0:
+            progress(done)
 
 
 class DataChecker:
@@ -83,7 +126,7 @@ class DataChecker:
         InvalidInputError: The chat template or tokenizer cannot represent the task.
     """
 
-    def __init__(self, data: Data, tokenizer: PreTrainedTokenizerFast) -> None:
+    def __init__(self, data: LanguageData, tokenizer: PreTrainedTokenizerFast) -> None:
         self._data, self._tokenizer = data, tokenizer
         self._reader = RecordReader(data)
         self._encoder = Encoder(tokenizer, data)
@@ -101,24 +144,10 @@ class DataChecker:
         Raises:
             InvalidInputError: A file is too corrupt to read to the end, or only some name their patients.
         """
-        if len({"patient" in layout.columns for layout in files.values()}) > 1:
-            raise InvalidInputError("only some of the files have a patient column: give all of them one")
         result = CheckResult()
-        done = 0
-        for file, layout in files.items():
-            named = f"{file.path.name} " if len(files) > 1 else ""
-            for row in file.rows():
-                try:
-                    if isinstance(row.fields, InvalidRecordError):
-                        raise row.fields
-                    self._add(result, layout.parse_row(row.fields))
-                except (InvalidRecordError, InvalidInputError) as reason:
-                    result.rejected.setdefault(str(reason), Rejections()).add(
-                        f"{named}{file.unit} {row.number}"
-                    )
-                done += 1
-                if done % _PROGRESS_RECORDS == 0:
-                    progress(done)
+        check_rows(
+            files, lambda file, fields: self._add(result, files[file].parse_row(fields)), result, progress
+        )
         return result
 
     def count_tokens(self, line: bytes) -> tuple[int, int]:
@@ -131,6 +160,10 @@ class DataChecker:
         example = self._encode_untruncated(self._reader.record(line))
         prompt_length = int(example.loss_mask.argmax()) if example.loss_mask.any() else len(example.input_ids)
         return self._count_tokens(example), prompt_length
+
+    def list_token_ids(self, line: bytes) -> list[int]:
+        """Return the token ids of a record. Raises as `count_tokens` does."""
+        return [*self._encode_untruncated(self._reader.record(line)).input_ids.tolist()]
 
     def preview_synthetic(self, line: bytes, has_options: bool) -> str:
         """Render a synthetic record as the model sees it, with the loss mask between ⟦ and ⟧.
@@ -156,9 +189,7 @@ class DataChecker:
         if row is None:
             raise InvalidInputError(f"{file.path} has no record at {file.unit} {number}")
         try:
-            if isinstance(row.fields, InvalidRecordError):
-                raise row.fields
-            return self._preview(layout.parse_row(row.fields))
+            return self._preview(layout.parse_row(row.require_fields()))
         except InvalidRecordError as reason:
             raise InvalidInputError(f"{file.unit} {number} is not usable: {reason}") from None
 
@@ -185,10 +216,7 @@ class DataChecker:
             if self._encode(record) is None:
                 raise InvalidRecordError("the record", f"longer than max_tokens ({self._data.max_tokens})")
             result.truncated += 1
-        result.lines.append(line)
-        result.strata.append(record.stratum)
-        if conversation.patient is not None:
-            result.patients.append(conversation.patient)
+        result.add(line, record.stratum, conversation.patient)
 
     def _count_tokens(self, example: Example) -> int:
         return len(example.input_ids) + max(map(len, self._encoder.label_token_ids), default=0)
@@ -253,6 +281,12 @@ def _add_patient(line: bytes, patient: bytes) -> bytes:
 def record_text(line: bytes) -> str:
     """Return the text of a JSON Lines record for duplicate detection: all content but the system message."""
     fields = json.loads(line)
+    if "fields" in fields:
+        first, *others = fields["fields"].values()
+        if len(others) == 1 and isinstance(first, str) and len(first.split()) >= _MIN_PROSE_WORDS:
+            return first
+        # As JSON, all rows of a table resemble each other, so only identical ones count.
+        return sha256(line).hexdigest()
     if "text" in fields:
         return str(fields["text"])
     return "\n".join(turn["content"] for turn in fields["messages"] if turn["role"] != "system")

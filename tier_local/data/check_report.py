@@ -4,47 +4,88 @@ Shapes: N usable records.
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
+from contracts.sanitize import sanitize_text
 from contracts.task import TaskSpec
-from contracts.task.data import Data, get_strata
-from tier_local.data.check import CheckResult, DataChecker
-from tier_local.data.layouts import Layout
-from tier_local.data.model_size import require_fits_context
+from contracts.task.data import Data, ModuleData, get_strata
+from tier_local.data.check import AnyLayout, CheckResult, DataChecker
+from tier_local.data.fields import check_fields, detect_field_layouts
+from tier_local.data.layouts import Layout, detect_layouts
 from tier_local.data.row_files import RowFile
 from tier_local.data.split import Split
 from tier_local.errors import InvalidInputError
+from tier_local.kinds.registry import load_module_kind
 from tier_local.training.encoding import load_tokenizer
+from tier_local.training.model_size import require_fits_context
+
+
+@dataclass(frozen=True)
+class CheckedFiles:
+    """The layouts of some data files, and the result of checking them.
+
+    `preview` renders a row, or for None a synthetic record, as a causal language model sees it.
+    """
+
+    layouts: Mapping[RowFile, AnyLayout]
+    result: CheckResult
+    preview: Callable[[int | None], str] | None = None
 
 
 def check_files(
-    spec: TaskSpec, model_folder: Path, layouts: Mapping[RowFile, Layout], progress: Callable[[int], None]
-) -> tuple[DataChecker, CheckResult]:
-    """Check data files against a task, and return the checker and its result.
+    spec: TaskSpec,
+    model_folder: Path | None,
+    paths: Sequence[Path],
+    columns: Sequence[str],
+    progress: Callable[[int], None],
+) -> CheckedFiles:
+    """Check data files against a task of any kind.
 
     Args:
         spec: The task.
-        model_folder: The folder of its base model.
-        layouts: The files, each with its column layout.
+        model_folder: The folder of its base model, if it has one.
+        paths: The files.
+        columns: Column assignments, as `ROLE=NAME`.
         progress: Called every 1,000 rows with the number done.
 
     Raises:
-        InvalidInputError: No record is usable; the message holds the report.
+        InvalidInputError: A file is unreadable, or no record is usable; the message then holds the report.
     """
-    require_fits_context(spec, model_folder)
-    checker = DataChecker(spec.data, load_tokenizer(model_folder))
-    checked = checker.check(layouts, progress)
-    if not checked.lines:
-        report = build_check_report(layouts, spec.data, checked, None)
+    if isinstance(spec.data, ModuleData):
+        fields = detect_field_layouts(paths, spec.data, columns)
+        checked = CheckedFiles(
+            fields, check_fields(load_module_kind(spec.data, model_folder), fields, progress)
+        )
+    else:
+        assert model_folder is not None
+        layouts = detect_layouts(paths, columns)
+        require_fits_context(spec, model_folder)
+        checker = DataChecker(spec.data, load_tokenizer(model_folder))
+        result = checker.check(layouts, progress)
+        checked = CheckedFiles(layouts, result, partial(_preview, checker, layouts, result))
+    if not checked.result.lines:
+        report = build_check_report(checked.layouts, spec.data, checked.result, None)
         raise InvalidInputError(f"no record is usable\n{format_check_report(report)}")
-    return checker, checked
+    return checked
+
+
+def _preview(
+    checker: DataChecker, layouts: Mapping[RowFile, Layout], result: CheckResult, row: int | None
+) -> str:
+    if row is not None:
+        return checker.preview_row(*next(iter(layouts.items())), row)
+    return checker.preview_synthetic(
+        result.lines[0], any("options" in each.columns for each in layouts.values())
+    )
 
 
 def build_check_report(
-    layouts: Mapping[RowFile, Layout],
+    layouts: Mapping[RowFile, AnyLayout],
     data: Data,
     result: CheckResult,
     split: Split | None,
@@ -77,7 +118,10 @@ def build_check_report(
             {"reason": reason, "records": rejected.records, "first": rejected.locations}
             for reason, rejected in sorted(result.rejected.items(), key=lambda each: -each[1].records)
         ],
-        "tokens": {
+        "features": result.features,
+        "tokens": None
+        if isinstance(data, ModuleData)
+        else {
             "median": int(np.median(lengths)),
             "p95": int(np.percentile(lengths, 95)),
             "longest": int(lengths.max()),
@@ -97,13 +141,13 @@ def format_check_report(report: Mapping[str, Any]) -> str:
     """Format the result of `build_check_report` as text for the terminal."""
     tokens, rejected = report["tokens"], report["rejected"]
     total = report["usable"] + sum(reason["records"] for reason in rejected)
-    over = tokens["over_limit"]
     lines = [
         *(f"{file['name']}: {file['format']}; {file['columns']}" for file in report["files"]),
         f"{report['usable']} of {total} records are usable",
         *(f"  {each['records']} rejected: {each['reason']} ({_format_locations(each)})" for each in rejected),
     ]
-    if tokens["longest"]:
+    if tokens and tokens["longest"]:
+        over = tokens["over_limit"]
         lines += [
             (
                 f"tokens per record: median {tokens['median']}, 95th percentile {tokens['p95']}, maximum "
@@ -117,6 +161,10 @@ def format_check_report(report: Mapping[str, Any]) -> str:
             ),
         ]
     if report["usable"]:
+        for feature, counts in report["features"].items():
+            lines.append(
+                f"{feature}: " + ", ".join(f"{name} ({count})" for name, count in counts.items() if count)
+            )
         lines += _strata_lines(report["strata"], report["min_stratum_records"])
         lines.append(
             f"{report['patients']} patients; each is either trained on or held out"
@@ -136,7 +184,7 @@ def format_check_report(report: Mapping[str, Any]) -> str:
                 "optimistic"
             ),
         ]
-    return "\n".join(lines)
+    return sanitize_text("\n".join(lines))
 
 
 def _strata_lines(strata: Sequence[Mapping[str, Any]], min_records: int) -> list[str]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import math
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
@@ -20,19 +20,21 @@ import numpy as np
 
 from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.task.base_model import Source
-from contracts.task.data import ChatData, ChoicesData, Data, TextData
+from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData
 from tier_local.data.check import UNLIMITED_TOKENS, DataChecker
 from tier_local.data.layouts import Conversation, Layout, normalize_label
-from tier_local.data.model_size import (
+from tier_local.data.row_files import RowFile
+from tier_local.errors import InvalidInputError
+from tier_local.training.auto_class import load_config, resolve_auto_class
+from tier_local.training.chat_templates import split_reasoning
+from tier_local.training.model_size import (
     count_parameters,
     get_context_length,
     select_preset,
     suggest_micro_batch_size,
 )
-from tier_local.data.row_files import RowFile
-from tier_local.errors import InvalidInputError
-from tier_local.training.chat_templates import split_reasoning
 from tier_local.training.records import InvalidRecordError
+from tier_local.training.untrained_tokens import find_untrained_tokens
 
 if TYPE_CHECKING:
     from transformers import PreTrainedTokenizerFast
@@ -57,6 +59,10 @@ _MIN_INNER_STEPS = 10
 _MAX_INNER_ROUNDS = 10
 _MAX_STEPS = 1000
 _MIN_VOTE_EXAMPLES, _MAX_VOTE_EXAMPLES = 64, 1024
+
+STRATUM_WEIGHTS_COMMENT = """\
+# In training and in votes, "equal" gives every label or stratum the same weight, however rare it is.
+# "examples" gives every example the same weight, which keeps predicted probabilities calibrated."""
 
 _ANY_CHAT = ChatData(kind="chat", max_tokens=UNLIMITED_TOKENS)
 
@@ -93,7 +99,7 @@ class _DatasetStats:
             return None
         if self.multi_turn or len(self.systems) > 1 or len(self.system) > _MAX_SYSTEM_CHARACTERS:
             return None
-        return _frequent_names(_merge_spellings(self.completions), self.records)
+        return _frequent_names(merge_spellings(self.completions), self.records)
 
     @property
     def system(self) -> str:
@@ -118,6 +124,7 @@ def build_draft(
     Raises:
         InvalidInputError: The files have no usable record.
     """
+    resolve_auto_class(load_config(model))
     roles = frozenset(role for layout in layouts.values() for role in layout.columns)
     stats, rejected = _DatasetStats(roles=roles), Counter[str]()
     for conversation in _conversations(layouts, rejected):
@@ -125,11 +132,11 @@ def build_draft(
     if not stats.records:
         raise InvalidInputError(f"no record is usable for training{_most_common_reason(rejected)}")
     try:
-        data, lengths = _sample_lengths(stats, "model", tokenizer, layouts)
+        data, lengths, used = _sample_lengths(stats, "model", tokenizer, layouts)
     except InvalidInputError as error:
         if stats.reasoning and tokenizer.chat_template is not None:
             raise InvalidInputError(f"the base model cannot learn the records' reasoning: {error}") from error
-        data, lengths = _sample_lengths(stats, "plain", tokenizer, layouts)
+        data, lengths, used = _sample_lengths(stats, "plain", tokenizer, layouts)
     tokens, prompt_lengths = np.array(lengths).T
     needed = np.minimum(tokens, prompt_lengths + _MAX_COMPLETION_TOKENS)
     max_tokens = min(
@@ -142,6 +149,7 @@ def build_draft(
         max_tokens,
         fitting=float(np.mean(tokens <= max_tokens)),
         records=stats.records,
+        untrained_tokens=find_untrained_tokens(model, used & tokenizer.added_tokens_decoder.keys()),
     )
 
 
@@ -150,19 +158,20 @@ def _sample_lengths(
     template: Literal["model", "plain"],
     tokenizer: PreTrainedTokenizerFast,
     layouts: Mapping[RowFile, Layout],
-) -> tuple[Data, list[tuple[int, int]]]:
-    """Build the `data` section for a template; also return sampled (total, prompt) token counts."""
+) -> tuple[LanguageData, list[tuple[int, int]], set[int]]:
+    """Build the `data` section; also return a sample's (total, prompt) lengths and its common token ids."""
     data = _build_data_spec(stats, template)
     checker = DataChecker(data, tokenizer)
-    lengths, rejected = [], Counter[str]()
+    lengths, rejected, used = [], Counter[str](), Counter[int]()
     for conversation in islice(_conversations(layouts), 0, None, stats.records // _SAMPLE_RECORDS + 1):
         try:
-            lengths.append(checker.count_tokens(conversation.to_json_line(data)))
+            lengths.append(checker.count_tokens(line := conversation.to_json_line(data)))
+            used.update(set(checker.list_token_ids(line)))
         except (InvalidRecordError, InvalidInputError) as error:
             rejected[str(error)] += 1
     if not lengths:
         raise InvalidInputError(f"no record is usable for training{_most_common_reason(rejected)}")
-    return data, lengths
+    return data, lengths, {token for token, count in used.items() if count >= _MIN_RECORDS}
 
 
 def _conversations(
@@ -172,9 +181,7 @@ def _conversations(
     for file, layout in layouts.items():
         for row in file.rows():
             try:
-                if isinstance(row.fields, InvalidRecordError):
-                    raise row.fields
-                conversation = layout.parse_row(row.fields)
+                conversation = layout.parse_row(row.require_fields())
                 # Reject text that cannot be encoded; it could not be written to the draft either.
                 conversation.to_json_line(_ANY_CHAT)
             except InvalidRecordError as error:
@@ -200,7 +207,7 @@ def _frequent_names(names: Counter[str], records: int) -> tuple[str, ...] | None
     return tuple(common) if 2 <= len(common) <= _MAX_NAMES and covered >= _MIN_COVERAGE * records else None
 
 
-def _merge_spellings(completions: Counter[str]) -> Counter[str]:
+def merge_spellings(completions: Counter[str]) -> Counter[str]:
     """Merge rare spellings into the common one. Frequent ones stay: "Aa" and "aa" can be genotypes."""
     merged = Counter[str]()
     common: dict[str, str] = {}
@@ -214,7 +221,7 @@ def _round_up_tokens(tokens: float) -> int:
     return math.ceil(tokens / _TOKENS_STEP) * _TOKENS_STEP
 
 
-def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) -> Data:
+def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) -> LanguageData:
     """Build the spec's `data` section, without a token limit."""
     if "note" in stats.roles:
         return TextData(kind="text", max_tokens=UNLIMITED_TOKENS)
@@ -226,6 +233,7 @@ def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) 
             max_tokens=UNLIMITED_TOKENS,
             strata=_frequent_names(stats.strata, stats.records),
             reasoning=stats.reasoning > 0,
+            multi_label="labels" in stats.roles,
         )
     hint = ""
     if stats.options:
@@ -245,11 +253,12 @@ def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) 
 
 def render_draft(
     source: Source,
-    data: Data,
+    data: LanguageData,
     parameters: int,
     max_tokens: int,
     fitting: float,
     records: int,
+    untrained_tokens: Sequence[int] = (),
 ) -> str:
     """Render a draft task spec as commented TOML.
 
@@ -260,6 +269,7 @@ def render_draft(
         max_tokens: The maximum sequence length.
         fitting: Fraction of the records that fit into `max_tokens`.
         records: Records at a typical hospital, which set the amount of training and voting.
+        untrained_tokens: Ids of the tokens whose embeddings the task must train.
     """
     preset = select_preset(parameters)
     # With little data, smaller batches leave room for more inner rounds, which lower the loss.
@@ -273,7 +283,6 @@ def render_draft(
     # Training on an example costs three forward passes, and a vote about a dozen per proposer.
     vote_examples = int(np.clip(records // 5, _MIN_VOTE_EXAMPLES, _MAX_VOTE_EXAMPLES))
     completion = data.labels[0] if isinstance(data, ChoicesData) else "Its completion."
-    fields = ", ".join(f"{name} = {_toml(value)}" for name, value in source.model_dump().items())
     return f"""\
 # A draft task spec. Edit it as needed; the task spec reference describes every key.
 # Every participating network can read this file.
@@ -282,11 +291,12 @@ schema = "collegium.task/2"
 name = "my-task"
 # Shown to each network before it approves: one sentence, and a synthetic example (never real patient data).
 # purpose = "Suggests the ward for a new patient."
-# example = {{ text = "A synthetic text.", completion = {_toml(completion)} }}
+# example = {{ text = "A synthetic text.", completion = {to_toml(completion)} }}
 
 [base_model]
-source = {{ {fields} }}
-# "bfloat16" and "float16" need half the memory of "float32"; "nf4" needs an eighth, and collegium[nf4].
+source = {to_toml(source.model_dump())}
+# "bfloat16" and "float16" need half the memory of "float32"; "nf4" (with collegium[nf4]) an eighth,
+# except for embeddings and the experts of a mixture-of-experts model.
 precision = "{preset.precision}"
 
 [adapter]
@@ -297,13 +307,18 @@ rank = 16
 alpha = 32
 target_modules = "all_linear"
 layers_to_transform = "all"
+# Tokens whose rows in the embeddings and the output head are trained too, or "all". Listed here are the added
+# tokens that the records need and the base model has not learnt. Any needs aggregation.space = "factors".
+{"" if untrained_tokens else "# "}trainable_token_indices = {to_toml(untrained_tokens)}
 
 [data]
 {_data_lines(data)}
 # {math.floor(100 * fitting)}% of the records fit into this length. Longer sequences need more memory.
 # Longer records are truncated ("cut") or left out ("skip").
 max_tokens = {max_tokens}
-too_long = {_toml("cut" if data.kind != "choices" or fitting < _MIN_COVERAGE else "skip")}
+too_long = {to_toml("cut" if data.kind != "choices" or fitting < _MIN_COVERAGE else "skip")}
+{STRATUM_WEIGHTS_COMMENT}
+stratum_weights = "equal"
 # A stratum is ignored if the whole network has fewer records in it.
 min_stratum_records = 2
 # Held-out examples that each hospital evaluates in a vote.
@@ -326,7 +341,7 @@ batch_size = {batch_size}
 # Examples per forward pass. To save memory, lower it or enable gradient_checkpointing.
 # `collegium task init-adapter` estimates the memory and time of a step.
 micro_batch_size = {suggest_micro_batch_size(max_tokens)}
-gradient_checkpointing = {_toml(preset.gradient_checkpointing)}
+gradient_checkpointing = {to_toml(preset.gradient_checkpointing)}
 seed = 1
 
 [training.schedule]
@@ -342,9 +357,9 @@ rounds = {DRAFT_EARLY_STOPPING.rounds}
 min_improvement_micronats = {DRAFT_EARLY_STOPPING.min_improvement_micronats}
 
 [aggregation]
-# Average the LoRA weight updates (B @ A) rather than the factors A and B separately.
+# "updates" averages the LoRA weight updates (B @ A), and "factors" A and B separately.
 rule = "mean"
-space = "updates"
+space = "{"factors" if untrained_tokens else "updates"}"
 
 [compression]
 # Send other networks the quantized change of the adapter: about 1/31 of a LoRA file. "none" sends all of it.
@@ -352,10 +367,10 @@ method = "quantized_delta"
 """
 
 
-def _data_lines(data: Data) -> str:
+def _data_lines(data: LanguageData) -> str:
     if isinstance(data, TextData):
         return '# "text" continues pre-training on the whole of each note.\nkind = "text"'
-    lines = [f"kind = {_toml(data.kind)}"]
+    lines = [f"kind = {to_toml(data.kind)}"]
     if isinstance(data, ChatData):
         lines.insert(
             0, '# "chat" trains the model to generate completions; "choices" trains it to pick a label.'
@@ -366,30 +381,44 @@ def _data_lines(data: Data) -> str:
         )
     if data.template == "plain":
         lines.append("# The base model has no usable chat template, so messages are joined with newlines.")
-    lines.append(f"template = {_toml(data.template)}")
+    lines.append(f"template = {to_toml(data.template)}")
     if isinstance(data, ChatData) and data.reasoning:
         lines += ["# Also learn the reasoning before each completion.", "reasoning = true"]
+    if isinstance(data, ChatData) and data.multi_label:
+        lines += ["# Each completion is a sorted set of labels.", "multi_label = true"]
     if data.system is not None:
-        lines.append(f"system = {_toml(data.system)}")
+        lines.append(f"system = {to_toml(data.system)}")
     if isinstance(data, ChoicesData):
-        lines += ["# The prompt; {text} is replaced by the record's text.", f"prompt = {_toml(data.prompt)}"]
+        lines += [
+            "# The prompt; {text} is replaced by the record's text.",
+            f"prompt = {to_toml(data.prompt)}",
+        ]
         if len(set(map(normalize_label, data.labels))) < len(data.labels):
             lines.append(
                 "# Some labels differ only in case. Merge any that mean the same, in the prompt too."
             )
-        lines.append(f"labels = {_toml(data.labels)}")
+        lines.append(f"labels = {to_toml(data.labels)}")
         lines += [
             "# If a label is not a natural word, map it to one that the model should predict instead:",
-            f'# label_words = {{ {_toml(data.labels[0])} = "another word" }}',
+            f'# label_words = {{ {to_toml(data.labels[0])} = "another word" }}',
         ]
     elif data.strata is not None:
         lines += [
-            "# All strata are weighted equally in the loss, whatever their size.",
-            f"strata = {_toml(data.strata)}",
+            "# Subsets of the records whose losses are reported separately.",
+            f"strata = {to_toml(data.strata)}",
         ]
     return "\n".join(lines)
 
 
-def _toml(value: object) -> str:
-    """Format a string, number or list as TOML, which is JSON with DEL escaped."""
+def to_toml(value: object) -> str:
+    """Format JSON data as one line of TOML."""
+    if isinstance(value, dict):
+        return "{ " + ", ".join(to_toml_pair(*pair) for pair in value.items()) + " }"
+    if isinstance(value, list | tuple):
+        return f"[{', '.join(map(to_toml, value))}]"
     return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")
+
+
+def to_toml_pair(key: str, value: object) -> str:
+    """Format `key = value`, quoting the key if necessary."""
+    return f"{key if key.isascii() and key.isidentifier() else to_toml(key)} = {to_toml(value)}"

@@ -4,23 +4,21 @@ The output is a JSON line for `tier_local.training.records`, which does the vali
 """
 
 import json
-import math
 import re
-from ast import literal_eval
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from decimal import Decimal
 from pathlib import Path
 from string import ascii_uppercase
 from typing import Any
 
 from contracts.sanitize import sanitize_excerpt
-from contracts.task.data import ChatData, Data, TextData
+from contracts.task.data import ChatData, Data, TextData, require_language_data
 from tier_local.data.columns import Columns, describe_format, detect_columns, has_value, parse_column_options
 from tier_local.data.multiple_choice import OptionParser, format_question, infer_option_parser, match_letter
-from tier_local.data.row_files import RowFile
+from tier_local.data.row_files import Row, RowFile
 from tier_local.errors import InvalidInputError
+from tier_local.training.cells import parse_cell, parse_text
 from tier_local.training.chat_templates import join_reasoning
 from tier_local.training.records import (
     InvalidRecordError,
@@ -77,6 +75,7 @@ class Conversation:
         Raises:
             InvalidRecordError: The row does not fit a classification task, or is not valid Unicode.
         """
+        data = require_language_data(data)
         if isinstance(data, TextData):
             if len(self.turns) != 1:
                 raise InvalidRecordError(
@@ -98,7 +97,7 @@ class Conversation:
                 "messages", "a choices task needs exactly one user and one assistant message"
             )
         letter, text = self.choice or ("", turns[1]["content"])
-        label = letter if letter in data.labels else _match_label(text, data.labels)
+        label = letter if letter in data.labels else match_label(text, data.labels)
         return _json({"text": turns[0]["content"], "label": label})
 
 
@@ -108,12 +107,27 @@ def detect_layouts(files: Sequence[Path], column_options: Sequence[str]) -> dict
     return {file: Layout.detect(file, columns) for file in map(RowFile.detect, files)}
 
 
+def parse_patient(value: Any) -> str:
+    """Return the identifier in a patient column's cell. Raises `InvalidRecordError`."""
+    if not is_plain_patient_id(patient := normalize_patient_id(parse_text("patient", value))):
+        raise InvalidRecordError("patient", "empty, or not a plain identifier")
+    return patient
+
+
+def describe_columns(columns: Columns, unused: Sequence[str]) -> str:
+    """Format the assigned and the unused columns for a report."""
+    text = "(" + " ".join(f"{role}={','.join(names)}" for role, names in columns.items()) + ")"
+    if unused:
+        text += f", not used: {', '.join(map(sanitize_excerpt, unused[:_SHOWN_UNUSED]))}"
+    return text + (f" and {len(unused) - _SHOWN_UNUSED} more" if len(unused) > _SHOWN_UNUSED else "")
+
+
 def normalize_label(text: object) -> str:
     """Normalize case, and strip spaces and periods, so that "Yes" and "yes." compare equal."""
     return str(text).casefold().strip(" .")
 
 
-def _match_label(text: object, labels: Sequence[str]) -> object:
+def match_label(text: object, labels: Sequence[str]) -> object:
     """Return the only label that matches `text` after normalization, or else `text` unchanged."""
     if text in labels:
         return text
@@ -163,15 +177,11 @@ class Layout:
         return replace(layout, option_parser=option_parser)
 
     def __str__(self) -> str:
-        columns = (f"{field}={','.join(names)}" for field, names in self.columns.items())
-        unused = (
-            f", not used: {', '.join(map(sanitize_excerpt, self.unused[:_SHOWN_UNUSED]))}"
-            if self.unused
-            else ""
-        )
-        if len(self.unused) > _SHOWN_UNUSED:
-            unused += f" and {len(self.unused) - _SHOWN_UNUSED} more"
-        return f"{describe_format(self.columns)} ({' '.join(columns)}){unused}"
+        return f"{describe_format(self.columns)} {describe_columns(self.columns, self.unused)}"
+
+    def read(self, file: RowFile) -> Iterator[Row]:
+        """Return the file's rows, each of which is one record."""
+        return file.rows()
 
     def parse_row(self, fields: Mapping[str, Any]) -> Conversation:
         """Convert a row, given as values by column name, to chat messages.
@@ -182,13 +192,11 @@ class Layout:
         Raises:
             InvalidRecordError: The prompt or completion is missing, or a field is malformed.
         """
-        patient = normalize_patient_id(self._text(fields, "patient")) if "patient" in self.columns else None
-        if patient is not None and not is_plain_patient_id(patient):
-            raise InvalidRecordError("patient", "empty, or not a plain identifier")
+        patient = parse_patient(self._value(fields, "patient")) if "patient" in self.columns else None
         if "note" in self.columns:
             return Conversation((_turn("user", self._text(fields, "note")),), patient=patient)
         stratum = self._text(fields, "stratum") or None
-        system = _text("system", _join_text_parts(self._value(fields, "system")))
+        system = parse_text("system", _join_text_parts(self._value(fields, "system")))
         if "messages" in self.columns and (
             "prompt" not in self.columns or has_value(self._value(fields, "messages"))
         ):
@@ -217,9 +225,9 @@ class Layout:
         # A missing value may mean "not coded yet". Only an empty list says that no label applies.
         if (value := self._value(fields, "labels")) is None:
             raise InvalidRecordError("labels", "empty; write [] if no label applies")
-        items = _parse_cell(value)
+        items = parse_cell(value)
         if not isinstance(items, list):
-            items = re.split("[,;|]", _text("labels", value))
+            items = re.split("[,;|]", parse_text("labels", value))
         # Numbers may be a multi-hot vector, or codes that have lost their zeros.
         if not all(isinstance(item, str) and not re.search(r"[\[\]{};]", item) for item in items):
             raise InvalidRecordError("labels", "neither a JSON list of strings, nor labels with separators")
@@ -232,7 +240,7 @@ class Layout:
         for fields in (row.fields for row in file.rows() if isinstance(row.fields, Mapping)):
             for role in ("messages", "prompt", "completion"):
                 value = self._value(fields, role)
-                if _has_turns(turns := _parse_cell(value) if role == "messages" else value):
+                if _has_turns(turns := parse_cell(value) if role == "messages" else value):
                     keys = (key for turn in turns if isinstance(turn, Mapping) for key in turn)
                     for key in set(map(str, keys)) - _KNOWN_KEYS:
                         # Any other key could be a record's text.
@@ -240,17 +248,17 @@ class Layout:
         return sorted(names)
 
     def _value(self, fields: Mapping[str, Any], field: str) -> Any:
-        values = (_get_nested(fields, name) for name in self.columns.get(field, ()))
+        values = (get_nested(fields, name) for name in self.columns.get(field, ()))
         return next(filter(has_value, values), None)
 
     def _text(self, fields: Mapping[str, Any], field: str) -> str:
-        return _text(field, self._value(fields, field))
+        return parse_text(field, self._value(fields, field))
 
     def _prompt_turns(self, fields: Mapping[str, Any], options: Sequence[str]) -> list[Turn]:
         prompt = self._value(fields, "prompt")
         if _has_turns(prompt):
             return _turns("prompt", prompt, "user")
-        if not (text := _text("prompt", prompt)):
+        if not (text := parse_text("prompt", prompt)):
             raise InvalidRecordError("prompt", "empty")
         if options:
             text = format_question(text, options)
@@ -259,10 +267,10 @@ class Layout:
 
     def _history(self, fields: Mapping[str, Any]) -> list[Turn]:
         """Parse Alpaca's `history` column, a list of (prompt, completion) pairs."""
-        pairs = _parse_cell(self._value(fields, "history")) or []
+        pairs = parse_cell(self._value(fields, "history")) or []
         try:
             return [
-                _turn(role, _text("history", text))
+                _turn(role, parse_text("history", text))
                 for prompt, completion in pairs
                 for role, text in (("user", prompt), ("assistant", completion))
             ]
@@ -272,9 +280,9 @@ class Layout:
     def _options(self, fields: Mapping[str, Any]) -> list[str]:
         columns = self.columns.get("options", ())
         found = (
-            [_get_nested(fields, name) for name in columns]
+            [get_nested(fields, name) for name in columns]
             if len(columns) > 1
-            else _parse_cell(self._value(fields, "options"))
+            else parse_cell(self._value(fields, "options"))
         )
         if isinstance(found, list) and all(
             isinstance(o, Mapping) and {"key", "value"} <= o.keys() for o in found
@@ -284,7 +292,7 @@ class Layout:
             found = found["text"] if isinstance(found.get("text"), list) else _sort_options(found)
         if found is not None and not isinstance(found, list):
             raise InvalidRecordError("options", "not a list")
-        options = [_text("options", option) for option in found or ()]
+        options = [parse_text("options", option) for option in found or ()]
         while options and not options[-1]:
             options.pop()
         if len(options) > len(ascii_uppercase):
@@ -322,9 +330,7 @@ def load_records(path: Path, columns: Sequence[str], data: Data) -> tuple[Record
     records = []
     for row in file.rows():
         try:
-            if isinstance(row.fields, InvalidRecordError):
-                raise row.fields
-            records.append(reader.record(layout.parse_row(row.fields).to_json_line(data)))
+            records.append(reader.record(layout.parse_row(row.require_fields()).to_json_line(data)))
         except InvalidRecordError as reason:
             raise InvalidInputError(f"{path} {file.unit} {row.number}: {reason}") from None
     return tuple(records)
@@ -340,14 +346,17 @@ def _sort_options(options: Mapping[str, Any]) -> list[Any]:
     return [options[name] for name in sorted(options, key=str.upper)]
 
 
-def _get_nested(fields: Mapping[str, Any], name: str) -> Any:
+def get_nested(fields: Mapping[str, Any], name: str) -> Any:
+    """Return the value of a column, or of a nested field such as `outer.0.inner`; None if it is absent."""
     if name in fields:
         return fields[name]
     outer, _, inner = name.partition(".")
     within = fields.get(outer)
+    if inner and isinstance(within, str):
+        within = parse_cell(within)
     if isinstance(within, list):
         within = {str(index): item for index, item in enumerate(within)}
-    return _get_nested(within, inner) if isinstance(within, Mapping) else None
+    return get_nested(within, inner) if isinstance(within, Mapping) else None
 
 
 def _turn(role: object, content: object) -> Turn:
@@ -398,7 +407,9 @@ def _parse_turn(field: str, message: Mapping[str, Any]) -> Turn:
         raise InvalidRecordError(
             field, "weights are not supported: all assistant messages are learnt, and no others"
         )
-    if reasoning := _text(field, [message[key] for key in _REASONING_KEYS if has_value(message.get(key))]):
+    if reasoning := parse_text(
+        field, [message[key] for key in _REASONING_KEYS if has_value(message.get(key))]
+    ):
         if not (is_learnt and isinstance(turn["content"], str)):
             raise InvalidRecordError(field, "reasoning must belong to an assistant's text")
         turn["content"] = join_reasoning(reasoning, turn["content"])
@@ -407,7 +418,7 @@ def _parse_turn(field: str, message: Mapping[str, Any]) -> Turn:
 
 def _turns(field: str, value: Any, role: str) -> list[Turn]:
     """Convert a message list or a text to messages. `RecordReader` validates them later."""
-    value = _parse_cell(value) if field == "messages" else value
+    value = parse_cell(value) if field == "messages" else value
     if _has_turns(value) or (field == "messages" and isinstance(value, list)):
         if not value or not all(isinstance(turn, Mapping) for turn in value):
             raise InvalidRecordError(field, "not a list of messages")
@@ -416,44 +427,11 @@ def _turns(field: str, value: Any, role: str) -> list[Turn]:
         if dialogue := [turn for turn in turns if turn["content"] or turn["role"] != "system"]:
             return dialogue
         raise InvalidRecordError(field, "empty")
-    if not (text := _text(field, value)):
+    if not (text := parse_text(field, value)):
         raise InvalidRecordError(field, "empty")
     if field == "messages":
         raise InvalidRecordError(field, "not a list of messages; in a table, the cell must contain JSON")
     return [_turn(role, text)]
-
-
-def _parse_cell(value: Any) -> Any:
-    """Parse a cell that holds JSON or a Python literal, as pandas writes lists to CSV."""
-    if not isinstance(value, str):
-        return value
-    text = value.strip()
-    with suppress(ValueError, RecursionError):
-        return json.loads(text) if text else None
-    with suppress(ValueError, SyntaxError, RecursionError, MemoryError):
-        found = literal_eval(text)
-        # Require a round trip: NumPy prints lists without commas, which Python would concatenate.
-        if repr(found) == text:
-            return found
-    return value
-
-
-def _text(field: str, value: Any) -> str:
-    if isinstance(value, InvalidRecordError):
-        raise value
-    if isinstance(value, str):
-        return value.strip()
-    if value is None or (isinstance(value, float | Decimal) and not math.isfinite(value)):
-        return ""
-    if isinstance(value, bool):
-        return str(value).lower()
-    if isinstance(value, int | float | Decimal):
-        # Integer columns with missing values are stored as floats.
-        return str(int(value)) if value == int(value) else str(value)
-    if isinstance(value, list):
-        # Drop duplicates, such as the same completion from several annotators.
-        return "\n".join(dict.fromkeys(_text(field, part) for part in value))
-    raise InvalidRecordError(field, "neither text nor a number")
 
 
 def _json(fields: Mapping[str, Any]) -> bytes:

@@ -1,6 +1,6 @@
-"""Streaming readers for JSON Lines, JSON arrays, CSV, TSV, Parquet, Arrow and Excel, and FHIR exports.
+"""Streaming readers for JSON, CSV, Parquet, Arrow, Excel, FHIR exports, image folders and SQL queries.
 
-The format is detected from the content, not the file name. Nothing is decompressed to disk, and only a few
+Except for `.sql`, the format is detected from the content. Nothing is decompressed to disk, and only a few
 rows are in memory at a time. An unreadable row is yielded as an error that does not quote it.
 """
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     import pyarrow
 
 Compression = Literal["gzip", "bzip2", "xz", "zstd", "zip"]
-FileFormat = Literal["JSON lines", "JSON array", "CSV", "Parquet", "Arrow", "Excel"]
+FileFormat = Literal["JSON lines", "JSON array", "CSV", "Parquet", "Arrow", "Excel", "images", "SQL"]
 
 _COMPRESSION_MAGIC: Mapping[bytes, Compression] = {
     b"\x1f\x8b": "gzip",
@@ -51,6 +51,7 @@ _OLD_WORKBOOK = b"\xd0\xcf\x11\xe0"
 _IN_WORKBOOKS = {"[Content_Types].xml", "mimetype"}
 _MISSING = {"NULL", "NaN", "nan", "<NA>", "\\N"}
 """CSV cells that mean a missing value. "None" and "N/A" are not listed: they can be real labels."""
+_IMAGE_SUFFIXES = (".png", ".jpg", ".jpeg", ".tif", ".tiff", ".bmp", ".webp")
 _CHUNK_BYTES = 1 << 20
 _MAX_CHARACTERS = 1 << 24
 """Maximum length of a row with all its columns. `records.MAX_RECORD_BYTES` limits the part used."""
@@ -75,6 +76,10 @@ _LINE_ENDS = ("\n", "\r")
 _SEPARATORS = "\t;,|"
 
 
+class BinaryText(str):
+    """The value of a binary column, which may be text or a file. Invalid UTF-8 is kept as surrogates."""
+
+
 @dataclass(frozen=True)
 class Row:
     """One row of a data file.
@@ -86,6 +91,12 @@ class Row:
 
     number: int
     fields: Mapping[str, Any] | InvalidRecordError
+
+    def require_fields(self) -> Mapping[str, Any]:
+        """Return the values by column name, or raise the row's `InvalidRecordError`."""
+        if isinstance(self.fields, InvalidRecordError):
+            raise self.fields
+        return self.fields
 
 
 @dataclass(frozen=True)
@@ -102,14 +113,16 @@ class RowFile:
     def detect(cls, path: Path) -> "RowFile":
         """Detect a file's format, compression, encoding and separator from its content.
 
-        A folder is a table of Parquet parts, as Spark writes it.
+        A folder is a table of Parquet parts, as Spark writes it, or holds images.
 
         Raises:
             InvalidInputError: The file is unreadable, empty or in an unsupported format.
         """
         with _translate_errors(path):
             if path.is_dir():
-                return cls(path, "Parquet")
+                return cls(path, "images" if any(map(_is_image, path.rglob("*"))) else "Parquet")
+            if path.suffix == ".sql":
+                return cls(path, "SQL")
             with path.open("rb") as file:
                 start = file.read(8)
             compression = next(
@@ -159,8 +172,8 @@ class RowFile:
             InvalidInputError: The file is too corrupt to find the remaining rows.
         """
         with _translate_errors(self.path):
-            if self.format == "Excel":
-                yield from _excel_rows(self.path)
+            if read := {"Excel": _excel_rows, "images": _image_rows, "SQL": _query_rows}.get(self.format):
+                yield from read(self.path)
                 return
             if self.format in _TABLE_MAGIC.values():
                 yield from _table_rows(self.path, self.format)
@@ -219,6 +232,37 @@ def _open_zip_member(path: Path) -> IO[bytes]:
     if len(files) != 1 or files[0].flag_bits & 1:
         raise InvalidInputError(f"{path} contains several files or is encrypted; unpack it")
     return archive.open(files[0])
+
+
+def _query_rows(path: Path) -> Iterator[Row]:
+    # Imported late, because it loads SQLAlchemy.
+    from tier_local.data.sql import run_query
+
+    return (Row(number, _decode_bytes(fields)) for number, fields in enumerate(run_query(path), 1))
+
+
+def _is_image(path: Path) -> bool:
+    return path.suffix.lower() in _IMAGE_SUFFIXES
+
+
+def _image_rows(folder: Path) -> Iterator[Row]:
+    """Read Hugging Face's ImageFolder layout: `LABEL/FILE`, or `metadata.*` with a `file_name` column."""
+    if metadata := min(folder.glob("metadata.*"), default=None):
+        rows = RowFile.detect(metadata).rows()
+    else:
+        files = sorted(each.relative_to(folder) for each in folder.rglob("[!.]*") if each.is_file())
+        rows = (
+            Row(n, {"file_name": str(each), "label": each.parent.name}) for n, each in enumerate(files, 1)
+        )
+    for row in rows:
+        try:
+            fields = dict(row.require_fields())
+            file = folder / str(fields.pop("file_name", ""))
+            if not (file.is_file() and file.resolve().is_relative_to(folder.resolve())):
+                raise InvalidRecordError("file_name", "no such file in the folder")
+            yield Row(row.number, fields | {"image": file.read_bytes()})
+        except InvalidRecordError as error:
+            yield Row(row.number, error)
 
 
 def _is_xlsx(path: Path) -> bool:
@@ -479,8 +523,8 @@ def _arrow_batches(file: "pyarrow.NativeFile") -> "Iterator[pyarrow.RecordBatch]
 def _decode_bytes(value: Any) -> Any:
     """Recursively decode bytes, which is how Arrow returns text in a binary column."""
     match value:
-        case bytes():
-            return value.decode(errors="surrogateescape")
+        case bytes() | memoryview():
+            return BinaryText(bytes(value).decode(errors="surrogateescape"))
         case list():
             return [_decode_bytes(part) for part in value]
         case dict():

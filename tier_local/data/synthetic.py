@@ -3,7 +3,7 @@
 import json
 from string import ascii_uppercase
 
-from contracts.task.data import ChoicesData, Data, TextData
+from contracts.task.data import ChoicesData, LanguageData, TextData
 from tier_local.data.layouts import Conversation, Turn
 from tier_local.data.multiple_choice import format_question
 from tier_local.training.chat_templates import join_reasoning
@@ -16,7 +16,7 @@ _TEXTS = {
 _OPTIONS = ("one tablet", "two tablets", "three tablets", "four tablets")
 
 
-def build_synthetic_conversation(line: bytes, data: Data, has_options: bool) -> Conversation:
+def build_synthetic_conversation(line: bytes, data: LanguageData, has_options: bool) -> Conversation:
     """Build a record with placeholder text, to preview a task's format without showing patient data.
 
     Args:

@@ -27,9 +27,13 @@ def read_draft(path: Path) -> TaskSpec:
     Raises:
         InvalidInputError: The file is unreadable or invalid, or sets one of the computed fields.
     """
-    draft = _parse_file(path)
+    return parse_draft(_parse_file(path), f"draft {path}")
+
+
+def parse_draft(draft: object, label: str) -> TaskSpec:
+    """Like `read_draft`, for parsed TOML or JSON. `label` names the draft in error messages."""
     if not isinstance(draft, dict) or not isinstance(draft.get("base_model"), dict):
-        raise InvalidInputError(f"draft {path}: base_model: expected an object with a source")
+        raise InvalidInputError(f"{label}: base_model: expected an object with a source")
     for where, key in (
         (draft, "manifest"),
         (draft, "initial_adapter_digest"),
@@ -37,7 +41,7 @@ def read_draft(path: Path) -> TaskSpec:
     ):
         if key in where:
             raise InvalidInputError(
-                f"draft {path}: {key}: remove this field; `collegium task init-adapter` computes it"
+                f"{label}: {key}: remove this field; `collegium task init-adapter` computes it"
             )
     # Two tensors, because aggregation in the `updates` space needs both LoRA factors.
     names = ("stand-in.lora_A.weight", "stand-in.lora_B.weight")
@@ -50,14 +54,12 @@ def read_draft(path: Path) -> TaskSpec:
     try:
         return TaskSpec.parse(json.dumps(complete).encode())
     except ProtocolError as error:
-        raise InvalidInputError(f"draft {path}: {error}") from error
+        raise InvalidInputError(f"{label}: {error}") from error
     except TypeError as error:
-        raise InvalidInputError(
-            f"draft {path}: dates and times must be written in quotation marks"
-        ) from error
+        raise InvalidInputError(f"{label}: dates and times must be written in quotation marks") from error
 
 
-def read_task(path: Path, model_cache: Path) -> tuple[TaskSpec, Path]:
+def read_task(path: Path, model_cache: Path) -> tuple[TaskSpec, Path | None]:
     """Read a task spec, complete or draft, and return it with the cache folder of its base model.
 
     The model's files are verified against their digest. A model from an installed Python package is added to
@@ -69,9 +71,7 @@ def read_task(path: Path, model_cache: Path) -> tuple[TaskSpec, Path]:
     document = _parse_file(path)
     if not isinstance(document, dict) or "manifest" not in document:
         spec = read_draft(path)
-        return spec, models.model_path(
-            models.resolve_digest(spec.base_model.source, model_cache), model_cache
-        )
+        return spec, models.find(models.complete(spec.base_model, model_cache), model_cache)
     try:
         spec = TaskSpec.parse(read_user_text(path, "the task", MAX_SPEC_BYTES).encode())
     except ProtocolError as error:

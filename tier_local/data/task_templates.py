@@ -7,10 +7,10 @@ from pathlib import Path
 from contracts.task.data import ChatData
 from tier_local.data.check import UNLIMITED_TOKENS
 from tier_local.data.drafts import render_draft
-from tier_local.data.model_size import count_parameters, get_context_length
 from tier_local.errors import InvalidInputError
 from tier_local.training import model_cache as models
 from tier_local.training.encoding import Encoder, load_tokenizer
+from tier_local.training.model_size import count_parameters, get_context_length
 from tier_local.training.records import Message, Record
 
 _DEFAULT_TOKENS = 1024
@@ -33,9 +33,7 @@ def build_template_draft(model: str, model_cache: Path, rank: int, max_tokens: i
     Raises:
         InvalidInputError: The model cannot be fetched or read.
     """
-    source = models.resolve_source(model, model_cache)
-    take = models.add if source.kind == "hub" else models.resolve_digest
-    folder = models.model_path(take(source, model_cache), model_cache)
+    source, folder = models.obtain(model, model_cache)
     data = ChatData(kind="chat", max_tokens=UNLIMITED_TOKENS)
     try:
         Encoder(load_tokenizer(folder), data).encode([_PROBE])

@@ -5,7 +5,7 @@ from collections.abc import Callable
 import torch
 from transformers import TextStreamer
 
-from contracts.task.data import ChatData, Data
+from contracts.task.data import ChatData, LanguageData
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.comparison import ModelComparison
 from tier_local.training.generation import build_greedy_config
@@ -21,7 +21,7 @@ class ChatSession:
         data: The `data` section of the task spec.
     """
 
-    def __init__(self, models: ModelComparison, name: str, data: Data) -> None:
+    def __init__(self, models: ModelComparison, name: str, data: LanguageData) -> None:
         self._models, self._name, self._data = models, name, data
         self._messages: list[Message] = []
 

@@ -16,16 +16,18 @@ from numpy.typing import NDArray
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
-from contracts.task.data import Data
+from contracts.task.data import Data, require_language_data
 from tier_local.evaluation.intervals import (
     Interval,
     bootstrap_mean,
     paired_difference_interval,
     wilson_interval,
 )
-from tier_local.training.encoding import Encoder, Example, load_tokenizer
+from tier_local.kinds.causal_lm import CausalLm
+from tier_local.training.encoding import Example
 from tier_local.training.generation import build_greedy_config, generate_completions, get_stop_token_ids
-from tier_local.training.learner import Learner, PerExampleMetrics
+from tier_local.training.learner import Learner
+from tier_local.training.task_kind import PerExampleMetrics
 
 BASE = "base"
 """The name under which the plain base model appears among the adapters."""
@@ -40,10 +42,11 @@ class Metric(StrEnum):
     Attributes:
         ACCURACY: Fraction of examples whose correct label has the highest log-probability.
         LEADERBOARD_ACCURACY: Accuracy of generated answers, scored as on the FlowerTune LLM Leaderboard.
-        LOSS_NATS: The loss that votes are based on, with all strata weighted equally: per completion token in
+        LOSS_NATS: The loss that votes are based on, with the task's stratum weights: per completion token in
             a chat task, over the labels in a classification task.
         EXACT_MATCH: Fraction of generated completions that equal the reference.
         CHRF: Character n-gram F-score of generated completions, from 0 to 100 (Popović 2015).
+        F1: Where the completion is a set of labels: the mean F1 of the generated sets.
     """
 
     ACCURACY = "accuracy"
@@ -51,6 +54,7 @@ class Metric(StrEnum):
     LOSS_NATS = "loss_nats"
     EXACT_MATCH = "exact_match"
     CHRF = "chrf"
+    F1 = "f1"
 
 
 _PROPORTIONS = {Metric.ACCURACY, Metric.LEADERBOARD_ACCURACY, Metric.EXACT_MATCH}
@@ -77,7 +81,7 @@ class MetricValues:
     strata: NDArray[np.int64] | None = None
 
 
-def summarize_metrics(columns: Sequence[MetricValues]) -> dict[str, dict[Metric, MetricResult]]:
+def summarize_metrics(columns: Sequence[MetricValues]) -> dict[str, dict[str, MetricResult]]:
     """Return each metric's mean and 95% confidence interval, by model name and then by metric.
 
     An adapter's result also has its paired difference from the base model.
@@ -86,7 +90,7 @@ def summarize_metrics(columns: Sequence[MetricValues]) -> dict[str, dict[Metric,
         columns: For each metric, the per-example values of every model. Each must include the base model,
             under the name `BASE`.
     """
-    results: dict[str, dict[Metric, MetricResult]] = {}
+    results: dict[str, dict[str, MetricResult]] = {}
     for column in columns:
         for name, values_B in column.values.items():
             delta_B = values_B - column.values[BASE]
@@ -121,9 +125,9 @@ class ModelComparison:
         threads: int,
         on_progress: ProgressCallback = lambda *_: None,
     ) -> None:
-        self.tokenizer = load_tokenizer(folder)
-        self.encoder = Encoder(self.tokenizer, data)
-        self._learner = Learner(folder, spec.model_copy(update={"data": data}), self.encoder, threads)
+        kind = CausalLm(require_language_data(data), folder)
+        self.tokenizer, self.encoder = kind.tokenizer, kind.encoder
+        self._learner = Learner(kind, spec.model_copy(update={"data": data}), threads)
         self._adapters: dict[str, Tensors | None] = {BASE: None, **adapters}
         self._on_progress = on_progress
         self.stop_token_ids = get_stop_token_ids(

@@ -18,8 +18,7 @@ from pydantic import BaseModel, ConfigDict
 from contracts.adapter.manifest import Tensors
 from contracts.digests import Digest
 from contracts.task import TaskSpec
-from contracts.task.data import ChatData, ChoicesData, Data, TextData
-from tier_local.data.model_size import get_context_length
+from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, require_language_data
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.comparison import (
     Metric,
@@ -36,8 +35,9 @@ from tier_local.evaluation.medical_sets import (
     format_leaderboard_prompt,
     parse_leaderboard_completion,
 )
-from tier_local.training.learner import PerExampleMetrics
+from tier_local.training.model_size import get_context_length
 from tier_local.training.records import Message, Record
+from tier_local.training.task_kind import PerExampleMetrics
 
 _MAX_CONTEXT_TOKENS = 1 << 16
 _COMPLETION_TOKENS = 16
@@ -77,7 +77,7 @@ class EvaluationReport(_Part):
     """Records for which each model generated a completion."""
     majority_baseline: float | None
     """Accuracy of always predicting the most frequent label. None in a chat task."""
-    models: dict[str, dict[Metric, MetricResult]]
+    models: dict[str, dict[str, MetricResult]]
     strata: dict[str, tuple[StratumCount, ...]]
     """Per-label counts by model, in a classification task. Labels without records are omitted."""
     samples: tuple[Sample, ...]
@@ -126,10 +126,12 @@ def evaluate(
     if isinstance(records, Benchmark):
         data = _benchmark_data_spec(records, spec, model_folder)
         models = ModelComparison(spec, data, model_folder, adapters, threads, on_progress)
-        found = _evaluate_benchmark(models, data, _sample_evenly(records.questions, limits.max_records))
+        found = _evaluate_benchmark(models, data, sample_evenly(records.questions, limits.max_records))
     else:
         models = ModelComparison(spec, spec.data, model_folder, adapters, threads, on_progress)
-        found = _evaluate_records(models, spec.data, _sample_evenly(records, limits.max_records), limits)
+        found = _evaluate_records(
+            models, require_language_data(spec.data), sample_evenly(records, limits.max_records), limits
+        )
     return _build_report(spec, found, limits, started)
 
 
@@ -148,7 +150,9 @@ def evaluate_loaded(
         InvalidInputError: No record is usable.
     """
     started = time.monotonic()
-    found = _evaluate_records(models, spec.data, _sample_evenly(records, limits.max_records), limits)
+    found = _evaluate_records(
+        models, require_language_data(spec.data), sample_evenly(records, limits.max_records), limits
+    )
     return _build_report(spec, found, limits, started)
 
 
@@ -163,7 +167,7 @@ def _build_report(
         majority_baseline=found.majority_baseline,
         models=summarize_metrics(found.columns),
         strata=found.strata,
-        samples=tuple(_sample_evenly(found.samples, limits.num_samples)),
+        samples=tuple(sample_evenly(found.samples, limits.num_samples)),
         seconds=round(time.monotonic() - started, 3),
     )
 
@@ -180,43 +184,44 @@ class _Results:
 
 def _evaluate_records(
     models: ModelComparison,
-    data: Data,
+    data: LanguageData,
     records: Sequence[Record],
     limits: EvaluationLimits,
 ) -> _Results:
     encoded = models.encoder.encode(records)
     strata_B = np.array([example.stratum for example in encoded.examples])
     counts = np.bincount(strata_B)
-    counted_B = counts[strata_B] >= data.min_stratum_records
+    is_stratified = data.stratum_weights == "equal"
+    counted_B = counts[strata_B] >= (data.min_stratum_records if is_stratified else 1)
     if not counted_B.any():
         raise InvalidInputError(
             f"no stratum has at least min_stratum_records ({data.min_stratum_records}) records"
         )
     metrics = models.evaluate(encoded.examples)
     losses = {name: found.losses_nats[counted_B] for name, found in metrics.items()}
-    columns = [MetricValues(Metric.LOSS_NATS, losses, strata_B[counted_B])]
+    columns = [MetricValues(Metric.LOSS_NATS, losses, strata_B[counted_B] if is_stratified else None)]
     if isinstance(data, ChoicesData):
-        samples = _generate_labels(models, data, _sample_evenly(records, limits.num_samples))
+        samples = _generate_labels(models, data, sample_evenly(records, limits.num_samples))
         columns.append(MetricValues(Metric.ACCURACY, _correctness(metrics)))
         majority = float(counts.max() / counts.sum())
         strata = {
-            name: _count_by_stratum(data.labels, strata_B, found.is_correct)
-            for name, found in metrics.items()
+            name: count_by_stratum(data.labels, strata_B, found.is_correct) for name, found in metrics.items()
         }
     elif isinstance(data, TextData):
         samples, majority, strata = [], None, {}
     else:
         samples = _generate_last_turns(
-            models, data, _sample_evenly(records, max(limits.num_generated, limits.num_samples))
+            models, data, sample_evenly(records, max(limits.num_generated, limits.num_samples))
         )
-        columns += _text_metrics(samples)
+        columns += _text_metrics(samples, data)
         majority, strata = None, {}
     return _Results(len(encoded.examples), encoded.too_long, columns, majority, samples, strata)
 
 
-def _count_by_stratum(
+def count_by_stratum(
     names: Sequence[str], strata_B: NDArray[np.int64], correct_B: NDArray[np.bool_]
 ) -> tuple[StratumCount, ...]:
+    """Count the examples and the correct predictions of each stratum that has any."""
     return tuple(
         StratumCount(name=name, records=len(reference), correct=int(reference.sum()))
         for index, name in enumerate(names)
@@ -246,7 +251,7 @@ def _generate_last_turns(models: ModelComparison, data: ChatData, records: Seque
 
 def _generate_samples(
     models: ModelComparison,
-    data: Data,
+    data: LanguageData,
     conversations: Sequence[Sequence[Message]],
     reference: Sequence[str],
     max_tokens: int,
@@ -264,7 +269,12 @@ def _generate_samples(
     ]
 
 
-def _text_metrics(samples: Sequence[Sample]) -> list[MetricValues]:
+def _compute_set_f1(completion: str, reference: str) -> float:
+    found, expected = ({label.strip() for label in text.split(";")} for text in (completion, reference))
+    return 2 * len(found & expected) / (len(found) + len(expected))
+
+
+def _text_metrics(samples: Sequence[Sample], data: ChatData) -> list[MetricValues]:
     """Compute exact match and chrF of the generated completions against the references."""
     if not samples:
         return []
@@ -275,6 +285,8 @@ def _text_metrics(samples: Sequence[Sample]) -> list[MetricValues]:
         Metric.EXACT_MATCH: lambda completions, reference: float(completions == reference),
         Metric.CHRF: lambda completions, reference: chrf.sentence_score(completions, [reference]).score,
     }
+    if data.multi_label:
+        scores[Metric.F1] = _compute_set_f1
     names = samples[0].completions
     return [
         MetricValues(
@@ -293,7 +305,7 @@ def _benchmark_data_spec(found: Benchmark, spec: TaskSpec, folder: Path) -> Choi
     context = get_context_length(folder) or _MAX_CONTEXT_TOKENS
     return ChoicesData(
         kind="choices",
-        template=spec.data.template,
+        template=require_language_data(spec.data).template,
         labels=found.labels,
         max_tokens=min(context, _MAX_CONTEXT_TOKENS),
     )
@@ -364,7 +376,7 @@ def _correctness(metrics: Mapping[str, PerExampleMetrics]) -> dict[str, NDArray[
     return {name: found.is_correct.astype(np.float64) for name, found in metrics.items()}
 
 
-def _sample_evenly(items: Sequence[_Item], limit: int | None) -> Sequence[_Item]:
+def sample_evenly(items: Sequence[_Item], limit: int | None) -> Sequence[_Item]:
     """Return at most `limit` evenly spaced items, because many files are sorted."""
     if limit is None or limit >= len(items):
         return items

@@ -10,11 +10,11 @@ from pydantic import BaseModel, ConfigDict
 from contracts.api.confidence_intervals import wilson
 
 _NORMAL_QUANTILE_95 = 1.959963984540054
-_MIN_RECORDS = 10
+MIN_RECORDS = 10
 """With fewer values, the coverage of a bootstrap interval is far below 95%."""
 _RESAMPLES = 2000
 _MAX_DRAWN = 1_000_000
-_SEED = 20260101
+SEED = 20260101
 
 
 class Interval(BaseModel):
@@ -61,10 +61,10 @@ def bootstrap_mean(values_B: NDArray[np.float64], strata_B: NDArray[np.int64] | 
     """
     parts = [values_B] if strata_B is None else [values_B[strata_B == each] for each in np.unique(strata_B)]
     value = float(np.mean([part.mean() for part in parts]))
-    if sum(len(part) for part in parts if part.min() < part.max()) < _MIN_RECORDS:
+    if sum(len(part) for part in parts if part.min() < part.max()) < MIN_RECORDS:
         return Interval(value=value, low=None, high=None)
     # NumPy guarantees a stable stream for RandomState, but not for Generator.
-    random = np.random.RandomState(_SEED)
+    random = np.random.RandomState(SEED)
     low, high = np.quantile(
         np.mean([_resample_means(part, random) for part in parts], axis=0), [0.025, 0.975]
     )

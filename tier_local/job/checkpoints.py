@@ -33,7 +33,7 @@ from contracts.task import TaskSpec
 from tier_local.files import list_newest_first
 from tier_local.job.exchange import Assignment, SiteFile
 from tier_local.policy.enforcer import SiteResult
-from tier_local.training.encoding import Example
+from tier_local.training.task_kind import AnyExample
 from tier_local.training.training_state import TrainingState
 
 CHECKPOINTS_FOLDER = "checkpoints"
@@ -122,7 +122,7 @@ class RoundCheckpoints:
             with self._logging_errors(), locked_folder(self._root):
                 self._write_receipt(steps, retries=0)
 
-    def load(self, examples: Iterable[Example]) -> TrainingState | SiteResult | None:
+    def load(self, examples: Iterable[AnyExample]) -> TrainingState | SiteResult | None:
         """Return the training state or the result that was saved for this request and examples, if any."""
         self._key = digest_chunks(
             chain([self._request_digest.encode()], (each.to_bytes() for each in examples))

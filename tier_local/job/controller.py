@@ -55,7 +55,7 @@ from tier_local.nvflare_patches.file_transfer import CellTransport
 from tier_local.report import SPEC_FILE
 from tier_local.rules import Rule
 
-_NVFLARE_TASK = {"train": TRAIN_TASK, "evaluate": EVALUATE_TASK}
+_NVFLARE_TASK = {"train": TRAIN_TASK, "evaluate": EVALUATE_TASK, "statistics": EVALUATE_TASK}
 _RESOURCE_RULES = (Rule.MEMORY, Rule.GPU, Rule.DEVICE)
 """Rules whose refusals can depend on the state of a site's process."""
 _MAX_CONCURRENT_FETCHES = 4
@@ -246,7 +246,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
 
 def _share_deadline(job: JobFile, assignment: Assignment) -> float | None:
     """Return when an inner round has used its share of the time that is left until the reply deadline."""
-    if job.reply_deadline_unix_s is None or job.kind == "evaluate":
+    if job.reply_deadline_unix_s is None or job.kind != "train":
         return job.reply_deadline_unix_s
     now_unix_s, rounds_left = time.time(), assignment.inner_rounds - assignment.inner_round + 1
     # The first inner round also loads the model and tokenizes the records.

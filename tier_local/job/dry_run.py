@@ -22,7 +22,8 @@ from tier_local.devices import describe_device, require_attention
 from tier_local.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError
 from tier_local.job.exchange import JOB_KIND_LABELS, Assignment, JobKind, SiteFile
 from tier_local.job.idle import evict_idle_models
-from tier_local.job.trainer import build_job_context, check_records
+from tier_local.job.trainer import build_job_context, check_records, select_dataset
+from tier_local.kinds import load_kind
 from tier_local.policy.enforcer import PolicyEnforcer
 from tier_local.policy.resources import limit_to_free_memory, select_permitted_device, to_memory_refusal
 from tier_local.policy.schema import read_policy
@@ -33,7 +34,7 @@ from tier_local.workers.group import WorkerGroup
 if TYPE_CHECKING:
     import torch
 
-    from tier_local.training.encoding import Example
+    from tier_local.training.task_kind import AnyExample
 
 
 @contextmanager
@@ -64,9 +65,10 @@ def _check_device(site: SiteFile) -> Check:
 
 
 def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
+    site = select_dataset(site, spec.canonical_bytes().decode())
     assert site.policy_file is not None
     assert site.state_folder is not None
-    examples: dict[JobKind, Sequence[Example]] = {}
+    examples: dict[JobKind, Sequence[AnyExample]] = {}
     for kind, work in JOB_KIND_LABELS.items():
         assignment = Assignment(
             kind=kind,
@@ -96,7 +98,10 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
     if len(examples) < len(JOB_KIND_LABELS):
         return
     min_stratum_records = spec.data.min_stratum_records
-    if max(Counter(each.stratum for each in examples["evaluate"]).values()) < min_stratum_records:
+    if (
+        spec.data.stratum_weights == "equal"
+        and max(Counter(each.stratum for each in examples["evaluate"]).values()) < min_stratum_records
+    ):
         yield note(
             "voting",
             f"no stratum has {min_stratum_records} held-out records here; the network can vote only if "
@@ -125,10 +130,9 @@ def _run_trial_round(
     site: SiteFile,
     spec: TaskSpec,
     device: "torch.device | WorkerGroup",
-    train_examples: "Sequence[Example]",
-    heldout_examples: "Sequence[Example]",
+    train_examples: "Sequence[AnyExample]",
+    heldout_examples: "Sequence[AnyExample]",
 ) -> str:
-    from tier_local.training.encoding import Encoder, load_tokenizer
     from tier_local.training.learner import Learner
     from tier_local.workers.remote_learner import RemoteLearner
 
@@ -136,7 +140,6 @@ def _run_trial_round(
     batch_size = min(training.micro_batch_size or training.batch_size, training.batch_size)
     one_step = training.model_copy(update={"steps": 1, "batch_size": batch_size})
     folder = model_cache.find(spec.base_model, site.model_cache)
-    encoder = Encoder(load_tokenizer(folder), spec.data)
     trial, attention = spec.model_copy(update={"training": one_step}), site.attn_implementation
     limit_to_free_memory()
     learner: Learner | RemoteLearner
@@ -144,7 +147,7 @@ def _run_trial_round(
         assert site.workers is not None
         learner = RemoteLearner(device, folder, trial, site.workers.strategy, attention, lambda: None)
     else:
-        learner = Learner(folder, trial, encoder, site.threads, device, attention)
+        learner = Learner(load_kind(spec.data, folder), trial, site.threads, device, attention)
     # The initial adapter is not available here. Zeros need the same time and memory.
     parent = {tensor.name: np.zeros(tensor.shape, tensor.numpy_dtype) for tensor in spec.manifest.tensors}
     learner.evaluate({"parent": parent}, heldout_examples[:batch_size], lambda _done, _total: None)

@@ -17,6 +17,7 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_valida
 
 from collegium.cli.exit_codes import ExitCode
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
+from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import SiteHeartbeat, SiteProblem
 from contracts.digests import Digest
 from contracts.errors import ProtocolError
@@ -41,8 +42,9 @@ from tier_local.training.scoring import StratumSums
 from tier_local.workers.agent import WorkerPlan
 from tier_local.workers.settings import WorkerSettings
 
-JobKind = Literal["train", "evaluate"]
+JobKind = Literal["train", "evaluate", "statistics"]
 JOB_KIND_LABELS: Mapping[JobKind, str] = {"train": "training", "evaluate": "voting"}
+"""The kinds of job that make up a round."""
 PARENT = "parent"
 """Key of the parent among a job's adapters."""
 
@@ -220,6 +222,7 @@ class Reply(_StrictModel):
     last_loss_nats: float | None = None
     sums: dict[str, LossSums] = {}
     """Loss sums by adapter name; set only in an evaluate job."""
+    statistics: DatasetStatistics | None = None
 
 
 class SiteFile(_JsonFile):
@@ -227,6 +230,8 @@ class SiteFile(_JsonFile):
 
     site: SiteName
     data_folder: Path
+    dataset: str | None = None
+    """Set during a job if `data_folder` is that of a named data set."""
     model_cache: Path
     threads: int
     device: DeviceSetting = "auto"
@@ -317,6 +322,8 @@ class Outcome(_StrictModel):
     sites_left_out: dict[SiteName, ExclusionReason] = {}
     traffic: Traffic = Traffic()
     """Bytes of the files that the network's server sent to its sites and received from them."""
+    statistics: DatasetStatistics | None = None
+    """The sum over the sites; set only in a statistics job."""
     dry_run_failures: tuple[DryRunFailure, ...] = ()
     """Set only in a dry run."""
     heartbeats: tuple[SiteHeartbeat, ...] = ()

@@ -14,10 +14,10 @@ from tier_local.job.site_adapters import AdapterCache
 from tier_local.policy.resources import restore_memory_limit
 from tier_local.policy.schema import ResourceLimits
 from tier_local.training.records import Record
+from tier_local.training.task_kind import AnyExample, AnyKind, EncodedDataset
 from tier_local.workers.group import WorkerGroup
 
 if TYPE_CHECKING:
-    from tier_local.training.encoding import EncodedDataset, Encoder
     from tier_local.training.learner import Learner
     from tier_local.workers.remote_learner import RemoteLearner
 
@@ -31,7 +31,7 @@ class BatchStream:
 
     version: str
     """Identifies the records file, the policy and the withdrawals from which the batches were selected."""
-    encoded: "EncodedDataset"
+    encoded: EncodedDataset[AnyExample]
     batches: Iterator[Sequence[int]]
     """Indices into the encoded examples."""
 
@@ -45,13 +45,12 @@ class SiteCache:
     """
 
     task_digest: str | None = None
-    model_folder: Path | None = None
+    kind: AnyKind | None = None
     """Set once the model's files have been hashed and found unchanged."""
-    encoder: "Encoder | None" = None
     learner: "Learner | RemoteLearner | None" = None
     workers: WorkerGroup | None = None
     """The processes that hold the model, unless this one does."""
-    datasets: "dict[Path, tuple[Sequence[Record], EncodedDataset]]" = field(default_factory=dict)
+    datasets: dict[Path, tuple[Sequence[Record], EncodedDataset[AnyExample]]] = field(default_factory=dict)
     """For each file, the records that were last tokenized and the result."""
     positions: dict[Path, tuple[str, int, int]] = field(default_factory=dict)
     """For each site's data folder, the parent digest, round and inner round of its last training."""
@@ -85,9 +84,9 @@ class SiteCache:
 
     def free(self) -> None:
         """Return the memory of the model and the tokenized records. The progress of rounds is kept."""
-        was_loaded = self.encoder is not None
+        was_loaded = self.kind is not None
         self.datasets, self.streams = {}, {}
-        self.model_folder = self.encoder = None
+        self.kind = None
         self.drop_learner()
         if was_loaded:
             return_freed_memory()
@@ -109,7 +108,7 @@ class SiteCache:
                 self._in_use.release()
 
     def _start_timer(self, site: SiteFile) -> None:
-        if self.encoder is not None and site.idle_timeout_seconds is not None and not self._is_closed:
+        if self.kind is not None and site.idle_timeout_seconds is not None and not self._is_closed:
             grace_s = _MID_ROUND_GRACE_SECONDS if self.is_mid_round else 0.0
             self._timer = IdleTimer(self.free, site.idle_timeout_seconds, site.state_folder, grace_s)
 

@@ -100,6 +100,10 @@ def fetch_reply(
         reply = decode_reply(meta)
         if job.kind == "evaluate":
             return FetchedReply(meta, reply, sums=_validated_sums(reply, job, spec))
+        if job.kind == "statistics":
+            if reply.statistics is None:
+                raise JobFailedError("the reply has no statistics")
+            return FetchedReply(meta, reply)
         if reply.adapter is None:
             raise JobFailedError("the reply has no adapter")
         file = tempfile.TemporaryFile(dir=work)  # noqa: SIM115 # owned by the StoredAdapter

@@ -1,7 +1,7 @@
 """Site side of a job: trains or evaluates on the hospital's records, under its policy.
 
 This code is installed at the hospital; a job only supplies an assignment. `executor` connects it to NVFlare.
-Records stay in this process and its `workers`; only an adapter, a gradient or loss sums leave.
+Records stay in this process and its `workers`; only an adapter, a gradient, loss sums or counts leave.
 
 Errors, refusals and dry runs must not depend on the content of any one record (ADR 0069). So everything that
 can fail without records runs before they are read, and records that do not fit the task are skipped and
@@ -44,7 +44,9 @@ from tier_local.job.exchange import (
 from tier_local.job.idle import evict_idle_models, return_freed_memory
 from tier_local.job.site_adapters import AdapterLoader
 from tier_local.job.site_cache import BatchStream, SiteCache
+from tier_local.job.statistics import compute_statistics
 from tier_local.job.transfers import FileTransport, publish_adapter
+from tier_local.kinds import load_kind
 from tier_local.policy.approval import store_offered_task
 from tier_local.policy.enforcer import Enforcer, JobContext, SiteResult, create_enforcer, round_down_count
 from tier_local.policy.resources import (
@@ -53,19 +55,20 @@ from tier_local.policy.resources import (
     require_gpu_permission,
     to_memory_refusal,
 )
+from tier_local.policy.schema import read_policy
 from tier_local.report import Progress, Stage
 from tier_local.rules import Rule
 from tier_local.training import model_cache
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, Record, count_lines, read_records
 from tier_local.training.schedule import compute_learning_rates
 from tier_local.training.scoring import LOSS_DECIMALS, StratumSums
+from tier_local.training.task_kind import AnyExample, AnyKind, EncodedDataset
 from tier_local.training.trainers import TrainingContext, redact_error, require_installed, run_trainer
 from tier_local.workers.agent import WorkerPlan
 from tier_local.workers.group import WorkerGroup
 from tier_local.workers.settings import WorkerSettings
 
 if TYPE_CHECKING:
-    from tier_local.training.encoding import EncodedDataset, Encoder
     from tier_local.training.learner import Learner, TrainedAdapter
     from tier_local.workers.remote_learner import RemoteLearner
 
@@ -132,9 +135,7 @@ class _SiteJob:
         cache.select_limits(enforcer.resource_limits())
         cache.is_mid_round = assignment.inner_round < assignment.inner_rounds
         evict_idle_models(site.state_folder)
-        cache.model_folder = cache.model_folder or model_cache.find(self._spec.base_model, site.model_cache)
-        self._model_folder = cache.model_folder
-        self._encoder = cache.encoder = cache.encoder or _load_encoder(self._spec, self._model_folder)
+        self._kind = cache.kind = cache.kind or _load_kind(site, self._spec)
         plan = _select_workers(site, assignment, self._spec)
         self._device = enforcer.select_device(site.device if plan is None else "cpu")
         is_builtin = assignment.kind == "evaluate" or self._spec.training.trainer == BUILTIN_TRAINER
@@ -193,14 +194,14 @@ class _SiteJob:
             version += f" {status.st_size} {status.st_mtime_ns}"
         return version
 
-    def _encode_records(self) -> "EncodedDataset":
+    def _encode_records(self) -> EncodedDataset[AnyExample]:
         # Without a policy the whole network is one machine, and an error is more useful than a skipped line.
         strict = self._site.policy_file is None
         return _encode(
             self._site,
             self._assignment,
             self._spec,
-            self._encoder,
+            self._kind,
             self._enforcer,
             self._cache,
             strict=strict,
@@ -281,7 +282,9 @@ class _SiteJob:
         self._enforcer.log_locally(f"training failed, so the update is noise alone: {cause}")
         return SiteResult(adapter=parent), []
 
-    def _train(self, parent: Mapping[str, FloatArray], encoded: "EncodedDataset", records: int) -> SiteResult:
+    def _train(
+        self, parent: Mapping[str, FloatArray], encoded: EncodedDataset[AnyExample], records: int
+    ) -> SiteResult:
         """Train for the inner round's steps, which follow from the count given to `begin_work`."""
         assignment, trainer, checkpoints = self._assignment, self._spec.training.trainer, self._checkpoints
         seed, steps = self._derive_seed(), self._select_steps(records)
@@ -313,7 +316,9 @@ class _SiteJob:
             checkpoints.save_result(adapter, metrics)
         return SiteResult(adapter=adapter, metrics=metrics)
 
-    def _log_metrics(self, encoded: "EncodedDataset", trained: "TrainedAdapter | None") -> dict[str, float]:
+    def _log_metrics(
+        self, encoded: EncodedDataset[AnyExample], trained: "TrainedAdapter | None"
+    ) -> dict[str, float]:
         """Write the training metrics to the site's local log, and return them."""
         training, min_records = self._spec.training, self._enforcer.min_group_records()
         if trained is not None and trained.dropped_examples:
@@ -335,14 +340,14 @@ class _SiteJob:
         self,
         trainer: str,
         parent: Tensors,
-        encoded: "EncodedDataset",
+        encoded: EncodedDataset[AnyExample],
         seed: str,
         steps: StepRange,
         progress: Callable[[int, int], None],
     ) -> Tensors:
         context = TrainingContext(
             spec=self._spec,
-            model_folder=self._model_folder,
+            model_folder=self._kind.model_folder,
             parent=parent,
             examples=encoded.examples,
             records=encoded.records,
@@ -376,10 +381,10 @@ class _SiteJob:
         from tier_local.training.learner import Learner
         from tier_local.workers.remote_learner import RemoteLearner
 
-        folder, spec, attention = self._model_folder, self._spec, self._site.attn_implementation
+        folder, spec, attention = self._kind.model_folder, self._spec, self._site.attn_implementation
         learner: Learner | RemoteLearner
         if plan is None:
-            learner = Learner(folder, spec, self._encoder, self._site.threads, self._device, attention)
+            learner = Learner(self._kind, spec, self._site.threads, self._device, attention)
         else:
             self._enforcer.log_locally(f"waiting for {plan.settings.world_size} workers to start")
             check = self._check_while_loading
@@ -392,7 +397,7 @@ class _SiteJob:
         limit_to_free_memory()
         return learner
 
-    def _evaluate(self, encoded: "EncodedDataset", selected: Mapping[int, bool]) -> SiteResult:
+    def _evaluate(self, encoded: EncodedDataset[AnyExample], selected: Mapping[int, bool]) -> SiteResult:
         assert self._learner is not None
         empty = StratumSums.zeros(len(get_strata(self._spec.data)))
         if not selected:
@@ -438,7 +443,7 @@ def _admit_task(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> T
 
 
 def _training_metrics(
-    encoded: "EncodedDataset", trained: "TrainedAdapter | None", batch_size: int, min_records: int
+    encoded: EncodedDataset[AnyExample], trained: "TrainedAdapter | None", batch_size: int, min_records: int
 ) -> dict[str, float]:
     """Build the metrics of a training run, none of which describes fewer than ``min_records`` records."""
     counts = {"records": len(encoded.examples), "records_too_long": encoded.too_long}
@@ -467,29 +472,29 @@ def _select_workers(site: SiteFile, assignment: Assignment, spec: TaskSpec) -> W
 
 
 def _records_file(site: SiteFile, assignment: Assignment) -> Path:
-    return site.data_folder / (TRAINING_FILE if assignment.kind == "train" else HELDOUT_FILE)
+    return site.data_folder / (HELDOUT_FILE if assignment.kind == "evaluate" else TRAINING_FILE)
 
 
-def _load_encoder(spec: TaskSpec, model_folder: Path) -> "Encoder":
+def _load_kind(site: SiteFile, spec: TaskSpec) -> AnyKind:
+    folder = model_cache.find(spec.base_model, site.model_cache)
     # Imported late, so that refusals do not wait for torch. The learner comes first, because `job_process`
     # may be importing it in another thread, and any other route into transformers would find it half
     # initialized.
     import tier_local.training.learner  # noqa: F401
-    from tier_local.training.encoding import Encoder, load_tokenizer
 
-    return Encoder(load_tokenizer(model_folder), spec.data)
+    return load_kind(spec.data, folder)
 
 
 def _encode(
     site: SiteFile,
     assignment: Assignment,
     spec: TaskSpec,
-    encoder: "Encoder",
+    kind: AnyKind,
     enforcer: Enforcer,
     cache: SiteCache,
     *,
     strict: bool,
-) -> "EncodedDataset":
+) -> EncodedDataset[AnyExample]:
     """Read and tokenize the records that the policy permits. Unusable ones raise only if `strict`.
 
     Raising would let a task that omits one label probe whether any patient has that label.
@@ -503,7 +508,7 @@ def _encode(
         # The encoder would misreport an empty list as records that are too long.
         raise PolicyRefusalError(Rule.MIN_RECORDS, "there are 0 usable records: all were withdrawn")
     if file not in cache.datasets or cache.datasets[file][0] != records:
-        cache.datasets[file] = records, encoder.encode(records, enforcer.check_still_permitted, on_unusable)
+        cache.datasets[file] = records, kind.encode(records, enforcer.check_still_permitted, on_unusable)
     _, encoded = cache.datasets[file]
     if reasons:
         first = "; ".join(reasons[:_MAX_LOGGED_REASONS])
@@ -513,7 +518,7 @@ def _encode(
     return encoded
 
 
-def check_records(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> "EncodedDataset":
+def check_records(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> EncodedDataset[AnyExample]:
     """Check that a site could run an assignment, and return its tokenized records without training.
 
     Checks the task against the policy, applies the policy's memory limit to this process, drops withdrawn
@@ -530,8 +535,7 @@ def check_records(site: SiteFile, assignment: Assignment, enforcer: Enforcer) ->
     """
     spec = _admit_task(site, assignment, enforcer)
     _select_workers(site, assignment, spec)
-    encoder = _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
-    encoded = _encode(site, assignment, spec, encoder, enforcer, SiteCache(), strict=True)
+    encoded = _encode(site, assignment, spec, _load_kind(site, spec), enforcer, SiteCache(), strict=True)
     enforcer.check_record_count(len(encoded.examples))
     return encoded
 
@@ -541,7 +545,7 @@ def _dry_run(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> None
     spec = _admit_task(site, assignment, enforcer)
     plan = _select_workers(site, assignment, spec)
     if assignment.is_dry_run:
-        _load_encoder(spec, model_cache.find(spec.base_model, site.model_cache))
+        _load_kind(site, spec)
         # Workers are not started: they might have to wait in a queue.
         if plan is None:
             require_attention(site.attn_implementation, enforcer.select_device(site.device))
@@ -551,6 +555,40 @@ def _dry_run(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> None
     enforcer.log_dry_run()
 
 
+def _report_statistics(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> Reply:
+    spec = _admit_task(site, assignment, enforcer)
+    kind, strict = _load_kind(site, spec), site.policy_file is None
+    training, heldout = (
+        _encode(
+            site,
+            assignment.model_copy(update={"kind": use}),
+            spec,
+            kind,
+            enforcer,
+            SiteCache(),
+            strict=strict,
+        )
+        for use in ("train", "evaluate")
+    )
+    enforcer.begin_work(len(records := training.records + heldout.records))
+    statistics = compute_statistics(
+        kind, get_strata(spec.data), training, heldout, enforcer.min_group_records()
+    )
+    enforcer.log_record_use(records, assignment.round_number)
+    return Reply(statistics=enforcer.release_result({}, SiteResult(statistics=statistics)).statistics)
+
+
+def select_dataset(site: SiteFile, spec_json: str) -> SiteFile:
+    """Return the site's settings with the folder of the data set to which its policy maps a task."""
+    if site.policy_file is not None:
+        # Admitting the task meets the same errors, and logs them.
+        with suppress(PolicyRefusalError, ProtocolError, UnicodeError):
+            digest = TaskSpec.parse(spec_json.encode()).digest
+            if name := read_policy(site.policy_file).task_datasets.get(digest):
+                return site.model_copy(update={"data_folder": site.data_folder / name, "dataset": name})
+    return site
+
+
 def handle_assignment(
     site: SiteFile,
     task: Mapping[str, Any],
@@ -558,7 +596,7 @@ def handle_assignment(
     cache: SiteCache | None = None,
     on_progress: Callable[[Progress], None] = lambda _: None,
 ) -> Meta:
-    """Train, evaluate or do a dry run at a site, as the server requests, and return the reply.
+    """Train, evaluate, count or do a dry run at a site, as the server requests, and return the reply.
 
     Failures are returned, not raised. The hospital's policy is enforced throughout: it may refuse the work,
     add noise or redact an error, and what is sent is first written to the egress log. The task spec is also
@@ -579,6 +617,7 @@ def handle_assignment(
     except InvalidInputError as error:
         # No hospital data was touched, so this error is safe to send.
         return encode_failure(error)
+    site = select_dataset(site, assignment.spec)
     enforcer = create_enforcer(
         build_job_context(site, assignment),
         site.policy_file,
@@ -617,6 +656,8 @@ def _run_assignment(
         if assignment.is_dry_run or assignment.is_precheck:
             _dry_run(site, assignment, enforcer)
             return encode_reply(Reply())
+        if assignment.kind == "statistics":
+            return encode_reply(_report_statistics(site, assignment, enforcer))
         unit: Literal["steps", "records"] = "steps" if assignment.kind == "train" else "records"
         if assignment.inner_round == 1:
             Progress(stage=Stage.LOADING, done=0, total=1, unit=unit).write(site.progress_file)
@@ -652,6 +693,7 @@ def build_job_context(site: SiteFile, assignment: Assignment) -> JobContext:
         use=assignment.kind,
         parent_digest=assignment.parent_digest,
         data_folder=site.data_folder,
+        dataset=site.dataset,
         recipient=site.recipient,
         approved_policy_digest=assignment.approved_policy_digests.get(site.site),
         round_number=assignment.round_number,

@@ -12,9 +12,11 @@ from itertools import chain
 from pathlib import Path
 
 import numpy as np
+from pydantic import ValidationError
 
 from collegium.cli.exit_codes import ExitCode
 from contracts.adapter.manifest import Buffer, Manifest, Tensors
+from contracts.api.statistics import DatasetStatistics
 from contracts.buffers import split_buffer
 from contracts.digests import digest_chunks, sha256_digest
 from contracts.task import TaskSpec
@@ -106,6 +108,8 @@ def run_workflow(
         with tempfile.TemporaryFile(dir=result_file.parent) as moments_file:
             optimizer = ServerAdamW(spec, moments_file) if spec.training.gradient_averaging else None
             outcome = _train(sites, assignment, spec, adapters[PARENT], optimizer, result_file)
+    elif job.kind == "statistics":
+        outcome = _aggregate_statistics(sites.request(assignment, ()).values())
     else:
         replies = sites.request(assignment, adapters.items())
         outcome = _aggregate_losses(spec, list(replies.values()))
@@ -229,6 +233,14 @@ def _mean_loss_nats(site_losses: Sequence[float | None]) -> float | None:
     return finite_or_none(float(np.mean(losses))) if len(losses) == len(site_losses) else None
 
 
+def _aggregate_statistics(replies: Iterable[FetchedReply]) -> Outcome:
+    total = DatasetStatistics.total([each.reply.statistics for each in replies if each.reply.statistics])
+    try:
+        return Outcome(statistics=DatasetStatistics(**dict(total)))
+    except ValidationError:
+        raise JobFailedError("the sites' statistics exceed the limits of a report") from None
+
+
 def _aggregate_losses(spec: TaskSpec, replies: Sequence[FetchedReply]) -> Outcome:
     names = sorted(replies[0].sums)
     totals = {name: StratumSums.total([response.sums[name] for response in replies]) for name in names}
@@ -236,5 +248,8 @@ def _aggregate_losses(spec: TaskSpec, replies: Sequence[FetchedReply]) -> Outcom
     return Outcome(
         records=totals[PARENT].records,
         strata=totals[PARENT].count_strata(min_records),
-        losses_nats={name: finite_or_none(total.loss_nats(min_records)) for name, total in totals.items()},
+        losses_nats={
+            name: finite_or_none(total.loss_nats(min_records, spec.data.stratum_weights))
+            for name, total in totals.items()
+        },
     )

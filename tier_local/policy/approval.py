@@ -6,8 +6,8 @@ folder, so that approving one needs no file transfer. They are untrusted and per
 
 import json
 import os
+import re
 import stat
-from collections.abc import Sequence
 from pathlib import Path
 
 from collegium.system.files import atomic_write, atomic_writer, locked_folder, sync_folder
@@ -16,10 +16,12 @@ from contracts.errors import InvalidTaskSpecError
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from tier_local.errors import InvalidInputError
 from tier_local.files import list_newest_first, prune_old_files, read_user_text
-from tier_local.policy.schema import MAX_POLICY_BYTES, Policy, read_policy
+from tier_local.policy.schema import DATASET_NAME_PATTERN, MAX_POLICY_BYTES, Policy, read_policy
 
 OFFERED_TASKS_FOLDER = "offered-tasks"
 MAX_OFFERED_TASKS = 16
+DEFAULT_DATASET = "default"
+"""Names the records in the data folder itself."""
 
 
 def store_offered_task(state_folder: Path, spec: TaskSpec) -> None:
@@ -60,10 +62,13 @@ def list_offered_tasks(state_folder: Path) -> list[TaskSpec]:
         return [_read_offered_task(file) for file in list_newest_first(folder)]
 
 
-def approve_task(policy_file: Path, digest: str) -> None:
+def approve_task(policy_file: Path, digest: str, dataset: str | None = None) -> None:
     """Permit a task at this hospital, by adding its spec digest to `tasks` in the policy file.
 
-    Does nothing if the policy permits the task already.
+    Args:
+        policy_file: The hospital's policy.
+        digest: The digest of the task's spec.
+        dataset: The data set that the task uses from now on. None keeps the current one.
 
     Raises:
         PolicyRefusalError: The policy is missing, unsafe or invalid.
@@ -71,10 +76,19 @@ def approve_task(policy_file: Path, digest: str) -> None:
     """
     if not is_digest(digest):
         raise InvalidInputError(f"{digest!r} is not a spec digest: 0x and 64 lowercase hex digits are needed")
+    if dataset is not None and not re.fullmatch(DATASET_NAME_PATTERN, dataset):
+        raise InvalidInputError('the name of a data set has only lowercase letters, digits, "-" and "_"')
     with locked_folder(policy_file.parent):
-        policy = read_policy(policy_file)
-        if not policy.approves(digest):
-            _write_tasks(policy_file, policy, [*policy.tasks, digest])
+        old = read_policy(policy_file)
+        names = old.task_datasets | ({digest: dataset} if dataset else {})
+        new = old.model_copy(
+            update={
+                "tasks": old.tasks if old.approves(digest) else (*old.tasks, digest),
+                "task_datasets": {task: name for task, name in names.items() if name != DEFAULT_DATASET},
+            }
+        )
+        if new != old:
+            replace_policy(policy_file, new)
 
 
 def revoke_task(policy_file: Path, digest: str) -> None:
@@ -97,7 +111,9 @@ def revoke_task(policy_file: Path, digest: str) -> None:
             raise InvalidInputError(
                 f"{digest} is not approved; `collegium hospital tasks` lists the approved tasks"
             )
-        _write_tasks(policy_file, policy, [each for each in policy.tasks if each != digest])
+        # Its data set stays, so that approving it again cannot expose other records.
+        tasks = tuple(each for each in policy.tasks if each != digest)
+        replace_policy(policy_file, policy.model_copy(update={"tasks": tasks}))
 
 
 def _read_offered_task(file: Path) -> TaskSpec:
@@ -105,10 +121,6 @@ def _read_offered_task(file: Path) -> TaskSpec:
         return TaskSpec.parse(read_user_text(file, "the offered task", MAX_SPEC_BYTES).encode())
     except InvalidTaskSpecError as error:
         raise InvalidInputError(f"the offered task {file} is damaged ({error}); delete that file") from error
-
-
-def _write_tasks(policy_file: Path, policy: Policy, tasks: Sequence[str]) -> None:
-    replace_policy(policy_file, policy.model_copy(update={"tasks": tuple(tasks)}))
 
 
 def replace_policy(policy_file: Path, policy: Policy) -> None:

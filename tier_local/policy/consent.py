@@ -12,7 +12,6 @@ Invariants:
 
 import hashlib
 import hmac
-import json
 import os
 import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
@@ -24,7 +23,7 @@ from collegium.system.files import atomic_write
 from tier_local.errors import PolicyRefusalError
 from tier_local.policy.schema import DataUse
 from tier_local.rules import Rule
-from tier_local.training.records import Message, Record, normalize_patient_id
+from tier_local.training.records import Record, normalize_patient_id
 
 LEDGER_FILE = "records.sqlite"
 KEY_FILE = "records.key"
@@ -73,8 +72,8 @@ class ConsentLedger:
     def __init__(self, database: sqlite3.Connection, key: bytes) -> None:
         self._database, self._key = database, key
 
-    def hash_records(self, records: Iterable[Sequence[Message]]) -> set[bytes]:
-        """Return the HMACs that identify patient records in the consent database, given their messages."""
+    def hash_records(self, records: Iterable[Record]) -> set[bytes]:
+        """Return the HMACs that identify patient records in the consent database."""
         return set(map(self._hash, records))
 
     def without_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
@@ -89,11 +88,7 @@ class ConsentLedger:
             )
         withdrawn = self.withdrawn_hashes()
         return (
-            [
-                record
-                for record in records
-                if withdrawn.isdisjoint((self._hash(record.messages), record.patient))
-            ]
+            [record for record in records if withdrawn.isdisjoint((self._hash(record), record.patient))]
             if withdrawn
             else records
         )
@@ -109,7 +104,7 @@ class ConsentLedger:
         Raises:
             PolicyRefusalError: One of the records has been withdrawn in the meantime.
         """
-        hashes = self.hash_records(record.messages for record in records)
+        hashes = self.hash_records(records)
         if self.withdrawn_hashes() & {*hashes, *(record.patient for record in records)}:
             raise PolicyRefusalError(Rule.CONSENT, "records were withdrawn while the job was using them")
         self.link_patients(records)
@@ -130,7 +125,7 @@ class ConsentLedger:
 
     def link_patients(self, records: Iterable[Record]) -> None:
         """Remember to which patient each record belongs, if it names one."""
-        rows = [(each.patient, self._hash(each.messages)) for each in records if each.patient is not None]
+        rows = [(each.patient, self._hash(each)) for each in records if each.patient is not None]
         self._database.executemany("INSERT OR IGNORE INTO patient_records VALUES (?, ?)", rows)
 
     def find_patient_records(self, patient: bytes) -> set[bytes]:
@@ -188,10 +183,8 @@ class ConsentLedger:
         """Return the truncated HMAC-SHA256 of `content` under the consent database's secret key."""
         return hmac.digest(self._key, content, "sha256")[:_HASH_BYTES]
 
-    def _hash(self, messages: Sequence[Message]) -> bytes:
-        # Ignore label and whitespace, so that correcting them does not change a record's identity.
-        text = json.dumps([(message.role, message.content.split()) for message in messages])
-        return self.keyed_hash(text.encode())
+    def _hash(self, record: Record) -> bytes:
+        return self.keyed_hash(record.identity.encode())
 
 
 def find_first_training_uses(uses: Iterable[RecordUse]) -> list[RecordUse]:

@@ -20,6 +20,10 @@ def _describe(policy: Policy) -> Iterator[str]:
     yield f"policy of {policy.site}, digest {policy.digest}"
     tasks = ANY_TASK_WARNING if policy.tasks == "any" else ", ".join(policy.tasks)
     yield f"tasks: {tasks or 'none approved'}"
+    for digest, name in policy.task_datasets.items():
+        yield f"task {digest} uses the data set {name}"
+    for name, digest in policy.kinds.items():
+        yield f"third-party kind: {name} with the code {digest}"
     yield f"base models: {_format_names(policy.base_models)}"
     yield f"precisions of base models: {_format_names(policy.precisions)}"
     yield f"trainers: {_format_names(policy.trainers)}"

@@ -25,6 +25,7 @@ _KINDS: Mapping[str, EgressKind] = {
     "adapter": "update",
     "gradient": "update",
     "metrics": "metrics",
+    "statistics": "metrics",
     "loss_sums": "scores",
     "refusal": "refusal",
     "failure": "failure",
@@ -69,12 +70,12 @@ def summarize_egress(
 
 def _summarize_task(digest: str, newest_first: Sequence[EgressEvent]) -> TaskEgress:
     totals = []
-    for payload_kind, kind in _KINDS.items():
+    for kind in dict.fromkeys(_KINDS.values()):
         matches = [
             (entry, payload)
             for entry in newest_first
             for payload in entry.payloads
-            if payload.kind == payload_kind
+            if _KINDS.get(payload.kind) == kind
         ]
         if matches:
             totals.append(

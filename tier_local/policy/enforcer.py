@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 import rfc8785
 
 from contracts.adapter.manifest import FloatArray, Tensors
+from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import EgressSummary
 from contracts.digests import ZERO_DIGEST, format_digest, sha256_digest
 from contracts.task import TaskSpec
@@ -83,6 +84,8 @@ class JobContext:
     inner_round: int = 1
     average_digest: str | None = None
     """Digest of the previous inner round's average, if there is one."""
+    dataset: str | None = None
+    """The name of the data set in `data_folder`; None for the site's default one."""
 
     @property
     def start_digest(self) -> str:
@@ -92,11 +95,12 @@ class JobContext:
 
 @dataclass(frozen=True)
 class SiteResult:
-    """The result of a site's job: an adapter or gradient with metrics, or loss sums per adapter."""
+    """The result of a site's job: an adapter or gradient with metrics, loss sums per adapter, or counts."""
 
     adapter: Mapping[str, FloatArray] | None = None
     metrics: Mapping[str, float] = field(default_factory=dict)
     sums: Mapping[str, StratumSums] = field(default_factory=dict)
+    statistics: DatasetStatistics | None = None
 
 
 class Enforcer(Protocol):
@@ -612,6 +616,8 @@ class PolicyEnforcer:
         for refusal in find_refusals(policy, request, self._now_unix_s()):
             if not (self._ignore_hours and refusal.rule is Rule.HOURS):
                 raise PolicyRefusalError(refusal.rule, refusal.detail)
+        if policy.task_datasets.get(request.task_digest) != self._job_context.dataset:
+            raise PolicyRefusalError(Rule.DATASETS, "the task was mapped to another data set during the job")
         return policy
 
     def _require_in_force(self, policy: Policy) -> None:
@@ -803,6 +809,8 @@ def _build_payloads(spec: TaskSpec, result: SiteResult) -> list[Payload]:
         payloads.append(
             _json_payload("loss_sums", {name: _sums_as_text(sums) for name, sums in result.sums.items()})
         )
+    if result.statistics is not None:
+        payloads.append(_json_payload("statistics", result.statistics.model_dump()))
     return payloads
 
 

@@ -1,7 +1,7 @@
 """Schema and loader of a hospital's policy file, and the rules that need no stored state.
 
 The policy is a JSON file at the hospital (`collegium.policy/1`, see `docs/reference/hospital-policy.md`).
-Every field is required, so an omission can never permit anything: `null` means "no limit".
+Every limit is required, so an omission can never permit anything: `null` means "no limit".
 The file is never cached.
 
 `enforcer` applies the policy, and `budgets` counts usage against its limits.
@@ -13,6 +13,7 @@ import stat
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta
+from operator import not_
 from pathlib import Path
 from typing import Annotated, Any, Literal, Self
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
@@ -33,6 +34,7 @@ from contracts.digests import Digest, sha256_digest
 from contracts.sanitize import describe_validation_error
 from contracts.task import TaskSpec
 from contracts.task.base_model import Precision
+from contracts.task.data import KindName, ModuleData
 from contracts.task.training import TrainerName
 from tier_local.errors import PolicyRefusalError
 from tier_local.network import SiteName
@@ -43,7 +45,9 @@ _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
 Day = Literal["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"]
 _DAYS: tuple[Day, ...] = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
-DataUse = Literal["train", "evaluate"]
+DataUse = Literal["train", "evaluate", "statistics"]
+DATASET_NAME_PATTERN = r"^[a-z0-9][a-z0-9_\-]{0,63}$"
+DatasetName = Annotated[str, StringConstraints(pattern=DATASET_NAME_PATTERN)]
 
 
 def _validate_time_zone(name: str) -> str:
@@ -77,12 +81,15 @@ class _PolicyModel(BaseModel):
 
 
 class Dataset(_PolicyModel):
-    """A folder of records and the purposes for which it may be used."""
+    """A folder of records and the purposes for which it may be used.
+
+    The entry also applies to the named data sets in its subfolders, unless they have their own.
+    """
 
     folder: Annotated[
         str, StringConstraints(min_length=1, max_length=4096), AfterValidator(_validate_absolute_path)
     ]
-    uses: Annotated[tuple[DataUse, ...], Field(min_length=1, max_length=2)]
+    uses: Annotated[tuple[DataUse, ...], Field(min_length=1, max_length=3)]
 
 
 class WorkLimits(_PolicyModel):
@@ -147,6 +154,10 @@ class Policy(_PolicyModel):
     site: SiteName
     tasks: Annotated[tuple[Digest, ...], Field(max_length=1000)] | AnyValue
     """Digests of the task specs that the hospital approved. ``any`` lets the network's server choose."""
+    task_datasets: dict[Digest, DatasetName] = Field(default_factory=dict, exclude_if=not_)
+    """The named data set of each task that does not use the default one."""
+    kinds: dict[KindName, Digest] = Field(default_factory=dict, exclude_if=not_)
+    """The code digest of each third party's task kind that may run."""
     base_models: Digests | AnyValue
     precisions: Annotated[tuple[Precision, ...], Field(min_length=1, max_length=10)] | AnyValue
     """Numeric precisions in which a base model may be loaded."""
@@ -192,12 +203,12 @@ class Policy(_PolicyModel):
 
     @property
     def digest(self) -> str:
-        """SHA-256 of the policy as canonical JSON (RFC 8785), leaving out the list of approved tasks.
+        """SHA-256 of the policy as canonical JSON (RFC 8785), without the approved tasks and their data sets.
 
         A network signs this digest for each task, so it must not change when another task is approved or
         revoked.
         """
-        fields = self.model_dump(mode="json", by_alias=True)
+        fields = self.model_dump(mode="json", by_alias=True, exclude={"task_datasets"})
         return sha256_digest(rfc8785.dumps(fields if self.tasks == "any" else fields | {"tasks": []}))
 
     def approves(self, task_digest: str) -> bool:
@@ -226,6 +237,8 @@ class WorkRequest:
     """None if not known yet; any dataset of the policy then matches."""
     gradient_batch_size: int | None = None
     """Examples behind each gradient that is sent; None without gradient averaging."""
+    plugin_kind: tuple[str, str] | None = None
+    """The name and the code digest of a kind that is not built in."""
 
     @classmethod
     def from_spec(cls, spec: TaskSpec, use: DataUse, data_folder: Path | None) -> Self:
@@ -236,7 +249,7 @@ class WorkRequest:
             use: Whether the job trains or evaluates.
             data_folder: The folder of records that the job would read, if known.
         """
-        trains = use == "train"
+        data, trains = spec.data, use == "train"
         sends_gradients = trains and spec.training.gradient_averaging
         return cls(
             use=use,
@@ -247,6 +260,9 @@ class WorkRequest:
             steps=spec.training.steps if trains else 0,
             data_folder=data_folder,
             gradient_batch_size=spec.training.batch_size if sends_gradients else None,
+            plugin_kind=(data.kind, data.code_digest)
+            if isinstance(data, ModuleData) and data.code_digest
+            else None,
         )
 
 
@@ -288,6 +304,8 @@ def find_refusals(policy: Policy, request: WorkRequest, now_unix_s: float) -> It
         )
     if policy.trainers != "any" and request.trainer is not None and request.trainer not in policy.trainers:
         yield Refusal(Rule.TRAINERS, f"the trainer {request.trainer} is not among the policy's trainers")
+    if refusal := find_kind_refusal(policy, request):
+        yield refusal
     if not _permits_use(policy, request):
         yield Refusal(
             Rule.DATASETS,
@@ -299,10 +317,18 @@ def find_refusals(policy: Policy, request: WorkRequest, now_unix_s: float) -> It
             Rule.STEPS_PER_ROUND,
             f"the task needs {request.steps} steps per round, but the policy permits {max_steps}",
         )
-    if request.use == "evaluate" and policy.withholds_metrics:
-        yield Refusal(Rule.METRICS, "an evaluation returns metrics, but privacy.metrics withholds them")
+    if request.use != "train" and policy.withholds_metrics:
+        yield Refusal(Rule.METRICS, "the job returns metrics, but privacy.metrics withholds them")
     if request.gradient_batch_size is not None:
         yield from _find_gradient_refusals(policy, request.gradient_batch_size, request.steps)
+
+
+def find_kind_refusal(policy: Policy, request: WorkRequest) -> Refusal | None:
+    """Return a refusal if the task needs a third party's code that the policy does not allow."""
+    if request.plugin_kind is None or request.plugin_kind in policy.kinds.items():
+        return None
+    name, digest = request.plugin_kind
+    return Refusal(Rule.KINDS, f'after reviewing its code, add "{name}": "{digest}" to `kinds` in the policy')
 
 
 def _find_gradient_refusals(policy: Policy, batch_size: int, steps: int) -> Iterator[Refusal]:
@@ -361,10 +387,12 @@ def _covers(window: TimeWindow, moment: time, today: Day, yesterday: Day) -> boo
 
 
 def _permits_use(policy: Policy, request: WorkRequest) -> bool:
-    requested = None if request.data_folder is None else request.data_folder.resolve()
-    return any(
-        request.use in dataset.uses and requested in (None, Path(dataset.folder).resolve())
-        for dataset in policy.datasets
+    if (folder := request.data_folder) is None:
+        return any(request.use in dataset.uses for dataset in policy.datasets)
+    uses = {Path(dataset.folder).resolve(): dataset.uses for dataset in policy.datasets}
+    is_named = policy.task_datasets.get(request.task_digest) == folder.name
+    return request.use in uses.get(
+        folder.resolve(), uses.get(folder.resolve().parent, ()) if is_named else ()
     )
 
 

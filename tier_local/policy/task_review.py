@@ -4,6 +4,7 @@ The thresholds are heuristics around known attacks, which recover text from an u
 gradient (DAGER, arXiv:2405.15586). A task without warnings is not private: only noise gives a guarantee.
 """
 
+import json
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -11,7 +12,7 @@ from dataclasses import dataclass
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning, Ia3, Lora
-from contracts.task.data import ChatData, ChoicesData, TextData, get_strata
+from contracts.task.data import ChatData, ChoicesData, LanguageData, ModuleData, TextData, get_strata
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.policy.schema import Policy
 
@@ -45,22 +46,17 @@ def describe_task(spec: TaskSpec) -> list[str]:
     if spec.purpose is not None:
         rows.append(("Purpose", f"{_quote(spec.purpose)} (the author's claim)"))
     rows += [
-        ("Base model", f"{model.source} in {model.precision}, digest {model.digest}"),
+        (
+            "Base model",
+            "none"
+            if model.source.kind == "none"
+            else f"{model.source} in {model.precision}, digest {model.digest}",
+        ),
         ("Trains", _describe_adapter(spec)),
     ]
-    if isinstance(data, ChoicesData):
-        rows.append(("Learns", f"to choose one of {len(data.labels)} labels: {_quote_all(data.labels)}"))
-        rows.append(("Prompt", _quote(data.prompt)))
-        if data.label_words:
-            rows.append(("Label words", _quote_all(data.completions)))
-    elif isinstance(data, TextData):
-        rows.append(("Learns", "to write the whole text of your records"))
-    else:
-        reasoning = ", and the reasoning before them" if data.reasoning else ""
-        rows.append(("Learns", f"to write the responses in your records{reasoning}"))
-    if data.system is not None:
-        rows.append(("System text", _quote(data.system)))
-    too_long = "left out" if data.too_long == "skip" else "truncated"
+    rows += _describe_columns(data) if isinstance(data, ModuleData) else _describe_texts(data)
+    if len(get_strata(data)) > 1 and data.stratum_weights == "equal":
+        rows.append(("Weights", "each label or stratum weighs the same, so records of a rare one count more"))
     schedule = training.schedule
     work = f"{training.steps} steps"
     if training.epochs is not None:
@@ -69,7 +65,6 @@ def describe_task(spec: TaskSpec) -> list[str]:
     if training.gradient_averaging:
         work, sent = f"up to {training.steps} steps", f"up to {training.steps} single-batch gradient(s)"
     rows += [
-        ("Records", f"up to {data.max_tokens} tokens each; longer ones are {too_long}"),
         ("Each round", f"{work} of {training.batch_size} records, by {training.trainer}"),
         ("Each vote", f"{data.max_vote_examples or 'all'} held-out records"),
         (
@@ -84,8 +79,40 @@ def describe_task(spec: TaskSpec) -> list[str]:
             f"and for each vote your held-out losses, summed in up to {len(get_strata(data))} strata "
             "and a pool",
         ),
+        ("Statistics", "rounded counts by label and feature, for the hub, if your policy lists that use"),
     ]
     return [sanitize_line(f"{label + ':':<13}{text}") for label, text in rows]
+
+
+def _describe_texts(data: LanguageData) -> list[tuple[str, str]]:
+    rows = []
+    if isinstance(data, ChoicesData):
+        rows.append(("Learns", f"to choose one of {len(data.labels)} labels: {_quote_all(data.labels)}"))
+        rows.append(("Prompt", _quote(data.prompt)))
+        if data.label_words:
+            rows.append(("Label words", _quote_all(data.completions)))
+    elif isinstance(data, TextData):
+        rows.append(("Learns", "to write the whole text of your records"))
+    else:
+        reasoning = ", and the reasoning before them" if data.reasoning else ""
+        rows.append(("Learns", f"to write the responses in your records{reasoning}"))
+    if data.system is not None:
+        rows.append(("System text", _quote(data.system)))
+    too_long = "left out" if data.too_long == "skip" else "truncated"
+    return [*rows, ("Records", f"up to {data.max_tokens} tokens each; longer ones are {too_long}")]
+
+
+def _describe_columns(data: ModuleData) -> list[tuple[str, str]]:
+    labels = f", one of {_quote_all(data.labels)}" if data.labels else ""
+    # The shortest first, so that a long list of features hides no other option.
+    options = sorted((f"{name} = {json.dumps(value)}" for name, value in data.options.items()), key=len)
+    return [
+        ("Kind", data.kind + (f", with the code {data.code_digest}" if data.code_digest else "")),
+        # Never shortened: these are what the hospital consents to.
+        ("Reads", ", ".join(map(_quote, data.columns))),
+        ("Learns", f"to predict {_quote(data.target)}{labels}"),
+        ("Options", _quote(", ".join(options))),
+    ]
 
 
 def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:
@@ -144,13 +171,21 @@ def _training_risks(spec: TaskSpec) -> Iterator[Risk]:
 
 def _adapter_risks(spec: TaskSpec) -> Iterator[Risk]:
     adapter = spec.adapter
+    if isinstance(adapter, FullFineTuning) and isinstance(spec.data, ModuleData):
+        yield Risk(
+            "input_layer",
+            "The layer that reads your records is trained. An update can show that a rare category, word or "
+            "value occurs, and a dishonest server can choose weights that copy single records into it.",
+        )
+        return
     if isinstance(adapter, FullFineTuning):
         yield Risk(
             "full_fine_tuning", "All weights are trained. An update shows which words are in your records."
         )
         return
     if isinstance(adapter, Lora):
-        narrowest = min(max(tensor.shape) for tensor in spec.manifest.tensors)
+        factors = [each for each in spec.manifest.tensors if ".lora_" in each.name] or spec.manifest.tensors
+        narrowest = min(max(tensor.shape) for tensor in factors)
         if adapter.rank > MAX_RANK or 2 * adapter.rank > narrowest:
             yield Risk(
                 "extreme_rank",
@@ -165,7 +200,9 @@ def _adapter_risks(spec: TaskSpec) -> Iterator[Risk]:
                 "learning rate or extreme clipping.",
             )
         names = [tensor.name for tensor in spec.manifest.tensors]
-        if any(part in name for name in names for part in ("embed", "lm_head")):
+        if adapter.trainable_token_indices or any(
+            part in name for name in names for part in ("embed", "lm_head")
+        ):
             yield Risk(
                 "vocabulary_layers",
                 "A layer with one row for each token is trained. An update shows which words are in "
@@ -187,7 +224,14 @@ def _adapter_risks(spec: TaskSpec) -> Iterator[Risk]:
 
 def _data_risks(spec: TaskSpec) -> Iterator[Risk]:
     data = spec.data
-    if data.max_tokens < MIN_MAX_TOKENS:
+    if isinstance(data, ModuleData):
+        if data.code_digest is not None:
+            yield Risk(
+                "custom_kind",
+                f"The kind {data.kind} is not Collegium's. Its code sees your records and decides what "
+                "updates and votes contain. It runs only if it is installed, and allowed by the policy.",
+            )
+    elif data.max_tokens < MIN_MAX_TOKENS:
         yield Risk(
             "short_records",
             f"Only {data.max_tokens} tokens of a record fit. That can single out a few short records.",
@@ -225,7 +269,11 @@ def _policy_risks(policy: Policy) -> Iterator[Risk]:
 def _describe_adapter(spec: TaskSpec) -> str:
     adapter = spec.adapter
     if isinstance(adapter, FullFineTuning):
-        return "all weights of the model"
+        return (
+            "an MLP on the frozen model"
+            if spec.data.kind == "embedding-classification"
+            else "all weights of the model"
+        )
     if not isinstance(adapter, Lora | Ia3):
         return f"{adapter.method} with {adapter.num_virtual_tokens} virtual tokens"
     blocks = (

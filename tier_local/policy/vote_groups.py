@@ -79,13 +79,16 @@ def select_ungrouped(records: Sequence[Record], data: Data) -> dict[int, bool]:
 
 
 def _select_groups(groups: Sequence[Sequence[int]], records: Sequence[Record], data: Data) -> dict[int, bool]:
-    """Take whole groups until `max_vote_examples` is reached, evenly from all strata."""
+    """Take whole groups until `max_vote_examples` is reached, from each stratum according to its weight."""
+    sizes = Counter(frozenset(records[index].stratum for index in group) for group in groups)
     taken = Counter[frozenset[int]]()
     ranked = []
     for group in groups:
         strata = frozenset(records[index].stratum for index in group)
         # Strata take turns. A turn gives a stratum enough records to count in the loss.
-        turn = taken[strata] // data.min_stratum_records
+        turn: float = taken[strata] // data.min_stratum_records
+        if data.stratum_weights == "examples":
+            turn /= sizes[strata]
         taken[strata] += len(group)
         ranked.append((turn, sorted(strata), group))
     selected: dict[int, bool] = {}
@@ -99,6 +102,9 @@ def _select_groups(groups: Sequence[Sequence[int]], records: Sequence[Record], d
 
 def _content(record: Record, data: Data) -> bytes:
     """Serialize all that the record's loss depends on, so that any correction makes it another record."""
+    if record.fields is not None:
+        # Two patients often have the same row in a table.
+        return json.dumps([record.identity, (record.patient or b"").hex()]).encode()
     label = data.labels[record.stratum] if isinstance(data, ChoicesData) else None
     return json.dumps([label, [(message.role, message.content) for message in record.messages]]).encode()
 

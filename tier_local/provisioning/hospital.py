@@ -3,6 +3,7 @@
 import json
 import os
 from collections.abc import Mapping
+from glob import glob
 from pathlib import Path
 from typing import Annotated, Self
 
@@ -19,9 +20,11 @@ from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
 from tier_local.job.exchange import SiteFile
 from tier_local.network import SiteName
+from tier_local.policy.approval import DEFAULT_DATASET
 from tier_local.provisioning import provision
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.training import model_cache
+from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
 from tier_local.workers.settings import WorkerSettings
 
 SETTINGS_FILE = "hospital.toml"
@@ -46,7 +49,9 @@ class HospitalSettings(BaseModel):
     Certificates from any other CA are rejected.
     """
     data_folder: Path
-    """The folder of records: train.jsonl for training, heldout.jsonl for voting. The policy must list it."""
+    """The folder of records: train.jsonl for training, heldout.jsonl for voting. The policy must list it.
+    Named data sets are its subfolders.
+    """
     model_cache: Path = Path("models")
     """The folder of base models. The site only reads it."""
     policy_file: Path = Path("policy/policy.json")
@@ -103,6 +108,15 @@ class HospitalSettings(BaseModel):
         """Whether the hospital has an NVFlare startup kit, that is, a signed certificate is installed."""
         return (self.kit / "startup").exists()
 
+    def find_datasets(self) -> dict[str, Path]:
+        """Return the folder of each data set that has records, by name."""
+        named = {name: self.data_folder / name for name in sorted(glob("*", root_dir=self.data_folder))}
+        return {
+            name: folder
+            for name, folder in (named | {DEFAULT_DATASET: self.data_folder}).items()
+            if any(os.path.exists(folder / file) for file in (TRAINING_FILE, HELDOUT_FILE))
+        }
+
     def signed_file(self, settings_file: Path) -> Path:
         """Return where the certificate signed by the network's CA must be put: next to `settings_file`."""
         return settings_file.with_name(self.name + provision.SIGNED_SUFFIX)
@@ -141,7 +155,7 @@ def build_default_policy(site: str, data_folder: Path) -> dict[str, object]:
         "precisions": "any",
         "trainers": ["builtin"],
         "max_completion_tokens": None,
-        "datasets": [{"folder": str(data_folder.resolve()), "uses": ["train", "evaluate"]}],
+        "datasets": [{"folder": str(data_folder.resolve()), "uses": ["train", "evaluate", "statistics"]}],
         "work": {
             "max_steps_per_round": 10_000,
             "max_epochs_per_round": None,
@@ -279,8 +293,8 @@ def _write_site_file(kit: Kit, site: SiteFile) -> None:
     kit.write_site_file(site.model_copy(update={"certificate_expires_unix_s": expires_unix_s}))
 
 
-def fetch_base_model(hospital: HospitalSettings, spec: BaseModelSpec, at: Path | None) -> Path:
-    """Add a task's base model to the hospital's cache if it is missing, and return its folder.
+def fetch_base_model(hospital: HospitalSettings, spec: BaseModelSpec, at: Path | None) -> Path | None:
+    """Add a task's base model to the hospital's cache if it is missing, and return its folder, if any.
 
     May download the model from the Hugging Face Hub. Its files are verified against the task's digest.
 
@@ -292,7 +306,7 @@ def fetch_base_model(hospital: HospitalSettings, spec: BaseModelSpec, at: Path |
     Raises:
         InvalidInputError: `at` does not fit the source, or the model's digest is wrong.
     """
-    if not model_cache.model_path(spec.digest, hospital.model_cache).is_dir():
+    if spec.source.kind != "none" and not model_cache.model_path(spec.digest, hospital.model_cache).is_dir():
         if (spec.source.kind == "folder") != (at is not None):
             how = "get that folder from the task's author, and name it with" if at is None else "leave out"
             raise InvalidInputError(f"the task's base model is {spec.source}: {how} --path")

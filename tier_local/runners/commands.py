@@ -1,5 +1,7 @@
 """The local tier's commands without argument parsing: they read and write files, and raise on error."""
 
+import secrets
+import tempfile
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -10,6 +12,7 @@ from pathlib import Path
 from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Buffer, Manifest, Tensors
+from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE
 from contracts.digests import sha256_digest
 from contracts.errors import ProtocolError
@@ -23,6 +26,7 @@ from tier_local.files import make_output_folder, mmap_chunks, mmap_copy, read_us
 from tier_local.job.exchange import PARENT, JobKind, Outcome
 from tier_local.job.request import JobRequest
 from tier_local.job.tracking import log_round_metrics
+from tier_local.kinds import load_kind
 from tier_local.network import Network
 from tier_local.policy.network_policy import build_network_policy, pin_approved_policies
 from tier_local.policy.resources import limit_to_free_memory
@@ -91,26 +95,15 @@ def init_adapter(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskS
     """
     draft = read_draft(draft_file)
     make_output_folder(out_folder)
-    digest = models.resolve_digest(draft.base_model.source, model_cache)
-    # Imported late, so that an invalid draft is rejected without loading torch.
-    import torch
-
-    from tier_local.data.model_size import require_fits_context
-    from tier_local.training import adapters
-    from tier_local.training.encoding import Encoder, load_tokenizer
-    from tier_local.training.language_model import load_model
-
+    base_model = models.complete(draft.base_model, model_cache)
+    kind = load_kind(draft.data, models.find(base_model, model_cache))
     limit_to_free_memory()
-    folder = models.model_path(digest, model_cache)
-    require_fits_context(draft, folder)
-    Encoder(load_tokenizer(folder), draft.data)
-    base = load_model(folder, draft.base_model.precision, torch.device("cpu"))
-    tensors = adapters.create_initial_adapter(draft.adapter, base, draft.training.seed)
+    tensors = kind.create_initial_adapter(draft)
     manifest = Manifest.from_tensors(tensors)
     adapter = mmap_chunks(manifest.iter_chunks(tensors), out_folder)
     completed = draft.model_copy(
         update={
-            "base_model": draft.base_model.model_copy(update={"digest": digest}),
+            "base_model": base_model,
             "manifest": manifest,
             "initial_adapter_digest": sha256_digest(adapter),
         }
@@ -227,6 +220,28 @@ def evaluate(
     report.write(options.out_folder)
     log_round_metrics(network, spec, options.round_number, report)
     return report
+
+
+def collect_statistics(spec: TaskSpec, network: Network, timeout_s: float = 3600) -> DatasetStatistics:
+    """Have the sites count their records for a task, and return the sum. Raises the errors of `run_job`."""
+    with tempfile.TemporaryDirectory() as folder:
+        request = JobRequest(
+            kind="statistics",
+            spec=spec.canonical_bytes(),
+            parent_digest=spec.initial_adapter_digest,
+            round_number=1,
+            adapters={},
+            # No round follows, so the sites' processes need not stay.
+            network=network.model_copy(update={"standing_job_timeout_seconds": 1}),
+            out_folder=Path(folder),
+            requested_unix_s=time.time(),
+            deadline_unix_s=time.time() + timeout_s,
+            purpose=f"statistics-{secrets.token_hex(8)}",
+        )
+        statistics = run_job(request).outcome.statistics
+    if statistics is None:
+        raise JobFailedError("the job ended without statistics")
+    return statistics
 
 
 def write_network_policy(network_file: Path, out_folder: Path) -> NetworkPolicy:

@@ -13,6 +13,7 @@ from collegium.system.checks import Check, all_pass, check_disk_space, check_san
 from contracts.task import TaskSpec
 from tier_local.devices import count_gpus, may_use_gpu
 from tier_local.errors import PROCESS_KILLED_MESSAGE, InnerRoundError, PolicyRefusalError
+from tier_local.job.trainer import select_dataset
 from tier_local.policy import consent
 from tier_local.policy.description import ANY_TASK_WARNING
 from tier_local.policy.egress import lock_egress_log
@@ -62,7 +63,11 @@ def hospital_checks(
         policy,
         egress_log,
         _run_check("withdrawals", lambda: _check_withdrawals(hospital)),
-        *_check_records(hospital, settings_file, is_needed=spec is not None),
+        *(
+            check
+            for folder in _select_data_folders(hospital, spec)
+            for check in _check_records(folder, settings_file, is_needed=spec is not None)
+        ),
     ]
     can_compute = with_workers or hospital.workers is None
     # A trial round checks the workers itself, which saves a second wait in Slurm's queue.
@@ -101,7 +106,7 @@ def _check_policy(hospital: HospitalSettings) -> str:
         raise InnerRoundError(f"{file} is the policy of {policy.site}: set its `site` to {hospital.name}")
     folder = hospital.data_folder.resolve()
     uses = {use for each in policy.datasets if Path(each.folder).resolve() == folder for use in each.uses}
-    if uses != {"train", "evaluate"}:
+    if not uses >= {"train", "evaluate"}:
         raise InnerRoundError(f"in {file}, `datasets` must permit `train` and `evaluate` on {folder}")
     found = f"{file} has the digest {policy.digest}"
     if not has_dedicated_folder(hospital.site_file(), file):
@@ -132,8 +137,14 @@ def _check_withdrawals(hospital: HospitalSettings) -> str:
         return f"{len(ledger.withdrawn_hashes())} records and patients are left out"
 
 
-def _check_records(hospital: HospitalSettings, settings_file: Path, *, is_needed: bool) -> Iterator[Check]:
-    folder = hospital.data_folder
+def _select_data_folders(hospital: HospitalSettings, spec: TaskSpec | None) -> list[Path]:
+    if spec is None:
+        return list(hospital.find_datasets().values()) or [hospital.data_folder]
+    name = select_dataset(hospital.site_file(), spec.canonical_bytes().decode()).dataset
+    return [hospital.data_folder / (name or "")]
+
+
+def _check_records(folder: Path, settings_file: Path, *, is_needed: bool) -> Iterator[Check]:
     remedy = (
         "run `collegium hospital dataset FILE --register`"
         if folder.is_relative_to(settings_file.resolve().parent)

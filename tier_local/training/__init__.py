@@ -1,5 +1,6 @@
 """Training and evaluation of adapters on one machine, independent of NVFlare.
 
-`model_cache` stores base models, `language_model` loads and runs them, `encoding` tokenizes records, and
-`learner` trains and evaluates adapters. `tier_local.job.trainer` calls this package at a hospital.
+`learner` is the training loop for any `task_kind`, and `model_cache` stores base models. `encoding`,
+`language_model` and `causal_lm_model` serve causal language models. `tier_local.job.trainer` calls this
+package at a hospital.
 """

@@ -27,11 +27,12 @@ from typing import TYPE_CHECKING
 import numpy as np
 from numpy.typing import NDArray
 
-from contracts.task.data import ChoicesData, Data, TextData, uses_reasoning
+from contracts.task.data import ChoicesData, Data, TextData, require_language_data, uses_reasoning
 from tier_local.errors import InvalidInputError
 from tier_local.training.chat_templates import get_chat_template, has_reasoning_markup, split_reasoning
 from tier_local.training.model_files import PROCESSOR_TEMPLATE_FILE
 from tier_local.training.records import Message, Record
+from tier_local.training.task_kind import EncodedDataset
 
 if TYPE_CHECKING:
     from transformers import PreTrainedTokenizerFast
@@ -63,34 +64,15 @@ class Example:
     loss_mask: NDArray[np.bool_]
     stratum: int
 
+    @property
+    def length(self) -> int:
+        """The number of tokens."""
+        return len(self.input_ids)
+
     def to_bytes(self) -> bytes:
         """Serialize the example with a length prefix, for hashing a dataset."""
         header = f"{len(self.input_ids)} {self.stratum}\n".encode()
         return header + self.input_ids.tobytes() + self.loss_mask.tobytes()
-
-
-@dataclass(frozen=True)
-class EncodedDataset:
-    """The examples of a dataset, the records they came from, and the number skipped as too long."""
-
-    examples: list[Example]
-    records: list[Record]
-    completion_lengths: list[int]
-    """Completion tokens of each record, before truncation."""
-    too_long: int
-
-    def filter(self, permitted: Sequence[bool]) -> EncodedDataset:
-        """Return a copy with only the examples whose flag in `permitted` is true.
-
-        The number of dropped examples is added to the copy's `too_long` count.
-        """
-        kept = [index for index, is_permitted in enumerate(permitted) if is_permitted]
-        return EncodedDataset(
-            examples=[self.examples[index] for index in kept],
-            records=[self.records[index] for index in kept],
-            completion_lengths=[self.completion_lengths[index] for index in kept],
-            too_long=self.too_long + len(self.examples) - len(kept),
-        )
 
 
 @dataclass(frozen=True, eq=False)
@@ -185,6 +167,7 @@ class Encoder:
     """
 
     def __init__(self, tokenizer: PreTrainedTokenizerFast, data: Data) -> None:
+        data = require_language_data(data)
         self._tokenizer, self._data = tokenizer, data
         self._template = (
             _FIXED_DATE_MACRO + get_chat_template(tokenizer, reasoning=uses_reasoning(data))
@@ -213,7 +196,7 @@ class Encoder:
         records: Sequence[Record],
         check_cancelled: Callable[[], None] = lambda: None,
         on_unusable: Callable[[str], None] | None = None,
-    ) -> EncodedDataset:
+    ) -> EncodedDataset[Example]:
         """Tokenize records, truncating or skipping those longer than the task's `max_tokens`.
 
         Args:
@@ -225,7 +208,7 @@ class Encoder:
         Raises:
             InvalidInputError: Only without `on_unusable`: the template rejects a record, or all are too long.
         """
-        found = EncodedDataset(examples=[], records=[], completion_lengths=[], too_long=0)
+        found = EncodedDataset[Example](examples=[], records=[], completion_lengths=[], too_long=0)
         unusable = 0
         for record in records:
             check_cancelled()

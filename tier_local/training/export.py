@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import copy
 import json
-from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -18,7 +17,7 @@ from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning, PrefixTuning, PromptTuning
-from contracts.task.data import Data, TextData, uses_reasoning
+from contracts.task.data import LanguageData, TextData, require_language_data, uses_reasoning
 from contracts.task.peft_config import PEFT_CONFIG_FILE, PEFT_WEIGHTS_FILE
 from tier_local.errors import InvalidInputError
 from tier_local.training.adapters import attach
@@ -27,31 +26,22 @@ from tier_local.training.chat_templates import get_chat_template
 from tier_local.training.encoding import Encoder, load_tokenizer
 from tier_local.training.generation import get_stop_token_ids
 from tier_local.training.language_model import load_model_as_stored, load_model_for_merging
-from tier_local.training.model_card import ModelCard
+from tier_local.training.model_card import CARD_FILE, ModelCard
 from tier_local.training.model_files import copy_licences
 from tier_local.training.records import Message
+from tier_local.training.task_kind import ExportOptions
 
 if TYPE_CHECKING:
     from transformers import GenerationConfig, PreTrainedTokenizerFast
 
-_CARD_FILE = "README.md"
 _PROBE = "x"
-
-
-@dataclass(frozen=True)
-class BaseModelName:
-    """Reference to the base model in an export: a Hugging Face Hub id and revision, or a path."""
-
-    name: str
-    revision: str | None = None
 
 
 def export_adapter(
     spec: TaskSpec,
     tensors: Tensors,
     model_folder: Path,
-    base: BaseModelName,
-    rounds: int | None,
+    options: ExportOptions,
     folder: Path,
 ) -> None:
     """Write a folder that `AutoPeftModelForCausalLM.from_pretrained(folder)` loads.
@@ -60,8 +50,7 @@ def export_adapter(
         spec: The task that the adapter was trained for.
         tensors: The adapter's float32 tensors.
         model_folder: Local folder of the base model.
-        base: Where PEFT will find the base model on other machines.
-        rounds: Number of training rounds, for the model card; None to omit it.
+        options: Names the base model for other machines.
         folder: Existing output folder.
 
     Raises:
@@ -73,13 +62,15 @@ def export_adapter(
     tokenizer, generation = _build_inference_config(spec, model_folder, model.generation_config)
     wrapped: Any = attach(model, spec.adapter).module
     config = wrapped.peft_config["default"].to_dict()
-    config |= {"base_model_name_or_path": base.name, "revision": base.revision, "inference_mode": True}
+    config |= {"base_model_name_or_path": options.base, "revision": options.revision, "inference_mode": True}
     plain = {key: sorted(value) if isinstance(value, set) else value for key, value in config.items()}
     atomic_write(folder / PEFT_CONFIG_FILE, (json.dumps(plain, indent=2, sort_keys=True) + "\n").encode())
     atomic_write(folder / PEFT_WEIGHTS_FILE, spec.manifest.encode(tensors))
     generation.save_pretrained(folder)
     copy_licences(model_folder.iterdir(), folder)
-    card = ModelCard(spec, base.name, rounds, is_merged=False, loader=resolve_auto_class(model.config))
+    card = ModelCard(
+        spec, str(options.base), options.rounds, is_merged=False, loader=resolve_auto_class(model.config)
+    )
     _write_tokenizer_and_card(tokenizer, card, folder)
 
 
@@ -125,9 +116,9 @@ def _build_inference_config(
     spec: TaskSpec, model_folder: Path, published: GenerationConfig
 ) -> tuple[PreTrainedTokenizerFast, GenerationConfig]:
     """Return a tokenizer and a generation config that reproduce the prompting used in training."""
-    tokenizer = load_tokenizer(model_folder)
-    encoder = Encoder(tokenizer, spec.data)
-    tokenizer.chat_template = _build_chat_template(tokenizer, encoder, spec.data)
+    tokenizer, data = load_tokenizer(model_folder), require_language_data(spec.data)
+    encoder = Encoder(tokenizer, data)
+    tokenizer.chat_template = _build_chat_template(tokenizer, encoder, data)
     generation = copy.deepcopy(published)
     stop_token_ids = get_stop_token_ids(tokenizer, encoder, published)
     # Transformers rejects an empty list. A classification task may have no stop token.
@@ -137,7 +128,7 @@ def _build_inference_config(
     )
     generation.max_length = None
     # Labels are trained without a stop token, so limit generation to the longest one.
-    generation.max_new_tokens = max(map(len, encoder.label_token_ids), default=spec.data.max_tokens)
+    generation.max_new_tokens = max(map(len, encoder.label_token_ids), default=data.max_tokens)
     try:
         generation.validate(strict=True)
     except ValueError:
@@ -149,10 +140,10 @@ def _build_inference_config(
 
 def _write_tokenizer_and_card(tokenizer: PreTrainedTokenizerFast, card: ModelCard, folder: Path) -> None:
     tokenizer.save_pretrained(folder)
-    atomic_write(folder / _CARD_FILE, card.text(_supports_system_role(tokenizer)).encode())
+    atomic_write(folder / CARD_FILE, card.text(_supports_system_role(tokenizer)).encode())
 
 
-def _build_chat_template(tokenizer: PreTrainedTokenizerFast, encoder: Encoder, data: Data) -> str:
+def _build_chat_template(tokenizer: PreTrainedTokenizerFast, encoder: Encoder, data: LanguageData) -> str:
     """Return a chat template that makes other tools produce the same tokens as in training."""
     if isinstance(data, TextData):
         template = "{{ messages[-1]['content'] }}"

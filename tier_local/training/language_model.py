@@ -21,7 +21,7 @@ from contracts.task.base_model import Precision
 from tier_local.devices import AttnImplementation, require_attention
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.training import packing
-from tier_local.training.auto_class import resolve_auto_class
+from tier_local.training.auto_class import load_config, resolve_auto_class
 from tier_local.training.mapped_weights import exempt_from_memory_limit
 from tier_local.training.model_files import CONFIG_FILE
 
@@ -58,16 +58,14 @@ def load_model(
             implementation does not support the device, the precision or the model.
         JobFailedError: A weight is missing from the checkpoint or has the wrong shape.
     """
-    from transformers import AutoConfig
-
     require_attention(attn_implementation, device)
     if attn_implementation == "flash_attention_2" and precision == "float32":
         raise InvalidInputError(
             "flash_attention_2 does not support float32; choose another attn_implementation"
         )
     options: dict[str, Any] = {"quantization_config": _nf4_config()} if precision == "nf4" else {}
-    config = AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
-    _disable_dropout(config)
+    config = load_config(folder)
+    disable_dropout(config)
     if attn_implementation is not None:
         options["attn_implementation"] = attn_implementation
     try:
@@ -132,11 +130,11 @@ def _dequantize(model: Any) -> None:
     model.requires_grad_(False)
 
 
-def _disable_dropout(config: PretrainedConfig) -> None:
+def disable_dropout(config: PretrainedConfig) -> None:
     """Zero every dropout rate (`resid_pdrop`, `attention_dropout`, …), in nested configs too."""
     for name, value in list(vars(config).items()):
         if hasattr(value, "to_diff_dict"):
-            _disable_dropout(value)
+            disable_dropout(value)
         elif "drop" in name and isinstance(value, float):
             setattr(config, name, 0.0)
 
@@ -147,7 +145,7 @@ def _from_pretrained(folder: Path, **options: Any) -> PreTrainedModel:
 
     # Keep progress bars out of stderr.
     disable_progress_bar()
-    config = transformers.AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
+    config = load_config(folder)
     model: PreTrainedModel
     with exempt_from_memory_limit(folder):
         model, loading_info = getattr(transformers, resolve_auto_class(config)).from_pretrained(

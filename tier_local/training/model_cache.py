@@ -17,7 +17,14 @@ from pathlib import Path
 
 from collegium.system.files import atomic_write, wait_for_lock
 from collegium.system.privileges import UnsafePathError, require_root_only
-from contracts.task.base_model import BaseModelSpec, FolderSource, PackageSource, Source, parse_source
+from contracts.task.base_model import (
+    BaseModelSpec,
+    FolderSource,
+    NoSource,
+    PackageSource,
+    Source,
+    parse_source,
+)
 from tier_local.errors import InvalidInputError, ModelNotFoundError
 from tier_local.training.model_files import compute_model_digest
 from tier_local.training.model_sources import fetch, require_usable, resolve_latest_revision
@@ -36,8 +43,8 @@ def model_path(digest: str, cache: Path) -> Path:
     return cache / digest.removeprefix("0x")
 
 
-def find(wanted: BaseModelSpec, cache: Path) -> Path:
-    """Return the cache folder of a task's base model, after verifying its digest.
+def find(wanted: BaseModelSpec, cache: Path) -> Path | None:
+    """Return the cache folder of a task's base model, after verifying its digest; None if it has none.
 
     A missing model that comes from an installed Python package is added to the cache first.
 
@@ -45,6 +52,8 @@ def find(wanted: BaseModelSpec, cache: Path) -> Path:
         ModelNotFoundError: The model is not in the cache.
         InvalidInputError: Its files do not match the digest.
     """
+    if isinstance(wanted.source, NoSource):
+        return None
     folder = model_path(wanted.digest, cache)
     if not folder.is_dir():
         missing = ModelNotFoundError(
@@ -81,6 +90,13 @@ def resolve_digest(source: Source, cache: Path) -> str:
     raise InvalidInputError(
         f"the base model {source} is not in {cache}; get it with: {_add_command(source, cache)}"
     )
+
+
+def complete(draft: BaseModelSpec, cache: Path) -> BaseModelSpec:
+    """Return a draft's base model with the digest of its cached files. Raises as `resolve_digest` does."""
+    if isinstance(draft.source, NoSource):
+        return draft
+    return draft.model_copy(update={"digest": resolve_digest(draft.source, cache)})
 
 
 def add(source: Source, cache: Path, folder: Path | None = None) -> str:
@@ -139,6 +155,12 @@ def resolve_source(text: str, cache: Path) -> Source:
     source = FolderSource(kind="folder", name=name[:_MAX_NAME_CHARACTERS])
     add(source, cache, path)
     return source
+
+
+def obtain(text: str, cache: Path) -> tuple[Source, Path]:
+    """Return the source and the cache folder of a model for a draft, downloading a Hub model if needed."""
+    source = resolve_source(text, cache)
+    return source, model_path((add if source.kind == "hub" else resolve_digest)(source, cache), cache)
 
 
 def add_by_name(text: str, cache: Path) -> str:

@@ -6,13 +6,58 @@ from dataclasses import dataclass
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.base_model import HubSource
-from contracts.task.data import ChoicesData, TextData
+from contracts.task.data import ChoicesData, ModuleData, TextData, require_language_data
 from tier_local.training.auto_class import AutoClassName
+
+CARD_FILE = "README.md"
+
+
+def render_module_card(spec: TaskSpec, rounds: int | None, library: str, usage: str) -> str:
+    """Render the model card of a task without a causal language model.
+
+    Args:
+        spec: The task.
+        rounds: Number of training rounds, if known.
+        library: The library that loads the export.
+        usage: Markdown that shows how to load and call the model.
+    """
+    data = spec.data
+    assert isinstance(data, ModuleData)
+    rows = {"kind": data.kind, "inputs": ", ".join(data.inputs) or data.target, "target": data.target}
+    if data.labels:
+        rows["labels, in the order of the outputs"] = ", ".join(data.labels)
+        if data.stratum_weights == "equal":
+            rows["probabilities"] = "assume equally frequent labels; recalibrate them before use as risks"
+    if spec.base_model.source.kind != "none":
+        rows["base model"] = f"`{spec.base_model.source}`, digest `{spec.base_model.digest}`"
+    front_matter = _render_front_matter(spec, library, [])
+    return f"{front_matter}\n{_render_summary(spec, rounds, rows)}\n## Use\n\n{usage}\n\n{_LIMITATIONS}"
+
+
+def _render_front_matter(spec: TaskSpec, library: str, extra: list[str]) -> str:
+    lines = [f"library_name: {library}", *extra]
+    if isinstance(source := spec.base_model.source, HubSource):
+        relation = "adapter" if library == "peft" else "finetune"
+        lines = [f"base_model: {json.dumps(source.name)}", f"base_model_relation: {relation}", *lines]
+    tags = ["federated-learning", "collegium", spec.adapter.method]
+    return "\n".join(["---", *lines, "tags:", *(f"- {tag}" for tag in tags), "---"])
+
+
+def _render_summary(spec: TaskSpec, rounds: int | None, rows: dict[str, str]) -> str:
+    rows = rows | {"task": f"`{spec.name}`, digest `{spec.digest}`"}
+    if spec.training.gradient_averaging:
+        rows["gradient averaging"] = "each network's server saw the gradient of every batch"
+    table = "\n".join(f"| {name} | {sanitize_line(value)} |" for name, value in rows.items())
+    duration = "" if rounds is None else f" in {rounds} rounds"
+    return (
+        f"# {spec.name}\n\nTrained by networks of hospitals with Collegium{duration}; no record left a "
+        f"hospital.\n\n| | |\n|---|---|\n{table}\n"
+    )
 
 
 @dataclass(frozen=True)
 class ModelCard:
-    """The contents of a model card.
+    """The contents of a causal language model's card.
 
     Attributes:
         spec: The task.
@@ -39,35 +84,17 @@ class ModelCard:
 
     def _front_matter(self) -> str:
         library = "transformers" if self.is_merged else "peft"
-        lines = [f"library_name: {library}", "pipeline_tag: text-generation"]
-        if isinstance(self.spec.base_model.source, HubSource):
-            relation = "finetune" if self.is_merged else "adapter"
-            lines = [
-                f"base_model: {json.dumps(self.spec.base_model.source.name)}",
-                f"base_model_relation: {relation}",
-                *lines,
-            ]
-        tags = ["federated-learning", "collegium", self.spec.adapter.method]
-        return "\n".join(["---", *lines, "tags:", *(f"- {tag}" for tag in tags), "---"])
+        return _render_front_matter(self.spec, library, ["pipeline_tag: text-generation"])
 
     def _summary(self) -> str:
-        spec = self.spec
-        rounds = "" if self.rounds is None else f" in {self.rounds} rounds"
-        source = str(spec.base_model.source)
-        rows = [
-            ("base model", f"`{self.base}`" + ("" if self.base == source else f" ({source})")),
-            ("base model digest", f"`{spec.base_model.digest}`"),
-            ("training precision", spec.base_model.precision),
-            ("adapter", f"{spec.adapter.method}{', merged into the model' if self.is_merged else ''}"),
-            ("task", f"`{spec.name}`, digest `{spec.digest}`"),
-        ]
-        if spec.training.gradient_averaging:
-            rows.append(("gradient averaging", "each network's server saw the gradient of every batch"))
-        table = "\n".join(f"| {name} | {value} |" for name, value in rows)
-        return (
-            f"# {spec.name}\n\nTrained by networks of hospitals with Collegium{rounds}; no record left a "
-            f"hospital.\n\n| | |\n|---|---|\n{table}\n"
-        )
+        spec, source = self.spec, str(self.spec.base_model.source)
+        rows = {
+            "base model": f"`{self.base}`" + ("" if self.base == source else f" ({source})"),
+            "base model digest": f"`{spec.base_model.digest}`",
+            "training precision": spec.base_model.precision,
+            "adapter": f"{spec.adapter.method}{', merged into the model' if self.is_merged else ''}",
+        }
+        return _render_summary(spec, self.rounds, rows)
 
     def _loading_code(self) -> tuple[str, str]:
         """Return the example's import lines and the lines that load the model."""
@@ -114,7 +141,7 @@ print(tokenizer.decode(output[0, inputs["input_ids"].shape[1] :], skip_special_t
 
     def _prompt_example(self, supports_system_role: bool) -> tuple[str, str]:
         """Return a note on the labels, if any, and Python source for the example's `messages`."""
-        data, sentence, content = self.spec.data, "", "text"
+        data, sentence, content = require_language_data(self.spec.data), "", "text"
         if isinstance(data, TextData):
             sentence = "The model continues a text. Its chat template passes the message through unchanged. "
         if isinstance(data, ChoicesData):
@@ -132,7 +159,7 @@ print(tokenizer.decode(output[0, inputs["input_ids"].shape[1] :], skip_special_t
 
 _LIMITATIONS = """## Limitations
 
-This is a research model, not a medical device. Its output can be fluent and still wrong, so a professional
-must check it. It reflects its base model and the participating hospitals' records, and may perform worse for
-other patients, languages or periods. The base model's licence also applies to this model.
+This is a research model, not a medical device. Its output can look right and be wrong, so a professional
+must check it. It reflects any base model and the participating hospitals' records, and may perform worse for
+other patients, languages or periods. A base model's licence also applies to this model.
 """

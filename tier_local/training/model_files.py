@@ -30,6 +30,8 @@ WEIGHTS_FILE = "model.safetensors"
 TOKENIZER_FILE = "tokenizer.json"
 INDEX_FILE = "model.safetensors.index.json"
 PROCESSOR_TEMPLATE_FILE = "chat_template.json"
+IMAGE_PROCESSOR_FILE = "preprocessor_config.json"
+"""Takes the place of the tokenizer in an image model."""
 SMALL_FILES = (
     CONFIG_FILE,
     "generation_config.json",
@@ -70,7 +72,12 @@ def list_model_files(folder: Path) -> tuple[str, ...]:
     weights = tuple(_weight_files(folder))
     small = tuple(name for name in SMALL_FILES if (folder / name).is_file())
     if not set(small) & set(_TOKENIZER_FILES):
-        raise InvalidInputError(f"the model in {folder} has no tokenizer; {TOKENIZER_FILE} is needed")
+        if not (folder / IMAGE_PROCESSOR_FILE).is_file():
+            raise InvalidInputError(
+                f"the model in {folder} has no tokenizer; {TOKENIZER_FILE} is needed, or for an image model "
+                f"{IMAGE_PROCESSOR_FILE}"
+            )
+        small += (IMAGE_PROCESSOR_FILE,)
     return tuple(sorted((*weights, *small)))
 
 

@@ -1,7 +1,7 @@
 """Fetching of base models from a local folder, the Hugging Face Hub or a Python package.
 
 Every source yields the same set of files (see `model_files`). The architecture must be built into
-Transformers as a causal language model or a vision-language model. Remote code is never run.
+Transformers as a causal language model, a vision-language model or an encoder. Remote code is never run.
 """
 
 import importlib.metadata
@@ -15,9 +15,10 @@ from typing import Any
 
 from contracts.task.base_model import FolderSource, HubSource, PackageSource, Source
 from tier_local.errors import InvalidInputError
-from tier_local.training.auto_class import resolve_auto_class
+from tier_local.training.auto_class import is_encoder, load_config, resolve_auto_class
 from tier_local.training.model_files import (
     CONFIG_FILE,
+    IMAGE_PROCESSOR_FILE,
     INDEX_FILE,
     SMALL_FILES,
     WEIGHTS_FILE,
@@ -65,7 +66,10 @@ def require_usable(folder: Path) -> None:
     Raises:
         InvalidInputError: The model cannot be trained.
     """
-    _require_causal_language_model(folder)
+    _require_known_architecture(folder)
+    if is_encoder(load_config(folder)):
+        # Its head depends on the task, so creating the initial adapter is the first time that it loads.
+        return
     # Imported late, so that an invalid config is rejected without loading torch.
     from tier_local.training.model_validation import validate_model
 
@@ -94,10 +98,10 @@ def _from_hub(source: HubSource, target: Path) -> None:
         def fetched(file: str) -> bool:
             return _download_file(source.name, file, revision=source.revision, local_dir=folder) is not None
 
-        for name in (*SMALL_FILES, *_LICENCES):
+        for name in (*SMALL_FILES, IMAGE_PROCESSOR_FILE, *_LICENCES):
             fetched(name)
         # Check first, because downloading the weights can take hours.
-        _require_causal_language_model(folder)
+        _require_known_architecture(folder)
         if not fetched(WEIGHTS_FILE) and fetched(INDEX_FILE):
             for name in sorted(read_shard_names(folder / INDEX_FILE)):
                 fetched(name)
@@ -179,18 +183,18 @@ def _from_gguf(file: Path, target: Path) -> None:
     tokenizer.save_pretrained(target)
 
 
-def _require_causal_language_model(folder: Path) -> None:
+def _require_known_architecture(folder: Path) -> None:
     os.environ.setdefault("HF_HUB_OFFLINE", "1")
-    from transformers import AutoConfig
 
     try:
-        config = AutoConfig.from_pretrained(folder, trust_remote_code=False, local_files_only=True)
+        config = load_config(folder)
     except (ValueError, OSError, KeyError) as error:
         raise InvalidInputError(
             "this version of Transformers does not support the model's architecture, and remote code is "
             f"never run: {str(error).strip().splitlines()[0]}"
         ) from error
-    resolve_auto_class(config)
+    if not is_encoder(config):
+        resolve_auto_class(config)
     stored = (getattr(config, "quantization_config", None) or {}).get("quant_method")
     if stored not in (None, "bitsandbytes"):
         raise InvalidInputError(

@@ -28,9 +28,11 @@ from contracts.adapter.manifest import Tensors
 from tier_local.devices import AttnImplementation
 from tier_local.training.adapters import AttachedAdapter
 from tier_local.training.adapters.blocks import get_blocks
-from tier_local.training.encoding import Example
+from tier_local.training.causal_lm_model import CausalLmModel
+from tier_local.training.encoding import Encoder, load_tokenizer
 from tier_local.training.language_model import get_decoder
-from tier_local.training.learner import Learner, PerExampleMetrics, ProgressCallback
+from tier_local.training.learner import Learner
+from tier_local.training.task_kind import AnyExample, AnyKind, PerExampleMetrics, ProgressCallback
 
 if TYPE_CHECKING:
     from transformers import PreTrainedModel
@@ -48,7 +50,7 @@ class ReplicatedLearner(Learner):
     def evaluate_per_example(
         self,
         adapters: Mapping[str, Tensors | None],
-        examples: Sequence[Example],
+        examples: Sequence[AnyExample],
         progress: ProgressCallback,
         *,
         separately: bool = False,
@@ -71,7 +73,7 @@ class ReplicatedLearner(Learner):
 
     def _add_gradients(
         self,
-        examples: Sequence[Example],
+        examples: Sequence[AnyExample],
         step_tokens: int,
         check_cancelled: Callable[[], None],
         loss_scale: float,
@@ -125,10 +127,37 @@ class ReplicatedLearner(Learner):
 class ShardedLearner(ReplicatedLearner):
     """One rank's `Learner` under FSDP, which keeps only a shard of each frozen transformer block.
 
+    Supports only causal language models.
+
     The adapter, the embeddings and the LM head are replicated. Every pass gathers the blocks from all ranks,
     so a rank that has run out of examples runs passes whose results it discards.
     """
 
+    def _load(self, kind: AnyKind, attn_implementation: AttnImplementation | None) -> _ShardedModel:
+        assert kind.model_folder is not None
+        encoder = Encoder(load_tokenizer(kind.model_folder), self._spec.data)
+        self._sharded = _ShardedModel(
+            kind.model_folder, self._spec, encoder, self.device, attn_implementation
+        )
+        return self._sharded
+
+    def _count_padding_passes(self, own: int, total: int) -> int:
+        size = self._spec.training.micro_batch_size or total
+        return ceil(ceil(total / distributed.get_world_size()) / size) - ceil(own / size)
+
+    @contextmanager
+    def _uneven_forward_passes(self) -> Iterator[None]:
+        def announce(*_: object) -> None:
+            self._sum_over_ranks(np.ones(1))
+
+        with self._sharded.lowest_block.register_forward_pre_hook(announce, prepend=True):
+            yield
+        with torch.no_grad():
+            while self._sum_over_ranks(np.zeros(1)).any():
+                self._sharded.run_dummy_pass()
+
+
+class _ShardedModel(CausalLmModel):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
         # The trial of packing may have abandoned a forward pass.
@@ -150,23 +179,11 @@ class ShardedLearner(ReplicatedLearner):
         self._root: Any = fully_shard(get_decoder(model), mesh=mesh, ignored_params=replicated)
         # Skipping the blocks below the adapter would leave the other ranks waiting for this one's shards.
         adapter.first_block = 0
-        self._lowest_block = blocks[0]
+        self.lowest_block = blocks[0]
         return model, adapter
 
-    def _count_padding_passes(self, own: int, total: int) -> int:
-        size = self._spec.training.micro_batch_size or total
-        return ceil(ceil(total / distributed.get_world_size()) / size) - ceil(own / size)
-
-    @contextmanager
-    def _uneven_forward_passes(self) -> Iterator[None]:
-        def announce(*_: object) -> None:
-            self._sum_over_ranks(np.ones(1))
-
-        with self._lowest_block.register_forward_pre_hook(announce, prepend=True):
-            yield
-        with torch.no_grad():
-            while self._sum_over_ranks(np.zeros(1)).any():
-                self._model.hidden_states(torch.ones((1, 2), dtype=torch.long, device=self.device))
+    def run_dummy_pass(self) -> None:
+        self._model.hidden_states(torch.ones((1, 2), dtype=torch.long, device=self.device))
 
 
 def _select_share(count: int) -> list[int]:

@@ -1,22 +1,25 @@
 """Reading and validation of a hospital's JSON Lines datasets.
 
 A line is `{"text": …, "label": …}` in a classification task. In a chat task it is `{"messages": [{"role": …,
-"content": …}, …]}`, plus `stratum` if the task has strata. In a text task it is `{"text": …}`. Any line may
-have a `patient`. `collegium local data check` converts other formats to these.
+"content": …}, …]}`, plus `stratum` if the task has strata. In a text task it is `{"text": …}`. In other kinds
+of task it is `{"fields": {COLUMN: …, …}}`. Any line may have a `patient`. `collegium local data check`
+converts other formats to these.
 
 Errors name the file, the line and the problem. They never quote a record, because they end up in logs.
 """
 
 import codecs
+import json
 import re
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Literal, TypeVar
+from typing import Annotated, Any, Literal, TypeVar
 
 from pydantic import BaseModel, ConfigDict, Field, StrictStr, ValidationError
 
-from contracts.task.data import Data, get_strata
+from contracts.sanitize import sanitize_line
+from contracts.task.data import Data, ModuleData, get_strata
 from tier_local.errors import InvalidInputError
 
 TRAINING_FILE = "train.jsonl"
@@ -47,18 +50,36 @@ class Record:
             classification or text task, one user message with the text.
         stratum: Index of the record's stratum, which in a classification task is its label.
         patient: The keyed hash of the patient's identifier, if the site has registered one.
+        fields: In a task without a causal language model, the values by column, instead of `messages`.
     """
 
     messages: tuple[Message, ...]
     stratum: int
     patient: bytes | None = None
+    fields: Mapping[str, Any] | None = None
+
+    @property
+    def identity(self) -> str:
+        """The content by which the consent ledger recognizes the record."""
+        if self.fields is not None:
+            return json.dumps(self.fields, sort_keys=True)
+        # Ignore label and whitespace, so that correcting them does not change a record's identity.
+        return json.dumps([(message.role, message.content.split()) for message in self.messages])
 
 
 class _Line(_Part):
     patient: Annotated[StrictStr, Field(pattern="^[0-9a-f]{32}$")] | None = None
 
+    @property
+    def patient_hash(self) -> bytes | None:
+        return None if self.patient is None else bytes.fromhex(self.patient)
+
     def to_record(self, messages: tuple[Message, ...], stratum: int = 0) -> Record:
-        return Record(messages, stratum, None if self.patient is None else bytes.fromhex(self.patient))
+        return Record(messages, stratum, self.patient_hash)
+
+
+class _FieldsLine(_Line):
+    fields: dict[str, Any]
 
 
 class _TextLine(_Line):
@@ -78,6 +99,7 @@ class _ChatLine(_Line):
     stratum: StrictStr | None = None
 
 
+_LineT = TypeVar("_LineT", bound=_Line)
 _LINE_TYPES: Mapping[str, type[_TextLine | _ChatLine]] = {
     "chat": _ChatLine,
     "choices": _ClassificationLine,
@@ -94,7 +116,7 @@ class InvalidRecordError(ValueError):
     """
 
     def __init__(self, where: str, reason: str) -> None:
-        super().__init__(f"{where}: {reason}")
+        super().__init__(f"{sanitize_line(where)}: {reason}")
 
 
 def read_records(
@@ -155,6 +177,9 @@ def read_records_by_line(path: Path, on_unusable: Callable[[str], None] | None =
 
 def parse_record(line: bytes) -> Record:
     """Parse one JSON line without reference to a task, so with stratum 0. Raises `InvalidRecordError`."""
+    if _has_key(line, b"fields"):
+        row = _parse_line(_FieldsLine, line)
+        return Record((), 0, row.patient_hash, row.fields)
     kind = "chat" if _has_key(line, b"messages") else "choices" if _has_key(line, b"label") else "text"
     parsed = _parse_line(_LINE_TYPES[kind], line)
     return parsed.to_record(parsed.messages)
@@ -203,7 +228,7 @@ class RecordReader:
     """Parser that validates JSON lines against the `data` section of a task spec."""
 
     def __init__(self, data: Data) -> None:
-        self._line = _LINE_TYPES[data.kind]
+        self._data = data
         self._has_strata = len(get_strata(data)) > 1
         self._strata: Mapping[str, int] = {name: index for index, name in enumerate(get_strata(data))}
 
@@ -213,8 +238,18 @@ class RecordReader:
         Raises:
             InvalidRecordError: The line is malformed or does not fit the task.
         """
-        parsed = _parse_line(self._line, line)
+        if isinstance(self._data, ModuleData):
+            return self._row(self._data, _parse_line(_FieldsLine, line))
+        parsed = _parse_line(_LINE_TYPES[self._data.kind], line)
         return self._conversation(parsed) if isinstance(parsed, _ChatLine) else self._text(parsed)
+
+    def _row(self, data: ModuleData, parsed: _FieldsLine) -> Record:
+        if missing := [column for column in data.columns if column not in parsed.fields]:
+            raise InvalidRecordError(missing[0], "the record has no such column")
+        stratum = self._strata.get(str(parsed.fields[data.target])) if data.labels else 0
+        if stratum is None:
+            raise InvalidRecordError(data.target, "not one of the task's labels")
+        return Record((), stratum, parsed.patient_hash, parsed.fields)
 
     def _text(self, parsed: _TextLine) -> Record:
         if not parsed.text.strip():
@@ -243,7 +278,7 @@ class RecordReader:
         return parsed.to_record(parsed.messages, stratum)
 
 
-def _parse_line(kind: type[_TextLine | _ChatLine], line: bytes) -> _TextLine | _ChatLine:
+def _parse_line(kind: type[_LineT], line: bytes) -> _LineT:
     if len(line) > MAX_RECORD_BYTES:
         raise InvalidRecordError("the line", f"exceeds the limit of {MAX_RECORD_BYTES} bytes")
     try:
@@ -251,7 +286,7 @@ def _parse_line(kind: type[_TextLine | _ChatLine], line: bytes) -> _TextLine | _
     except ValidationError as error:
         first = error.errors(include_input=False, include_context=False)[0]
         # An unknown key is the record's own text, so the error shows known field names only.
-        known = (*_ClassificationLine.model_fields, *_ChatLine.model_fields, *Message.model_fields)
+        known = (*_ClassificationLine.model_fields, *_ChatLine.model_fields, *Message.model_fields, "fields")
         fields = [str(part) for part in first["loc"] if part in known]
         # Pydantic's message for invalid JSON quotes the line, so it is replaced.
         reason = "not JSON" if first["type"] == "json_invalid" else first["msg"]

@@ -1,8 +1,8 @@
 """Stratified losses: the sums that a hospital reports, and the loss that its network computes from them.
 
 A hospital clips each record's loss and reports one sum and one count per stratum. Records that it cannot
-report under their stratum without describing too few patients go into one pool. The network's loss is the
-mean of the strata's mean losses, so every stratum weighs the same however rare it is at one hospital.
+report under their stratum without describing too few patients go into one pool. The task's
+``stratum_weights`` says whether strata or examples weigh the same, in that loss and in training.
 
 Shapes: B records, S strata (in the order of ``contracts.task.data.get_strata``).
 """
@@ -13,6 +13,8 @@ from typing import Self
 
 import numpy as np
 from numpy.typing import NDArray
+
+from contracts.task.data import StratumWeights
 
 MAX_LOSS_NATS = 8.0
 """Clip value of one record's loss. Guessing among 1,000 labels, a task's maximum, costs 6.9 nats."""
@@ -25,6 +27,19 @@ LOSS_DECIMALS = 2
 def clip_losses(losses_B: NDArray[np.float64]) -> NDArray[np.float64]:
     """Clip records' losses (nats) to [0, MAX_LOSS_NATS]; a non-finite loss counts as the clip value."""
     return np.where(np.isfinite(losses_B), np.clip(losses_B, 0.0, MAX_LOSS_NATS), MAX_LOSS_NATS)
+
+
+def compute_training_weights(strata_B: NDArray[np.int64], weights: StratumWeights) -> NDArray[np.float64]:
+    """Return the loss weight of an example of each stratum, `(S,)`, so that training lowers a vote's loss.
+
+    The mean weight of the examples is 1. As in a vote, a stratum of very few records counts only in part, so
+    that no single patient stands for a whole stratum.
+    """
+    counts_S = np.bincount(strata_B)
+    if weights == "examples":
+        return np.ones(len(counts_S))
+    sizes_S = np.maximum(counts_S, POOLED_RECORDS_PER_STRATUM)
+    return len(strata_B) / (float((counts_S / sizes_S).sum()) * sizes_S)
 
 
 @dataclass(frozen=True)
@@ -106,13 +121,15 @@ class StratumSums:
         """Count the strata (record subsets, such as specialties) with at least `min_records` records."""
         return int((self.record_counts >= min_records).sum())
 
-    def loss_nats(self, min_records: int) -> float:
+    def loss_nats(self, min_records: int, weights: StratumWeights = "equal") -> float:
         """Return the loss in nats, macro-averaged over strata (record subsets, such as specialties).
 
         Strata with fewer than `min_records` records are left out. The pooled records, which are reported
         without a stratum, weigh as one stratum per `POOLED_RECORDS_PER_STRATUM` records. Returns NaN if
-        nothing counts.
+        nothing counts. With the weights `examples`, returns the plain mean of all records instead.
         """
+        if weights == "examples" and self.records:
+            return (float(self.loss_sums.sum()) + self.pooled_loss_sum) / self.records
         counted_S = self.record_counts >= max(min_records, 1)
         weight = int(counted_S.sum()) + self.pooled_records / POOLED_RECORDS_PER_STRATUM
         if weight == 0:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from contracts.adapter.manifest import Tensors
 from contracts.aggregation.ranks import match_parent_rank
@@ -20,7 +20,6 @@ from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.devices import AttnImplementation
 from tier_local.errors import InvalidInputError, JobFailedError
-from tier_local.training.encoding import Example
 from tier_local.training.records import Record
 
 if TYPE_CHECKING:
@@ -34,12 +33,12 @@ class TrainingContext:
     """The input of a trainer plugin for one inner round."""
 
     spec: TaskSpec
-    model_folder: Path
-    """Local folder of the base model, for `load_model`."""
+    model_folder: Path | None
+    """Local folder of the base model; None if the task trains from scratch."""
     parent: Tensors
     """The adapter to start from: float32 arrays by name."""
-    examples: Sequence[Example]
-    """The hospital's tokenized records, with `input_ids` and `loss_mask`."""
+    examples: Sequence[Any]
+    """The examples of the task's kind. Those of a causal language model have `input_ids` and `loss_mask`."""
     records: Sequence[Record]
     """The same records before tokenization, in the same order."""
     seed: str

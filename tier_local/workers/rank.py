@@ -26,10 +26,11 @@ from contracts.task import TaskSpec
 from contracts.task.training import StepRange
 from tier_local.devices import AttnImplementation, describe_device, select_device
 from tier_local.errors import InnerRoundError, InvalidInputError, PolicyRefusalError
+from tier_local.kinds import load_kind
 from tier_local.policy import resources
 from tier_local.policy.schema import ResourceLimits
 from tier_local.training import model_cache
-from tier_local.training.encoding import Encoder, Example, load_tokenizer
+from tier_local.training.task_kind import AnyExample
 from tier_local.training.trainers import redact_error
 from tier_local.training.training_state import TrainingState
 from tier_local.workers import wire
@@ -63,7 +64,7 @@ class Worker:
         is_one_machine = self._world_size == plan.settings.per_machine
         self._address: str = "127.0.0.1" if is_one_machine else site.getsockname()[0]
         self._store: TCPStore | None = None
-        self._examples: dict[str, list[Example]] = {}
+        self._examples: dict[str, list[AnyExample]] = {}
 
     def start(self, machines: list[str], limits: str | None) -> dict[str, object]:
         """Apply the policy's limits and select the device; return it and, from rank 0, where ranks meet."""
@@ -131,20 +132,24 @@ class Worker:
         probe.item()
 
     def load(
-        self, folder: str, spec: str, strategy: Strategy, attn_implementation: AttnImplementation | None
+        self,
+        folder: str | None,
+        spec: str,
+        strategy: Strategy,
+        attn_implementation: AttnImplementation | None,
     ) -> None:
         """Load the base model in `folder` for the task whose JSON is `spec`."""
         from tier_local.training.learner import Learner
         from tier_local.training.parallel import ReplicatedLearner, ShardedLearner
 
-        task, path = TaskSpec.model_validate_json(spec), Path(folder)
+        task, path = TaskSpec.model_validate_json(spec), None if folder is None else Path(folder)
         if self._plan.settings.is_remote and self._local_rank == 0:
             # This machine may have its own copy, which the site has not verified.
             model_cache.find(task.base_model, self._plan.model_cache)
         parallel = ShardedLearner if strategy == "fsdp" else ReplicatedLearner
         learner: type[Learner] = parallel if self._world_size > 1 else Learner
-        encoder = Encoder(load_tokenizer(path), task.data)
-        self._learner = learner(path, task, encoder, self._plan.threads, self._device, attn_implementation)
+        self._kind = load_kind(task.data, path)
+        self._learner = learner(self._kind, task, self._plan.threads, self._device, attn_implementation)
 
     def with_adapter(self, tensors: Tensors) -> None:
         """Load an adapter, which raises `InvalidInputError` if it does not fit the model."""
@@ -152,7 +157,7 @@ class Worker:
 
     def set_examples(self, method: str, examples: list[dict[str, Any]]) -> None:
         """Replace the tokenized records that one of the methods below works on."""
-        self._examples[method] = [Example(**each) for each in examples]
+        self._examples[method] = [self._kind.example_type(**each) for each in examples]
 
     def train(
         self,

@@ -8,9 +8,9 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
 from tier_local.devices import AttnImplementation
-from tier_local.training.encoding import Example
-from tier_local.training.learner import ProgressCallback, TrainedAdapter
+from tier_local.training.learner import TrainedAdapter
 from tier_local.training.scoring import StratumSums
+from tier_local.training.task_kind import AnyExample, ProgressCallback
 from tier_local.training.training_state import SaveCallback, TrainingState
 from tier_local.workers.group import WorkerGroup
 from tier_local.workers.settings import Strategy
@@ -34,16 +34,16 @@ class RemoteLearner:
     def __init__(
         self,
         group: WorkerGroup,
-        model_folder: Path,
+        model_folder: Path | None,
         spec: TaskSpec,
         strategy: Strategy,
         attn_implementation: AttnImplementation | None,
         check_cancelled: Callable[[], None],
     ) -> None:
         self._group, self._training = group, spec.training
-        self._examples: dict[str, list[Example]] = {}
+        self._examples: dict[str, list[AnyExample]] = {}
         arguments = {
-            "folder": str(model_folder),
+            "folder": model_folder and str(model_folder),
             "spec": spec.canonical_bytes().decode(),
             "strategy": strategy,
             "attn_implementation": attn_implementation,
@@ -57,7 +57,7 @@ class RemoteLearner:
     def train(
         self,
         parent: Tensors,
-        examples: Sequence[Example],
+        examples: Sequence[AnyExample],
         seed: str,
         round_number: int,
         progress: ProgressCallback,
@@ -92,7 +92,11 @@ class RemoteLearner:
         )
 
     def compute_gradient(
-        self, adapter: Tensors, examples: Sequence[Example], batch: Sequence[int], progress: ProgressCallback
+        self,
+        adapter: Tensors,
+        examples: Sequence[AnyExample],
+        batch: Sequence[int],
+        progress: ProgressCallback,
     ) -> TrainedAdapter:
         """Compute one batch's gradient like `Learner.compute_gradient`, divided among the workers."""
         arguments = {"adapter": adapter, "batch": batch}
@@ -101,7 +105,7 @@ class RemoteLearner:
     def evaluate(
         self,
         adapters: Mapping[str, Tensors | None],
-        examples: Sequence[Example],
+        examples: Sequence[AnyExample],
         progress: ProgressCallback,
         is_pooled: Sequence[bool] | None = None,
     ) -> dict[str, StratumSums]:
@@ -113,7 +117,7 @@ class RemoteLearner:
     def _call(
         self,
         method: str,
-        examples: Sequence[Example],
+        examples: Sequence[AnyExample],
         arguments: Mapping[str, object],
         progress: ProgressCallback,
         position: tuple[int, int],

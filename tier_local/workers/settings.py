@@ -6,6 +6,7 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning
+from contracts.task.data import ModuleData
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.devices import AttnImplementation, DeviceSetting
 from tier_local.errors import PolicyRefusalError
@@ -101,6 +102,8 @@ class WorkerSettings(BaseModel):
         """Raise `PolicyRefusalError` if these workers cannot train, or evaluate, for the task."""
         if is_training and spec.training.trainer != BUILTIN_TRAINER:
             problem = f"workers cannot run the trainer {spec.training.trainer}: remove [workers]"
+        elif self.strategy == "fsdp" and isinstance(spec.data, ModuleData):
+            problem = 'fsdp supports only causal language models: set workers.strategy = "ddp"'
         elif self.strategy == "fsdp" and isinstance(spec.adapter, FullFineTuning):
             problem = 'fsdp does not support full fine-tuning: set workers.strategy = "ddp"'
         elif self.strategy == "fsdp" and spec.base_model.precision == "nf4":

@@ -7,8 +7,10 @@ from fastapi.responses import Response
 from pydantic import TypeAdapter
 
 from contracts.api.drafts import DraftPreview, DraftProblem, TaskDraft
+from contracts.api.statistics import DatasetStatistics
 from contracts.digests import Digest
 from contracts.protocol.deployment import Deployment
+from contracts.task.data import LANGUAGE_KINDS
 from orchestrator.common.errors import UnprocessableError
 from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
@@ -41,7 +43,11 @@ STEPS = {
 }
 """The wizard's steps in order, each with the `TaskDraft` fields that it edits."""
 _NAMES = list(STEPS)
-_KIND_SPECIFIC_FIELDS = {"chat": ("strata",), "choices": ("prompt", "labels", "label_words")}
+_LANGUAGE_FIELDS = {"system", "max_tokens", "too_long", "example_text", "example_completion"}
+_KIND_FIELDS = {
+    "chat": _LANGUAGE_FIELDS | {"strata"},
+    "choices": _LANGUAGE_FIELDS | {"prompt", "labels", "label_words"},
+}
 _VALUES = TypeAdapter(dict[str, Any])
 _LISTS = ("labels", "strata", "requested_nodes")
 
@@ -69,6 +75,12 @@ def draft_task(
     else:
         step, go = ctx.form.get("step", ""), ctx.form.get("go", "next")
         values = _merge_step(ctx, step)
+    with ctx.services.database.read() as unit:
+        templates = unit[SpecRepository].task_templates()
+        chosen = next((each for each in templates if each.task_template == values.get("task_template")), None)
+        statistics = unit[SpecRepository].list_statistics(chosen.task_template) if chosen else []
+    if chosen and chosen.kind not in LANGUAGE_KINDS:
+        values["kind"] = "template"
     draft, preview = _preview(drafts, values)
     if step == "networks" and not values["requested_nodes"]:  # the API would read this as all networks
         preview = DraftPreview(
@@ -93,7 +105,9 @@ def draft_task(
             "values": values,
             "preview": preview,
             "draft_problem": problem if is_blocked or index == len(STEPS) - 1 else None,
-            "task_templates": consortium.unit[SpecRepository].task_templates(),
+            "task_templates": templates,
+            "statistics": {each.node: each for each in statistics},
+            "total": DatasetStatistics.total([each.statistics for each in statistics]),
             "members": [each for each in consortium.nodes.values() if each.admitted],
             "has_treasury": ctx.services[Deployment].treasury is not None,
         }
@@ -113,6 +127,9 @@ def _merge_step(ctx: PageContext, step: str) -> dict[str, Any]:
     is_malformed = any(not isinstance(values.get(name) or [], list) for name in _LISTS)
     if is_malformed or values.keys() - TaskDraft.model_fields.keys():
         raise UnprocessableError("the submitted task draft is malformed; reload the page and start again")
+    if step == "model" and values.get("task_template") != ctx.form.get("task_template"):
+        # These were calibrated for the other template's loss.
+        values |= {"tolerance_micronats": None, "min_improvement_micronats": None}
     for name in fields:
         text = ctx.form.get(name, "").replace("\r\n", "\n").strip()
         lines = [line.strip() for line in text.split("\n") if line.strip()]
@@ -128,9 +145,9 @@ def _merge_step(ctx: PageContext, step: str) -> dict[str, Any]:
 
 def _preview(drafts: DraftService, values: dict[str, Any]) -> tuple[TaskDraft | None, DraftPreview]:
     # Fields of the other task type stay in the form, in case the user switches back, but are not validated.
-    unused = [
-        name for kind, own in _KIND_SPECIFIC_FIELDS.items() if kind != values.get("kind") for name in own
-    ]
+    unused = (
+        set[str]().union(*_KIND_FIELDS.values()).difference(_KIND_FIELDS.get(str(values.get("kind")), ()))
+    )
     try:
         draft = parse_draft_form({name: value for name, value in values.items() if name not in unused})
     except InvalidDraftError as error:

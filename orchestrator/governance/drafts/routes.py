@@ -8,13 +8,15 @@ from fastapi import APIRouter, Path
 from contracts.api.base import ListPage
 from contracts.api.council import GovernanceActionResponse
 from contracts.api.drafts import DraftPreview, TaskDraft, TaskTemplateResponse
+from contracts.api.statistics import DatasetStatistics, StatisticsResponse
 from contracts.digests import Digest
 from orchestrator.common.pagination import Page
 from orchestrator.governance.drafts.service import DraftService
+from orchestrator.governance.members.policies import require_operator
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.pagination import Listing, PagingDep
-from orchestrator.web.paths import TaskInPath
+from orchestrator.web.paths import NodeInPath, TaskInPath
 from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1", tags=["tasks"], route_class=AuthenticatedRoute)
@@ -47,6 +49,28 @@ def put_task_template(digest: TaskTemplateInPath, services: ServicesDep, _: Call
 def delete_task_template(digest: TaskTemplateInPath, services: ServicesDep, _: Caller) -> None:
     """Remove a task template. Tasks created from it are not affected."""
     services[DraftService].delete_template(digest)
+
+
+@router.put("/nodes/{node}/statistics/{digest}")
+def report_statistics(
+    node: NodeInPath,
+    digest: TaskTemplateInPath,
+    statistics: DatasetStatistics,
+    services: ServicesDep,
+    caller: Caller,
+) -> StatisticsResponse:
+    """Report how many records the operator's network has for a task template, replacing earlier counts."""
+    require_operator(caller, node)
+    return services[DraftService].store_statistics(digest, node, statistics)
+
+
+@router.get("/task-templates/{digest}/statistics")
+def list_statistics(
+    digest: TaskTemplateInPath, services: ServicesDep, _: Caller
+) -> ListPage[StatisticsResponse]:
+    """List the counts that each network has reported for a task template. Not paginated."""
+    with services.database.read() as unit:
+        return ListPage(items=tuple(unit[SpecRepository].list_statistics(digest)), next_cursor=None)
 
 
 @router.post("/drafts/preview")

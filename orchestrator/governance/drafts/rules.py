@@ -18,13 +18,13 @@ from contracts.aggregation.spec import NoOuterOptimiser
 from contracts.api.drafts import DraftProblem, DraftProblemCode, SimpleRule, TaskDraft, TaskTemplateResponse
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
+from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.protocol.messages import ZERO_ADDRESS
 from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS, MAX_START_DELAY_S, TIMED_TERMS, Terms
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Lora
-from contracts.task.data import uses_reasoning
-from orchestrator.common.errors import UnprocessableError
+from contracts.task.data import ModuleData
 
 _FIELDS = tuple(TaskDraft.model_fields)
 _DATA_FIELDS = {"kind", "system", "prompt", "labels", "label_words", "strata", "max_tokens", "too_long"}
@@ -79,18 +79,22 @@ def parse_draft_form(fields: Mapping[str, object]) -> TaskDraft:
 
 def describe_template(template: TaskSpec) -> TaskTemplateResponse:
     """Summarise the model, adapter and training settings of a spec that is a template for new tasks."""
+    language = None if isinstance(template.data, ModuleData) else template.data
     return TaskTemplateResponse.from_source(
         template.training,
         task_template=template.digest,
         base_model=str(template.base_model.source),
         base_model_digest=template.base_model.digest,
         precision=template.base_model.precision,
-        template=template.data.template,
+        template=language and language.template,
+        name=template.name,
+        kind=template.data.kind,
         method=template.adapter.method,
         rank=template.adapter.rank if isinstance(template.adapter, Lora) else None,
         adapter_bytes=template.manifest.file_bytes,
         initial_adapter_digest=template.initial_adapter_digest,
-        max_tokens=template.data.max_tokens,
+        max_tokens=language and language.max_tokens,
+        min_improvement_micronats=(template.early_stopping or DRAFT_EARLY_STOPPING).min_improvement_micronats,
         rule=template.aggregation.rule,
     )
 
@@ -98,6 +102,9 @@ def describe_template(template: TaskSpec) -> TaskTemplateResponse:
 def have_same_layout(one: TaskSpec, other: TaskSpec) -> bool:
     """Return whether two tasks share base model and adapter layout, so that adapters are exchangeable."""
     parts: Any = {"base_model": {"digest"}, "adapter": True, "manifest": True}
+    if isinstance(one.data, ModuleData):
+        # The same shapes can stand for other columns, scales or labels.
+        parts["data"] = {"kind", "code_digest", "inputs", "target", "labels", "options"}
     return one.model_dump(include=parts) == other.model_dump(include=parts)
 
 
@@ -118,7 +125,9 @@ def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str
     document |= _given(draft, {"name", "purpose"}) | {"initial_adapter_digest": initial_adapter_digest}
     inherited = {"template", "max_tokens", "min_stratum_records", "max_vote_examples"}
     of_model = template.data.model_dump(include=inherited, exclude_none=True)
-    document["data"] = of_model | _given(draft, _DATA_FIELDS)
+    of_model |= template.data.model_dump(include={"stratum_weights"}, exclude_unset=True)
+    if draft.kind != "template" and not isinstance(template.data, ModuleData):
+        document["data"] = of_model | _given(draft, _DATA_FIELDS)
     if template.training.inner_rounds > 1:
         document["training"]["inner_rounds"] = _fit_inner_rounds(draft, template)
     document["training"] |= _given(draft, _TRAINING_FIELDS)
@@ -126,10 +135,11 @@ def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str
         # Clamp here: `build_terms` reports an invalid number of rounds.
         document["training"]["schedule"]["rounds"] = min(max(draft.rounds, 1), MAX_ROUNDS)
     if draft.early_stopping_rounds != 0:
-        document["early_stopping"] = {
-            "rounds": draft.early_stopping_rounds,
-            "min_improvement_micronats": draft.min_improvement_micronats,
-        }
+        document["early_stopping"] = (
+            (template.early_stopping or DRAFT_EARLY_STOPPING).model_dump()
+            | _given(draft, {"min_improvement_micronats"})
+            | {"rounds": draft.early_stopping_rounds}
+        )
     if example := _given(draft, {"example_text", "example_completion"}):
         document["example"] = {name.removeprefix("example_"): text for name, text in example.items()}
     if draft.rule not in (None, template.aggregation.rule):
@@ -163,9 +173,8 @@ def build_terms(draft: TaskDraft, spec: TaskSpec, deployment: Deployment, now_un
     """
     errors = list(_find_terms_problems(draft, spec, deployment, now_unix_s))
     gate = (deployment.treasury if draft.with_money else None) or ZERO_ADDRESS
-    others = {"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest, "gate": gate}
     try:
-        terms = Terms.model_validate(_given(draft, _TERMS_FIELDS) | others)
+        terms = Terms.model_validate(spec.default_terms | _given(draft, _TERMS_FIELDS) | {"gate": gate})
     except ValidationError as error:
         raise _first([*_translate_errors(error), *errors]) from error
     if errors:
@@ -201,18 +210,17 @@ def build_draft(spec: TaskSpec, terms: Terms, taken: Collection[str]) -> TaskDra
         spec: The existing task's spec.
         terms: Its terms.
         taken: Task names that are already in use.
-
-    Raises:
-        UnprocessableError: The form cannot express the task.
     """
-    if spec.data.kind == "text" or uses_reasoning(spec.data):
-        raise UnprocessableError("the form has no raw text and no reasoning: use `collegium task create`")
+    data = spec.data.model_dump()
+    is_editable = data["kind"] in ("chat", "choices") and not (
+        data.get("reasoning") or data.get("multi_label")
+    )
     stem, _, number = spec.name.rpartition("-")
     stem, last = (stem, int(number)) if stem and number.isdecimal() and len(number) < 7 else (spec.name, 1)
     names = (f"{stem[:_NAME_STEM_CHARACTERS]}-{number}" for number in count(last + 1))
     rule = spec.aggregation.rule
     return TaskDraft.model_validate(
-        spec.data.model_dump(include=_DATA_FIELDS)
+        (spec.data.model_dump(include=_DATA_FIELDS) if is_editable else {"kind": "template"})
         | spec.training.model_dump(include=_TRAINING_FIELDS)
         | terms.model_dump(include=_TERMS_FIELDS - {"not_before_unix_s"})
         | {f"example_{name}": text for name, text in spec.example or ()}
@@ -260,6 +268,15 @@ def _can_average_updates(template: TaskSpec) -> bool:
 
 def _find_data_problems(draft: TaskDraft, template: TaskSpec) -> Iterator[InvalidDraftError]:
     """Find the errors that hospitals would report, as far as that is possible without a tokenizer."""
+    if draft.kind == "template":
+        for field in draft.model_dump(include=_DATA_FIELDS - {"kind"}, exclude_defaults=True):
+            yield InvalidDraftError(field, "unused", "the task template defines the records")
+        return
+    if isinstance(template.data, ModuleData):
+        yield InvalidDraftError(
+            "kind", "invalid", f'a {template.data.kind} template needs the kind "template"'
+        )
+        return
     completions = [(draft.label_words or {}).get(label, label) for label in draft.labels or ()]
     plain = [" ".join(unicodedata.normalize("NFKC", each).split()) for each in completions]
     if "" in plain:

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from contracts.api.council import GovernanceActionResponse
 from contracts.api.drafts import DraftPreview, ExamplePart, TaskDraft, TaskTemplateResponse
+from contracts.api.statistics import DatasetStatistics, StatisticsResponse
 from contracts.digests import digest_chunks
 from contracts.errors import ProtocolError
 from contracts.protocol.governance_actions import CreateTask
@@ -38,7 +39,7 @@ from orchestrator.governance.drafts.rules import (
     resolve_requested_nodes,
 )
 from orchestrator.tasks.queries import SpecRepository
-from orchestrator.tasks.tables import SpecMetadata
+from orchestrator.tasks.tables import SpecMetadata, TemplateStatistics
 
 logger = logging.getLogger(__name__)
 
@@ -89,9 +90,18 @@ class DraftService:
     def delete_template(self, spec_digest: str) -> None:
         """Remove a task template, or raise `NotFoundError`. Tasks created from it are not affected."""
         with self.database.write() as unit:
-            if (note := unit.get(SpecMetadata, spec_digest)) is None or note.task_template is None:
-                raise NotFoundError(f"the hub has no task template {spec_digest}")
-            note.task_template = None
+            _require_template(unit, spec_digest).task_template = None
+            unit[SpecRepository].delete_statistics(spec_digest)
+
+    def store_statistics(
+        self, spec_digest: str, node: str, statistics: DatasetStatistics
+    ) -> StatisticsResponse:
+        """Replace a network's statistics for a task template, or raise `NotFoundError`."""
+        row = TemplateStatistics(spec_digest, node, self.actions.clock.now_unix_s(), statistics.model_dump())
+        with self.database.write() as unit:
+            _require_template(unit, spec_digest)
+            unit.merge(row)
+        return StatisticsResponse.model_validate(row)
 
     def preview(self, draft: TaskDraft) -> DraftPreview:
         """Return a draft's task spec, on-chain parameters and rendered example, without storing them.
@@ -226,6 +236,12 @@ class DraftService:
                     "name", "taken", f"action {last.digest} has this name; discard it first"
                 )
         return None
+
+
+def _require_template(unit: UnitOfWork, spec_digest: str) -> SpecMetadata:
+    if (note := unit.get(SpecMetadata, spec_digest)) is None or note.task_template is None:
+        raise NotFoundError(f"the hub has no task template {spec_digest}")
+    return note
 
 
 def index_new_specs(database: Database, artifacts: ArtifactStore) -> None:

@@ -92,6 +92,8 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "preview_draft": _ADMIN,
     "draft_task": _ADMIN,
     "get_task_draft": _ADMIN,
+    "list_statistics": _ADMIN,
+    "report_statistics": ("operator",),
     # Governance actions. The signature authorises the call, so a member needs only an auditor's token.
     "get_council": _ALL,
     "list_actions": _ALL,

@@ -10,8 +10,8 @@ import pytest
 from tests.support.task_specs import changed
 from tests.support.trainer_plugins import build_training_context, install_trl_example
 from tier_local.errors import InvalidInputError, PolicyRefusalError
+from tier_local.kinds import load_kind
 from tier_local.rules import Rule
-from tier_local.training.encoding import Encoder, load_tokenizer
 from tier_local.training.learner import Learner
 from tier_local.training.trainers import TrainingContext, require_installed, run_trainer
 
@@ -36,8 +36,7 @@ def test_training_halves_the_loss_and_reports_every_step(context: TrainingContex
     trained = run_trainer("trl", replace(context, progress=lambda *step: steps.append(step)))
 
     assert steps == [(step, 30) for step in range(1, 31)]
-    encoder = Encoder(load_tokenizer(context.model_folder), context.spec.data)
-    learner = Learner(context.model_folder, context.spec, encoder, threads=1)
+    learner = Learner(load_kind(context.spec.data, context.model_folder), context.spec, threads=1)
     sums = learner.evaluate({"before": context.parent, "after": trained}, context.examples, lambda *_: None)
     assert sums["after"].loss_nats(1) < sums["before"].loss_nats(1) / 2
 

@@ -89,7 +89,7 @@ class PeftAdapter(AttachedAdapter):
             for name, parameter in self.module.named_parameters()
             if parameter.requires_grad
         }
-        saved = get_peft_model_state_dict(self.module)
+        saved = get_peft_model_state_dict(self.module, save_embedding_layers=False)
         if {name: p.shape for name, p in self.parameters.items()} != {n: t.shape for n, t in saved.items()}:
             raise InvalidInputError(
                 "PEFT cannot save all trainable parameters for the task's target_modules; choose other "
@@ -127,6 +127,7 @@ def _state_dict_key(name: str) -> str:
     """Convert a parameter name to its key in an adapter file, which omits PEFT's adapter name."""
     if name == f"prompt_encoder.{_ADAPTER_NAME}.embedding.weight":
         return _PROMPT
+    name = name.replace(".modules_to_save.", ".")
     if _DORA_MAGNITUDE in name:
         name = name.removesuffix(".weight")
     return name.replace(f".{_ADAPTER_NAME}.", ".").removesuffix(f".{_ADAPTER_NAME}")

@@ -22,7 +22,7 @@ def get_blocks(model: PreTrainedModel) -> nn.ModuleList:
     Raises:
         InvalidInputError: The decoder has no module list of `num_hidden_layers` entries.
     """
-    count = model.config.get_text_config().num_hidden_layers
+    count = getattr(model.config.get_text_config(), "num_hidden_layers", None)
     for module in model.get_decoder().modules():
         if isinstance(module, torch.nn.ModuleList) and len(module) == count:
             return module

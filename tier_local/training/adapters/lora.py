@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import torch
@@ -18,17 +19,27 @@ if TYPE_CHECKING:
 _LORA_A = ".lora_A.weight"
 
 
-def attach(model: PreTrainedModel, spec: Lora) -> AttachedAdapter:
+def attach(
+    model: PreTrainedModel, spec: Lora, task_type: str | None = "CAUSAL_LM", head: Sequence[str] = ()
+) -> AttachedAdapter:
     """Inject LoRA matrices into the linear layers that `spec` selects.
+
+    Args:
+        model: The base model. Modified in place.
+        spec: The adapter's settings.
+        task_type: PEFT's name for the task, if it has one.
+        head: Names of the modules that are trained in full.
 
     Raises:
         InvalidInputError: The model has no such blocks or modules.
     """
-    from peft import LoraConfig, TaskType
+    from peft import LoraConfig
 
     selected = resolve_block_indices(model, spec.layers_to_transform)
     config = LoraConfig(
-        task_type=TaskType.CAUSAL_LM,
+        task_type=task_type,
+        modules_to_save=list(head) or None,
+        trainable_token_indices=_select_token_rows(model, spec),
         r=spec.rank,
         lora_alpha=spec.alpha,
         lora_dropout=0.0,
@@ -38,7 +49,7 @@ def attach(model: PreTrainedModel, spec: Lora) -> AttachedAdapter:
         use_rslora=spec.method == "rslora",
         use_dora=spec.method == "dora",
     )
-    return PeftAdapter(model, config, first_block=min(selected))
+    return PeftAdapter(model, config, first_block=0 if spec.trainable_token_indices else min(selected))
 
 
 def initialize(attached: AttachedAdapter, random: np.random.RandomState) -> None:
@@ -51,6 +62,18 @@ def initialize(attached: AttachedAdapter, random: np.random.RandomState) -> None
             bound = parameter.shape[1] ** -0.5
             with torch.no_grad():
                 parameter.copy_(torch.from_numpy(random.uniform(-bound, bound, tuple(parameter.shape))))
+
+
+def _select_token_rows(model: PreTrainedModel, spec: Lora) -> dict[str, list[int]] | None:
+    """Return the rows to train in the embeddings and, unless it shares their weights, in the output head."""
+    if not (wanted := spec.trainable_token_indices):
+        return None
+    embeddings, head = model.get_input_embeddings(), model.get_output_embeddings()
+    rows = sorted(range(len(embeddings.weight)) if wanted == "all" else set(wanted))
+    if rows[-1] >= len(embeddings.weight):
+        raise InvalidInputError(f"trainable_token_indices: the base model has no token {rows[-1]}")
+    layers = [embeddings] if head.weight is embeddings.weight else [embeddings, head]
+    return {name: rows for name, module in model.named_modules() if module in layers}
 
 
 def _drop_unsupported(model: PreTrainedModel, linear: list[str]) -> list[str]:

@@ -124,6 +124,7 @@ def test_rows_that_must_never_change() -> None:
         "report_sites",
         "report_egress",
         "report_withdrawal",
+        "report_statistics",
     }
     for role in ROLES:
         assert permissions.list_operations(role) - permissions.list_operations("admin") == (

@@ -23,6 +23,7 @@ from deploy.demo import random_llama
 from tests.support.local_world import draft, write_records
 from tests.support.task_specs import changed
 from tier_local.cli.main import app
+from tier_local.kinds import load_kind
 from tier_local.runners import commands
 from tier_local.training import model_cache
 from tier_local.training.encoding import Encoder, load_tokenizer
@@ -86,7 +87,7 @@ def trained_task(tmp_path_factory: pytest.TempPathFactory) -> TrainedTask:
     words = ["pain", "fever", "a cough", "a rash", "no sleep", "a cold", "itching", "worry"]
     found.records.write_text("\n".join(map(record, words)))
     encoder = Encoder(load_tokenizer(found.model), spec.data)
-    learner = Learner(found.model, spec, encoder, threads=1)
+    learner = Learner(load_kind(spec.data, found.model), spec, threads=1)
     initial_adapter = spec.manifest.decode((folder / "task" / "adapter.safetensors").read_bytes())
     examples = encoder.encode(read_records(found.records, spec.data)).examples
     trained = learner.train(initial_adapter, examples, "seed", 1, lambda *_: None)

@@ -31,6 +31,7 @@ from tier_local.job.exchange import (
     encode_assignment,
 )
 from tier_local.job.transfers import publish_adapter
+from tier_local.kinds import load_kind
 from tier_local.policy import consent
 from tier_local.policy.egress import EgressEvent, TrainingEvent, read_rows
 from tier_local.rules import Rule
@@ -133,7 +134,10 @@ def make_records(*texts: str) -> list[Record]:
 
 
 def test_an_overflow_counts_as_the_clip_value_and_spares_the_other_records(task: Task) -> None:
-    learner, trap = Learner(task.model_folder, task.spec, task.encoder, 1), {"trap": task.build_trap()}
+    learner, trap = (
+        Learner(load_kind(task.spec.data, task.model_folder), task.spec, 1),
+        {"trap": task.build_trap()},
+    )
     # They have a common prefix, so they share a pack.
     examples = task.encoder.encode(make_records(*(f"mnopmnop{end}" for end in f"mnxy{TRIGGER}"))).examples
     assert (
@@ -150,7 +154,7 @@ def test_overflowing_record_contributes_nothing_and_training_continues(task: Tas
     # A scale this small keeps the other records' gradients finite.
     adapter = task.spec.adapter.model_dump(mode="json") | {"alpha": 1e-30}
     spec, trap = changed(task.spec, training=training, adapter=adapter), task.build_trap()
-    learner = Learner(task.model_folder, spec, task.encoder, 1)
+    learner = Learner(load_kind(spec.data, task.model_folder), spec, 1)
     examples = task.encoder.encode(make_records("mnopm", "mnopx", "mnopy", f"mnop{TRIGGER}")).examples
     without, with_it = (
         learner.train(trap, some, "s", 1, lambda *_: None) for some in (examples[:-1], examples)
@@ -203,7 +207,7 @@ def test_withdrawals_take_whole_groups_out_of_a_vote(task: Task, tmp_path: Path)
     ]
     with consent.open_ledger(tmp_path / "state") as ledger:
         first = read_records(site.data_folder / "heldout.jsonl", task.spec.data)[0]
-        ledger.withdraw(ledger.hash_records([first.messages]), 1)
+        ledger.withdraw(ledger.hash_records([first]), 1)
     counts.append(
         decode_reply(send_request(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records
     )

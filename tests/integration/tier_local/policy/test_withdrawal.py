@@ -32,9 +32,7 @@ def test_a_withdrawn_record_that_is_still_in_the_files_goes_into_no_round(tmp_pa
     (tmp_path / "withdrawn.jsonl").write_text(json.dumps({"messages": turns}))
     with consent.open_ledger(tmp_path / "state") as ledger:
         ledger.withdraw(
-            ledger.hash_records(
-                each.messages for each in read_records_by_line(tmp_path / "withdrawn.jsonl").values()
-            ),
+            ledger.hash_records(read_records_by_line(tmp_path / "withdrawn.jsonl").values()),
             1,
         )
     # Use a separate process, because a site limits the memory of the process that it runs in.
@@ -45,9 +43,7 @@ def test_a_withdrawn_record_that_is_still_in_the_files_goes_into_no_round(tmp_pa
     trained, voted = map(json.loads, done.stdout.splitlines())
     assert [trained["records"]] == voted["sums"]["parent"]["records"] == [len(lines) - 1]
     with consent.open_ledger(tmp_path / "state") as ledger:
-        assert [
-            each.round_info.use for each in ledger.find_uses(ledger.hash_records([lines[1].messages]))
-        ] == [
+        assert [each.round_info.use for each in ledger.find_uses(ledger.hash_records([lines[1]]))] == [
             "train",
             "evaluate",
         ]

@@ -1,5 +1,6 @@
 """Tiny random models of many families: a split forward pass is bit-identical to a whole one."""
 
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -7,11 +8,14 @@ import torch
 from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText, PreTrainedModel
 
 from contracts.task.adapter import Lora
+from tests.support.chat_tokenizer import make_tokenizer
+from tests.support.task_specs import task_spec
 from tier_local.training.activation_cache import ActivationCache
 from tier_local.training.adapters import attach
 from tier_local.training.adapters.blocks import get_blocks
 from tier_local.training.encoding import Example
-from tier_local.training.language_model import LanguageModel
+from tier_local.training.language_model import LanguageModel, load_model
+from tier_local.training.model_size import estimate_step_cost, estimate_weight_bytes
 
 TINY = {
     "vocab_size": 128,
@@ -141,3 +145,33 @@ def test_rows_with_a_common_prefix_are_packed(family: str) -> None:
     assert read[0].numel() == 7 * 9 if has_window else read[0].numel() < 7 * 9
     for one, other in zip(alone, together, strict=True):
         assert (one - other).norm() <= 1e-5 * one.norm()
+
+
+@pytest.mark.parametrize("family", ["qwen3_moe", "mixtral", "gpt_oss"])
+def test_memory_estimates_hold_for_experts(family: str, tmp_path: Path) -> None:
+    experts = {
+        "num_local_experts": 16,
+        "num_experts_per_tok": 8,
+        "intermediate_size": 128,
+        "moe_intermediate_size": 128,
+    }
+    config = AutoConfig.for_model(family, **TINY | experts | {"head_dim": 8})
+    AutoModelForCausalLM.from_config(config).save_pretrained(tmp_path)
+    make_tokenizer().save_pretrained(tmp_path)
+    for precision in ("nf4", "float32"):
+        model = load_model(tmp_path, precision, torch.device("cpu"))
+        assert estimate_weight_bytes(tmp_path, precision) == pytest.approx(
+            model.get_memory_footprint(), rel=0.03
+        )
+    adapted, saved = attach(model, Lora(method="lora", rank=2, alpha=4)), []
+    with torch.autograd.graph.saved_tensors_hooks(lambda each: saved.append(each) or each, lambda each: each):
+        LanguageModel(model, adapted.module).hidden_states(torch.arange(32).view(1, 32))
+    sizes = {each.untyped_storage().data_ptr(): each.untyped_storage().nbytes() for each in saved}
+    weights = {each.untyped_storage().data_ptr() for each in model.parameters()}
+    activation_bytes = sum(size for address, size in sizes.items() if address not in weights)
+    training = {"steps": 1, "batch_size": 1, "learning_rate": 0.1, "seed": 1}
+    estimate, _ = estimate_step_cost(
+        task_spec(data={"kind": "chat", "max_tokens": 32}, training=training), tmp_path
+    )
+    # The estimate also allows for gradients, and for freed memory that is not reused.
+    assert activation_bytes < estimate < 5 * activation_bytes

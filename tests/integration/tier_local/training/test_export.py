@@ -19,17 +19,20 @@ from tests.integration.tier_local.training.test_architectures import TINY
 from tests.support.chat_tokenizer import make_tokenizer
 from tests.support.task_specs import changed, task_spec
 from tier_global.cli.hub_link import export_for_peft
-from tier_local.data.model_size import count_parameters
 from tier_local.errors import InvalidInputError
 from tier_local.training import adapters, model_cache
-from tier_local.training.export import BaseModelName, export_adapter, export_merged
+from tier_local.training.export import export_adapter, export_merged
 from tier_local.training.language_model import load_model, load_model_as_stored
+from tier_local.training.model_size import count_parameters
+from tier_local.training.task_kind import ExportOptions
 
 TOKENS_BT = torch.tensor([[5, 6, 7, 8]])
 DATA = ChatData(kind="chat", template="plain", max_tokens=64)
 WEIGHTS: list[Adapter] = [
     Lora(method="lora", rank=4, alpha=8),
     Lora(method="dora", rank=4, alpha=8),
+    Lora(method="lora", rank=4, alpha=8, trainable_token_indices=(7, 5)),
+    Lora(method="lora", rank=4, alpha=8, trainable_token_indices="all"),
     Ia3(method="ia3"),
 ]
 BEFORE_RECORDS: list[Adapter] = [
@@ -76,7 +79,7 @@ def logits(model: torch.nn.Module) -> torch.Tensor:
 @pytest.mark.parametrize("method", [*WEIGHTS, *BEFORE_RECORDS], ids=lambda method: method.method)
 def test_exported_adapter_matches_the_trained_model(method: Adapter, model: Path, tmp_path: Path) -> None:
     trained = Trained(method, model)
-    export_adapter(trained.spec, trained.tensors, model, BaseModelName(str(model)), None, tmp_path)
+    export_adapter(trained.spec, trained.tensors, model, ExportOptions(str(model)), tmp_path)
     loaded = peft.AutoPeftModelForCausalLM.from_pretrained(tmp_path)
     torch.testing.assert_close(logits(loaded), trained.logits)
     assert (tmp_path / "LICENSE.md").read_text() == "Only for research."
@@ -147,7 +150,7 @@ def test_vision_language_model_is_accepted_and_loads_as_its_card_says(
     trained = Trained(WEIGHTS[0], base)
     assert all(".language_model." in name for name in trained.tensors)
     adapter.mkdir()
-    export_adapter(trained.spec, trained.tensors, base, BaseModelName(str(base)), None, adapter)
+    export_adapter(trained.spec, trained.tensors, base, ExportOptions(str(base)), adapter)
     export_merged(trained.spec, trained.tensors, base, None, merged)
     for folder in (adapter, merged):
         monkeypatch.chdir(folder)
@@ -160,7 +163,7 @@ def test_vision_language_model_is_accepted_and_loads_as_its_card_says(
 def test_unsupported_export_error_names_the_alternative(model: Path, tmp_path: Path) -> None:
     full = Trained(FULL, model)
     with pytest.raises(InvalidInputError, match="use --merged"):
-        export_adapter(full.spec, full.tensors, model, BaseModelName("x"), None, tmp_path)
+        export_adapter(full.spec, full.tensors, model, ExportOptions("x"), tmp_path)
     prompt = Trained(BEFORE_RECORDS[0], model)
     with pytest.raises(InvalidInputError, match="omit --merged"):
         export_merged(prompt.spec, prompt.tensors, model, None, tmp_path)

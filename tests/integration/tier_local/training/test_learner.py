@@ -18,6 +18,7 @@ from deploy.demo import random_llama
 from tests.support.local_world import draft
 from tests.support.task_specs import changed
 from tier_local.errors import InvalidInputError
+from tier_local.kinds import load_kind
 from tier_local.runners import commands
 from tier_local.training import adapters, model_cache
 from tier_local.training.activation_cache import ActivationCache, group_examples
@@ -89,7 +90,7 @@ def make_conversations(records: list[Record], completions: tuple[str, str]) -> l
 
 def make_learner(folder: Path, spec: TaskSpec) -> tuple[Learner, Encoder]:
     encoder = Encoder(load_tokenizer(folder), spec.data)
-    return Learner(folder, spec, encoder, threads=1), encoder
+    return Learner(load_kind(spec.data, folder), spec, threads=1), encoder
 
 
 def test_the_random_llama_is_the_same_everywhere(digest: str) -> None:
@@ -423,3 +424,24 @@ def test_full_fine_tuning_frees_gradients_and_does_not_overwrite_results(
     second = learner.train(first, examples, "2", 2, lambda *_: None).tensors
     assert manifest.encode(first) == saved != manifest.encode(second)
     assert all(weight.grad is None for weight in learner.with_adapter(None).parameters())
+
+
+@pytest.mark.parametrize("weights", ["equal", "examples"])
+def test_honest_training_on_a_rare_label_lowers_the_votes_loss(
+    folder: Path, spec: TaskSpec, weights: str
+) -> None:
+    data = spec.data.model_dump(mode="json") | {"stratum_weights": weights}
+    spec = changed(
+        spec, data=data, training={"steps": 25, "batch_size": 16, "learning_rate": 0.003, "seed": 1}
+    )
+    learner, encoder = make_learner(folder, spec)
+    # The rare label has the same texts as a third of the others, so it is never the more likely one.
+    texts = [("x" if n % 3 == 0 else "y", int(n % 33 == 0)) for n in range(400)]
+    examples = encoder.encode(
+        [Record((Message(role="user", content=text),), y) for text, y in texts]
+    ).examples
+    parent = adapters.create_initial_adapter(spec.adapter, base(folder), seed=1)
+    for number in (1, 2, 3):
+        parent = learner.train(parent, examples, str(number), number, lambda *_: None).tensors
+    loss_nats = learner.evaluate({"": parent}, examples, lambda *_: None)[""].loss_nats(1, weights)
+    assert loss_nats < (0.6 if weights == "equal" else 0.2)

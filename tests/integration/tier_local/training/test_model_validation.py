@@ -15,6 +15,7 @@ from tests.integration.tier_local.training.test_architectures import GPT, TINY
 from tests.support.chat_tokenizer import make_tokenizer
 from tests.support.local_world import draft
 from tier_local.errors import InvalidInputError
+from tier_local.kinds import load_kind
 from tier_local.runners import commands
 from tier_local.training import model_cache
 from tier_local.training.encoding import Encoder, load_tokenizer
@@ -133,7 +134,9 @@ def test_model_with_dropout_trains_deterministically(tmp_path: Path) -> None:
         encoder = Encoder(load_tokenizer(folder), spec.data)
         first = spec.manifest.decode((tmp_path / "task" / "adapter.safetensors").read_bytes())
         examples = encoder.encode([record]).examples
-        trained = Learner(folder, spec, encoder, threads=1).train(first, examples, "1", 1, lambda *_: None)
+        trained = Learner(load_kind(spec.data, folder), spec, threads=1).train(
+            first, examples, "1", 1, lambda *_: None
+        )
         trained_files.append(spec.manifest.encode(trained.tensors))
     assert trained_files[0] == trained_files[1]
 

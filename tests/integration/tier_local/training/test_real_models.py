@@ -12,6 +12,7 @@ from contracts.adapter.manifest import Manifest
 from contracts.task.base_model import HubSource
 from tests.support.task_specs import task_spec
 from tier_local.errors import InvalidInputError
+from tier_local.kinds import load_kind
 from tier_local.training import model_cache, model_sources
 from tier_local.training.activation_cache import ActivationCache
 from tier_local.training.adapters import attach, create_initial_adapter
@@ -54,7 +55,7 @@ def test_model_generates_english_and_learns(tmp_path: Path, source: HubSource) -
     )
     parent = create_initial_adapter(spec.adapter, load_model(folder, "float32", torch.device("cpu")), seed=1)
     encoder = Encoder(tokenizer, spec.data)
-    learner = Learner(folder, spec, encoder, threads=2)
+    learner = Learner(load_kind(spec.data, folder), spec, threads=2)
     records = [
         Record((Message(role="user", content=asked), Message(role="assistant", content=completion)), 0)
         for asked, completion in COMPLETIONS.items()

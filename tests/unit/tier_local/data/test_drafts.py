@@ -16,15 +16,15 @@ from deploy.demo import random_llama
 from tests.support.chat_tokenizer import COMPLETION_DEPENDENT_PREFIX, make_tokenizer
 from tier_local.data.drafts import build_draft
 from tier_local.data.layouts import Layout
-from tier_local.data.model_size import (
+from tier_local.data.row_files import RowFile
+from tier_local.data.task_files import read_draft
+from tier_local.errors import InvalidInputError
+from tier_local.training.model_size import (
     count_parameters,
     estimate_step_cost,
     select_preset,
     suggest_micro_batch_size,
 )
-from tier_local.data.row_files import RowFile
-from tier_local.data.task_files import read_draft
-from tier_local.errors import InvalidInputError
 
 SYSTEM = 'Be "brief".\nAnd right.'
 

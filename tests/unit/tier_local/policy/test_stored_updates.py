@@ -82,7 +82,7 @@ def test_an_update_from_before_a_withdrawal_is_never_resent(hospital: Hospital) 
     before = reply(hospital)
     record = read_records(hospital.folder / "train.jsonl", hospital.spec.data)[0]
     with consent.open_ledger(hospital.state) as ledger:
-        ledger.withdraw(ledger.hash_records([record.messages]), 0)
+        ledger.withdraw(ledger.hash_records([record]), 0)
     after = reply(hospital)
     assert (after != before, reply(hospital) == after) == (True, True)
     assert charges(hospital) == [1.0, 1.0, 0.0]

@@ -3,12 +3,15 @@
 from dataclasses import dataclass
 from math import prod
 from pathlib import Path
+from typing import Any
 
 from safetensors import safe_open
 
 from contracts.task import TaskSpec
 from contracts.task.base_model import Precision
+from contracts.task.data import require_language_data
 from tier_local.errors import InvalidInputError
+from tier_local.training.auto_class import load_config, resolve_auto_class
 from tier_local.training.model_files import list_model_files
 
 
@@ -36,6 +39,12 @@ _BLOCK_WIDTHS = 40
 
 Half of it is freed memory that is not reused, so gradient checkpointing saves at most half.
 """
+_EXPERT_WIDTHS = 8
+"""Further memory for each expert that a token visits: copies of its input and output."""
+_WIDTHS_PER_SQUARE = 4
+"""Further memory for every hidden_size² parameters of those experts; the same ratio as in a dense block."""
+_NF4_BYTES = 0.52
+"""Per weight, including the scales."""
 _CORE_OPERATIONS_PER_S = 1e11
 """FLOP/s of one CPU core: SmolLM2-135M trains on 1,024 tokens in 7 to 8 s."""
 
@@ -56,21 +65,57 @@ def estimate_step_cost(spec: TaskSpec, folder: Path) -> tuple[int, float]:
     Returns:
         Memory in bytes, excluding the model's weights, and time in CPU core-seconds.
     """
-    from transformers import AutoConfig
-
-    config = AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
-    text = config.get_text_config()
-    blocks, training, parameters = text.num_hidden_layers, spec.training, count_parameters(folder)
-    widths = blocks * (_BLOCK_WIDTHS // 2 if training.gradient_checkpointing else _BLOCK_WIDTHS)
+    model, training = _build_empty_model(folder), spec.training
+    text, max_tokens = model.config.get_text_config(), require_language_data(spec.data).max_tokens
+    blocks, parameters = text.num_hidden_layers, count_parameters(folder)
+    # Transformers stores a block's experts as tensors of shape (experts, outputs, inputs).
+    experts = [each for name, each in model.named_parameters() if each.ndim == 3 and "conv" not in name]
+    per_token = getattr(text, "num_experts_per_tok", None) or max(map(len, experts), default=0)
+    active = sum(each[0].numel() * per_token for each in experts)
+    widths = blocks * _BLOCK_WIDTHS
+    if experts:
+        widths += blocks * per_token * _EXPERT_WIDTHS + _WIDTHS_PER_SQUARE * active // text.hidden_size**2
     number_bytes = 4 if spec.base_model.precision == "float32" else 2
     records = min(training.micro_batch_size or training.batch_size, training.batch_size)
-    memory_bytes = records * spec.data.max_tokens * text.hidden_size * widths * number_bytes
+    memory_bytes = records * max_tokens * text.hidden_size * widths * number_bytes
+    if training.gradient_checkpointing:
+        memory_bytes //= 2
+    if getattr(spec.adapter, "trainable_token_indices", ()):
+        # The rows with their optimizer state, and a copy of each whole matrix with its gradient.
+        memory_bytes += 4 * spec.manifest.file_bytes + 4 * number_bytes * text.vocab_size * text.hidden_size
     if spec.adapter.method == "full":
         # Gradients and the optimiser's two moments, in float32.
         memory_bytes += 12 * parameters
     # Per parameter and token: 2 FLOPs in the forward pass and 4 in the backward pass.
-    operations = 6 * parameters * training.batch_size * spec.data.max_tokens
+    idle = sum(each.numel() for each in experts) - active
+    operations = 6 * (parameters - idle) * training.batch_size * max_tokens
     return memory_bytes, operations / _CORE_OPERATIONS_PER_S
+
+
+def estimate_weight_bytes(folder: Path, precision: Precision) -> int:
+    """Estimate the memory of a loaded model's weights, including all of its experts.
+
+    `nf4` quantizes only the linear layers below the head. Embeddings and experts stay in 16 bits.
+    """
+    from torch import nn
+    from transformers.pytorch_utils import Conv1D
+
+    model = _build_empty_model(folder)
+    parameters: int = model.num_parameters()
+    if precision != "nf4":
+        return parameters * (4 if precision == "float32" else 2)
+    layers = set(model.modules()) - {model.get_output_embeddings()}
+    quantized: int = sum(each.weight.numel() for each in layers if type(each) in (nn.Linear, Conv1D))
+    return round(_NF4_BYTES * quantized) + 2 * (parameters - quantized)
+
+
+def _build_empty_model(folder: Path) -> Any:
+    import torch
+    import transformers
+
+    config = load_config(folder)
+    with torch.device("meta"):
+        return getattr(transformers, resolve_auto_class(config)).from_config(config)
 
 
 def count_parameters(folder: Path) -> int:
@@ -92,9 +137,8 @@ def count_parameters(folder: Path) -> int:
 def get_context_length(folder: Path) -> int | None:
     """Return the model's maximum sequence length, or None if its config does not state one."""
     # AutoConfig maps each architecture's own name for it to `max_position_embeddings`.
-    from transformers import AutoConfig
 
-    config = AutoConfig.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
+    config = load_config(folder)
     found = getattr(config.get_text_config(), "max_position_embeddings", None)
     return found if isinstance(found, int) else None
 
@@ -108,7 +152,7 @@ def require_fits_context(spec: TaskSpec, folder: Path) -> None:
         InvalidInputError: The task allows longer sequences than the model in `folder`.
     """
     context_length = get_context_length(folder)
-    longest = spec.data.max_tokens + getattr(spec.adapter, "num_virtual_tokens", 0)
+    longest = require_language_data(spec.data).max_tokens + getattr(spec.adapter, "num_virtual_tokens", 0)
     if context_length is not None and longest > context_length:
         raise InvalidInputError(
             f"data/max_tokens: the task allows {longest} tokens, but the base model's context length is "

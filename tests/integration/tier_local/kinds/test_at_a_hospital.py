@@ -1,0 +1,136 @@
+"""Named data sets, statistics and a third party's kind, under a hospital's policy."""
+
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from contracts.api.statistics import DatasetStatistics
+from deploy.network.machine import ConflictError
+from tests.support.kind_data import make_series, make_table
+from tests.support.kind_tasks import DraftedTask, Site, run
+from tests.support.paths import REPOSITORY
+from tier_local.job.exchange import PARENT, decode_refusal_rule, decode_reply, is_failure
+from tier_local.policy.egress import lock_egress_log
+from tier_local.rules import Rule
+
+EXAMPLE = REPOSITORY / "examples" / "poisson-kind"
+
+
+@pytest.fixture(scope="module")
+def table(tmp_path_factory: pytest.TempPathFactory) -> DraftedTask:
+    return DraftedTask(tmp_path_factory.mktemp("table"), "tabular-classification", make_table(200))
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Site:
+    return Site(tmp_path / "site")
+
+
+def count(site: Site, task: DraftedTask) -> DatasetStatistics:
+    return decode_reply(site.request(task, "statistics")).statistics
+
+
+def test_each_task_uses_its_data_set_and_a_withdrawal_covers_all(
+    site: Site, table: DraftedTask, tmp_path: Path
+) -> None:
+    series = DraftedTask(tmp_path / "series", "forecasting", make_series(60))
+    digest = site.hospital.read_policy().digest
+    site.join(table, "stays")
+    site.join(series, "glucose")
+    assert site.hospital.read_policy().digest == digest
+    listed = {each["name"]: (each["patients"], each["tasks"]) for each in site.run("datasets")["datasets"]}
+    assert listed == {"glucose": (60, [series.spec.digest]), "stays": (200, [table.spec.digest])}
+    assert 160 < decode_reply(site.request(table, "train")).records < 200
+    assert sum(decode_reply(site.request(table, "evaluate")).sums[PARENT].records) >= 10
+    assert not any(b"P0-" in file.read_bytes() for file in site.home.rglob("*") if file.is_file())
+
+    patients = [f"P0-{number}" for number in range(10)]
+    assert site.hospital.withdraw([], [], [], patients, dry_run=False).records == 20
+    assert [count(site, task).records for task in (table, series)] == [190, 50]
+
+    site.run("datasets", "--delete", "stays")
+    assert is_failure(site.request(table, "train"))
+    assert count(site, series).records == 50
+
+
+def test_a_data_set_cannot_lie_outside_the_data_folder(site: Site, table: DraftedTask) -> None:
+    site.run("approve", "--task", table.file, "--yes", "--dataset", "../state", exit_code=2)
+    (site.home / "elsewhere").mkdir()
+    (site.home / "records" / "link").symlink_to(site.home / "elsewhere")
+    site.run("approve", "--task", table.file, "--yes", "--dataset", "link")
+    assert decode_refusal_rule(site.request(table, "train")) is Rule.DATASETS
+
+
+def test_statistics_hide_small_groups_of_patients(site: Site, table: DraftedTask) -> None:
+    healthy = [row | {"ward": "surgery"} for row in make_table(53, prevalence=0)]
+    one_patient = [row | {"patient_id": "X", "ward": "icu"} for row in make_table(20, prevalence=1)]
+    site.join(table, rows=[*healthy, *one_patient, healthy[0] | {"ward": "Ward of Dr. Secret"}])
+    found = count(site, table)
+    assert (found.patients, found.labels) == (50, {"no": 50, "yes": 0})
+    assert found.features["ward"] == {"icu": 0, "medicine": 0, "surgery": 50, "other": 0, "missing": 0}
+    # Otherwise the total would give the hidden cell away.
+    assert found.records == 50
+    with lock_egress_log(site.home / "state") as log:
+        assert [payload.kind for payload in log.rows[-1].entry.payloads] == ["statistics"]
+
+
+def test_statistics_need_the_hospitals_consent(site: Site, table: DraftedTask) -> None:
+    assert decode_refusal_rule(site.request(table, "statistics")) is Rule.TASKS
+    site.join(table, "stays")
+    noise = {"clip_norm": 1, "noise_multiplier": 5, "delta": 1e-6, "max_epsilon_per_year": 9}
+    site.hospital.change_policy({"privacy": noise | {"metrics": "withheld"}}, None)
+    assert decode_refusal_rule(site.request(table, "statistics")) is Rule.METRICS
+    datasets = [{"folder": str(site.home / "records"), "uses": ["train", "evaluate"]}]
+    site.hospital.change_policy({"privacy": None, "datasets": datasets}, None)
+    assert decode_refusal_rule(site.request(table, "statistics")) is Rule.DATASETS
+
+
+@pytest.fixture
+def plugin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    options = ["--quiet", "--no-deps", "--no-build-isolation", "--no-index", "--target", tmp_path / "lib"]
+    source = shutil.copytree(EXAMPLE, tmp_path / "source")
+    subprocess.run([sys.executable, "-m", "pip", "install", *options, source], check=True)
+    monkeypatch.syspath_prepend(tmp_path / "lib")
+    yield tmp_path / "lib" / "collegium_poisson.py"
+    sys.modules.pop("collegium_poisson", None)
+
+
+def test_a_third_partys_kind_runs_only_with_the_allowed_code(
+    site: Site, plugin: Path, tmp_path: Path
+) -> None:
+    rows = [{"x": number / 100, "target": number // 40} for number in range(200)]
+    task, digest = DraftedTask(tmp_path, "poisson", rows), run("local", "kinds")["kinds"]["poisson"]
+    del sys.modules["collegium_poisson"]
+    warnings = site.run("approve", "--task", task.file, "--yes")["warnings"]
+    assert "custom_kind" in [each["code"] for each in warnings]
+    for kinds in ({}, {"poisson": "0x" + "11" * 32}, {"other": digest}):
+        site.hospital.change_policy({"kinds": kinds}, None)
+        for work in ("train", "evaluate", "statistics"):
+            assert decode_refusal_rule(site.request(task, work)) is Rule.KINDS
+        with pytest.raises(ConflictError):
+            site.hospital.check_dataset(task.spec, task.rows, (), print, register=False)
+    site.hospital.change_policy({"kinds": {"poisson": digest}}, None)
+    code = plugin.read_text()
+    plugin.write_text(code + "# changed\n")
+    assert is_failure(site.request(task, "train"))
+    assert "collegium_poisson" not in sys.modules
+
+    plugin.write_text(code)
+    site.join(task)
+    reply = decode_reply(site.request(task, "train"))
+    assert reply.last_loss_nats < reply.first_loss_nats / 2
+    run(
+        "local",
+        "export",
+        "--task",
+        task.file,
+        "--adapter",
+        tmp_path / "adapter.safetensors",
+        "--out",
+        tmp_path / "out",
+    )
+    assert (tmp_path / "out" / "model.safetensors").exists()

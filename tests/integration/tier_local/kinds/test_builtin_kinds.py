@@ -1,0 +1,113 @@
+"""Every built-in kind from its draft to its export, which must predict what the trained model does."""
+
+import re
+from contextlib import chdir
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import onnxruntime
+import peft
+import pytest
+import torch
+import transformers
+from PIL import Image
+
+from tests.support import kind_data
+from tests.support.kind_data import make_images, make_sentences, make_series, make_stays, make_table
+from tests.support.kind_tasks import DraftedTask, run
+from tier_global.cli.hub_link import export_for_peft
+from tier_local.data.fields import load_field_records
+from tier_local.evaluation import modules
+from tier_local.kinds.registry import load_module_kind
+from tier_local.policy.task_review import describe_task
+from tier_local.training import model_cache
+
+FAST = {"training": {"learning_rate": 0.01, "epochs": 4.0, "steps": 40}}
+LORA = {"adapter": {"method": "lora", "rank": 4, "alpha": 8}}
+CASES = {
+    "table": ("tabular-classification", make_table, None, {}, "auroc"),
+    "regression": ("tabular-regression", make_stays, None, FAST, "rmse"),
+    "series": ("forecasting", make_series, None, FAST, "rmse"),
+    "bert": ("text-classification", make_sentences, "bert", FAST, "auprc"),
+    "distilbert": ("text-classification", make_sentences, "distilbert", FAST, "auprc"),
+    "roberta": ("text-classification", make_sentences, "roberta", FAST, "auprc"),
+    "tags": ("token-classification", make_sentences, "bert", FAST, "f1"),
+    "embeddings": ("embedding-classification", make_sentences, "bert", FAST, "auroc"),
+    "cnn": ("image-classification", make_images, None, {}, "auroc"),
+    "resnet": ("image-classification", make_images, "resnet", FAST, "auroc"),
+    "vit": ("image-classification", make_images, "vit", FAST | LORA, "auroc"),
+}
+
+
+@pytest.mark.parametrize(
+    "case",
+    [name if name in ("series", "tags") else pytest.param(name, marks=pytest.mark.slow) for name in CASES],
+)
+def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(modules, "_RESAMPLES", 40)
+    name, make_rows, model_type, changes, metric = CASES[case]
+    save = kind_data.save_tiny_image_model if make_rows is make_images else kind_data.save_tiny_encoder
+    base = model_type and save(tmp_path / "base", model_type)
+    task = DraftedTask(tmp_path, name, make_rows(200), ["--model", base] if base else [], **changes)
+    assert all(column in "".join(describe_task(task.spec)) for column in task.spec.data.columns)
+
+    records, trained = tmp_path / "records", tmp_path / "run" / "adapter.safetensors"
+    assert (
+        run("local", "data", "check", task.rows, "--task", task.file, task.cache, "--out", records)["usable"]
+        == 200
+    )
+    sizes = (
+        "--networks=2",
+        "--hospitals=1",
+        "--term=rounds=2",
+        "--term=tolerance_micronats=2000000",
+        "--threads=1",
+    )
+    run("simulate", "--draft", task.draft, "--data", records, *sizes, task.cache, "--out", trained.parent)
+
+    test = kind_data.write_rows(tmp_path / "test.jsonl", rows := make_rows(40, seed=1))
+    report = run(
+        "local", "evaluate", "--task", task.file, "--records", test, f"--adapter=ours={trained}", task.cache
+    )
+    before, after = (report["models"][each] for each in ("base", "ours"))
+    assert after["loss_nats"]["delta_vs_base"]["high"] < 0
+    if metric == "rmse":
+        assert (
+            after["rmse"]["low"]
+            < after["rmse"]["value"]
+            < after["rmse"]["high"]
+            < before["rmse"]["value"] / 2
+        )
+    else:
+        assert after[metric]["value"] > 0.9
+
+    kind = load_module_kind(task.spec.data, model_cache.find(task.spec.base_model, tmp_path / "models"))
+    example = kind.encode(load_field_records(kind, test, ())).examples[0]
+    model = kind.load_model(task.spec, torch.device("cpu"), None)
+    expected, _ = modules.predict(model, task.spec.manifest.decode(trained.read_bytes()), [example])
+    is_lora = task.spec.adapter.method == "lora"
+    for number, options in enumerate([["--merged"], ["--base", base]] if is_lora else [[]]):
+        out = tmp_path / f"export-{number}"
+        run("local", "export", "--task", task.file, "--adapter", trained, *options, task.cache, "--out", out)
+        outputs = run_card(out, rows[0])
+        if (out / "model.onnx").exists():
+            inputs = example.inputs if case == "series" else example.inputs[None]
+            if case == "embeddings":
+                encoder = transformers.AutoModel.from_pretrained(base)
+                inputs = encoder(torch.tensor(inputs)).last_hidden_state.mean(dim=1).detach().numpy()
+            (outputs,) = onnxruntime.InferenceSession(out / "model.onnx").run(None, {"inputs": inputs})
+        np.testing.assert_allclose(np.ravel(outputs), expected.ravel(), rtol=1e-3, atol=1e-3)
+    if is_lora:
+        export_for_peft(task.spec, trained)
+        loaded = peft.PeftModel.from_pretrained(kind.build_model(), trained.parent)
+        torch.testing.assert_close(kind.forward(loaded, torch.tensor(example.inputs[None])), expected)
+
+
+def run_card(folder: Path, row: dict[str, Any]) -> Any:
+    """Run the code in a model card on a row's text or image, and return its outputs."""
+    (code,) = re.findall(r"```python\n(.*?)```", (folder / "README.md").read_text(), re.DOTALL)
+    names = {"image": Image.frombytes("L", (12, 12), bytes.fromhex(row["pixels"]))} if "pixels" in row else {}
+    with chdir(folder), torch.no_grad():
+        exec(code.replace("Your text", row.get("text", "")), names)
+    return names["outputs"]

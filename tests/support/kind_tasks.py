@@ -1,0 +1,63 @@
+"""A drafted task of any kind, and a hospital that takes part in it, both driven through the CLI."""
+
+import json
+import tomllib
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from deploy.network.hospital_operations import Hospital
+from tests.integration.deploy.network import test_backup
+from tests.support.kind_data import Rows, write_rows
+from tests.support.node_settings import set_settings
+from tests.support.one_hospital import run_assignment
+from tier_local.job.exchange import JobKind, Meta
+from tier_local.provisioning.hospital import build_default_policy, write_policy
+from tier_local.runners.commands import read_spec
+
+
+def run(*arguments: object, exit_code: int = 0) -> Any:
+    """Run `collegium ARGUMENTS` in this process, and return its result."""
+    return test_backup.run(*arguments, exit_code=exit_code).get("data")
+
+
+class DraftedTask:
+    """The result of `task draft` and `task init-adapter`. `changes` are merged into the draft's tables."""
+
+    def __init__(
+        self, folder: Path, kind: str, rows: Rows, options: Sequence[object] = (), **changes: Any
+    ) -> None:
+        self.folder, self.cache = folder, f"--model-cache={folder / 'models'}"
+        self.rows, self.draft, self.file = folder / "rows.jsonl", folder / "draft.json", folder / "task.json"
+        toml = folder / "draft.toml"
+        run("task", "draft", write_rows(self.rows, rows), "--kind", kind, *options, self.cache, "--out", toml)
+        draft = tomllib.loads(toml.read_text())
+        self.draft.write_text(
+            json.dumps(draft | {name: draft[name] | table for name, table in changes.items()})
+        )
+        run("task", "init-adapter", "--draft", self.draft, self.cache, "--out", folder)
+        self.spec, self.initial = read_spec(self.file), (folder / "adapter.safetensors").read_bytes()
+
+
+class Site:
+    """A hospital with the default policy, and without a certificate."""
+
+    def __init__(self, home: Path) -> None:
+        self.home = home
+        (home / "records").mkdir(parents=True)
+        file = home / "hospital.toml"
+        set_settings(file, name="north", network="aurora", ca_fingerprint="00" * 32, data_folder="records")
+        self.hospital = Hospital.load(file)
+        write_policy(self.hospital.settings.policy_file, build_default_policy("north", home / "records"))
+
+    def run(self, *arguments: object, exit_code: int = 0) -> Any:
+        return run("hospital", *arguments, "--config", self.home, exit_code=exit_code)
+
+    def join(self, task: DraftedTask, dataset: str = "default", rows: Rows | None = None) -> None:
+        self.run("approve", "--task", task.file, "--yes", "--dataset", dataset)
+        file = task.rows if rows is None else write_rows(self.home / "upload.jsonl", rows)
+        self.run("dataset", file, "--task", task.file, "--register")
+
+    def request(self, task: DraftedTask, kind: JobKind) -> Meta:
+        site = self.hospital.settings.site_file().model_copy(update={"progress_file": self.home / "progress"})
+        return run_assignment(site, task.spec, kind, task.initial)

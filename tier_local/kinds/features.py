@@ -1,0 +1,62 @@
+"""Scales and histogram bins of features. They are part of the task, so all sites use the same."""
+
+import math
+from bisect import bisect_right
+from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Annotated, Self
+
+import numpy as np
+from pydantic import Field
+
+from contracts.spec_model import SpecModel
+
+MIN_SHARED_RECORDS = 5
+"""Records that must share a name, or contribute to a mean, before a draft publishes it."""
+
+
+@dataclass(frozen=True)
+class Bins:
+    """The bins between ascending edges, one below and one above them, and one for missing values."""
+
+    edges: Sequence[float]
+
+    @property
+    def names(self) -> list[str]:
+        """The name of each bin. A range includes its lower end."""
+        ranges = (f"{low:g} to {high:g}" for low, high in pairwise(self.edges))
+        return [f"< {self.edges[0]:g}", *ranges, f"≥ {self.edges[-1]:g}", "missing"]
+
+    def assign(self, value: float) -> int:
+        """Return the index of a value's bin."""
+        return len(self.edges) + 1 if math.isnan(value) else bisect_right(self.edges, value)
+
+
+TOKEN_BINS = Bins([16, 32, 64, 128, 256, 512, 1024, 2048, 4096])
+
+
+class Scale(SpecModel):
+    """The mean and standard deviation by which a number is standardized."""
+
+    mean: float
+    std: Annotated[float, Field(gt=0)]
+
+    @classmethod
+    def fit(cls, values: Sequence[float]) -> Self:
+        """Estimate the scale, ignoring NaN. It is rounded, because every network can read a task."""
+        present = [value for value in values if not math.isnan(value)]
+        if len(present) < MIN_SHARED_RECORDS:
+            return cls(mean=0.0, std=1.0)
+        std = round_to_two_digits(float(np.std(present))) if min(present) < max(present) else 1.0
+        return cls(mean=round(float(np.mean(present)), 1 - math.floor(math.log10(std))), std=std)
+
+    @property
+    def bins(self) -> Bins:
+        """Bins that are one standard deviation wide."""
+        return Bins([self.mean + distance * self.std for distance in range(-2, 3)])
+
+
+def round_to_two_digits(value: float) -> float:
+    """Round to two significant digits."""
+    return float(f"{value:.2g}")

@@ -1,0 +1,193 @@
+"""The kind `image-classification`: a small convolutional network, or a pretrained model such as ResNet.
+
+Shapes: C channels, H height, W width.
+"""
+
+import base64
+import io
+import json
+import math
+import re
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from itertools import pairwise
+from pathlib import Path
+from typing import Annotated, Any, Literal
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+from PIL import Image, ImageOps
+from pydantic import Field
+from torch import Tensor, nn
+
+from collegium.system.files import atomic_write
+from contracts.spec_model import SpecModel
+from contracts.task.adapter import Adapter
+from contracts.task.data import ModuleData
+from tier_local.errors import InvalidInputError
+from tier_local.kinds.features import Bins
+from tier_local.kinds.layers import Mlp, save_onnx
+from tier_local.kinds.module import ArrayExample, Classifier, DraftDefaults, Fields
+from tier_local.kinds.pretrained import attach_to_encoder, load_encoder, save_encoder
+from tier_local.training.adapters import AttachedAdapter
+from tier_local.training.auto_class import load_config
+from tier_local.training.cells import parse_cell
+from tier_local.training.model_files import IMAGE_PROCESSOR_FILE
+from tier_local.training.records import InvalidRecordError
+from tier_local.training.task_kind import ExportOptions
+
+_AUTO_CLASS = "AutoModelForImageClassification"
+_FORMATS = ("PNG", "JPEG", "TIFF", "BMP", "WEBP")
+_MIN_SIZE, _MAX_SCRATCH_SIZE, _PRETRAINED_SIZE, _MAX_SIZE = 8, 64, 224, 512
+_BRIGHTNESS_BINS = Bins([0.2, 0.4, 0.6, 0.8])
+
+
+class ImageOptions(SpecModel):
+    """The side of the square to which images are resized, in pixels, and 1 for grey or 3 for colour."""
+
+    image_size: Annotated[int, Field(ge=_MIN_SIZE, le=_MAX_SIZE)]
+    channels: Literal[1, 3]
+
+
+class ImageClassification(Classifier[ImageOptions]):
+    """Predicts one label for an image."""
+
+    options_type = ImageOptions
+    base_model = "optional"
+    defaults = DraftDefaults(inputs=("image", "pixels", "img"), learning_rate=1e-3, batch_size=16, epochs=3.0)
+
+    def __init__(self, data: ModuleData, model_folder: Path | None) -> None:
+        super().__init__(data, model_folder)
+        if model_folder is not None:
+            self.defaults = replace(self.defaults, learning_rate=1e-4, epochs=1.0)
+            try:
+                processor = json.loads((model_folder / IMAGE_PROCESSOR_FILE).read_bytes())
+            except (OSError, ValueError) as error:
+                raise InvalidInputError(f"the base model has no valid {IMAGE_PROCESSOR_FILE}") from error
+            self._mean, self._std = processor.get("image_mean", 0.0), processor.get("image_std", 1.0)
+
+    @classmethod
+    def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
+        """Take size and channels from the base model, or else from the first images."""
+        if model_folder is not None:
+            config = load_config(model_folder)
+            size = getattr(config, "image_size", _PRETRAINED_SIZE)
+            return {
+                "image_size": size if isinstance(size, int) and size <= _MAX_SIZE else _PRETRAINED_SIZE,
+                "channels": getattr(config, "num_channels", 3),
+            }
+        size, channels = _MIN_SIZE, 1
+        for row in rows[:100]:
+            with suppress(InvalidRecordError):
+                image = _decode_image(data.inputs[0], row[data.inputs[0]])
+                size, channels = max(size, *image.size), channels if image.mode == "L" else 3
+        return {"image_size": min(size, _MAX_SCRATCH_SIZE), "channels": channels}
+
+    def prepare(self, fields: Fields) -> Fields:
+        """Store the resized pixels as a PNG, without the original's metadata."""
+        Image.fromarray(self._read_pixels(fields)).save(file := io.BytesIO(), "PNG")
+        return {**fields, self.data.inputs[0]: base64.b64encode(file.getvalue()).decode()}
+
+    def parse(self, fields: Fields) -> tuple[NDArray[np.float64], int]:
+        """Return the pixels from 0 to 1, `(C, H, W)`, and the label's index."""
+        return np.atleast_3d(self._read_pixels(fields)).transpose(2, 0, 1) / 255, self.parse_label(fields)
+
+    def build_model(self) -> nn.Module:
+        """Return the base model with a new head, or else three convolutional blocks and a linear layer."""
+        if self.model_folder is not None:
+            return load_encoder(self.model_folder, _AUTO_CLASS, self.labels)
+        model = nn.Sequential()
+        for before, after in pairwise((self.options.channels, 16, 32, 64)):
+            # Batch statistics differ between hospitals, and average badly (arXiv:1910.00189).
+            model.extend([nn.Conv2d(before, after, 3, padding=1), nn.GroupNorm(4, after), nn.ReLU()])
+            model.append(nn.MaxPool2d(2, ceil_mode=True))
+        features = after * math.ceil(self.options.image_size / 8) ** 2
+        return model.extend([nn.Flatten(), Mlp(features, (), len(self.labels))])
+
+    def forward(self, model: nn.Module, inputs: Tensor) -> Tensor:
+        """Return the logits, after normalizing the pixels as a base model expects."""
+        if self.model_folder is None:
+            return super().forward(model, inputs)
+        mean_C11, std_C11 = (torch.tensor(each).to(inputs).view(-1, 1, 1) for each in (self._mean, self._std))
+        logits: Tensor = model(pixel_values=(inputs - mean_C11) / std_C11).logits
+        return logits
+
+    def attach(self, model: nn.Module, adapter: Adapter) -> AttachedAdapter:
+        """Train all weights, or a vision transformer's LoRA matrices and head."""
+        if self.model_folder is None:
+            return super().attach(model, adapter)
+        return attach_to_encoder(model, adapter, self.data.kind)
+
+    def list_bins(self) -> Mapping[str, Sequence[str]]:
+        """Return the bins of the images' mean brightness."""
+        return {"brightness": _BRIGHTNESS_BINS.names}
+
+    def assign_bins(self, example: ArrayExample) -> Sequence[int]:
+        """Return the bin of an image's mean brightness."""
+        return [_BRIGHTNESS_BINS.assign(float(example.inputs.mean()))]
+
+    def save(self, model: nn.Module, options: ExportOptions, folder: Path) -> tuple[str, str]:
+        """Export a pretrained model for PEFT or Transformers, and any other to ONNX."""
+        size, channels = self.options.image_size, self.options.channels
+        if self.model_folder is None:
+            description = "`inputs` holds bilinearly resized pixels from 0 to 1, and `outputs` the logits."
+            return save_onnx(model, [channels, size, size], description, folder)
+        library, code = save_encoder(model, _AUTO_CLASS, options, folder)
+        # This processor resizes without cropping, as training did.
+        processor = {
+            "image_processor_type": "ViTImageProcessor",
+            "size": {"height": size, "width": size},
+            "resample": Image.Resampling.BILINEAR,
+            "do_convert_rgb": channels == 3,
+            "image_mean": self._mean,
+            "image_std": self._std,
+        }
+        atomic_write(folder / IMAGE_PROCESSOR_FILE, json.dumps(processor, indent=2).encode())
+        usage = f"""With `image` opened by Pillow:
+
+```python
+{code}
+processor = transformers.ViTImageProcessorPil.from_pretrained(".")
+outputs = model(**processor(image, return_tensors="pt")).logits
+```"""
+        return library, usage
+
+    def _read_pixels(self, fields: Fields) -> NDArray[np.uint8]:
+        (column,), size = self.data.inputs, self.options.image_size
+        image = _decode_image(column, fields[column]).convert("L" if self.options.channels == 1 else "RGB")
+        return np.asarray(image.resize((size, size), Image.Resampling.BILINEAR))
+
+
+def _decode_image(column: str, value: Any) -> Image.Image:
+    """Decode an image file in base64, a square of grey bytes in hex, or rows of pixels from 0 to 255."""
+    if isinstance(value, dict):
+        # The layout of Hugging Face's Parquet files.
+        value = value.get("bytes")
+    try:
+        if isinstance(value, str) and re.fullmatch("[0-9a-fA-F]+", value):
+            grey = np.frombuffer(bytes.fromhex(value), np.uint8)
+            return Image.fromarray(grey.reshape(2 * [math.isqrt(grey.size)]))
+        if isinstance(value, str) and not value.startswith("["):
+            return _open_image(base64.b64decode(value.rpartition("base64,")[2]))
+        pixels = np.array(parse_cell(value), dtype=np.float64).squeeze()
+        if pixels.ndim > 1 and np.array_equal(pixels, pixels.clip(0, 255).round()):
+            return Image.fromarray(pixels.astype(np.uint8))
+    except (OSError, SyntaxError, TypeError, ValueError, Image.DecompressionBombError):
+        pass  # Reported below, because their messages could quote the record.
+    raise InvalidRecordError(
+        column, f"not one image in {', '.join(_FORMATS)}, or rows of pixels from 0 to 255"
+    )
+
+
+def _open_image(data: bytes) -> Image.Image:
+    file = Image.open(io.BytesIO(data), formats=_FORMATS)
+    if file.format == "TIFF" and getattr(file, "n_frames", 1) > 1:
+        raise ValueError("a stack of slices")
+    image = ImageOps.exif_transpose(file)
+    if not image.mode.startswith(("I", "F")):
+        return image
+    # Pillow would clip a 16-bit radiograph to white.
+    pixels = np.asarray(image, dtype=np.float64)
+    return Image.fromarray((255 * (pixels - pixels.min()) / (np.ptp(pixels) or 1)).round().astype(np.uint8))

@@ -1,0 +1,88 @@
+"""Metrics for people. Votes never use them. A metric that is undefined for the examples is NaN.
+
+Shapes: N examples, T tokens, C classes.
+"""
+
+import math
+from collections.abc import Sequence
+
+import torch
+from torch import Tensor
+
+
+def compute_classification_metrics(logits_NC: Tensor, targets_N: Tensor) -> dict[str, float]:
+    """Return accuracy, AUROC, AUPRC (average precision) and F1.
+
+    With two classes, the last three describe the second. With more, they are the means over the classes that
+    occur, each against the rest.
+    """
+    # Imported late, because training does not need it.
+    from torchmetrics.functional.classification import binary_auroc, binary_average_precision, binary_f1_score
+
+    present, predicted_N = torch.unique(targets_N).tolist(), logits_NC.argmax(dim=1)
+    metrics = {"accuracy": float((predicted_N == targets_N).double().mean())}
+    if len(present) < 2:
+        return dict.fromkeys(("auroc", "auprc", "f1"), math.nan) | metrics
+    probabilities_NC, by_class = logits_NC.double().softmax(dim=1), []
+    for label in [1] if logits_NC.shape[1] == 2 else present:
+        scores_N, is_label_N = probabilities_NC[:, label], (targets_N == label).long()
+        by_class.append(
+            [
+                binary_auroc(scores_N, is_label_N, validate_args=False),
+                binary_average_precision(scores_N, is_label_N, validate_args=False),
+                binary_f1_score((predicted_N == label).long(), is_label_N, validate_args=False),
+            ]
+        )
+    auroc, auprc, f1 = torch.tensor(by_class).mean(dim=0).tolist()
+    return {"auroc": auroc, "auprc": auprc, "f1": f1} | metrics
+
+
+def compute_regression_metrics(predictions: Tensor, targets: Tensor) -> dict[str, float]:
+    """Return RMSE and MAE in the target's unit, and MARD as a fraction. Targets that are NaN are padding.
+
+    MARD, the mean absolute relative difference, is undefined if a target is zero.
+    """
+    is_present = ~targets.isnan()
+    errors_N, targets_N = (predictions - targets)[is_present].double().abs(), targets[is_present]
+    return {
+        "rmse": float(errors_N.square().mean().sqrt()),
+        "mae": float(errors_N.mean()),
+        "mard": float((errors_N / targets_N.abs()).mean()) if targets_N.all() else math.nan,
+    }
+
+
+def compute_entity_metrics(predicted_NT: Tensor, targets_NT: Tensor, tags: Sequence[str]) -> dict[str, float]:
+    """Return precision, recall and F1 of whole entities, which must match in span and type (CoNLL-2003).
+
+    Args:
+        predicted_NT: Indices into `tags`.
+        targets_NT: Likewise; negative where a token has no tag.
+        tags: In the IOB, IOBES or BILOU scheme. A tag without a prefix is an entity of one word.
+    """
+    rows, positions = (targets_NT >= 0).nonzero(as_tuple=True)
+    found, expected = (
+        _find_entities(rows.tolist(), each[rows, positions].tolist(), tags)
+        for each in (predicted_NT, targets_NT)
+    )
+    if not expected:
+        return dict.fromkeys(("f1", "precision", "recall"), math.nan)
+    correct = len(found & expected)
+    return {
+        "f1": 2 * correct / (len(found) + len(expected)),
+        "precision": correct / max(1, len(found)),
+        "recall": correct / len(expected),
+    }
+
+
+def _find_entities(rows: list[int], indices: list[int], tags: Sequence[str]) -> set[tuple[int, int, str]]:
+    """Return the first position, the last position and the type of each entity."""
+    entities: list[tuple[int, int, str]] = []
+    expected = None
+    for position, index in enumerate(indices):
+        if (tag := tags[index]) == "O":
+            continue
+        prefix, name = (tag[0], tag[2:]) if tag[1:2] in ("-", "") else ("S", tag)
+        continues = prefix in "IEL" and expected == (rows[position], position, name)
+        entities.append((entities.pop()[0] if continues else position, position, name))
+        expected = (rows[position], position + 1, name) if prefix in "BI" else None
+    return set(entities)

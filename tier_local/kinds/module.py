@@ -1,0 +1,351 @@
+"""The base class for task kinds: four methods turn any `torch.nn.Module` into a federated task.
+
+Shapes: B examples in a batch, N examples in a test set.
+"""
+
+import json
+import math
+from abc import abstractmethod
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, ClassVar, Generic, Literal, TypeVar
+
+import numpy as np
+import torch
+from numpy.typing import ArrayLike, NDArray
+from pydantic import BaseModel, ValidationError
+from safetensors.torch import save_model
+from torch import Tensor, nn
+from torch.nn.utils.rnn import pad_sequence
+
+from collegium.system.files import atomic_write
+from contracts.adapter.manifest import Tensors
+from contracts.sanitize import describe_validation_error
+from contracts.spec_model import SpecModel
+from contracts.task import TaskSpec
+from contracts.task.adapter import Adapter, FullFineTuning
+from contracts.task.data import ModuleData
+from tier_local.devices import AttnImplementation
+from tier_local.errors import InvalidInputError, is_out_of_memory
+from tier_local.kinds.metrics import compute_classification_metrics
+from tier_local.report import SPEC_FILE
+from tier_local.training.adapters import AttachedAdapter
+from tier_local.training.adapters.module_weights import ModuleWeights
+from tier_local.training.model_card import CARD_FILE, render_module_card
+from tier_local.training.model_files import WEIGHTS_FILE, copy_licences
+from tier_local.training.records import InvalidRecordError, Record
+from tier_local.training.task_kind import (
+    EncodedDataset,
+    ExportOptions,
+    PerExampleMetrics,
+    ProgressCallback,
+    TaskKind,
+    TaskModel,
+)
+from tier_local.training.trainers import redact_error
+
+IGNORE_INDEX = -100
+"""Pads integer arrays. PyTorch's losses skip targets with this value."""
+
+Fields = Mapping[str, Any]
+"""A record's JSON values by column name. A missing value is None."""
+OptionsT = TypeVar("OptionsT", bound=BaseModel)
+
+
+@dataclass(frozen=True, eq=False)
+class ArrayExample:
+    """A record's inputs and target, as float32 or int64 arrays."""
+
+    inputs: NDArray[Any]
+    target: NDArray[Any]
+    stratum: int
+
+    @property
+    def length(self) -> int:
+        """The number of input values."""
+        return self.inputs.size
+
+    def to_bytes(self) -> bytes:
+        """Serialize the example with a length prefix, for hashing a dataset."""
+        header = f"{self.inputs.shape} {self.target.shape} {self.stratum}\n".encode()
+        return header + self.inputs.tobytes() + self.target.tobytes()
+
+
+@dataclass(frozen=True)
+class DraftDefaults:
+    """The settings of a kind's new tasks.
+
+    Attributes:
+        inputs: The usual names of the input column, of which a draft takes the first that exists. None takes
+            all columns but the target and the patient.
+        target: The usual names of the target column.
+        learning_rate: AdamW's peak learning rate.
+        batch_size: Examples per step.
+        epochs: Passes over a site's examples per round.
+        use_lora: Whether to adapt the base model with LoRA instead of training all weights.
+    """
+
+    inputs: tuple[str, ...] | None = None
+    target: tuple[str, ...] = ("label", "target")
+    learning_rate: float = 3e-3
+    batch_size: int = 32
+    epochs: float = 5.0
+    use_lora: bool = False
+
+
+class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
+    """A kind of task. Implement `parse`, `build_model`, `nll` and `metrics`; the rest has defaults.
+
+    Examples are stacked into batches. If their first dimension varies, floats are padded with NaN and
+    integers with `IGNORE_INDEX`. Dropout is off, so that training is reproducible.
+
+    Attributes:
+        options_type: The pydantic model of the task's `data.options`.
+        base_model: Whether a task must, may or must not name a pretrained model.
+        defaults: What `collegium task draft` writes.
+        data: The `data` section of the task spec.
+        options: Its validated options.
+
+    Raises:
+        InvalidInputError: The task does not fit the kind.
+    """
+
+    example_type = ArrayExample
+    options_type: ClassVar[type[BaseModel]] = SpecModel
+    base_model: ClassVar[Literal["required", "optional", "none"]] = "none"
+    defaults = DraftDefaults()
+
+    def __init__(self, data: ModuleData, model_folder: Path | None) -> None:
+        self.check_task(data, model_folder)
+        self.data, self.model_folder = data, model_folder
+        self.options: OptionsT = parse_options(self.options_type, data.options)  # type: ignore[assignment]
+
+    @abstractmethod
+    def parse(self, fields: Fields) -> tuple[ArrayLike, ArrayLike]:
+        """Return a record's inputs and target. Raise `InvalidRecordError` to skip it with a reason."""
+
+    @abstractmethod
+    def build_model(self) -> nn.Module:
+        """Return the untrained float32 model. Its parameters that require a gradient are federated."""
+
+    @abstractmethod
+    def nll(self, outputs: Tensor, targets: Tensor) -> Tensor:
+        """Return each example's negative log-likelihood in nats, `(B,)`.
+
+        Training minimizes it. Votes clip it to the range from 0 to 8, so choose the constant such that a
+        perfect prediction costs 0.
+        """
+
+    @abstractmethod
+    def metrics(self, outputs: Tensor, targets: Tensor) -> Mapping[str, float]:
+        """Return metrics by name for a whole test set, `(N, ...)`; the most important one first."""
+
+    def forward(self, model: nn.Module, inputs: Tensor) -> Tensor:
+        """Return the model's outputs for a batch of inputs, both `(B, ...)`."""
+        outputs: Tensor = model(inputs)
+        return outputs
+
+    @classmethod
+    def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
+        """Derive options, such as the loss scale, from sample records. Every network can read the result."""
+        return {}
+
+    def estimate_baseline(self, examples: Sequence[ArrayExample]) -> float | None:
+        """Return the loss of a naive prediction, which sets the tolerance; None for the untrained model's."""
+        return None
+
+    def prepare(self, fields: Fields) -> Fields:
+        """Return the form in which a site stores a record, for example with a smaller image."""
+        return fields
+
+    def attach(self, model: nn.Module, adapter: Adapter) -> AttachedAdapter:
+        """Select the weights that the task trains."""
+        if not isinstance(adapter, FullFineTuning):
+            raise InvalidInputError(f'this {self.data.kind} task needs adapter.method = "full"')
+        return ModuleWeights(model)
+
+    def save(self, model: nn.Module, options: ExportOptions, folder: Path) -> tuple[str, str]:
+        """Write the trained model's files; return the library that loads them, and instructions for use."""
+        save_model(model, str(folder / WEIGHTS_FILE))
+        return "pytorch", (
+            f"`{WEIGHTS_FILE}` is the state dict of the module from the kind's `build_model`. Load it "
+            f"with `safetensors.torch.load_model`. `{SPEC_FILE}` has the kind's options."
+        )
+
+    @classmethod
+    def check_task(cls, data: ModuleData, model_folder: Path | None) -> None:
+        """Raise `InvalidInputError` if the task's base model, labels or columns do not fit the kind."""
+        if cls.base_model == ("required" if model_folder is None else "none"):
+            raise InvalidInputError(f"{data.kind} takes {'no' if model_folder else 'a'} base model (--model)")
+        if issubclass(cls, Classifier) != (data.labels is not None):
+            raise InvalidInputError(f"{data.kind} {'takes no' if data.labels else 'needs'} data.labels")
+        if cls.defaults.inputs and len(data.inputs) != 1:
+            raise InvalidInputError(f"{data.kind} takes one input column; name it with --column inputs=NAME")
+
+    def encode(
+        self,
+        records: Sequence[Record],
+        check_cancelled: Callable[[], None] = lambda: None,
+        on_unusable: Callable[[str], None] | None = None,
+    ) -> EncodedDataset[ArrayExample]:
+        """Convert records to examples with `parse`."""
+        examples, usable = [], []
+        for record in records:
+            check_cancelled()
+            try:
+                examples.append(self._encode_record(record))
+                usable.append(record)
+            except InvalidRecordError as error:
+                if on_unusable is None:
+                    raise InvalidInputError(str(error)) from None
+                on_unusable(str(error))
+        return EncodedDataset(examples, usable, completion_lengths=[0] * len(usable), too_long=0)
+
+    def load_model(
+        self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
+    ) -> "ModuleModel":
+        """Build the model from the task's seed. `attn_implementation` concerns causal language models."""
+        return ModuleModel(self, spec, device)
+
+    def create_initial_adapter(self, draft: TaskSpec) -> Tensors:
+        """Return the untrained model's weights."""
+        return ModuleModel(self, draft, torch.device("cpu")).adapter.extract()
+
+    def export(self, spec: TaskSpec, tensors: Tensors, options: ExportOptions, folder: Path) -> None:
+        """Write the files of `save`, the task spec and a model card."""
+        adapter = ModuleModel(self, spec, torch.device("cpu")).adapter
+        adapter.load(tensors)
+        library, usage = self.save(adapter.module, options, folder)
+        if self.model_folder is not None:
+            copy_licences(self.model_folder.iterdir(), folder)
+        atomic_write(folder / SPEC_FILE, spec.canonical_bytes())
+        atomic_write(folder / CARD_FILE, render_module_card(spec, options.rounds, library, usage).encode())
+
+    def _encode_record(self, record: Record) -> ArrayExample:
+        assert record.fields is not None
+        try:
+            # The kind sees only the columns that the hospital approved with the task.
+            inputs, target = self.parse({column: record.fields[column] for column in self.data.columns})
+            return ArrayExample(_to_array(inputs), _to_array(target), record.stratum)
+        except Exception as error:  # A third party's code can raise anything, and quote the record.
+            if isinstance(error, InvalidRecordError) or is_out_of_memory(error):
+                raise
+            raise InvalidRecordError("the record", str(redact_error("parsing", error))) from None
+
+
+class Classifier(ModuleKind[OptionsT]):
+    """A kind whose target is one of `data.labels`, and whose model returns one logit for each of them."""
+
+    @property
+    def labels(self) -> Sequence[str]:
+        """The task's labels."""
+        return self.data.labels or ()
+
+    def parse_label(self, fields: Fields) -> int:
+        """Return the index of a record's label."""
+        return self.labels.index(str(fields[self.data.target]))
+
+    def nll(self, outputs: Tensor, targets: Tensor) -> Tensor:
+        """Return the cross-entropy."""
+        return nn.functional.cross_entropy(outputs, targets, reduction="none")
+
+    def metrics(self, outputs: Tensor, targets: Tensor) -> Mapping[str, float]:
+        """Return accuracy, AUROC, AUPRC and F1."""
+        return compute_classification_metrics(outputs, targets)
+
+    def estimate_baseline(self, examples: Sequence[ArrayExample]) -> float:
+        """Return the loss of guessing."""
+        return math.log(len(self.labels))
+
+
+class ModuleModel(TaskModel[ArrayExample]):
+    """The model of a `ModuleKind` on one device."""
+
+    dtype = torch.float32
+
+    def __init__(self, kind: ModuleKind[Any], spec: TaskSpec, device: torch.device) -> None:
+        self._kind, self._device = kind, device
+        self._batch_size = spec.training.micro_batch_size or spec.training.batch_size
+        with torch.random.fork_rng(devices=[]):
+            torch.manual_seed(spec.training.seed)
+            self.adapter = kind.attach(kind.build_model().to(device), spec.adapter)
+        self._batch_norms = self.adapter.batch_norms if isinstance(self.adapter, ModuleWeights) else []
+        if self._batch_norms and spec.training.gradient_averaging:
+            raise InvalidInputError("gradient_averaging cannot update the model's batch normalization")
+        self.adapter.module.eval()
+
+    def backward(self, batch: Sequence[ArrayExample], weights_B: NDArray[np.float64]) -> NDArray[np.float64]:
+        """Accumulate the gradient of the weighted sum of `nll`, and return each example's loss."""
+        for layer in self.adapter.module.modules():
+            if isinstance(layer, nn.RNNBase):
+                # cuDNN has a backward pass only in training mode.
+                layer.train().dropout = 0.0
+        for layer in self._batch_norms:
+            layer.train(len(batch) > 1)
+        _, losses_B = self._forward(batch)
+        (losses_B * torch.from_numpy(weights_B).to(losses_B)).sum().backward()  # type: ignore[no-untyped-call]
+        return losses_B.detach().double().cpu().numpy()
+
+    def evaluate(
+        self,
+        adapters: Mapping[str, Tensors | None],
+        examples: Sequence[ArrayExample],
+        progress: ProgressCallback,
+        *,
+        separately: bool,
+    ) -> dict[str, PerExampleMetrics]:
+        """Return each adapter's loss for every example. Correctness is left to the kind's `metrics`."""
+        metrics, done = {}, 0
+        for name, tensors in adapters.items():
+            losses_N = np.zeros(len(examples))
+            for indices, _, losses_B in self.predict(tensors, examples, separately=separately):
+                losses_N[indices] = losses_B.numpy()
+                done += len(indices)
+                progress(done // len(adapters), len(examples))
+            metrics[name] = PerExampleMetrics(losses_N, is_correct=np.zeros(len(examples), dtype=np.bool_))
+        return metrics
+
+    @torch.no_grad()
+    def predict(
+        self, tensors: Tensors | None, examples: Sequence[ArrayExample], *, separately: bool = False
+    ) -> Iterator[tuple[list[int], Tensor, Tensor]]:
+        """Load an adapter; yield each batch's indices in `examples`, outputs and losses, on the CPU."""
+        self.adapter.load(tensors)
+        self.adapter.module.eval()
+        order = sorted(range(len(examples)), key=lambda index: examples[index].length)
+        size = 1 if separately else self._batch_size
+        for start in range(0, len(order), size):
+            indices = order[start : start + size]
+            outputs, losses_B = self._forward([examples[index] for index in indices])
+            yield indices, outputs.cpu(), losses_B.cpu()
+
+    def _forward(self, batch: Sequence[ArrayExample]) -> tuple[Tensor, Tensor]:
+        inputs = collate([example.inputs for example in batch]).to(self._device)
+        outputs = self._kind.forward(self.adapter.module, inputs)
+        losses_B = self._kind.nll(outputs, collate([example.target for example in batch]).to(self._device))
+        if losses_B.shape != (len(batch),):
+            raise InvalidInputError(f"`nll` of {self._kind.data.kind} must return one value per example")
+        return outputs, losses_B
+
+
+def collate(arrays: Sequence[NDArray[Any] | Tensor]) -> Tensor:
+    """Stack arrays, padding their first dimension with NaN or `IGNORE_INDEX`."""
+    tensors = [torch.as_tensor(each) for each in arrays]
+    if tensors[0].ndim == 0:
+        return torch.stack(tensors)
+    padding = math.nan if tensors[0].is_floating_point() else IGNORE_INDEX
+    return pad_sequence(tensors, batch_first=True, padding_value=padding)
+
+
+def parse_options(options_type: type[OptionsT], options: Fields) -> OptionsT:
+    """Validate a task's `data.options`. Raises `InvalidInputError`, also for an unknown option."""
+    try:
+        return options_type.model_validate_json(json.dumps(options), extra="forbid")
+    except ValidationError as error:
+        raise InvalidInputError(f"data/options: {describe_validation_error(error)}") from None
+
+
+def _to_array(values: ArrayLike) -> NDArray[Any]:
+    array = np.asarray(values)
+    return array.astype(np.int64 if array.dtype.kind in "iu" else np.float32, casting="same_kind")

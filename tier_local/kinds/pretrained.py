@@ -1,0 +1,114 @@
+"""Loading, adapting and exporting of pretrained Transformers encoders that get a new head."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import transformers
+from peft import PeftModel
+from safetensors import SafetensorError
+from torch import nn
+
+from contracts.task.adapter import Adapter, Lora
+from contracts.task.peft_config import PEFT_TASK_TYPES
+from tier_local.errors import InvalidInputError
+from tier_local.training.adapters import AttachedAdapter, lora
+from tier_local.training.adapters.module_weights import ModuleWeights
+from tier_local.training.auto_class import is_encoder, load_config
+from tier_local.training.language_model import disable_dropout
+from tier_local.training.mapped_weights import exempt_from_memory_limit
+from tier_local.training.task_kind import ExportOptions
+
+_POOLER = "pooler"
+"""Counts as part of the head, because checkpoints of masked language models lack it."""
+
+
+def load_encoder(folder: Path, auto_class: str, labels: Sequence[str] = ()) -> nn.Module:
+    """Load an encoder in float32, with a randomly initialized head for these labels.
+
+    Raises:
+        InvalidInputError: The model is no encoder, does not support `auto_class`, or lacks a weight.
+    """
+    config = load_config(folder)
+    if not is_encoder(config):
+        raise InvalidInputError(f"the task needs an encoder such as BERT or ViT, not {config.model_type}")
+    disable_dropout(config)
+    if labels:
+        config.id2label = dict(enumerate(labels))
+        config.label2id = {label: index for index, label in enumerate(labels)}
+        config.problem_type = "single_label_classification"
+    # Transformers would warn about the new head.
+    verbosity = transformers.logging.get_verbosity()
+    transformers.logging.set_verbosity_error()
+    transformers.logging.disable_progress_bar()
+    model: nn.Module
+    try:
+        with exempt_from_memory_limit(folder):
+            model, info = getattr(transformers, auto_class).from_pretrained(
+                folder,
+                config=config,
+                dtype="float32",
+                local_files_only=True,
+                trust_remote_code=False,
+                use_safetensors=True,
+                ignore_mismatched_sizes=True,
+                output_loading_info=True,
+            )
+    except (ImportError, SafetensorError, ValueError) as error:
+        reason = str(error).strip().partition("\n")[0]
+        raise InvalidInputError(
+            f"{auto_class} cannot load this {config.model_type} model: {reason}"
+        ) from error
+    finally:
+        transformers.logging.set_verbosity(verbosity)
+    head = tuple(f"{name}." for name in _find_head(model))
+    new = {*info["missing_keys"], *(each[0] for each in info["mismatched_keys"])}
+    if lacking := [name for name in new if not name.startswith(head) and "contact_head" not in name]:
+        raise InvalidInputError(f"the base model in {folder} lacks the tensor {min(lacking)}")
+    return model
+
+
+def attach_to_encoder(model: nn.Module, adapter: Adapter, kind: str) -> AttachedAdapter:
+    """Make LoRA matrices and the head trainable, or else all weights."""
+    if isinstance(adapter, Lora):
+        return lora.attach(model, adapter, PEFT_TASK_TYPES.get(kind), _find_head(model))
+    return ModuleWeights(model)
+
+
+def save_encoder(model: Any, auto_class: str, options: ExportOptions, folder: Path) -> tuple[str, str]:
+    """Write a PEFT adapter or a whole Transformers model; return the library, and code that loads it."""
+    is_adapter = isinstance(model, PeftModel)
+    if not is_adapter or options.base is None:
+        (model.merge_and_unload() if is_adapter else model).save_pretrained(folder)
+        return (
+            "transformers",
+            f'import transformers\n\nmodel = transformers.{auto_class}.from_pretrained(".")',
+        )
+    config = model.peft_config["default"]
+    config.base_model_name_or_path, config.revision = options.base, options.revision
+    model.save_pretrained(folder, save_embedding_layers=False)
+    code = f"""\
+import peft
+import transformers
+
+base = transformers.{auto_class}.from_pretrained(
+    {options.base!r},
+    revision={options.revision!r},
+    id2label={model.config.id2label!r},
+    ignore_mismatched_sizes=True,
+)
+model = peft.PeftModel.from_pretrained(base, ".")"""
+    return "peft", code
+
+
+def _find_head(model: Any) -> list[str]:
+    outside = (
+        []
+        if model.base_model is model
+        else [each for each in model.children() if each is not model.base_model]
+    )
+    return [
+        name
+        for name, module in model.named_modules()
+        if (module in outside or name.rpartition(".")[2] == _POOLER) and list(module.parameters())
+    ]

@@ -1,0 +1,232 @@
+"""The kinds `tabular-classification` and `tabular-regression`: an MLP or a linear model on a table's rows.
+
+Shapes: B rows, F input values.
+"""
+
+import math
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated, Any, TypeVar
+
+import torch
+from pydantic import Field
+from torch import Tensor, nn
+
+from contracts.sanitize import sanitize_line
+from contracts.spec_model import SpecModel
+from contracts.task.data import ModuleData, ShortName
+from tier_local.errors import InvalidInputError
+from tier_local.kinds.features import MIN_SHARED_RECORDS, Scale
+from tier_local.kinds.layers import HiddenSizes, Mlp, Standardize, save_onnx
+from tier_local.kinds.metrics import compute_regression_metrics
+from tier_local.kinds.module import ArrayExample, Classifier, Fields, ModuleKind
+from tier_local.training.cells import parse_number, parse_text
+from tier_local.training.records import InvalidRecordError
+from tier_local.training.task_kind import ExportOptions
+
+_MAX_CATEGORIES = 200
+_MIN_COVERAGE = 0.9
+"""Fraction of a column's values that must be numbers, or else frequent categories."""
+_MAX_Z_SCORE = 10.0
+"""Limits the effect of a typing error."""
+
+
+class Categories(SpecModel):
+    """The values of a categorical column. All others share one more category."""
+
+    categories: Annotated[tuple[ShortName, ...], Field(min_length=1, max_length=_MAX_CATEGORIES)]
+
+
+class TabularOptions(SpecModel):
+    """The scale or the categories of each input column, and the model's hidden layers."""
+
+    hidden_sizes: HiddenSizes = (32,)
+    features: dict[str, Scale | Categories]
+
+
+class RegressionOptions(TabularOptions):
+    """Adds the target's mean, and the error that costs half a nat, in the target's unit."""
+
+    target_mean: float
+    loss_scale: Annotated[float, Field(gt=0)]
+
+
+_OptionsT = TypeVar("_OptionsT", bound=TabularOptions)
+
+
+class TabularModel(nn.Module):
+    """An MLP on z-scores, indicators of missing values and one-hot categories.
+
+    Args:
+        features: The description of each column.
+        hidden_sizes: The widths of the hidden layers.
+        output: The number of logits, or the scale of one predicted number.
+    """
+
+    def __init__(
+        self, features: Sequence[Scale | Categories], hidden_sizes: Sequence[int], output: int | Scale
+    ) -> None:
+        super().__init__()
+        self._output = output
+        numbers = {column: each for column, each in enumerate(features) if isinstance(each, Scale)}
+        codes = [
+            (column, code)
+            for column, each in enumerate(features)
+            if isinstance(each, Categories)
+            for code in range(len(each.categories) + 1)
+        ]
+        self._number_columns, self._code_columns = list(numbers), [column for column, _ in codes]
+        self.codes = nn.Buffer(torch.tensor([float(code) for _, code in codes]))
+        self.standardize = Standardize(list(numbers.values()))
+        width = len(features) + len(numbers) + len(codes)
+        self.mlp = Mlp(width, hidden_sizes, output if isinstance(output, int) else 1)
+
+    def forward(self, values_BF: Tensor) -> Tensor:
+        """Return logits or predictions for raw numbers and indices of categories; NaN is a missing value."""
+        parts = [values_BF.isnan().float()]
+        if self._number_columns:
+            scores = self.standardize(values_BF[:, self._number_columns])
+            parts.append(scores.nan_to_num().clamp(-_MAX_Z_SCORE, _MAX_Z_SCORE))
+        if self._code_columns:
+            parts.append((values_BF[:, self._code_columns] == self.codes).float())
+        outputs: Tensor = self.mlp(torch.cat(parts, dim=1))
+        return (
+            outputs if isinstance(self._output, int) else self._output.mean + self._output.std * outputs[:, 0]
+        )
+
+
+class _Tabular(ModuleKind[_OptionsT]):
+    def __init__(self, data: ModuleData, model_folder: Path | None) -> None:
+        super().__init__(data, model_folder)
+        if not data.inputs or self.options.features.keys() != set(data.inputs):
+            raise InvalidInputError("data/options: features must describe exactly the columns of data.inputs")
+        self._features = {column: self.options.features[column] for column in data.inputs}
+
+    @classmethod
+    def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
+        """Find each column's scale or categories."""
+        features = {name: _fit_feature(name, [row[name] for row in rows]) for name in data.inputs}
+        return {"features": {name: each.model_dump() for name, each in features.items()}}
+
+    def list_bins(self) -> Mapping[str, Sequence[str]]:
+        """Return the ranges or categories of each column."""
+        return {
+            name: each.bins.names if isinstance(each, Scale) else [*each.categories, "other", "missing"]
+            for name, each in self._features.items()
+        }
+
+    def assign_bins(self, example: ArrayExample) -> Sequence[int]:
+        """Return the range or category of each of a row's values."""
+        return list(map(_assign_bin, self._features.values(), example.inputs.tolist()))
+
+    def save(self, model: nn.Module, options: ExportOptions, folder: Path) -> tuple[str, str]:
+        """Export to ONNX."""
+        lines = ["`inputs` has these columns, with NaN for a missing value:", ""]
+        for name, each in self._features.items():
+            codes = [] if isinstance(each, Scale) else enumerate([*each.categories, "any other"])
+            meaning = ", ".join(f"{code} for {category}" for code, category in codes) or "the raw number"
+            lines.append(sanitize_line(f"* {name}: {meaning}"))
+        lines += ["", f"`outputs` holds the {'logits' if self.data.labels else 'predictions'}."]
+        return save_onnx(model, [len(self._features)], "\n".join(lines), folder)
+
+    def _parse_inputs(self, fields: Fields) -> list[float]:
+        return [_parse_feature(name, each, fields[name]) for name, each in self._features.items()]
+
+
+class TabularClassification(_Tabular[TabularOptions], Classifier[TabularOptions]):
+    """Predicts a row's label. With `hidden_sizes = []`, this is logistic regression."""
+
+    options_type = TabularOptions
+
+    def parse(self, fields: Fields) -> tuple[list[float], int]:
+        """Return one number for each input column, and the label's index."""
+        return self._parse_inputs(fields), self.parse_label(fields)
+
+    def build_model(self) -> nn.Module:
+        """Return a model that starts by giving all labels the same probability."""
+        return TabularModel(list(self._features.values()), self.options.hidden_sizes, len(self.labels))
+
+
+class TabularRegression(_Tabular[RegressionOptions]):
+    """Predicts a number. With `hidden_sizes = []`, this is linear regression."""
+
+    options_type = RegressionOptions
+
+    @classmethod
+    def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
+        """Also set the loss scale to the error of predicting the mean."""
+        target = Scale.fit(_parse_numbers([row[data.target] for row in rows]))
+        features = super().calibrate(data, rows, model_folder)
+        return {**features, "target_mean": target.mean, "loss_scale": target.std}
+
+    def parse(self, fields: Fields) -> tuple[list[float], float]:
+        """Return one number for each input column, and the target."""
+        if math.isnan(target := parse_number(self.data.target, fields[self.data.target])):
+            raise InvalidRecordError(self.data.target, "empty")
+        return self._parse_inputs(fields), target
+
+    def build_model(self) -> nn.Module:
+        """Return a model that starts by predicting the mean."""
+        return TabularModel(list(self._features.values()), self.options.hidden_sizes, self._target_scale)
+
+    def nll(self, outputs: Tensor, targets: Tensor) -> Tensor:
+        """Return the Gaussian negative log-likelihood, without its constant."""
+        return ((outputs - targets) / self.options.loss_scale).square() / 2
+
+    def metrics(self, outputs: Tensor, targets: Tensor) -> Mapping[str, float]:
+        """Return RMSE, MAE and MARD."""
+        return compute_regression_metrics(outputs, targets)
+
+    def list_bins(self) -> Mapping[str, Sequence[str]]:
+        """Return the bins of each column, including the target."""
+        return {**super().list_bins(), self.data.target: self._target_scale.bins.names}
+
+    def assign_bins(self, example: ArrayExample) -> Sequence[int]:
+        """Return the bins of a row's values, including its target."""
+        return [*super().assign_bins(example), self._target_scale.bins.assign(float(example.target))]
+
+    @property
+    def _target_scale(self) -> Scale:
+        return Scale(mean=self.options.target_mean, std=self.options.loss_scale)
+
+
+def _parse_feature(name: str, feature: Scale | Categories, value: Any) -> float:
+    if isinstance(feature, Scale):
+        return parse_number(name, value)
+    if not (text := parse_text(name, value)):
+        return math.nan
+    return float(feature.categories.index(text) if text in feature.categories else len(feature.categories))
+
+
+def _assign_bin(feature: Scale | Categories, value: float) -> int:
+    if isinstance(feature, Scale):
+        return feature.bins.assign(value)
+    return len(feature.categories) + 1 if math.isnan(value) else int(value)
+
+
+def _parse_numbers(values: Sequence[Any]) -> list[float]:
+    numbers = []
+    for value in values:
+        with suppress(InvalidRecordError):
+            numbers.append(parse_number("", value))
+    return numbers
+
+
+def _fit_feature(name: str, values: Sequence[Any]) -> Scale | Categories:
+    present = [value for value in values if value not in (None, "")]
+    if len(numbers := _parse_numbers(present)) >= _MIN_COVERAGE * len(present):
+        return Scale.fit(numbers)
+    counts = Counter(parse_text(name, value) for value in present if not isinstance(value, list | dict))
+    frequent = {
+        text: count
+        for text, count in counts.most_common(_MAX_CATEGORIES)
+        if count >= MIN_SHARED_RECORDS and 0 < len(text) <= 80
+    }
+    if sum(frequent.values()) < _MIN_COVERAGE * len(present):
+        raise InvalidInputError(
+            f"the column {name!r} holds neither numbers nor a few categories; choose the columns with "
+            "--column inputs=A,B,C, and name an identifier with --column patient=NAME"
+        )
+    return Categories(categories=tuple(sorted(frequent)))
