@@ -16,7 +16,7 @@ from tests.bench._size import TINY
 from tests.support import kind_data
 from tests.support.kind_data import Rows
 
-_NER_SENTENCES = 1500
+_NER_SENTENCES = 1000
 """Of 5,424. With all of them, the benchmark would take hours on two cores."""
 
 

@@ -1,6 +1,6 @@
 """Compares federated, central and single-network training for the built-in task kinds, and tries a poisoner.
 
-Every task uses the unchanged draft for its largest network's data, and default terms. Central training makes
+Every task uses the draft for its largest network's data, and default terms. Central training makes
 the same passes over all networks' training records.
 
 Each round is played again from the same parent with one more network, which trains on falsified targets. It
@@ -92,6 +92,9 @@ class _Experiment:
         sample = write_rows(work / "sample.jsonl", max(task.networks, key=len))
         draft = tomllib.loads(build_module_draft(task.kind, [sample], task.columns, task.options, base))
         draft["training"]["seed"] = seed
+        if model and not TINY:
+            # A third of the time, because the output of the lower blocks is cached.
+            draft["adapter"]["layers_to_transform"] = [4, 5]
         (work / "draft.json").write_text(json.dumps(draft))
         spec = self._spec = init_adapter(work / "draft.json", self._cache, work)
         self._terms = Terms.parse(spec.default_terms | ({"rounds": 1} if TINY else {}))
@@ -133,7 +136,12 @@ class _Experiment:
         return learner.train(self._initial.adapter, examples, str(training["seed"]), 1, _ignore).tensors
 
     def _train_federated(self, result: _Result) -> Tensors:
-        spec, terms, parent, site_cache = self._spec, self._terms, self._initial, SiteCache()
+        spec, terms, parent, site_cache = (
+            self._spec,
+            self._terms,
+            self._initial,
+            SiteCache(self._spec.digest, self._kind),
+        )
         honest = {
             name: _Network(spec, {name: folder}, self._cache, _THREADS, site_cache)
             for name, folder in self._folders.items()

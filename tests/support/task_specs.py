@@ -43,3 +43,19 @@ def task_spec(manifest: Manifest | None = None, **parts: Any) -> TaskSpec:
 def changed(spec: TaskSpec, **parts: Any) -> TaskSpec:
     """Return a revalidated copy of ``spec`` with some fields replaced."""
     return TaskSpec.parse(json.dumps(json.loads(spec.canonical_bytes()) | parts).encode())
+
+
+def to_tabular(spec: TaskSpec) -> TaskSpec:
+    """Return the spec as that of a risk model without a base model. Its manifest is unchanged."""
+    data = {"inputs": ["age", "ward"], "target": "readmitted", "labels": ["no", "yes"], "options": {"a": [1]}}
+    return changed(
+        spec,
+        name="readmission",
+        base_model={"source": {"kind": "none"}, "digest": "0x" + "00" * 32},
+        adapter={"method": "full"},
+        data={"kind": "tabular-classification", **data},
+        example=None,
+        tolerance_micronats=35_000,
+        early_stopping={"rounds": 2, "min_improvement_micronats": 1400},
+        aggregation={"rule": "mean"},
+    )

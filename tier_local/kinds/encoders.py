@@ -20,6 +20,7 @@ from contracts.task.adapter import Adapter
 from contracts.task.data import ModuleData, ShortName
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.features import MIN_SHARED_RECORDS, TOKEN_BINS
+from tier_local.kinds.frozen_blocks import FrozenBlockCache
 from tier_local.kinds.layers import HiddenSizes, Mlp, save_onnx
 from tier_local.kinds.metrics import compute_entity_metrics
 from tier_local.kinds.module import (
@@ -115,11 +116,16 @@ class _TextEncoder(ModuleKind[_OptionsT]):
 class _FineTuned(_TextEncoder[_OptionsT]):
     _auto_class: ClassVar[str]
 
+    def __init__(self, data: ModuleData, model_folder: Path | None) -> None:
+        super().__init__(data, model_folder)
+        self._cache = FrozenBlockCache()
+
     def forward(self, model: nn.Module, inputs: Tensor) -> Tensor:
         """Return the logits for padded token ids."""
         is_token_BT = inputs != IGNORE_INDEX
         input_ids_BT = inputs.where(is_token_BT, self._tokenizer.pad_token_id or 0)
-        logits: Tensor = model(input_ids=input_ids_BT, attention_mask=is_token_BT.long()).logits
+        with self._cache.skip_blocks(model, [row[row != IGNORE_INDEX] for row in inputs]):
+            logits: Tensor = model(input_ids=input_ids_BT, attention_mask=is_token_BT.long()).logits
         return logits
 
     def attach(self, model: nn.Module, adapter: Adapter) -> AttachedAdapter:

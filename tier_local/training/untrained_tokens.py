@@ -30,7 +30,7 @@ def find_untrained_tokens(folder: Path, candidates: Collection[int]) -> list[int
                 rows_VH = weights.get_tensor(name).float()
                 mean_1H = rows_VH.mean(dim=0, keepdim=True)
                 limit = _MIN_RELATIVE_DISTANCE * torch.cdist(mean_1H, rows_VH).median()
-                for token in candidates:
+                for token in (each for each in candidates if each < len(rows_VH)):
                     row_1H = rows_VH[token : token + 1]
                     nearest = torch.cdist(row_1H, rows_VH)[0].kthvalue(2).values
                     if min(nearest, row_1H.norm(), (row_1H - mean_1H).norm()) < limit:

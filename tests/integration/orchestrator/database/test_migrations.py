@@ -19,7 +19,7 @@ from orchestrator.migrations.migrate import alembic_config, migrate
 from orchestrator.migrations.revision import UnknownSchemaError, is_migrated, revisions
 from tests.support.databases import Databases, all_rows
 
-SCHEMAS = {"0106": "fd7aeef56e8d5209", "0107": "cde6c81ad812cbdd"}
+SCHEMAS = {"0106": "fd7aeef56e8d5209", "0107": "cde6c81ad812cbdd", "0108": "49d8f18c9c926317"}
 """Schema digests by revision. A released digest never changes: add a migration and a new entry."""
 
 
@@ -66,8 +66,15 @@ def test_first_schema_is_migrated_to_that_of_the_models(tmp_path: Path, database
     migrate(url := databases.empty(tmp_path))
     engine = open_engine(url)
     with engine.begin() as connection:
-        for column in ("contacts.version", "sites.version", "webhooks.node", "webhooks.signer"):
+        for column in (
+            "contacts.version",
+            "sites.version",
+            "webhooks.node",
+            "webhooks.signer",
+            "evaluations.metrics",
+        ):
             connection.exec_driver_sql("ALTER TABLE {} DROP COLUMN {}".format(*column.split(".")))
+        connection.exec_driver_sql("DROP TABLE template_statistics")
         connection.exec_driver_sql("UPDATE alembic_version SET version_num = '0106'")
     migrate(url)
     with engine.begin() as connection:

@@ -7,7 +7,9 @@ from typing import Any
 
 import pytest
 
+from collegium import HubRejectedError
 from contracts.adapter.manifest import MOMENTUM_PREFIX
+from contracts.api.statistics import DatasetStatistics
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
@@ -22,7 +24,7 @@ from tests.integration.orchestrator.worker.test_retention import age, retention
 from tests.support.databases import Databases, statements
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import INITIAL_ADAPTER, NETWORKS, adapter, build_terms, task_spec, tensors
-from tests.support.task_specs import changed
+from tests.support.task_specs import changed, to_tabular
 
 TEMPLATE = task_spec("template")
 
@@ -212,3 +214,36 @@ def test_task_continues_from_a_model_without_its_momentum(rig: Rig) -> None:
         ).momentum
         is None
     )
+
+
+def test_another_kind_keeps_its_templates_data_and_calibration(rig: Rig) -> None:
+    rig.admit_networks()
+    template = to_tabular(TEMPLATE)
+    draft = {"name": "risk", "task_template": task_template(rig, template).json()["task_template"]}
+    assert extract_error(rig, draft) == ("kind", "invalid")
+    draft["kind"] = "template"
+    assert extract_error(rig, draft | {"labels": ["a", "b"]}) == ("labels", "unused")
+    rig.sign_action(rig.post("/v1/drafts", draft))
+    (task,) = rig.step_until(lambda: rig.get("/v1/tasks")["items"])
+    spec = load_spec(rig.artifacts, task["spec_digest"])
+    assert (spec.data, spec.early_stopping) == (template.data, template.early_stopping)
+    assert task["terms"]["tolerance_micronats"] == 35_000
+    assert rig.post("/v1/drafts/preview", rig.get("/v1/tasks/1/draft"))["problem"] is None
+
+
+def test_a_network_reports_only_its_own_statistics_for_a_template(rig: Rig) -> None:
+    rig.admit_networks()
+    task_template(rig)
+    own, other = (network.address for network in NETWORKS[:2])
+    client, path = rig.make_node_client(own), f"/v1/task-templates/{TEMPLATE.digest}"
+    for records in (10, 20):
+        counts = DatasetStatistics(
+            sites=1, records=records, heldout_records=0, patients=0, labels={}, features={}
+        )
+        client.report_statistics(own, TEMPLATE.digest, counts)
+    for node, digest in ((other, TEMPLATE.digest), (own, TEMPLATE.initial_adapter_digest)):
+        with pytest.raises(HubRejectedError):
+            client.report_statistics(node, digest, counts)
+    assert [each["statistics"]["records"] for each in rig.get(f"{path}/statistics")["items"]] == [20]
+    rig.admin.delete(path)
+    assert rig.get(f"{path}/statistics")["items"] == []

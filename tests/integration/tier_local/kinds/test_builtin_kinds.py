@@ -25,13 +25,14 @@ from tier_local.training import model_cache
 
 FAST = {"training": {"learning_rate": 0.01, "epochs": 4.0, "steps": 40}}
 LORA = {"adapter": {"method": "lora", "rank": 4, "alpha": 8}}
+UPPER = {"adapter": {"layers_to_transform": [1]}}
 CASES = {
     "table": ("tabular-classification", make_table, None, {}, "auroc"),
     "regression": ("tabular-regression", make_stays, None, FAST, "rmse"),
     "series": ("forecasting", make_series, None, FAST, "rmse"),
-    "bert": ("text-classification", make_sentences, "bert", FAST, "auprc"),
-    "distilbert": ("text-classification", make_sentences, "distilbert", FAST, "auprc"),
-    "roberta": ("text-classification", make_sentences, "roberta", FAST, "auprc"),
+    "bert": ("text-classification", make_sentences, "bert", FAST | UPPER, "auprc"),
+    "distilbert": ("text-classification", make_sentences, "distilbert", FAST | UPPER, "auprc"),
+    "roberta": ("text-classification", make_sentences, "roberta", FAST | UPPER, "auprc"),
     "tags": ("token-classification", make_sentences, "bert", FAST, "f1"),
     "embeddings": ("embedding-classification", make_sentences, "bert", FAST, "auroc"),
     "cnn": ("image-classification", make_images, None, {}, "auroc"),

@@ -222,7 +222,7 @@ def test_non_canonical_encoding_is_rejected() -> None:
         [("", (1,))],
         [("a", ())],
         [("a", (0,))],
-        [("a", (1, 1, 1, 1, 1))],
+        [("a", (1, 1, 1, 1, 1, 1))],
     ],
 )
 def test_manifest_requires_unique_sorted_names_and_valid_shapes(
