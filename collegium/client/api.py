@@ -239,6 +239,10 @@ class Client(Session):
         """Remove a task template."""
         self.delete(f"/v1/task-templates/{spec_digest}")
 
+    def template_spec(self, template: str) -> bytes:
+        """Return the JSON of a task template's spec. Compare its digest after parsing it."""
+        return self.send("GET", f"/v1/task-templates/{template}/spec").content
+
     def statistics(self, template: str) -> Iterator[StatisticsResponse]:
         """List the counts that the networks have reported for the task template with this digest."""
         return self._list(StatisticsResponse, f"/v1/task-templates/{template}/statistics")

@@ -118,10 +118,13 @@ def prepare(
         group_near_duplicates([record_text(line) for line in checked.lines]) if checked.lines else np.zeros(0)
     )
     unique = np.unique(groups, return_index=True)[1]
+    if checked.patients:
+        # Likewise, one record of each patient.
+        unique = unique[np.unique(np.array(checked.patients)[unique], return_index=True)[1]]
     if len(unique) < MIN_RECORDS:
         raise InvalidInputError(
-            f"{path} has {len(unique)} usable records after deduplication, but the demo needs "
-            f"{MIN_RECORDS}; run `collegium local data check` to see why records were dropped"
+            f"{path} has {len(unique)} usable records without duplicates and repeated patients, but the "
+            f"demo needs {MIN_RECORDS}; run `collegium local data check` to see why records were dropped"
         )
     label_token_ids = Encoder(tokenizer, data_spec).label_token_ids
     workload = Workload.for_laptop(

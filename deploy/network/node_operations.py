@@ -270,14 +270,16 @@ class Node:
         """Count the hospitals' records for a task template, and with `share` send the hub the sum."""
         if not is_digest(template):
             raise MachineCommandError(f"{template!r} is not a digest: 0x and 64 hex digits are needed")
-        config, spec = self.config, TaskSpec.parse(self._sign_in().spec_bytes(template))
+        with self._open_client() as hub:
+            spec = TaskSpec.parse(hub.template_spec(template))
+        if spec.digest != template:
+            raise ConflictError(f"the hub sent the spec {spec.digest} instead", "wrong_spec")
         progress(f"asking the hospitals for their counts for {spec.name}")
-        statistics = collect_statistics(spec, Network.read(config.file))
+        statistics = collect_statistics(spec, Network.read(self.config.file))
         if share:
-            with Client(
-                config.hub_url, self.request_hub_token(), transport=build_hub_transport(config)
-            ) as hub:
-                hub.report_statistics(config.address, template, statistics)
+            # The first token may have expired meanwhile.
+            with self._open_client() as hub:
+                hub.report_statistics(self.config.address, template, statistics)
         return statistics
 
     def request_hub_token(self) -> str:
@@ -313,6 +315,11 @@ class Node:
 
     def _sign_in(self) -> HttpHub:
         return connect_hub(self.config, self.request_hub_token())
+
+    def _open_client(self) -> Client:
+        return Client(
+            self.config.hub_url, self.request_hub_token(), transport=build_hub_transport(self.config)
+        )
 
     def _open_member(self) -> Member:
         return Member.from_config(self.config, self._sign_in())

@@ -36,6 +36,8 @@ def train(context: TrainingContext) -> Tensors:
     spec = context.spec
     if spec.data.kind != "chat":
         raise ValueError(f"the trl trainer supports only chat tasks, not {spec.data.kind}")
+    if spec.data.strata and spec.data.stratum_weights == "equal":
+        raise ValueError('the trl trainer cannot weight strata: set data.stratum_weights to "examples"')
 
     # Use no more CPU threads than the hospital allows.
     os.environ["TOKENIZERS_PARALLELISM"] = "false"

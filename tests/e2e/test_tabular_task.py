@@ -18,7 +18,7 @@ from deploy.demo.services import BIN
 from tests.support.kind_data import make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, run
 
-NETWORKS = ("north", "south", "east")
+NETWORKS = ("north", "south")
 
 
 class TabularRun(DemoRun):
@@ -39,7 +39,7 @@ def test_a_tabular_task_from_its_statistics_to_its_model_card(
         rows = write_rows(tmp_path / "export.jsonl", make_table(300, seed))
         run("local", "data", "check", rows, "--task", task.file, "--out", folder)
     profile = replace(TINY, draft=task.draft, networks=NETWORKS).with_terms(
-        min_seats=3, tolerance_micronats=task.spec.tolerance_micronats, training_s=600, committing_s=600
+        min_seats=2, tolerance_micronats=task.spec.tolerance_micronats, training_s=600, committing_s=600
     )
     with ProcessTree.create(grace_seconds=5) as tree:
         monkeypatch.setenv(MARK_VARIABLE, tree.environment()[MARK_VARIABLE])

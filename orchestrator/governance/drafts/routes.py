@@ -1,7 +1,7 @@
 """REST endpoints for task templates and task drafts."""
 
 from http import HTTPStatus
-from typing import Annotated
+from typing import Annotated, Any
 
 from fastapi import APIRouter, Path
 
@@ -49,6 +49,16 @@ def put_task_template(digest: TaskTemplateInPath, services: ServicesDep, _: Call
 def delete_task_template(digest: TaskTemplateInPath, services: ServicesDep, _: Caller) -> None:
     """Remove a task template. Tasks created from it are not affected."""
     services[DraftService].delete_template(digest)
+
+
+@router.get("/task-templates/{digest}/spec")
+def get_template_spec(digest: TaskTemplateInPath, services: ServicesDep, _: Caller) -> dict[str, Any]:
+    """Get a task template's spec, for which a network can count its records."""
+    return (
+        services[DraftService]
+        .load_template(digest)
+        .model_dump(mode="json", by_alias=True, exclude_unset=True)
+    )
 
 
 @router.put("/nodes/{node}/statistics/{digest}")

@@ -93,6 +93,12 @@ class DraftService:
             _require_template(unit, spec_digest).task_template = None
             unit[SpecRepository].delete_statistics(spec_digest)
 
+    def load_template(self, spec_digest: str) -> TaskSpec:
+        """Return a task template's spec, or raise `NotFoundError`."""
+        with self.database.read() as unit:
+            _require_template(unit, spec_digest)
+        return load_spec(self.artifacts, spec_digest)
+
     def store_statistics(
         self, spec_digest: str, node: str, statistics: DatasetStatistics
     ) -> StatisticsResponse:

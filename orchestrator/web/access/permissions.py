@@ -92,6 +92,7 @@ ALLOWED: dict[str, tuple[Role, ...]] = {
     "preview_draft": _ADMIN,
     "draft_task": _ADMIN,
     "get_task_draft": _ADMIN,
+    "get_template_spec": ("admin", "operator"),
     "list_statistics": _ADMIN,
     "report_statistics": ("operator",),
     # Governance actions. The signature authorises the call, so a member needs only an auditor's token.

@@ -236,6 +236,7 @@ def test_a_network_reports_only_its_own_statistics_for_a_template(rig: Rig) -> N
     task_template(rig)
     own, other = (network.address for network in NETWORKS[:2])
     client, path = rig.make_node_client(own), f"/v1/task-templates/{TEMPLATE.digest}"
+    assert TaskSpec.parse(client.template_spec(TEMPLATE.digest)).digest == TEMPLATE.digest
     for records in (10, 20):
         counts = DatasetStatistics(
             sites=1, records=records, heldout_records=0, patients=0, labels={}, features={}
