@@ -482,6 +482,10 @@ def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
         "this site no longer trains or votes on them" if withdrawal.is_withdrawn else "nothing was changed"
     )
     yield f"{withdrawal.records} records; {outcome}."
+    if len(counts := withdrawal.records_by_dataset) > 1:
+        yield "By data set: " + ", ".join(f"{name} {count}" for name, count in counts.items())
+    for name in withdrawal.blocked_datasets:
+        yield f"Warning: {name} names no patients. After a withdrawal, no task can use it until it does."
     if withdrawal.patients_not_found:
         yield f"Warning: the site knows no record of {withdrawal.patients_not_found} of the patients."
     if withdrawal.records_not_found:

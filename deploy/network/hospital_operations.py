@@ -7,7 +7,7 @@ import tempfile
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, BinaryIO, Literal, Self, TypeVar
 
@@ -115,6 +115,8 @@ class Withdrawal(BaseModel):
 
     `records_not_found` counts those that match no readable record of the site, for example because of a typo.
     `patients_not_found` counts the patients of whom the site knows no record. Their future ones are excluded.
+    `records_by_dataset` shows a data set that uses other identifiers as 0. `blocked_datasets` name no
+    patients, so the site stops using them until they are registered with a patient column.
     """
 
     records: int
@@ -122,6 +124,8 @@ class Withdrawal(BaseModel):
     records_never_used: int
     patients: int
     patients_not_found: int
+    records_by_dataset: dict[str, int]
+    blocked_datasets: list[str]
     is_withdrawn: bool
     rounds: list[RoundUse]
     notices: list[WithdrawalNotice]
@@ -403,19 +407,27 @@ class Hospital:
                 raise MachineCommandError(
                     f"patient {number}: give only the identifier, without quotation marks"
                 )
-        present = [
-            each for folder in self.settings.find_datasets().values() for each in _read_dataset(folder)
-        ]
+        datasets = {
+            name: list(_read_dataset(folder)) for name, folder in self.settings.find_datasets().items()
+        }
+        present = [record for each in datasets.values() for record in each]
+        unnamed = [name for name, each in datasets.items() if not all(record.patient for record in each)]
+        # A row that is given without its patient stands for every row with these values.
+        given = {record.identity for record in selected}
+        matches = [each for each in present if replace(each, patient=None).identity in given]
+        matched = {replace(each, patient=None).identity for each in matches}
+        unmatched = [each for each in selected if each.identity not in matched]
         # Only `check_dataset` writes patients' hashes, and only into the site's own folder.
-        if patients and not (self._has_own_data_folder() and all(record.patient for record in present)):
+        if patients and (not self._has_own_data_folder() or 0 < len(unnamed) == len(datasets)):
             raise ConflictError(
-                "nothing was withdrawn: a data set names no patients. Register it with a patient "
+                "nothing was withdrawn: the site's records name no patients. Register them with a patient "
                 "column, or select the records themselves",
                 "no_patient_column",
             )
         with consent.open_ledger(self.settings.state_folder) as ledger:
-            hashes = ledger.hash_records(selected)
-            not_found = hashes - ledger.hash_records(present)
+            hashes = ledger.hash_records([*matches, *unmatched])
+            stored = {name: ledger.hash_records(each) for name, each in datasets.items()}
+            not_found = hashes.difference(*stored.values())
             ledger.link_patients(present)
             by_patient = {
                 each: ledger.find_patient_records(each) for each in map(ledger.hash_patient, patients)
@@ -434,6 +446,8 @@ class Hospital:
             records_never_used=len(hashes.difference(*(use.hashes for use in uses))),
             patients=len(by_patient),
             patients_not_found=sum(not found for found in by_patient.values()),
+            records_by_dataset={name: len(each & hashes) for name, each in stored.items()},
+            blocked_datasets=unnamed if patients else [],
             is_withdrawn=not dry_run,
             rounds=[
                 RoundUse(**asdict(use.round_info), records=len(use.hashes), time_unix_s=use.time_unix_s)

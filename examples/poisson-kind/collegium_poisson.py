@@ -23,8 +23,11 @@ class PoissonRegression(ModuleKind):
         return inputs, count
 
     def build_model(self) -> nn.Module:
-        """Return a linear model with one output for each row."""
-        return nn.Sequential(nn.Linear(len(self.data.inputs), 1), nn.Flatten(0))
+        """Return a linear model that starts by predicting a count of 1."""
+        linear = nn.Linear(len(self.data.inputs), 1)
+        for parameter in linear.parameters():
+            nn.init.zeros_(parameter)
+        return nn.Sequential(linear, nn.Flatten(0))
 
     def nll(self, outputs: Tensor, targets: Tensor) -> Tensor:
         """Return half the deviance: the negative log-likelihood, less that of a perfect prediction."""

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.output import JsonOption, print_result
+from collegium.cli.output import JsonOption, print_result, print_status
 from collegium.system.files import atomic_write
 from tier_local.cli.common import handle_errors
 from tier_local.cli.data import ColumnOption, FilesArgument
@@ -47,7 +47,7 @@ def draft(
             from tier_local.data.module_drafts import build_module_draft
 
             base_model = obtain(model, model_cache) if model else None
-            text = build_module_draft(kind, files, column or (), option or (), base_model)
+            text = build_module_draft(kind, files, column or (), option or (), base_model, print_status)
         elif model is None or kind or option:
             raise InvalidInputError(
                 "a causal language model needs --model, and neither --kind nor --option: its kind follows "

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from collegium.cli.output import JsonOption, print_result, progress_bars
+from collegium.cli.output import JsonOption, print_result, print_status, progress_bars
 from contracts.sanitize import sanitize_text
 from tier_local.cli.common import handle_errors
 from tier_local.cli.data import ColumnOption
@@ -90,9 +90,16 @@ def evaluate(
         if isinstance(spec.data, ModuleData):
             if medical_set or num_samples:
                 raise InvalidInputError("--medical-set and --num-samples need a causal language model")
+            if spec.data.labels and len(spec.data.labels) == 2:
+                print_status(sanitize_text(f"the positive label is {spec.data.labels[1]!r}"))
             kind = load_module_kind(spec.data, _prepare_base_model(spec, model_cache))
             report = _evaluate_module(
-                spec, kind, adapters, load_field_records(kind, records, column or ()), limit, threads
+                spec,
+                kind,
+                adapters,
+                load_field_records(kind, records, column or (), print_status),
+                limit,
+                threads,
             )
         else:
             test_records = (

@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 
 _MAX_LOCATIONS = 5
 _MIN_PROSE_WORDS = 5
+_MIN_DISTINCT = 0.8
+"""Identical rows stay on one side of a split, and count once in a vote. Too many would distort both."""
 _PROGRESS_RECORDS = 1000
 UNLIMITED_TOKENS = 1 << 20
 """A `max_tokens` that no record exceeds, because a record has at most this many bytes."""
@@ -246,6 +248,14 @@ def write_split(checked: CheckResult, folder: Path, patient_hashes: Sequence[byt
     Raises:
         InvalidInputError: One of the two sets would be empty, or the files cannot be written.
     """
+    if (
+        checked.features
+        and not checked.patients
+        and len(set(checked.lines)) < _MIN_DISTINCT * len(checked.lines)
+    ):
+        raise InvalidInputError(
+            "many records are identical; remove the copies, or tell them apart with --column patient=NAME"
+        )
     texts, strata_N = list(map(record_text, checked.lines)), np.array(checked.strata, dtype=np.int64)
     split = (
         split_patients(checked.patients, texts, strata_N)

@@ -20,6 +20,7 @@ from tier_local.data.layouts import Layout, detect_layouts
 from tier_local.data.row_files import RowFile
 from tier_local.data.split import Split
 from tier_local.errors import InvalidInputError
+from tier_local.kinds.features import UNUSUAL_BINS
 from tier_local.kinds.registry import load_module_kind
 from tier_local.training.encoding import load_tokenizer
 from tier_local.training.model_size import require_fits_context
@@ -165,6 +166,8 @@ def format_check_report(report: Mapping[str, Any]) -> str:
             lines.append(
                 f"{feature}: " + ", ".join(f"{name} ({count})" for name, count in counts.items() if count)
             )
+            if 2 * sum(counts.get(name, 0) for name in UNUSUAL_BINS) > report["usable"]:
+                lines.append(f"  warning: most values of {feature} are missing, or not among its categories")
         lines += _strata_lines(report["strata"], report["min_stratum_records"])
         lines.append(
             f"{report['patients']} patients; each is either trained on or held out"

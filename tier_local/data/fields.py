@@ -5,6 +5,7 @@ Only the task's columns are kept, so a site stores nothing that the task does no
 
 import base64
 import json
+import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from decimal import Decimal
@@ -18,15 +19,17 @@ from tier_local.data.check import CheckResult, check_rows
 from tier_local.data.columns import COLUMN_ALIASES, Columns, has_value
 from tier_local.data.layouts import describe_columns, get_nested, match_label, parse_patient
 from tier_local.data.row_files import BinaryText, Row, RowFile
-from tier_local.data.series import collect_series
+from tier_local.data.series import CONCEPT, collect_series
 from tier_local.errors import InvalidInputError
-from tier_local.training.cells import parse_text
+from tier_local.training.cells import parse_category
 from tier_local.training.records import InvalidRecordError, Record, RecordReader, read_records
 
 if TYPE_CHECKING:
     from tier_local.kinds.module import ModuleKind
 
 _PATIENT_COLUMNS = (*COLUMN_ALIASES["patient"], "patient", "subject")
+_CONCEPT_COLUMNS = ("measurement_concept_id", "observation_concept_id", "itemid", "code.coding.0.code")
+"""Says what a row measures, in OMOP, MIMIC and FHIR."""
 _SAMPLE_ROWS = 1000
 
 
@@ -49,17 +52,17 @@ class Header:
         self.names = list(dict.fromkeys(name for row in self.rows for name in row if name))
 
     def find(self, candidates: Iterable[str]) -> str | None:
-        """Return the first of these columns that exists, ignoring case. It may be nested, as `outer.0`."""
+        """Return the first of these columns that exists, ignoring case, spaces and underscores."""
         for name in candidates:
             if name in self.names or any(get_nested(row, name) is not None for row in self.rows):
                 return name
-            if alike := [each for each in self.names if each.casefold() == name.casefold()]:
+            if alike := [each for each in self.names if _simplify(each) == _simplify(name)]:
                 return alike[0]
         return None
 
-    def find_patient(self) -> str | None:
-        """Return the column that has a usual name for a patient's identifier, if any."""
-        return self.find(_PATIENT_COLUMNS)
+    def list_patient_columns(self) -> list[str]:
+        """Return the columns that have a usual name for a patient's identifier, the preferred one first."""
+        return [column for name in _PATIENT_COLUMNS if (column := self.find([name]))]
 
 
 @dataclass(frozen=True)
@@ -77,6 +80,8 @@ class FieldLayout:
         Raises:
             InvalidInputError: A column is missing, or the task reads the patient's identifier.
         """
+        if "target" not in data.columns:
+            named = {data.target if role == "target" else role: name for role, name in named.items()}
         if unknown := named.keys() - {*data.columns, "patient", "time"}:
             raise InvalidInputError(
                 f"--column {min(unknown)}: expected patient, time or a column of the task"
@@ -88,16 +93,21 @@ class FieldLayout:
                     f"{file.path} has no column {name!r}; name it with --column {role}=NAME"
                 )
             found[role] = column
-        if "patient" not in found and (patient := header.find_patient()):
-            found["patient"] = patient
-        if found.get("patient") in map(found.get, data.columns):
-            raise InvalidInputError(f"{found['patient']!r} identifies patients, so no task may read it")
+        if identifiers := header.list_patient_columns():
+            found.setdefault("patient", identifiers[0])
+        read = {found[column] for column in data.columns}
+        if exposed := read.intersection([*identifiers, found.get("patient")]):
+            raise InvalidInputError(f"{min(exposed)!r} identifies patients, so no task may read it")
+        if len(read) < len(data.columns):
+            raise InvalidInputError(f"two of the task's columns are the same column of {file.path}")
+        if "time" in named and (concept := header.find(_CONCEPT_COLUMNS)) and concept not in read:
+            found[CONCEPT] = concept
         used = {*found.values(), *(name.partition(".")[0] for name in found.values())}
         columns = {role: (name,) for role, name in found.items()}
         return cls(data, columns, tuple(name for name in header.names if name not in used))
 
     def __str__(self) -> str:
-        shown = {role: names for role, names in self.columns.items() if names != (role,)}
+        shown = {role: names for role, names in self.columns.items() if names != (role,) or role == "patient"}
         columns = describe_columns({"target": self.columns[self.data.target]} | shown, self.unused)
         return f"{len(self.data.inputs)} input column(s) {columns}"
 
@@ -118,7 +128,7 @@ class FieldLayout:
             source, target = row.require_fields(), self.data.target
             fields = {role: _to_json(get_nested(source, name)) for role, (name,) in self.columns.items()}
             if self.data.labels:
-                fields[target] = match_label(parse_text(target, fields[target]), self.data.labels)
+                fields[target] = match_label(parse_category(target, fields[target]), self.data.labels)
             if "patient" in fields:
                 fields["patient"] = parse_patient(get_nested(source, self.columns["patient"][0]))
         except InvalidRecordError as error:
@@ -153,8 +163,15 @@ def check_fields(
     return result
 
 
-def load_field_records(kind: "ModuleKind[Any]", path: Path, columns: Sequence[str]) -> list[Record]:
+def load_field_records(
+    kind: "ModuleKind[Any]",
+    path: Path,
+    columns: Sequence[str],
+    on_rejected: Callable[[str], None] | None = None,
+) -> list[Record]:
     """Load a test set from a file in any supported format, or from a site's `heldout.jsonl`.
+
+    With `on_rejected`, the rows that a site would reject are left out, and it gets a message for each reason.
 
     Raises:
         InvalidInputError: The file cannot be read, or a record does not fit the task.
@@ -163,11 +180,18 @@ def load_field_records(kind: "ModuleKind[Any]", path: Path, columns: Sequence[st
         return list(read_records(path, kind.data))
     checked = check_fields(kind, detect_field_layouts([path], kind.data, columns), lambda _: None)
     for reason, rejected in checked.rejected.items():
-        raise InvalidInputError(f"{path} {rejected.locations[0]}: {reason}")
+        message = f"{path}: {rejected.records} record(s) rejected, first {rejected.locations[0]}: {reason}"
+        if on_rejected is None or not checked.lines:
+            raise InvalidInputError(message)
+        on_rejected(message)
     records = list(map(RecordReader(kind.data).record, checked.lines))
     for index, patient in enumerate(checked.patients):
         records[index] = replace(records[index], patient=sha256(patient.encode()).digest())
     return records
+
+
+def _simplify(name: str) -> str:
+    return re.sub("[ _]", "", name).casefold()
 
 
 def _to_json(value: Any) -> Any:

@@ -1,16 +1,16 @@
 """Generation of a draft for a task without a causal language model, calibrated on a sample of the data.
 
 From the data, the draft contains the names of columns, rounded scales, and the labels and categories that
-several records share.
+several patients share.
 """
 
 import json
 import math
+import random
+import re
 import tomllib
-from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
-from itertools import islice
+from collections import Counter, defaultdict
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -24,13 +24,14 @@ from contracts.task.base_model import NoSource, Source
 from contracts.task.data import ModuleData
 from tier_local.data.drafts import STRATUM_WEIGHTS_COMMENT, merge_spellings, to_toml, to_toml_pair
 from tier_local.data.fields import FieldLayout, Header, parse_assignments
+from tier_local.data.layouts import match_label
 from tier_local.data.row_files import RowFile
 from tier_local.data.task_files import parse_draft
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.features import MIN_SHARED_RECORDS, round_to_two_digits
 from tier_local.kinds.module import ArrayExample, Classifier, DraftDefaults, Fields, ModuleKind
 from tier_local.kinds.registry import compute_code_digest, import_kind
-from tier_local.training.cells import parse_cell, parse_text
+from tier_local.training.cells import parse_category, parse_cell
 from tier_local.training.records import InvalidRecordError, RecordReader
 from tier_local.training.scoring import MAX_LOSS_NATS
 
@@ -41,8 +42,39 @@ _MIN_IMPROVEMENT_SHARE = 0.002
 _RARE_LABEL_RATIO = 0.2
 _MIN_RARE_RECORDS = 50
 """With equal weights and fewer records of a label, one or two held-out patients would decide a vote."""
-_NEGATIVE_LABELS = {"0", "false", "no", "none", "negative", "normal"}
+_NEGATIVE_LABELS = {"0", "false", "no", "none", "negative", "normal", "benign", "healthy", "absent"}
+_IDENTIFIER = re.compile(r"(^|(?<!concept)[ _])id$", re.IGNORECASE)
 _MIN_INNER_STEPS, _MAX_INNER_ROUNDS, _MAX_STEPS = 10, 5, 2000
+
+
+class _Sample:
+    """A random sample with one record per patient, so that no patient's own value can look frequent."""
+
+    def __init__(
+        self, files: Sequence[RowFile], data: ModuleData, named: Mapping[str, str], has_labels: bool
+    ) -> None:
+        self.records, self.rejected = 0, Counter[str]()
+        self.patients_by_label: defaultdict[str, set[object]] = defaultdict(set)
+        generator, kept = random.Random(0), dict[object, tuple[float, Fields]]()
+        for row in (row for file in files for row in FieldLayout.detect(file, data, named).read(file)):
+            try:
+                fields = dict(row.require_fields())
+                patient = fields.get("patient", self.records)
+                if has_labels:
+                    label = fields[data.target] = parse_category(data.target, fields[data.target])
+                    self.patients_by_label[label].add(patient)
+            except InvalidRecordError as error:
+                self.rejected[str(error)] += 1
+                continue
+            self.records += 1
+            if (key := generator.random()) < kept.get(patient, (1.0,))[0]:
+                kept[patient] = key, fields
+            if len(kept) > 2 * _SAMPLE_RECORDS:
+                kept = dict(sorted(kept.items(), key=lambda item: item[1][0])[:_SAMPLE_RECORDS])
+        self.rows = [{column: each[column] for column in data.columns} for _, each in kept.values()]
+        if len(kept) < MIN_SHARED_RECORDS:
+            reasons = "".join(f"; rejected: {reason}" for reason, _ in self.rejected.most_common(1))
+            raise InvalidInputError(f"a draft needs usable records of {MIN_SHARED_RECORDS} patients{reasons}")
 
 
 def build_module_draft(
@@ -51,6 +83,7 @@ def build_module_draft(
     columns: Sequence[str] = (),
     options: Sequence[str] = (),
     base_model: tuple[Source, Path] | None = None,
+    warn: Callable[[str], None] = lambda _: None,
 ) -> str:
     """Return a draft task spec as commented TOML, after trying one backward pass with it.
 
@@ -60,6 +93,7 @@ def build_module_draft(
         columns: `target=NAME`, `inputs=A,B`, `patient=NAME` or `time=NAME`. Default: detected.
         options: The kind's options as `NAME=JSON`, which override the calibrated ones.
         base_model: The source and the local folder of a pretrained model.
+        warn: Receives a message about each kind of record that the task would reject.
 
     Raises:
         InvalidInputError: The kind is unknown, or does not fit the data, the options or the model.
@@ -72,39 +106,41 @@ def build_module_draft(
     section |= _select_columns(Header(files[0]), kind_type.defaults, named)
     others = {role: column for role, column in named.items() if role not in ("inputs", "target")}
     data = _parse_data(section)
-    if issubclass(kind_type, Classifier):
-        data = _parse_data(section := section | _select_labels(_read_rows(files, data, others), data.target))
+    sample = _Sample(files, data, others, has_labels=issubclass(kind_type, Classifier))
+    if sample.patients_by_label:
+        data = _parse_data(section := section | _select_labels(sample, data.target))
     kind_type.check_task(data, folder)
-    records = sum(1 for _ in _read_rows(files, data, others))
-    if records < MIN_SHARED_RECORDS:
-        raise InvalidInputError(
-            f"a draft needs {MIN_SHARED_RECORDS} readable records, and there are {records}"
-        )
-    rows = list(islice(_read_rows(files, data, others), 0, None, records // _SAMPLE_RECORDS + 1))
     try:
-        calibrated = {**kind_type.calibrate(data, rows, folder), **given}
+        chosen = dict(kind_type.calibrate(data, sample.rows, folder))
     except InvalidRecordError as error:
-        raise InvalidInputError(f"no record is usable: {error}") from None
-    kind = kind_type(_parse_data(section | {"options": calibrated}), folder)
-    baseline_nats = _try_model(kind, _render(kind, source, records, baseline_nats=1), _encode(kind, rows))
-    return _render(kind, source, records, baseline_nats)
+        raise InvalidInputError(f"the records do not fit {name}: {error}") from None
+    for key, value in given.items():
+        is_table = isinstance(value, dict) and isinstance(chosen.get(key), dict)
+        chosen[key] = chosen[key] | value if is_table else value
+    kind = kind_type(_parse_data(section | {"options": chosen}), folder)
+    examples = _encode(kind, sample)
+    for reason, count in sample.rejected.most_common():
+        warn(f"warning: at least {count} record(s) would be rejected: {reason}")
+    baseline_nats = _try_model(kind, _render(kind, source, sample.records, baseline_nats=1), examples)
+    return _render(kind, source, sample.records, baseline_nats)
 
 
 def _parse_data(section: Mapping[str, Any]) -> ModuleData:
     try:
-        return ModuleData.model_validate_json(json.dumps(section))
+        return ModuleData.model_validate_json(json.dumps(section, default=str))
     except ValidationError as error:
         raise InvalidInputError(describe_validation_error(error, "the columns")) from None
 
 
 def _select_columns(header: Header, defaults: DraftDefaults, named: Mapping[str, str]) -> dict[str, Any]:
     if (target := header.find([named["target"]] if "target" in named else defaults.target)) is None:
-        raise InvalidInputError("cannot find the column to predict; name it with --column target=NAME")
+        wanted = named.get("target") or " or ".join(defaults.target)
+        raise InvalidInputError(f"there is no column {wanted} to predict; name it with --column target=NAME")
     if "inputs" in named:
-        inputs = named["inputs"].split(",")
+        inputs = [name.strip() for name in named["inputs"].split(",")]
     elif defaults.inputs is None:
-        roles = {target, header.find_patient(), *(header.find([name]) for name in named.values())}
-        inputs = [name for name in header.names if name not in roles]
+        roles = {target, *header.list_patient_columns(), *(header.find([name]) for name in named.values())}
+        inputs = [name for name in header.names if name not in roles and not _IDENTIFIER.search(name)]
     else:
         inputs = list(filter(None, [header.find(defaults.inputs)]))
     if defaults.inputs is None:
@@ -123,26 +159,12 @@ def _expand_vector(header: Header, name: str) -> list[str]:
     )
 
 
-def _read_rows(files: Sequence[RowFile], data: ModuleData, named: Mapping[str, str]) -> Iterator[Fields]:
-    for file in files:
-        for row in FieldLayout.detect(file, data, named).read(file):
-            if isinstance(row.fields, Mapping):
-                yield {column: row.fields[column] for column in data.columns}
-
-
-def _select_labels(rows: Iterator[Fields], target: str) -> dict[str, Any]:
-    found = Counter[str]()
-    for row in rows:
-        if isinstance(row[target], list):
-            raise InvalidInputError(
-                f"{target!r} holds lists, but this kind predicts one label for each record"
-            )
-        with suppress(InvalidRecordError):
-            found[parse_text(target, row[target])] += 1
+def _select_labels(sample: _Sample, target: str) -> dict[str, Any]:
+    found = Counter({label: len(patients) for label, patients in sample.patients_by_label.items()})
     counts = {label: n for label, n in merge_spellings(found).items() if label and n >= MIN_SHARED_RECORDS}
     if len(counts) < 2:
         raise InvalidInputError(
-            f"{target!r} needs two labels with at least {MIN_SHARED_RECORDS} records each"
+            f"{target!r} needs two labels with at least {MIN_SHARED_RECORDS} patients each"
         )
     labels = sorted(counts)
     if len(labels) == 2:
@@ -151,17 +173,18 @@ def _select_labels(rows: Iterator[Fields], target: str) -> dict[str, Any]:
     return {"labels": labels, "stratum_weights": "equal" if has_rare else "examples"}
 
 
-def _encode(kind: ModuleKind[Any], rows: Sequence[Fields]) -> list[ArrayExample]:
-    reader, examples, reasons = RecordReader(kind.data), [], Counter[str]()
-    for row in rows:
+def _encode(kind: ModuleKind[Any], sample: _Sample) -> list[ArrayExample]:
+    data, reader, examples = kind.data, RecordReader(kind.data), []
+    for row in sample.rows:
+        if data.labels:
+            row[data.target] = match_label(row[data.target], data.labels)
         try:
-            examples += kind.encode(
-                [reader.record(json.dumps({"fields": kind.prepare(row)}).encode())]
-            ).examples
+            record = reader.record(json.dumps({"fields": kind.prepare(row)}).encode())
+            examples += kind.encode([record]).examples
         except (InvalidRecordError, InvalidInputError) as error:
-            reasons[str(error)] += 1
-    if len(examples) < reasons.total():
-        raise InvalidInputError(f"most records are not usable: {reasons.most_common(1)[0][0]}")
+            sample.rejected[str(error)] += 1
+    if 2 * len(examples) < len(sample.rows):
+        raise InvalidInputError(f"most records are not usable: {sample.rejected.most_common(1)[0][0]}")
     return examples
 
 
@@ -174,7 +197,7 @@ def _try_model(kind: ModuleKind[Any], draft: str, examples: Sequence[ArrayExampl
     if not 0.001 < baseline_nats < MAX_LOSS_NATS:
         raise InvalidInputError(
             f"a naive prediction has a loss of {baseline_nats:.3g}, but votes compare only losses between "
-            f"0 and {MAX_LOSS_NATS:g} nats; check the target and the loss scale"
+            f"0 and {MAX_LOSS_NATS:g} nats; check the scales of the inputs and the target"
         )
     return baseline_nats
 

@@ -17,6 +17,7 @@ import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from glob import glob
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Literal, cast
 
@@ -51,6 +52,7 @@ _OLD_WORKBOOK = b"\xd0\xcf\x11\xe0"
 _IN_WORKBOOKS = {"[Content_Types].xml", "mimetype"}
 _MISSING = {"NULL", "NaN", "nan", "<NA>", "\\N"}
 """CSV cells that mean a missing value. "None" and "N/A" are not listed: they can be real labels."""
+_METADATA_FILES = ("metadata.csv", "metadata.jsonl", "metadata.parquet")
 _IMAGE_SUFFIXES = (".png", ".jpg", ".jpeg", ".tif", ".tiff", ".bmp", ".webp")
 _CHUNK_BYTES = 1 << 20
 _MAX_CHARACTERS = 1 << 24
@@ -247,10 +249,15 @@ def _is_image(path: Path) -> bool:
 
 def _image_rows(folder: Path) -> Iterator[Row]:
     """Read Hugging Face's ImageFolder layout: `LABEL/FILE`, or `metadata.*` with a `file_name` column."""
-    if metadata := min(folder.glob("metadata.*"), default=None):
+    if metadata := next((folder / name for name in _METADATA_FILES if (folder / name).is_file()), None):
         rows = RowFile.detect(metadata).rows()
     else:
-        files = sorted(each.relative_to(folder) for each in folder.rglob("[!.]*") if each.is_file())
+        files = sorted(
+            Path(each) for each in glob("**", root_dir=folder, recursive=True) if (folder / each).is_file()
+        )
+        if any(len(each.parts) > 2 for each in files):
+            # The innermost folder is often named after the patient.
+            raise InvalidInputError(f"{folder} has folders below those of its labels; add a metadata.csv")
         rows = (
             Row(n, {"file_name": str(each), "label": each.parent.name}) for n, each in enumerate(files, 1)
         )

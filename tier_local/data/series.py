@@ -7,9 +7,12 @@ from datetime import UTC, datetime
 from statistics import fmean
 
 from tier_local.data.row_files import Row
+from tier_local.errors import InvalidInputError
 from tier_local.training.cells import parse_number
 from tier_local.training.records import InvalidRecordError
 
+CONCEPT = "measured concept"
+"""The optional field that says what a row measures."""
 _MAX_GAP_STEPS = 100
 _MAX_SERIES_VALUES = 20_000
 """Keeps a record well below its size limit."""
@@ -27,16 +30,23 @@ def collect_series(rows: Iterable[Row], columns: Sequence[str], step_minutes: fl
         rows: In any order, each with `patient`, `time` (ISO 8601) and the columns.
         columns: The names of the measured values.
         step_minutes: The interval of the series.
+
+    Raises:
+        InvalidInputError: The rows measure different things.
     """
+    concepts = set()
     by_patient: defaultdict[str, list[_Reading]] = defaultdict(list)
     for row in rows:
         try:
             fields = row.require_fields()
+            concepts.add(str(fields.get(CONCEPT)))
             values = [parse_number(column, fields[column]) for column in columns]
             reading = _parse_minutes(fields["time"]), row.number, values
             by_patient[fields["patient"]].append(reading)
         except InvalidRecordError as error:
             yield Row(row.number, error)
+    if len(concepts) > 1:
+        raise InvalidInputError("the table holds several kinds of measurement; select the rows of one")
     for patient, readings in by_patient.items():
         for steps in _cut(sorted(readings), step_minutes, _MAX_SERIES_VALUES // len(columns)):
             series = {

@@ -101,8 +101,9 @@ def fetch_reply(
         if job.kind == "evaluate":
             return FetchedReply(meta, reply, sums=_validated_sums(reply, job, spec))
         if job.kind == "statistics":
-            if reply.statistics is None:
-                raise JobFailedError("the reply has no statistics")
+            counts = reply.statistics
+            if counts is None or counts.sites != 1 or counts.labels.keys() - set(get_strata(spec.data)):
+                raise JobFailedError("the reply has no statistics for this task")
             return FetchedReply(meta, reply)
         if reply.adapter is None:
             raise JobFailedError("the reply has no adapter")

@@ -198,7 +198,8 @@ class TokenClassification(_FineTuned[TagOptions]):
     def parse(self, fields: Fields) -> tuple[list[int], list[int]]:
         """Return the token ids, and for each word's first token the index of its tag."""
         words, tags = (_parse_words(fields, column) for column in self.data.columns)
-        known = {key: index for index, tag in enumerate(self.options.tags) for key in (str(index), tag)}
+        by_name = {tag: index for index, tag in enumerate(self.options.tags)}
+        known = {str(index): index for index in by_name.values()} | by_name
         if len(tags) != len(words) or not known.keys() >= set(tags):
             raise InvalidRecordError(self.data.target, "every word needs one of the task's tags")
         tokens = self._tokenize(words)

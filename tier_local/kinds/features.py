@@ -13,7 +13,10 @@ from pydantic import Field
 from contracts.spec_model import SpecModel
 
 MIN_SHARED_RECORDS = 5
-"""Records that must share a name, or contribute to a mean, before a draft publishes it."""
+"""Patients who must share a name, or contribute to a mean, before a draft publishes it."""
+UNUSUAL_BINS = ("(other)", "(missing)")
+_OUTLIER_RANGES = 10
+"""A value this many times the central 90% range from the median is taken for a placeholder such as 99999."""
 
 
 @dataclass(frozen=True)
@@ -25,8 +28,8 @@ class Bins:
     @property
     def names(self) -> list[str]:
         """The name of each bin. A range includes its lower end."""
-        ranges = (f"{low:g} to {high:g}" for low, high in pairwise(self.edges))
-        return [f"< {self.edges[0]:g}", *ranges, f"≥ {self.edges[-1]:g}", "missing"]
+        ranges = (f"{low:.10g} to {high:.10g}" for low, high in pairwise(self.edges))
+        return [f"< {self.edges[0]:.10g}", *ranges, f"≥ {self.edges[-1]:.10g}", UNUSUAL_BINS[-1]]
 
     def assign(self, value: float) -> int:
         """Return the index of a value's bin."""
@@ -44,10 +47,13 @@ class Scale(SpecModel):
 
     @classmethod
     def fit(cls, values: Sequence[float]) -> Self:
-        """Estimate the scale, ignoring NaN. It is rounded, because every network can read a task."""
+        """Estimate the scale, without NaN and outliers. It is rounded, because a task is public."""
         present = [value for value in values if not math.isnan(value)]
         if len(present) < MIN_SHARED_RECORDS:
             return cls(mean=0.0, std=1.0)
+        low, median, high = np.quantile(present, [0.05, 0.5, 0.95])
+        if low < high:
+            present = [each for each in present if abs(each - median) <= _OUTLIER_RANGES * (high - low)]
         std = round_to_two_digits(float(np.std(present))) if min(present) < max(present) else 1.0
         return cls(mean=round(float(np.mean(present)), 1 - math.floor(math.log10(std))), std=std)
 

@@ -6,6 +6,7 @@ therefore never be both trained on and held out.
 Shapes: B series, T readings, W windows, L readings per window, C channels (the target is the last).
 """
 
+import math
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -18,7 +19,6 @@ from numpy.typing import NDArray
 from pydantic import Field
 from torch import Tensor, nn
 
-from contracts.sanitize import sanitize_line
 from contracts.spec_model import SpecModel
 from contracts.task.data import ModuleData
 from tier_local.errors import InvalidInputError
@@ -26,7 +26,8 @@ from tier_local.kinds.features import Bins, Scale, round_to_two_digits
 from tier_local.kinds.layers import HiddenSizes, Mlp, Standardize, save_onnx
 from tier_local.kinds.metrics import compute_regression_metrics
 from tier_local.kinds.module import ArrayExample, DraftDefaults, Fields, ModuleKind, parse_options
-from tier_local.training.cells import parse_list, parse_number
+from tier_local.training.cells import parse_cell, parse_list, parse_number
+from tier_local.training.model_card import escape_markdown
 from tier_local.training.records import InvalidRecordError
 from tier_local.training.task_kind import ExportOptions
 
@@ -98,9 +99,10 @@ class Forecasting(ModuleKind[ForecastingOptions]):
         series = series or [_cut_windows(rows[0], data, window)]
         latest_WC = np.concatenate([windows_WLC[:, -1] for windows_WLC, _ in series])
         errors_W = np.concatenate([targets_W for _, targets_W in series]) - latest_WC[:, -1]
+        error = Scale.fit(errors_W.tolist())
         scales = zip(data.columns, map(Scale.fit, latest_WC.T.tolist()), strict=True)
         return {
-            "loss_scale": round_to_two_digits(float(np.sqrt(np.mean(errors_W**2)))),
+            "loss_scale": round_to_two_digits(math.hypot(error.mean, error.std)),
             "features": {column: scale.model_dump() for column, scale in scales},
         }
 
@@ -140,14 +142,17 @@ class Forecasting(ModuleKind[ForecastingOptions]):
     def save(self, model: nn.Module, options: ExportOptions, folder: Path) -> tuple[str, str]:
         """Export to ONNX."""
         length, columns = self.options.context_length, self.data.columns
-        description = sanitize_line(
-            f"`inputs` holds the last {length} raw readings, oldest first, of: {', '.join(columns)}. "
+        names = escape_markdown(", ".join(columns))
+        description = (
+            f"`inputs` holds the last {length} raw readings, oldest first, of: {names}. "
             f"`outputs` is the forecast for {self.options.horizon} step(s) after the last."
         )
         return save_onnx(model, [length, len(columns)], description, folder)
 
 
 def _cut_windows(fields: Fields, data: ModuleData, window: Window) -> tuple[_Array, _Array]:
+    if isinstance(parse_cell(fields[data.target]), int | float):
+        raise InvalidRecordError(data.target, "one reading, not a series; pass --column time=NAME")
     series = [[parse_number(name, each) for each in parse_list(name, fields[name])] for name in data.columns]
     if len(set(map(len, series))) > 1:
         raise InvalidRecordError("the record", "its series differ in length")

@@ -24,7 +24,7 @@ _POOLER = "pooler"
 
 
 def load_encoder(folder: Path, auto_class: str, labels: Sequence[str] = ()) -> nn.Module:
-    """Load an encoder in float32, with a randomly initialized head for these labels.
+    """Load an encoder in float32, with a head for these labels: its own if the size fits, or a random one.
 
     Raises:
         InvalidInputError: The model is no encoder, does not support `auto_class`, or lacks a weight.

@@ -14,15 +14,15 @@ import torch
 from pydantic import Field
 from torch import Tensor, nn
 
-from contracts.sanitize import sanitize_line
 from contracts.spec_model import SpecModel
 from contracts.task.data import ModuleData, ShortName
 from tier_local.errors import InvalidInputError
-from tier_local.kinds.features import MIN_SHARED_RECORDS, Scale
+from tier_local.kinds.features import MIN_SHARED_RECORDS, UNUSUAL_BINS, Scale
 from tier_local.kinds.layers import HiddenSizes, Mlp, Standardize, save_onnx
 from tier_local.kinds.metrics import compute_regression_metrics
 from tier_local.kinds.module import ArrayExample, Classifier, Fields, ModuleKind
-from tier_local.training.cells import parse_number, parse_text
+from tier_local.training.cells import parse_category, parse_number
+from tier_local.training.model_card import escape_markdown
 from tier_local.training.records import InvalidRecordError
 from tier_local.training.task_kind import ExportOptions
 
@@ -106,14 +106,17 @@ class _Tabular(ModuleKind[_OptionsT]):
 
     @classmethod
     def calibrate(cls, data: ModuleData, rows: Sequence[Fields], model_folder: Path | None) -> Fields:
-        """Find each column's scale or categories."""
-        features = {name: _fit_feature(name, [row[name] for row in rows]) for name in data.inputs}
-        return {"features": {name: each.model_dump() for name, each in features.items()}}
+        """Find the scale or the categories of each column that the options do not describe yet."""
+        given = data.options.get("features")
+        names = [name for name in data.inputs if not (isinstance(given, dict) and name in given)]
+        return {
+            "features": {name: _fit_feature(name, [row[name] for row in rows]).model_dump() for name in names}
+        }
 
     def list_bins(self) -> Mapping[str, Sequence[str]]:
         """Return the ranges or categories of each column."""
         return {
-            name: each.bins.names if isinstance(each, Scale) else [*each.categories, "other", "missing"]
+            name: each.bins.names if isinstance(each, Scale) else [*each.categories, *UNUSUAL_BINS]
             for name, each in self._features.items()
         }
 
@@ -127,7 +130,7 @@ class _Tabular(ModuleKind[_OptionsT]):
         for name, each in self._features.items():
             codes = [] if isinstance(each, Scale) else enumerate([*each.categories, "any other"])
             meaning = ", ".join(f"{code} for {category}" for code, category in codes) or "the raw number"
-            lines.append(sanitize_line(f"* {name}: {meaning}"))
+            lines.append(escape_markdown(f"* {name}: {meaning}"))
         lines += ["", f"`outputs` holds the {'logits' if self.data.labels else 'predictions'}."]
         return save_onnx(model, [len(self._features)], "\n".join(lines), folder)
 
@@ -195,7 +198,7 @@ class TabularRegression(_Tabular[RegressionOptions]):
 def _parse_feature(name: str, feature: Scale | Categories, value: Any) -> float:
     if isinstance(feature, Scale):
         return parse_number(name, value)
-    if not (text := parse_text(name, value)):
+    if not (text := parse_category(name, value)):
         return math.nan
     return float(feature.categories.index(text) if text in feature.categories else len(feature.categories))
 
@@ -215,10 +218,10 @@ def _parse_numbers(values: Sequence[Any]) -> list[float]:
 
 
 def _fit_feature(name: str, values: Sequence[Any]) -> Scale | Categories:
-    present = [value for value in values if value not in (None, "")]
+    present = [text for value in values if (text := parse_category(name, value))]
     if len(numbers := _parse_numbers(present)) >= _MIN_COVERAGE * len(present):
         return Scale.fit(numbers)
-    counts = Counter(parse_text(name, value) for value in present if not isinstance(value, list | dict))
+    counts = Counter(present)
     frequent = {
         text: count
         for text, count in counts.most_common(_MAX_CATEGORIES)
@@ -226,7 +229,7 @@ def _fit_feature(name: str, values: Sequence[Any]) -> Scale | Categories:
     }
     if sum(frequent.values()) < _MIN_COVERAGE * len(present):
         raise InvalidInputError(
-            f"the column {name!r} holds neither numbers nor a few categories; choose the columns with "
-            "--column inputs=A,B,C, and name an identifier with --column patient=NAME"
+            f"the column {name!r} holds neither plain numbers (5.4, not 5,4 or <5) nor categories that "
+            f"{MIN_SHARED_RECORDS} patients share; clean it, or leave it out with --column inputs=A,B,C"
         )
     return Categories(categories=tuple(sorted(frequent)))

@@ -86,12 +86,14 @@ class ConsentLedger:
             raise PolicyRefusalError(
                 Rule.CONSENT, "patients were withdrawn, but records name no patient: register them again"
             )
-        withdrawn = self.withdrawn_hashes()
-        return (
-            [record for record in records if withdrawn.isdisjoint((self._hash(record), record.patient))]
-            if withdrawn
-            else records
-        )
+        if not (withdrawn := self.withdrawn_hashes()):
+            return records
+        # A row may have been withdrawn before its table had a patient column.
+        return [
+            each
+            for each in records
+            if withdrawn.isdisjoint((each.patient, self._hash(each), self._hash(replace(each, patient=None))))
+        ]
 
     def log_use(self, round_info: RoundInfo, records: Sequence[Record], now_unix_s: int) -> None:
         """Store the keyed hashes of the records that a round used, so that a withdrawal can be traced to it.

@@ -15,7 +15,7 @@ The groups are stored in the hospital's consent ledger (`consent`), as keyed has
 import json
 import random
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from contracts.task.data import ChoicesData, Data
 from tier_local.policy.consent import ConsentLedger
@@ -52,11 +52,11 @@ def select_records(
     grouped = {member for group in groups for member in group}
     patients = {member: records[index].patient or member for member, index in indices.items()}
     represented = {patients[member] for member in grouped & patients.keys()}
-    # A patient's last record wins. It is from their rarest stratum, which the vote would otherwise miss.
-    sizes = Counter(strata.values())
-    ordered = sorted(patients, key=lambda member: (-sizes[strata[member]], member))
-    waiting = {patients[member]: member for member in ordered if patients[member] not in represented}
-    new_groups = _form_groups({member: strata[member] for member in waiting.values()}, min_records)
+    waiting: defaultdict[bytes, list[bytes]] = defaultdict(list)
+    for member in sorted(patients):
+        if patients[member] not in represented:
+            waiting[patients[member]].append(member)
+    new_groups = _form_groups(_pick_one_each(waiting.values(), strata, data), min_records)
     ledger.add_vote_groups(min_records, new_groups)
     complete = [group for group in (*groups, *new_groups) if all(member in indices for member in group)]
     return _select_groups([[indices[member] for member in group] for group in complete], records, data)
@@ -103,10 +103,23 @@ def _select_groups(groups: Sequence[Sequence[int]], records: Sequence[Record], d
 def _content(record: Record, data: Data) -> bytes:
     """Serialize all that the record's loss depends on, so that any correction makes it another record."""
     if record.fields is not None:
-        # Two patients often have the same row in a table.
-        return json.dumps([record.identity, (record.patient or b"").hex()]).encode()
+        return record.identity.encode()
     label = data.labels[record.stratum] if isinstance(data, ChoicesData) else None
     return json.dumps([label, [(message.role, message.content) for message in record.messages]]).encode()
+
+
+def _pick_one_each(
+    patients: Iterable[Sequence[bytes]], strata: Mapping[bytes, int], data: Data
+) -> dict[bytes, int]:
+    """Pick one of each patient's records, which are in a secret order, and return them with their strata."""
+    picked, taken = {}, Counter[int]()
+    for members in sorted(patients, key=lambda members: len({strata[each] for each in members})):
+        # Equal weights need records of every stratum. Otherwise, any preference would bias the vote.
+        is_balanced = data.stratum_weights == "equal"
+        member = min(members, key=lambda each: taken[strata[each]]) if is_balanced else members[0]
+        picked[member] = strata[member]
+        taken[strata[member]] += 1
+    return picked
 
 
 def _form_groups(strata: Mapping[bytes, int], min_records: int) -> list[list[bytes]]:

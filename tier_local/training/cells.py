@@ -2,6 +2,7 @@
 
 import json
 import math
+import re
 from ast import literal_eval
 from contextlib import suppress
 from decimal import Decimal
@@ -9,7 +10,8 @@ from typing import Any
 
 from tier_local.training.records import InvalidRecordError
 
-_NAMED_NUMBERS = {"true": 1.0, "false": 0.0} | dict.fromkeys(("", "na", "n/a", "?", "."), math.nan)
+_MISSING = ("", "na", "n/a", "?", ".")
+_NAMED_NUMBERS = {"true": 1.0, "false": 0.0} | dict.fromkeys(_MISSING, math.nan)
 _MAX_MAGNITUDE = 1e18
 """The square of a larger number could overflow float32."""
 
@@ -46,6 +48,18 @@ def parse_text(field: str, value: Any) -> str:
         # Drop duplicates, such as the same completion from several annotators.
         return "\n".join(dict.fromkeys(parse_text(field, part) for part in value))
     raise InvalidRecordError(field, "neither text nor a number")
+
+
+def parse_category(field: str, value: Any) -> str:
+    """Return a cell as a label or category, which is empty if it is missing. Raises `InvalidRecordError`."""
+    if isinstance(value, list):
+        raise InvalidRecordError(field, "a list, but one value is needed")
+    text = parse_text(field, value)
+    # "Na" is sodium.
+    if text in _MISSING or text in ("NA", "N/A"):
+        return ""
+    # pandas writes 1.0 in an integer column that has a gap.
+    return text.removesuffix(".0") if re.fullmatch(r"-?[0-9]+\.0", text) else text
 
 
 def parse_number(field: str, value: Any) -> float:

@@ -1,6 +1,7 @@
 """The model card of an export: a README.md with Hugging Face Hub metadata."""
 
 import json
+import re
 from dataclasses import dataclass
 
 from contracts.sanitize import sanitize_line
@@ -10,6 +11,11 @@ from contracts.task.data import ChoicesData, ModuleData, TextData, require_langu
 from tier_local.training.auto_class import AutoClassName
 
 CARD_FILE = "README.md"
+
+
+def escape_markdown(text: str) -> str:
+    """Keep a name that the task's author chose from adding lines, links, HTML or code to a model card."""
+    return re.sub(r"[\\`\[\]<>|]", r"\\\g<0>", sanitize_line(text))
 
 
 def render_module_card(spec: TaskSpec, rounds: int | None, library: str, usage: str) -> str:
@@ -28,6 +34,7 @@ def render_module_card(spec: TaskSpec, rounds: int | None, library: str, usage: 
         rows["labels, in the order of the outputs"] = ", ".join(data.labels)
         if data.stratum_weights == "equal":
             rows["probabilities"] = "assume equally frequent labels; recalibrate them before use as risks"
+    rows = {name: escape_markdown(text) for name, text in rows.items()}
     if spec.base_model.source.kind != "none":
         rows["base model"] = f"`{spec.base_model.source}`, digest `{spec.base_model.digest}`"
     front_matter = _render_front_matter(spec, library, [])
@@ -146,7 +153,7 @@ print(tokenizer.decode(output[0, inputs["input_ids"].shape[1] :], skip_special_t
             sentence = "The model continues a text. Its chat template passes the message through unchanged. "
         if isinstance(data, ChoicesData):
             # The task's author chose the labels: keep them from injecting lines.
-            sentence = f"The model's possible responses are: {sanitize_line(', '.join(data.completions))}. "
+            sentence = f"The model's possible responses are: {escape_markdown(', '.join(data.completions))}. "
             if data.prompt != "{text}":
                 content = f"{data.prompt!r}.replace('{{text}}', text)"
         if data.system is None:

@@ -12,6 +12,7 @@ import codecs
 import json
 import re
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar
@@ -62,7 +63,8 @@ class Record:
     def identity(self) -> str:
         """The content by which the consent ledger recognizes the record."""
         if self.fields is not None:
-            return json.dumps(self.fields, sort_keys=True)
+            # Two patients often have the same row in a table.
+            return json.dumps([_normalize(self.fields), (self.patient or b"").hex()], sort_keys=True)
         # Ignore label and whitespace, so that correcting them does not change a record's identity.
         return json.dumps([(message.role, message.content.split()) for message in self.messages])
 
@@ -196,6 +198,20 @@ def normalize_patient_id(identifier: str) -> str:
 def is_plain_patient_id(identifier: str) -> bool:
     """Return whether a text is one identifier, and not a CSV row or an unresolved FHIR reference."""
     return identifier.isprintable() and re.fullmatch(r'[^#?",;]+', identifier) is not None
+
+
+def _normalize(value: Any) -> Any:
+    """Remove the differences between exports of the same values, such as 61, 61.0 and "61"."""
+    if isinstance(value, str):
+        with suppress(ValueError, RecursionError):
+            value = json.loads(value)
+    if isinstance(value, Mapping):
+        return {name: _normalize(part) for name, part in value.items()}
+    if isinstance(value, list):
+        return list(map(_normalize, value))
+    with suppress(TypeError, ValueError, OverflowError):
+        return f"{float(value):.7g}"
+    return value
 
 
 def _has_key(line: bytes, key: bytes) -> bool:

@@ -18,6 +18,7 @@ from tests.support.operator_api import open_client
 from tier_local.errors import PolicyRefusalError
 from tier_local.policy.consent import RoundInfo, open_ledger
 from tier_local.policy.vote_groups import select_records
+from tier_local.provisioning.hospital import build_default_policy, write_policy
 from tier_local.runners.commands import read_spec
 from tier_local.training.encoding import load_tokenizer
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, Message, Record, read_records_by_line
@@ -73,6 +74,7 @@ def home(task: Path, tmp_path: Path) -> Path:
     (home := tmp_path / "site").mkdir()
     paths = {"data_folder": "records", "model_cache": str(task.with_name("models"))}
     set_settings(home / "hospital.toml", name="north", network="aurora", ca_fingerprint="00" * 32, **paths)
+    write_policy(home / "policy" / "policy.json", build_default_policy("north", home / "records"))
     register(home, task, export(tmp_path / "note.csv", 1))
     return home
 

@@ -10,7 +10,7 @@ import pytest
 
 from contracts.api.statistics import DatasetStatistics
 from deploy.network.machine import ConflictError
-from tests.support.kind_data import make_series, make_table
+from tests.support.kind_data import make_series, make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.paths import REPOSITORY
 from tier_local.job.exchange import PARENT, decode_refusal_rule, decode_reply, is_failure
@@ -71,7 +71,7 @@ def test_statistics_hide_small_groups_of_patients(site: Site, table: DraftedTask
     site.join(table, rows=[*healthy, *one_patient, healthy[0] | {"ward": "Ward of Dr. Secret"}])
     found = count(site, table)
     assert (found.patients, found.labels) == (50, {"no": 50, "yes": 0})
-    assert found.features["ward"] == {"icu": 0, "medicine": 0, "surgery": 50, "other": 0, "missing": 0}
+    assert found.features["ward"] == {"icu": 0, "medicine": 0, "surgery": 50, "(other)": 0, "(missing)": 0}
     # Otherwise the total would give the hidden cell away.
     assert found.records == 50
     with lock_egress_log(site.home / "state") as log:
@@ -134,3 +134,47 @@ def test_a_third_partys_kind_runs_only_with_the_allowed_code(
         tmp_path / "out",
     )
     assert (tmp_path / "out" / "model.safetensors").exists()
+
+
+def test_patients_with_the_same_row_are_told_apart(site: Site, table: DraftedTask, tmp_path: Path) -> None:
+    rows = [row | {"age": 50, "lactate": 2} for row in make_table(300)]
+    site.join(table, rows=rows)
+    site.hospital.withdraw([], [], [], ["P0-1"], dry_run=False)
+    assert count(site, table).records == 295
+    anonymous = write_rows(
+        tmp_path / "rows", [{name: row[name] for name in table.spec.data.columns} for row in rows]
+    )
+    run("local", "data", "check", anonymous, "--task", table.file, "--out", tmp_path / "out", exit_code=2)
+
+
+@pytest.mark.parametrize(("weights", "low", "high"), [("examples", 0, 0.4), ("equal", 0.45, 0.55)])
+def test_a_vote_has_the_tasks_mix_of_labels(
+    site: Site, tmp_path: Path, weights: str, low: float, high: float
+) -> None:
+    rows = [row | {"patient_id": n % 1000} for n, row in enumerate(make_table(5000, prevalence=0.2))]
+    site.join(
+        task := DraftedTask(tmp_path, "tabular-classification", rows, data={"stratum_weights": weights})
+    )
+    no, yes = decode_reply(site.request(task, "evaluate")).sums[PARENT].records
+    assert low < yes / (no + yes) < high
+
+
+def test_another_export_of_a_table_keeps_its_vote_groups(site: Site, table: DraftedTask) -> None:
+    def count_voted() -> int:
+        return sum(decode_reply(site.request(table, "evaluate")).sums[PARENT].records)
+
+    site.join(table, rows=(rows := make_table(400)))
+    before = count_voted()
+    site.run("withdraw", "--heldout-line", 1)
+    site.join(table, rows=[row | {"age": f"{row['age']:.3f}"} for row in rows])
+    assert before - count_voted() >= 5
+
+
+def test_a_data_set_without_patients_does_not_prevent_a_withdrawal(site: Site, table: DraftedTask) -> None:
+    site.join(table, "named")
+    site.join(
+        table, "unnamed", [{name: row[name] for name in table.spec.data.columns} for row in make_table(50)]
+    )
+    done = site.hospital.withdraw([], [], [], ["P0-1"], dry_run=False)
+    assert (done.records_by_dataset, done.blocked_datasets) == ({"named": 1, "unnamed": 0}, ["unnamed"])
+    assert decode_refusal_rule(site.request(table, "train")) is Rule.CONSENT

@@ -98,7 +98,7 @@ def test_a_csv_file_keeps_only_the_tasks_columns(table: dict[str, Any], tmp_path
     (file := tmp_path / "export.csv").write_text("\n".join(lines))
     checked = check(table, file, "age=Alter")
     assert (checked.patients, checked.strata, len(checked.rejected)) == (["1"], [1], 2)
-    assert checked.features["lactate"]["missing"] == 1
+    assert checked.features["lactate"]["(missing)"] == 1
     assert "Secret" not in repr(checked)
     for columns in ([], ["age=MRN"], ["age=Alter", "weight=name"]):
         with pytest.raises(InvalidInputError):
@@ -140,6 +140,9 @@ def test_readings_become_series(tmp_path: Path) -> None:
     )
     assert list_fields(checked) == [{"values": [1, 2, None, 4]}, {"values": [7, 8]}]
     assert [each.locations for each in checked.rejected.values()] == [["line 7"]]
+    mixed = write_rows(tmp_path / "mixed", [row | {"measurement_concept_id": row["mg"] % 2} for row in rows])
+    with pytest.raises(InvalidInputError):
+        check(task, mixed, "values=mg", "time=at")
 
 
 def test_a_window_never_sees_its_target(tmp_path: Path) -> None:
@@ -166,6 +169,8 @@ def test_all_image_sources_give_the_same_pixels(tmp_path: Path) -> None:
     ):
         (example,) = kind.encode(load_field_records(kind, path, ["pixels=image"])).examples
         np.testing.assert_allclose(example.inputs[0] * 255, grey, atol=1e-3)
+    with pytest.raises(InvalidInputError, match="metadata"):
+        check(task, tmp_path, "pixels=image")
     (tmp_path / "outside.png").write_bytes(png.getvalue())
     (folder / "metadata.csv").write_text(
         "file_name,label,mrn\ntwelve-bits.png,normal,7\n../../outside.png,normal,8"
@@ -185,3 +190,28 @@ def test_metrics_match_hand_calculations() -> None:
     predicted = torch.tensor([[1, 0, 2, 1, 0], [1, 0, 1, 1, 1]])
     found = metrics.compute_entity_metrics(predicted, targets, ["O", "B-X", "I-X"])
     assert found == pytest.approx({"precision": 2 / 4, "recall": 2 / 3, "f1": 4 / 7})
+
+
+def test_a_draft_reads_no_identifier_and_publishes_no_patients_own_value(tmp_path: Path) -> None:
+    rows = [row | {"MRN": n, "hadm_id": n, "name": f"N{n}"} for n, row in enumerate(make_table(40))] * 6
+    with pytest.raises(InvalidInputError, match="'name'"):
+        draft(tmp_path, TABLE, rows)
+    found = draft(tmp_path, TABLE, rows, 'features={"name": {"categories": ["x"]}}')
+    assert found["data"]["inputs"] == ["age", "lactate", "ward", "name"]
+    for column in ("age=MRN", "age=LABEL"):
+        with pytest.raises(InvalidInputError):
+            check(found, tmp_path / "sample", column)
+
+
+def test_a_draft_copes_with_an_ordinary_export(tmp_path: Path) -> None:
+    rows = [
+        {"eye": "LR"[n % 2], "germ": "NA" if n % 20 else "MRSA", "crp": n % 7 if n else 99999, "label": label}
+        for n, label in enumerate(["1.0", "1", "0.0", "NA", 1] * 420)
+    ]
+    data = draft(tmp_path, TABLE, rows)["data"]
+    assert data["labels"] == ["0", "1"]
+    assert data["options"]["features"] == {
+        "eye": {"categories": ["L", "R"]},
+        "germ": {"categories": ["MRSA"]},
+        "crp": {"mean": 3, "std": 2},
+    }
