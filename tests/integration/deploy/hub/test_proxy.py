@@ -144,7 +144,8 @@ def test_flwr_cli_is_refused_from_outside(rig: FlowerRig, tmp_path: Path) -> Non
             timeout=60,
             check=False,
         )
-        return done.stdout + done.stderr
+        # A port such as 52403 must not pass for the status.
+        return re.sub(r"127\.0\.0\.1:\d+", "", done.stdout + done.stderr)
 
     with ThreadPoolExecutor(2) as pool:
         responses = list(pool.map(lambda arguments: flwr(arguments, tmp_path), attempts))

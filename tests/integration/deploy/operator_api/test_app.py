@@ -43,6 +43,7 @@ def client(file: Path) -> TestClient:
                 "put_hospital",
                 "certify_hospital",
                 "remove_hospital",
+                "report_statistics",
                 "rotate_key",
                 "create_hub_token",
             },

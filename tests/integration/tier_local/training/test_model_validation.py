@@ -98,9 +98,17 @@ def test_corrupt_model_is_rejected(tmp_path: Path, spoil: Callable[[Path], None]
 
 
 def test_non_causal_model_is_rejected(tmp_path: Path) -> None:
-    write(tmp_path / "made", "bert")
-    with pytest.raises(InvalidInputError, match=r"bert .*later tokens"):
+    write(tmp_path / "made", "bert-generation")
+    with pytest.raises(InvalidInputError, match=r"later tokens"):
         model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
+
+
+def test_encoder_is_cached_but_cannot_serve_as_a_causal_language_model(tmp_path: Path) -> None:
+    write(tmp_path / "made", "bert")
+    model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
+    (tmp_path / "draft.json").write_text(json.dumps(draft()))
+    with pytest.raises(InvalidInputError, match="--kind"):
+        commands.init_adapter(tmp_path / "draft.json", tmp_path / "cache", tmp_path)
 
 
 def test_model_name_cannot_be_reused_for_another_model(tmp_path: Path) -> None:
