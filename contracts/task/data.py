@@ -20,7 +20,7 @@ from contracts.spec_model import SpecModel
 
 ShortName = Annotated[str, StringConstraints(min_length=1, max_length=200)]
 KindName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63}$")]
-StratumWeights = Literal["equal", "examples"]
+StratumWeights = Literal["equal", "already_equal", "examples"]
 
 LANGUAGE_KINDS = ("chat", "choices", "text")
 BuiltinKind = Literal[
@@ -41,6 +41,8 @@ class _Data(SpecModel):
     Attributes:
         stratum_weights: Governs training and voting alike. With ``equal``, every stratum or label weighs the
             same, however rare. With ``examples``, every example does, which keeps probabilities calibrated.
+            ``already_equal`` is ``equal`` for strata that are about equally frequent over all hospitals:
+            averaging evens out each site's skew, so loss weights would only add noise.
         min_stratum_records: With equal weights, a vote ignores a stratum with fewer records in the network.
         max_vote_examples: Held-out examples that a site evaluates in a vote; None means all of them.
     """

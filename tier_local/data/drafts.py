@@ -62,6 +62,7 @@ _MIN_VOTE_EXAMPLES, _MAX_VOTE_EXAMPLES = 64, 1024
 
 STRATUM_WEIGHTS_COMMENT = """\
 # In training and in votes, "equal" gives every label or stratum the same weight, however rare it is.
+# "already_equal" learns faster if they are about equally frequent over all hospitals anyway.
 # "examples" gives every example the same weight, which keeps predicted probabilities calibrated."""
 
 _ANY_CHAT = ChatData(kind="chat", max_tokens=UNLIMITED_TOKENS)
@@ -235,7 +236,7 @@ def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) 
             reasoning=stats.reasoning > 0,
             multi_label="labels" in stats.roles,
         )
-    hint = ""
+    hint, counts = "", [stats.completions[label] for label in labels]
     if stats.options:
         hint = "\n\nAnswer with the letter of one option."
     elif len(labels) <= _MAX_LABELS_IN_PROMPT and not any("{text}" in label for label in labels):
@@ -248,6 +249,7 @@ def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) 
         system=stats.system or None,
         prompt="{text}" + hint,
         labels=labels,
+        stratum_weights="already_equal" if 2 * min(counts) >= max(counts) else "equal",
     )
 
 
@@ -318,7 +320,7 @@ layers_to_transform = "all"
 max_tokens = {max_tokens}
 too_long = {to_toml("cut" if data.kind != "choices" or fitting < _MIN_COVERAGE else "skip")}
 {STRATUM_WEIGHTS_COMMENT}
-stratum_weights = "equal"
+stratum_weights = {to_toml(data.stratum_weights)}
 # A stratum is ignored if the whole network has fewer records in it.
 min_stratum_records = 2
 # Held-out examples that each hospital evaluates in a vote.

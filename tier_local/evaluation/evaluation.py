@@ -191,7 +191,7 @@ def _evaluate_records(
     encoded = models.encoder.encode(records)
     strata_B = np.array([example.stratum for example in encoded.examples])
     counts = np.bincount(strata_B)
-    is_stratified = data.stratum_weights == "equal"
+    is_stratified = data.stratum_weights != "examples"
     counted_B = counts[strata_B] >= (data.min_stratum_records if is_stratified else 1)
     if not counted_B.any():
         raise InvalidInputError(

@@ -46,7 +46,7 @@ def evaluate_module(
         collate([each.target for each in examples]),
         np.array([each.stratum for each in examples]),
     )
-    cells_N = strata_N if spec.data.stratum_weights == "equal" else np.zeros_like(strata_N)
+    cells_N = strata_N if spec.data.stratum_weights != "examples" else np.zeros_like(strata_N)
     values: dict[str, defaultdict[str, list[float]]] = {}
     strata = {}
     for name, tensors in {BASE: None, **adapters}.items():

@@ -99,7 +99,7 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
         return
     min_stratum_records = spec.data.min_stratum_records
     if (
-        spec.data.stratum_weights == "equal"
+        spec.data.stratum_weights != "examples"
         and max(Counter(each.stratum for each in examples["evaluate"]).values()) < min_stratum_records
     ):
         yield note(

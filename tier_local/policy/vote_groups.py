@@ -115,7 +115,7 @@ def _pick_one_each(
     picked, taken = {}, Counter[int]()
     for members in sorted(patients, key=lambda members: len({strata[each] for each in members})):
         # Equal weights need records of every stratum. Otherwise, any preference would bias the vote.
-        is_balanced = data.stratum_weights == "equal"
+        is_balanced = data.stratum_weights != "examples"
         member = min(members, key=lambda each: taken[strata[each]]) if is_balanced else members[0]
         picked[member] = strata[member]
         taken[strata[member]] += 1

@@ -36,7 +36,7 @@ def compute_training_weights(strata_B: NDArray[np.int64], weights: StratumWeight
     that no single patient stands for a whole stratum.
     """
     counts_S = np.bincount(strata_B)
-    if weights == "examples":
+    if weights != "equal":
         return np.ones(len(counts_S))
     sizes_S = np.maximum(counts_S, POOLED_RECORDS_PER_STRATUM)
     return len(strata_B) / (float((counts_S / sizes_S).sum()) * sizes_S)

@@ -24,7 +24,7 @@ from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS, MAX_START_DELAY_
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Lora
-from contracts.task.data import ModuleData
+from contracts.task.data import ModuleData, get_strata
 
 _FIELDS = tuple(TaskDraft.model_fields)
 _DATA_FIELDS = {"kind", "system", "prompt", "labels", "label_words", "strata", "max_tokens", "too_long"}
@@ -125,7 +125,9 @@ def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str
     document |= _given(draft, {"name", "purpose"}) | {"initial_adapter_digest": initial_adapter_digest}
     inherited = {"template", "max_tokens", "min_stratum_records", "max_vote_examples"}
     of_model = template.data.model_dump(include=inherited, exclude_none=True)
-    of_model |= template.data.model_dump(include={"stratum_weights"}, exclude_unset=True)
+    # The weights were chosen for the template's strata.
+    if (draft.labels or draft.strata) == get_strata(template.data):
+        of_model |= template.data.model_dump(include={"stratum_weights"}, exclude_unset=True)
     if draft.kind != "template" and not isinstance(template.data, ModuleData):
         document["data"] = of_model | _given(draft, _DATA_FIELDS)
     if template.training.inner_rounds > 1:

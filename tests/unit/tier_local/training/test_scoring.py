@@ -3,8 +3,9 @@
 import math
 
 import numpy as np
+import pytest
 
-from tier_local.training.scoring import MAX_LOSS_NATS, StratumSums
+from tier_local.training.scoring import MAX_LOSS_NATS, StratumSums, compute_training_weights
 
 
 def sums(losses: list[float], records: list[int]) -> StratumSums:
@@ -44,3 +45,13 @@ def test_pooled_records_hide_their_strata_and_five_weigh_as_one_stratum() -> Non
 def test_no_stratum_or_a_nan_gives_nan() -> None:
     assert math.isnan(sums([0.0], [0]).loss_nats(1))
     assert math.isnan(sums([math.nan, 1.0], [1, 1]).loss_nats(1))
+
+
+def test_training_weights_match_the_vote() -> None:
+    strata = np.repeat([0, 1, 2], [99, 10, 1])
+    totals = np.bincount(strata) * compute_training_weights(strata, "equal")
+    assert totals == pytest.approx([50, 50, 10])
+    for weights in ("already_equal", "examples"):
+        assert compute_training_weights(strata, weights).tolist() == [1, 1, 1]
+    assert sums([100.0, 6.0], [100, 2]).loss_nats(1, "already_equal") == 2
+    assert sums([100.0, 6.0], [100, 2]).loss_nats(1, "examples") == 106 / 102
