@@ -54,6 +54,17 @@ class PromptTuning(SpecModel):
     num_virtual_tokens: Annotated[int, Field(ge=1, le=512)]
 
 
+class PTuning(SpecModel):
+    """P-tuning (arXiv:2103.10385): prompt tuning in which an MLP, the prompt encoder, computes the tokens.
+
+    The adapter holds the prompt encoder. An export holds only the virtual tokens.
+    """
+
+    method: Literal["p_tuning"]
+    num_virtual_tokens: Annotated[int, Field(ge=1, le=512)]
+    encoder_hidden_size: Annotated[int, Field(ge=1, le=8192)] = 128
+
+
 class PrefixTuning(SpecModel):
     """Prefix tuning (arXiv:2101.00190) without the projection: learned keys and values per block."""
 
@@ -67,4 +78,6 @@ class FullFineTuning(SpecModel):
     method: Literal["full"]
 
 
-Adapter = Annotated[Lora | Ia3 | PromptTuning | PrefixTuning | FullFineTuning, Field(discriminator="method")]
+Adapter = Annotated[
+    Lora | Ia3 | PromptTuning | PTuning | PrefixTuning | FullFineTuning, Field(discriminator="method")
+]

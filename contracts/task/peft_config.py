@@ -1,12 +1,16 @@
-"""PEFT's `adapter_config.json` for a task's adapter, derived without PyTorch or the base model."""
+"""PEFT's configuration and weights for a task's adapter, derived without PyTorch or the base model."""
 
-from contracts.task.adapter import FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning
+import numpy as np
+
+from contracts.adapter.manifest import Manifest, Tensors
+from contracts.task.adapter import FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning, PTuning
 from contracts.task.base_model import HubSource
 from contracts.task.data import LANGUAGE_KINDS
 from contracts.task.spec import TaskSpec
 
 PEFT_CONFIG_FILE = "adapter_config.json"
 PEFT_WEIGHTS_FILE = "adapter_model.safetensors"
+PEFT_PROMPT = "prompt_embeddings"
 PEFT_TASK_TYPES = dict.fromkeys(LANGUAGE_KINDS, "CAUSAL_LM") | {
     "text-classification": "SEQ_CLS",
     "token-classification": "TOKEN_CLS",
@@ -55,8 +59,20 @@ def build_peft_config(spec: TaskSpec) -> dict[str, object] | None:
                 "peft_type": tuning.method.upper(),
                 "num_virtual_tokens": tuning.num_virtual_tokens,
             }
+        case PTuning() as tuning:
+            return config | {"peft_type": "P_TUNING", **tuning.model_dump(exclude={"method"})}
         case FullFineTuning():
             return None
+
+
+def encode_virtual_tokens(encoder: Tensors) -> bytes:
+    """Run a p-tuning adapter's prompt encoder, and return the virtual tokens as PEFT's safetensors file."""
+    tokens = encoder["prompt_encoder.embedding.weight"]
+    for layer in (0, 2, 4):
+        weight, bias = (encoder[f"prompt_encoder.mlp_head.{layer}.{name}"] for name in ("weight", "bias"))
+        tokens = (np.maximum(tokens, 0) if layer else tokens) @ weight.T + bias
+    tensors = {PEFT_PROMPT: tokens}
+    return Manifest.from_tensors(tensors).encode(tensors)
 
 
 def _find_head(spec: TaskSpec) -> list[str]:

@@ -181,7 +181,7 @@ def _run(profile: Profile, folder: Path, options: "DemoOptions", *, keep: bool) 
     from deploy.demo.report import print_report, print_samples
     from deploy.demo.run import DemoRun
 
-    with new_run_folder(folder) as layout, _managed_processes():
+    with new_run_folder(folder) as layout, managed_processes():
         run = DemoRun(profile, layout, options, Console(stderr=True, highlight=False))
         try:
             report = run.run()
@@ -206,7 +206,7 @@ def _reopen(folder: Path) -> None:
     layout = RunLayout(folder.resolve())
     if not (layout.report.is_file() and layout.ports.is_file()):
         raise bad_input(f"{folder} holds no finished run: run the demo first, or give its --folder", "no_run")
-    with _lock_folder(folder), _managed_processes():
+    with _lock_folder(folder), managed_processes():
         hub = DemoHub(layout, HubAddresses.load(layout.ports))
         try:
             print_status("Restarting the chain and the hub")
@@ -236,7 +236,7 @@ def _lock_folder(folder: Path) -> Iterator[None]:
 
 
 @contextmanager
-def _managed_processes() -> Iterator[None]:
+def managed_processes() -> Iterator[None]:
     """Stop all descendant processes on exit, and turn stop signals and hub errors into ``CommandError``."""
     from collegium.system.processes import ProcessTree
 

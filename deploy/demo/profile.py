@@ -32,7 +32,8 @@ class InnerMode(StrEnum):
 class Profile:
     """A task draft, the task's on-chain terms (without digests and gate), and the networks' names."""
 
-    name: Literal["demo", "tiny"]
+    name: Literal["demo", "tiny", "prepared"]
+    """With ``prepared``, the caller provides the hospitals' records and the base model."""
     draft: Path
     terms: Mapping[str, int]
     networks: tuple[str, ...] = NETWORK_NAMES

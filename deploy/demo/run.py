@@ -235,7 +235,7 @@ class DemoRun:
         base = self._evaluator.evaluate_base()
         self._console.print(self.hub.sign_in_instructions(), markup=False, soft_wrap=True)
         with self._step("task", "Creating the task and collecting the networks' approvals"):
-            task = self._create_task(nodes)
+            task = self.create_task(nodes)
         with self._timed("rounds"):
             rounds, evaluations = self._follow_rounds(task)
         baselines, money = None, None
@@ -309,7 +309,7 @@ class DemoRun:
         elif self._profile.name == "demo":
             icd10.build(self._options.seed, self._layout.data, self._profile.networks, HOSPITALS_PER_NETWORK)
             self._add_model(DEMO_MODEL)
-        else:
+        elif self._profile.name == "tiny":
             toy_data.build(
                 self._options.seed, self._layout.data, self._profile.networks, HOSPITALS_PER_NETWORK
             )
@@ -398,7 +398,8 @@ class DemoRun:
             self._supervisor, self._layout, self._hosts, self._profile.networks, self._options.model_cache
         )
 
-    def _create_task(self, nodes: list[NetworkNode]) -> int:
+    def create_task(self, nodes: list[NetworkNode]) -> int:
+        """Have the council create the task and the nodes approve it; return its number."""
         layout = self._layout
         spec = TaskSpec.parse(layout.spec.read_bytes())
         treasury = Deployment.parse(layout.deployment.read_bytes()).treasury

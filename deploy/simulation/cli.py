@@ -14,7 +14,6 @@ import typer
 from collegium.cli.output import JsonOption, print_result, print_status, progress_bars
 from collegium.system.files import atomic_write
 from contracts.errors import ProtocolError
-from contracts.protocol.settlement import Standing
 from contracts.protocol.terms import Terms, parse_term_assignments
 from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
@@ -140,7 +139,7 @@ def _run(
             rounds.append(_describe_round(result))
             atomic_write(out / ADAPTER_FILE, result.model.data)
             atomic_write(out / REPORT_FILE, json.dumps(report, indent=2).encode())
-            print_status(_format_round(result))
+            print_status(str(result))
     lines = [
         f"validation loss after round {result.number}: {fmean(result.losses_after_nats.values()):.3f} nats"
     ]
@@ -160,12 +159,3 @@ def _describe_round(result: SimulatedRound) -> dict[str, object]:
         "losses_after_nats": result.losses_after_nats,
         "improvement_micronats": result.improvement_micronats,
     }
-
-
-def _format_round(result: SimulatedRound) -> str:
-    accepted = list(result.standings.values()).count(Standing.ACCEPTED)
-    before, after = fmean(result.losses_before_nats.values()), fmean(result.losses_after_nats.values())
-    return (
-        f"round {result.number}: {result.phase.name.lower()}, {accepted} of {len(result.standings)} "
-        f"proposals accepted, validation loss {before:.3f} -> {after:.3f} nats"
-    )

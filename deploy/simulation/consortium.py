@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
+from statistics import fmean
 
 from contracts.digests import sha256_digest
 from contracts.protocol import settlement
@@ -43,6 +44,18 @@ class SimulatedRound:
     losses_before_nats: Mapping[str, float]
     losses_after_nats: Mapping[str, float]
     improvement_micronats: int
+
+    @property
+    def accepted(self) -> list[str]:
+        """The networks whose proposals were accepted."""
+        return [name for name, each in self.standings.items() if each is settlement.Standing.ACCEPTED]
+
+    def __str__(self) -> str:
+        before, after = fmean(self.losses_before_nats.values()), fmean(self.losses_after_nats.values())
+        return (
+            f"round {self.number}: {self.phase.name.lower()}, {len(self.accepted)} of {len(self.standings)} "
+            f"proposals accepted, validation loss {before:.3f} -> {after:.3f} nats"
+        )
 
 
 def simulate_rounds(

@@ -235,7 +235,7 @@ def main(folder: Path) -> None:
         try:
             simulated = run.start()
             install_and_start(run.hub, folder, proxy_url)
-            run._create_task(simulated)
+            run.create_task(simulated)
             certify(operators := Operators(folder))
             take_part(operators, run.hub)
             do_routine_tasks(operators)

@@ -21,11 +21,6 @@ from tests.support.kind_tasks import DraftedTask, run
 NETWORKS = ("north", "south")
 
 
-class TabularRun(DemoRun):
-    def _prepare(self) -> Path:
-        return self._profile.draft
-
-
 def test_a_tabular_task_from_its_statistics_to_its_model_card(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -38,12 +33,12 @@ def test_a_tabular_task_from_its_statistics_to_its_model_card(
     for seed, folder in enumerate(layout.data / network / site for network in NETWORKS for site in HOSPITALS):
         rows = write_rows(tmp_path / "export.jsonl", make_table(300, seed))
         run("local", "data", "check", rows, "--task", task.file, "--out", folder)
-    profile = replace(TINY, draft=task.draft, networks=NETWORKS).with_terms(
+    profile = replace(TINY, name="prepared", draft=task.draft, networks=NETWORKS).with_terms(
         min_seats=2, tolerance_micronats=task.spec.tolerance_micronats, training_s=600, committing_s=600
     )
     with ProcessTree.create(grace_seconds=5) as tree:
         monkeypatch.setenv(MARK_VARIABLE, tree.environment()[MARK_VARIABLE])
-        demo = TabularRun(profile, layout, DemoOptions(1, False, tmp_path / "models"), Console())
+        demo = DemoRun(profile, layout, DemoOptions(1, False, tmp_path / "models"), Console())
         try:
             nodes, hub = demo.start(), demo.hub
             hub.run_command("models", "add-template", "--folder", str(layout.task))
@@ -54,7 +49,7 @@ def test_a_tabular_task_from_its_statistics_to_its_model_card(
             (reported,) = hub.client.statistics(task.spec.digest)
             assert (reported.statistics.sites, reported.statistics.labels) == (2, {"no": 360, "yes": 240})
 
-            number = demo._create_task(nodes)
+            number = demo.create_task(nodes)
             played = RoundWatcher(hub.client, layout, hub.supervisor, Console()).follow(number, 1, 900)
             assert played.phase is Phase.FINAL
             hub.run_command(*hub.verify_arguments(number))

@@ -8,7 +8,13 @@ from collegium.system.files import atomic_write, atomic_writer
 from collegium.system.privileges import create_folders, require_root_only
 from contracts.protocol.views import TaskView
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
-from contracts.task.peft_config import PEFT_CONFIG_FILE, PEFT_WEIGHTS_FILE, build_peft_config
+from contracts.task.parent import extract_adapter
+from contracts.task.peft_config import (
+    PEFT_CONFIG_FILE,
+    PEFT_WEIGHTS_FILE,
+    build_peft_config,
+    encode_virtual_tokens,
+)
 from tier_global.cli.sign_in import sign_in
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
@@ -57,8 +63,12 @@ def export_for_peft(spec: TaskSpec, adapter_file: Path) -> None:
     # An earlier export must not pass for this one.
     for file in (config_file, weights_file):
         file.unlink(missing_ok=True)
-    if (config := build_peft_config(spec)) is not None:
+    if (config := build_peft_config(spec)) is None:
+        return
+    if spec.adapter.method == "p_tuning":
+        atomic_write(weights_file, encode_virtual_tokens(extract_adapter(spec, adapter_file.read_bytes())))
+    else:
         with adapter_file.open("rb") as source, atomic_writer(weights_file) as target:
             chunks = iter(partial(source.read, _CHUNK_BYTES), b"")
             target.writelines(spec.manifest.extract_from(spec.parent_manifest, chunks))
-        atomic_write(config_file, f"{json.dumps(config, indent=2)}\n".encode())
+    atomic_write(config_file, f"{json.dumps(config, indent=2)}\n".encode())

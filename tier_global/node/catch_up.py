@@ -13,7 +13,7 @@ from tier_global.node.round_folder import RoundFolder
 from tier_global.rounds.files import RoundFileMissingError
 from tier_global.rounds.scoring import write_next_parent
 
-_MAX_EARLIER_ROUNDS = 8
+MAX_EARLIER_ROUNDS = 8
 
 log = logging.getLogger("collegium.node")
 
@@ -52,7 +52,7 @@ def _find_missed_rounds(
     if not spare_proposals:
         return []
     missed: list[RoundView] = []
-    for view in islice(earlier, _MAX_EARLIER_ROUNDS):
+    for view in islice(earlier, MAX_EARLIER_ROUNDS):
         if view.phase is not Phase.FINAL or view.aggregate_digest != digest:
             continue
         spare_proposals -= sum(proposal.accepted for proposal in view.proposals)

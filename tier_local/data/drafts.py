@@ -302,7 +302,7 @@ source = {to_toml(source.model_dump())}
 precision = "{preset.precision}"
 
 [adapter]
-# Other methods: rslora, dora, ia3, prompt_tuning, prefix_tuning and full.
+# Other methods: rslora, dora, ia3, prompt_tuning, p_tuning, prefix_tuning and full.
 # A higher rank has more capacity and a proportionally larger file. Keep alpha at twice the rank.
 method = "lora"
 rank = 16

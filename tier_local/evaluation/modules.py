@@ -52,7 +52,7 @@ def evaluate_module(
     for name, tensors in {BASE: None, **adapters}.items():
         outputs, losses_N = predict(model, tensors, examples, on_progress)
         values[name] = defaultdict(list)
-        for done, rows in enumerate(_resample(records)):
+        for done, rows in enumerate(resample_patients(records)):
             loss = float(np.average(losses_N[rows], weights=1 / np.bincount(cells_N[rows])[cells_N[rows]]))
             for metric, value in {
                 **kind.metrics(outputs[rows], targets[rows]),
@@ -71,10 +71,10 @@ def evaluate_module(
         models={
             name: {
                 metric: MetricResult(
-                    **_summarize(np.array(each)).model_dump(),
+                    **summarize_resamples(np.array(each)).model_dump(),
                     delta_vs_base=None
                     if name == BASE
-                    else _summarize(np.subtract(each, values[BASE][metric])),
+                    else summarize_resamples(np.subtract(each, values[BASE][metric])),
                 )
                 for metric, each in metrics.items()
             }
@@ -102,7 +102,7 @@ def predict(
     return collate([outputs[index] for index in range(len(examples))]), losses_N
 
 
-def _resample(records: Sequence[Record]) -> Iterator[NDArray[np.int64]]:
+def resample_patients(records: Sequence[Record]) -> Iterator[NDArray[np.int64]]:
     """Yield the indices of all records, and then those of each resample if there are enough patients."""
     yield np.arange(len(records))
     by_patient: defaultdict[object, list[int]] = defaultdict(list)
@@ -115,7 +115,8 @@ def _resample(records: Sequence[Record]) -> Iterator[NDArray[np.int64]]:
         )
 
 
-def _summarize(values_R: NDArray[np.float64]) -> Interval:
+def summarize_resamples(values_R: NDArray[np.float64]) -> Interval:
+    """Return the first value, with the 95% percentile interval of the others."""
     defined = values_R[1:][np.isfinite(values_R[1:])]
     if len(defined) < _MIN_DEFINED_SHARE * len(values_R) or np.ptp(defined) == 0:
         return Interval(value=values_R[0], low=None, high=None)

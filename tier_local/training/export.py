@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Any
 from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
-from contracts.task.adapter import FullFineTuning, PrefixTuning, PromptTuning
+from contracts.task.adapter import FullFineTuning, PrefixTuning, PromptTuning, PTuning
 from contracts.task.data import LanguageData, TextData, require_language_data, uses_reasoning
-from contracts.task.peft_config import PEFT_CONFIG_FILE, PEFT_WEIGHTS_FILE
+from contracts.task.peft_config import PEFT_CONFIG_FILE, PEFT_WEIGHTS_FILE, encode_virtual_tokens
 from tier_local.errors import InvalidInputError
 from tier_local.training.adapters import attach
 from tier_local.training.auto_class import resolve_auto_class
@@ -65,7 +65,9 @@ def export_adapter(
     config |= {"base_model_name_or_path": options.base, "revision": options.revision, "inference_mode": True}
     plain = {key: sorted(value) if isinstance(value, set) else value for key, value in config.items()}
     atomic_write(folder / PEFT_CONFIG_FILE, (json.dumps(plain, indent=2, sort_keys=True) + "\n").encode())
-    atomic_write(folder / PEFT_WEIGHTS_FILE, spec.manifest.encode(tensors))
+    is_encoder = isinstance(spec.adapter, PTuning)
+    weights = encode_virtual_tokens(tensors) if is_encoder else spec.manifest.encode(tensors)
+    atomic_write(folder / PEFT_WEIGHTS_FILE, weights)
     generation.save_pretrained(folder)
     copy_licences(model_folder.iterdir(), folder)
     card = ModelCard(
@@ -90,9 +92,9 @@ def export_merged(
         folder: Existing output folder.
 
     Raises:
-        InvalidInputError: The task uses prompt or prefix tuning, which cannot be merged.
+        InvalidInputError: The task trains virtual tokens, which cannot be merged.
     """
-    if isinstance(spec.adapter, PromptTuning | PrefixTuning):
+    if isinstance(spec.adapter, PromptTuning | PTuning | PrefixTuning):
         raise InvalidInputError(
             f"{spec.adapter.method} cannot be merged into the model's weights; omit --merged"
         )

@@ -1,8 +1,8 @@
-"""Fine-tuning methods, one module each: LoRA, IA³, prompt tuning, prefix tuning and full fine-tuning.
+"""Fine-tuning methods, one module each: LoRA, IA³, prompt, p- and prefix tuning, and full fine-tuning.
 
 Adapter tensors are float32 and use PEFT's names (`get_peft_model_state_dict`), so an exported adapter loads
 anywhere. The task's manifest lists their names and shapes. Training must be resumable from the adapter file
-alone, so methods whose state PEFT does not save completely are not supported.
+alone, so a p-tuning adapter holds more than PEFT saves.
 
 Shapes: B batch size, T sequence length, H hidden size.
 """
@@ -15,9 +15,9 @@ import numpy as np
 import torch
 
 from contracts.adapter.manifest import FloatArray
-from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning
+from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning, PTuning
 from tier_local.errors import InvalidInputError, is_out_of_memory
-from tier_local.training.adapters import full, ia3, lora, prefix_tuning, prompt_tuning
+from tier_local.training.adapters import full, ia3, lora, p_tuning, prefix_tuning, prompt_tuning
 from tier_local.training.adapters.attached import AttachedAdapter
 from tier_local.training.language_model import LanguageModel
 
@@ -40,6 +40,8 @@ def attach(model: PreTrainedModel, spec: Adapter) -> AttachedAdapter:
             return ia3.attach(model, spec)
         case PromptTuning():
             return prompt_tuning.attach(model, spec)
+        case PTuning():
+            return p_tuning.attach(model, spec)
         case PrefixTuning():
             return prefix_tuning.attach(model, spec)
         case FullFineTuning():
@@ -49,7 +51,7 @@ def attach(model: PreTrainedModel, spec: Adapter) -> AttachedAdapter:
 def create_initial_adapter(spec: Adapter, model: PreTrainedModel, seed: int) -> dict[str, FloatArray]:
     """Create the adapter from which a task's first round starts.
 
-    LoRA, rsLoRA, IA³, prompt tuning and full fine-tuning are bit-identical on every machine: NumPy guarantees
+    All methods but DoRA and prefix tuning are bit-identical on every machine: NumPy guarantees
     that the `RandomState` stream never changes, and uniform sampling needs no libm call. DoRA and prefix
     tuning start from values that the base model computes, which machines may round differently.
 
@@ -87,6 +89,8 @@ def _attach_and_initialize(
             lora.initialize(attached, random)
         case PromptTuning():
             prompt_tuning.initialize(attached, model, random)
+        case PTuning():
+            p_tuning.initialize(attached, random)
         case PrefixTuning():
             prefix_tuning.initialize(attached, model, random)
         case Ia3() | FullFineTuning():

@@ -12,6 +12,7 @@ import torch
 from peft import get_peft_model, get_peft_model_state_dict
 
 from contracts.adapter.manifest import FloatArray, Tensors
+from contracts.task.peft_config import PEFT_PROMPT
 from tier_local.errors import InvalidInputError
 
 if TYPE_CHECKING:
@@ -19,7 +20,6 @@ if TYPE_CHECKING:
     from transformers import PreTrainedModel
 
 _ADAPTER_NAME = "default"
-_PROMPT = "prompt_embeddings"
 _DORA_MAGNITUDE = ".lora_magnitude_vector."
 
 
@@ -84,18 +84,22 @@ class PeftAdapter(AttachedAdapter):
                 raise InvalidInputError(f"the task's adapter does not fit the base model: {error}") from error
         self.module = self._wrapped
         self.first_block = first_block
-        self.parameters = {
+        self.parameters = self._name_parameters()
+        self._disabled = ExitStack()
+
+    def _name_parameters(self) -> dict[str, nn.Parameter]:
+        parameters = {
             _state_dict_key(name): parameter
             for name, parameter in self.module.named_parameters()
             if parameter.requires_grad
         }
         saved = get_peft_model_state_dict(self.module, save_embedding_layers=False)
-        if {name: p.shape for name, p in self.parameters.items()} != {n: t.shape for n, t in saved.items()}:
+        if {name: p.shape for name, p in parameters.items()} != {n: t.shape for n, t in saved.items()}:
             raise InvalidInputError(
                 "PEFT cannot save all trainable parameters for the task's target_modules; choose other "
                 "modules"
             )
-        self._disabled = ExitStack()
+        return parameters
 
     def load(self, tensors: Tensors | None) -> None:
         """Copy `tensors` into the adapter's parameters and enable it, or disable the adapter if None.
@@ -126,7 +130,7 @@ def to_numpy(tensor: Tensor) -> FloatArray:
 def _state_dict_key(name: str) -> str:
     """Convert a parameter name to its key in an adapter file, which omits PEFT's adapter name."""
     if name == f"prompt_encoder.{_ADAPTER_NAME}.embedding.weight":
-        return _PROMPT
+        return PEFT_PROMPT
     name = name.replace(".modules_to_save.", ".")
     if _DORA_MAGNITUDE in name:
         name = name.removesuffix(".weight")

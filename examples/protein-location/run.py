@@ -1,0 +1,67 @@
+"""Subcellular location from ESM-2 embeddings with a federated MLP, after arXiv:2402.07792."""
+
+import random
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+from deploy.experiments import (
+    Experiment,
+    Options,
+    Result,
+    Row,
+    partition_dirichlet,
+    read_rows,
+    run_experiment,
+    split,
+)
+from tier_local.errors import InvalidInputError
+
+HERE = Path(__file__).resolve().parent
+ALPHA = 1.0
+
+
+def read_deeploc(path: Path) -> tuple[list[Row], list[Row]]:
+    """Return the training and the test proteins of DeepLoc 1.0's FASTA file, or of a table."""
+    if path.suffix != ".fasta":
+        # This table lacks DeepLoc's training part, so its largest part stands in for that.
+        rows = read_rows(path, lambda row: {name: row[name] for name in ("text", "label", "part")})
+        return [row for row in rows if row["part"] == "test"], [
+            row for row in rows if row["part"] == "validation"
+        ]
+    train: list[Row] = []
+    test: list[Row] = []
+    for entry in path.read_text().split(">")[1:]:
+        header, *lines = entry.splitlines()
+        if not (found := re.fullmatch(r"\S+ (\S+)-[MSU]( test)?", header.strip())):
+            raise InvalidInputError(
+                f"{path}: expected a header like '>Q9H400 Cell.membrane-M', not '>{header}'"
+            )
+        # DeepLoc's authors also leave out the proteins with two locations.
+        if found[1] != "Cytoplasm-Nucleus":
+            (test if found[2] else train).append({"text": "".join(lines), "label": found[1]})
+    return train, test
+
+
+def generate_protein(number: int) -> Row:
+    """Draw a sequence in which the amino acids that are typical of its location are frequent."""
+    label, typical = [("Nucleus", "KR"), ("Cell.membrane", "LIV"), ("Extracellular", "CG")][number % 3]
+    return {
+        "text": "".join(random.Random(number).choices("ACDEFGHIKLMNPQRSTVWY" + 9 * typical, k=20)),
+        "label": label,
+    }
+
+
+def run(options: Options) -> Iterator[Result]:
+    """Predict where in a cell a protein is found, among three networks with skewed labels."""
+    train, test = (
+        read_deeploc(options.data) if options.data else split(map(generate_protein, range(200)), 0.2)
+    )
+    experiment = Experiment(HERE / "task.toml", partition_dirichlet(train, 3, ALPHA), options)
+    experiment.train_baselines()
+    experiment.train_federated()
+    yield experiment.compare("Accuracy", test, "accuracy")
+
+
+if __name__ == "__main__":
+    run_experiment(HERE.name, run)
