@@ -16,6 +16,12 @@ class InvalidTaskSpecError(ProtocolError):
     code = "invalid_task_spec"
 
 
+class InvalidPluginError(ProtocolError):
+    """A wheel is no valid plugin, or lacks what a task needs."""
+
+    code = "invalid_plugin"
+
+
 class InvalidMessageError(ProtocolError):
     """A protocol message is malformed, out of range or has an invalid signature."""
 

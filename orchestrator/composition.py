@@ -35,6 +35,7 @@ from orchestrator.reports.compliance.evidence import EvidenceService
 from orchestrator.rounds.comments.service import CommentService
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.settings import Settings, SettingsError
+from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.access.api_limits import Throttle
 from orchestrator.web.access.concurrency_limiter import RequestSlots
 from orchestrator.web.idempotency.service import IdempotencyService
@@ -94,7 +95,12 @@ def build_services(
         EvidenceService(database, artifacts, deployment),
         EventFeed(database, tokens.filter_valid),
         ArtifactService(
-            database, artifacts, Grants(database, artifacts, tokens), clock, options.artifact_daily_bytes
+            database,
+            artifacts,
+            Grants(database, artifacts, tokens),
+            clock,
+            options.artifact_daily_bytes,
+            lambda unit, digest: unit[SpecRepository].names_plugin(digest),
         ),
         MessageService(database, artifacts, deployment, clock, signatures, allowance),
         PolicyService(database, clock),

@@ -1,6 +1,8 @@
 """Exceptions of the local tier. Each carries the exit code with which it ends a command."""
 
 import re
+import traceback
+from pathlib import Path
 
 from collegium.cli.exit_codes import ExitCode
 from tier_local.rules import REDUCE_MEMORY_HINT, Rule
@@ -87,3 +89,15 @@ def is_out_of_memory(error: Exception) -> bool:
         or type(error).__name__ == "OutOfMemoryError"
         or (isinstance(error, RuntimeError) and _CPU_OUT_OF_MEMORY.search(str(error)) is not None)
     )
+
+
+def redact_error(what: str, error: Exception) -> JobFailedError:
+    """Wrap a third-party exception, keeping only its type and location: its message may quote a record.
+
+    Args:
+        what: What failed, as the subject of the new message.
+        error: The exception, with its traceback.
+    """
+    frame = traceback.extract_tb(error.__traceback__)[-1]
+    where = f"{Path(frame.filename).name} line {frame.lineno}"
+    return JobFailedError(f"{what} failed: {type(error).__name__} in {where}")

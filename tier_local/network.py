@@ -84,9 +84,14 @@ class Network(BaseModel):
     """Idle timeout of a task's NVFlare job. Later work starts a new job."""
     tracking: Annotated[
         str | None,
-        Field(pattern=r"^(mlflow:https?://[^/]|tensorboard:.)", examples=["tensorboard:state/curves"]),
+        Field(
+            pattern=r"^(mlflow:https?://[^/]|tensorboard:.|wandb:([\w.\-]+/)?[\w.\-]+$)",
+            examples=["tensorboard:state/curves"],
+        ),
     ] = None
-    """Destination of the network's metrics: `mlflow:http://HOST:PORT` or `tensorboard:FOLDER`."""
+    """Destination of the network's metrics: `mlflow:http://HOST:PORT`, `tensorboard:FOLDER` or
+    `wandb:ENTITY/PROJECT`.
+    """
     model_cache: Annotated[Path | None, Field(examples=["models"])] = None
     """The model cache folder, for `simulator`."""
     threads_per_site: Annotated[int, Field(ge=1, le=256)] = 1

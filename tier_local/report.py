@@ -1,7 +1,7 @@
 """The files that an inner job writes: its report, failure report and progress.
 
-Reports describe the whole network. They contain no per-hospital metrics, and name only the hospitals that
-were left out.
+Reports describe the whole network. Only a `CrossSiteReport`, to which each hospital must consent, has
+per-hospital metrics.
 """
 
 from enum import StrEnum
@@ -112,6 +112,29 @@ class EvaluateReport(_Report):
     """Number of strata with enough records, across the network, to count towards the loss."""
     traffic: Traffic = Traffic()
     """Bytes of the files that the network's server sent to its sites and received from them."""
+    seconds: float
+
+
+class SiteLosses(BaseModel):
+    """One row of a cross-site evaluation: each model's loss on a site's records, or why there is none."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    records: int = 0
+    losses_nats: dict[str, Loss] = {}
+    left_out: ExclusionReason | None = None
+    rule: str | None = None
+    """The rule under which the site's policy refused."""
+
+
+class CrossSiteReport(_Report):
+    """The report of a cross-site evaluation: the site × model matrix of held-out losses."""
+
+    kind: Literal["cross_site"] = "cross_site"
+    task_digest: Digest
+    network: str
+    models: dict[str, Digest]
+    sites: dict[SiteName, SiteLosses]
     seconds: float
 
 

@@ -24,7 +24,10 @@ class Rule(Enum):
     BASE_MODELS = "base_models"
     PRECISIONS = "precisions"
     TRAINERS = "trainers"
-    KINDS = "kinds"
+    PLUGINS = "plugins"
+    WORKFLOWS = "workflows"
+    PEERS = "peers"
+    DESTINATIONS = "destinations"
     DATASETS = "datasets"
     STEPS_PER_ROUND = "steps_per_round"
     EPOCHS_PER_ROUND = "epochs_per_round"
@@ -59,7 +62,11 @@ _PUBLIC_MESSAGES = {
     Rule.BASE_MODELS: "the policy does not permit this base model",
     Rule.PRECISIONS: "the policy does not permit a base model in this precision",
     Rule.TRAINERS: "the policy does not permit this trainer",
-    Rule.KINDS: "the policy does not permit this kind of task with this code",
+    Rule.PLUGINS: "the hospital has not approved the task's plugin; its staff can run "
+    "`collegium hospital plugin approve`",
+    Rule.WORKFLOWS: "the policy does not permit this workflow, in which another hospital sees the update",
+    Rule.PEERS: "the swarm's hospitals or their keys are not those in the policy",
+    Rule.DESTINATIONS: "the policy does not permit this destination of the results",
     Rule.DATASETS: "the policy does not permit this use of the dataset",
     Rule.STEPS_PER_ROUND: "the task needs more steps per round than the policy permits",
     Rule.EPOCHS_PER_ROUND: "the task needs more epochs per round than the policy permits",

@@ -25,6 +25,7 @@ CATALOG = {
     "simulate": CommandInfo(_ENGINEERS, "Try a task on simulated networks, in one process.", "hospital"),
     "local": CommandInfo(_ENGINEERS, "Check data, train, evaluate and export on this machine.", "hospital"),
     "task": CommandInfo(_ENGINEERS, "Draft, create, list, pause and cancel fine-tuning tasks.", "hospital"),
+    "plugin": CommandInfo(_ENGINEERS, "Create, build, inspect and publish a task's own code.", "hospital"),
     "rounds": CommandInfo(_ENGINEERS, "Watch rounds, and list their points and faults.", "hub"),
     "models": CommandInfo(_ENGINEERS, "List trained adapters and manage task templates.", "hub"),
     "artifacts": CommandInfo(_ENGINEERS, "Upload and download adapters, reports and specs.", "hub"),

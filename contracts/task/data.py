@@ -14,7 +14,6 @@ from pydantic import (
     model_validator,
 )
 
-from contracts.digests import Digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.spec_model import SpecModel
 
@@ -144,11 +143,10 @@ class ChoicesData(_LanguageData):
 
 
 class ModuleData(_Data):
-    """A task for any other PyTorch module. The kind's code is installed at each site, and never sent.
+    """A task for any other PyTorch module. Its kind is built in, or comes from the task's plugin.
 
     Attributes:
-        kind: The name of a built-in kind, or of a third party's.
-        code_digest: Identifies the code of a third party's kind.
+        kind: The name of a built-in kind, or of the plugin's.
         inputs: The columns from which the model predicts.
         target: The column that it predicts.
         labels: In a classification task, the target's values. A record's stratum is then its label.
@@ -156,7 +154,6 @@ class ModuleData(_Data):
     """
 
     kind: KindName
-    code_digest: Digest | None = None
     inputs: Annotated[tuple[ShortName, ...], Field(max_length=2000)] = ()
     target: ShortName
     labels: Annotated[tuple[ShortName, ...], Field(min_length=2, max_length=1000)] | None = None
@@ -169,8 +166,6 @@ class ModuleData(_Data):
 
     @model_validator(mode="after")
     def _check_fields(self) -> Self:
-        if (self.kind in get_args(BuiltinKind)) != (self.code_digest is None):
-            raise ValueError("set code_digest if, and only if, the kind is not built in")
         if len({*self.columns, "patient"}) <= len(self.columns):
             raise ValueError('inputs and target must be different columns, and none may be named "patient"')
         if self.labels and len(set(self.labels)) != len(self.labels):
@@ -193,6 +188,11 @@ Data = Annotated[
     | Annotated[ModuleData, Tag("module")],
     Discriminator(_get_tag),
 ]
+
+
+def is_builtin_kind(name: str) -> bool:
+    """Return whether every site has this kind of task, without a plugin."""
+    return name in (*LANGUAGE_KINDS, *get_args(BuiltinKind))
 
 
 def require_language_data(data: Data) -> LanguageData:

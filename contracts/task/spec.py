@@ -23,9 +23,9 @@ from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter, FullFineTuning, Lora, PrefixTuning
 from contracts.task.base_model import BaseModelSpec, NoSource
 from contracts.task.compression import Compression, NoCompression
-from contracts.task.data import ChoicesData, Data, ModuleData
+from contracts.task.data import ChoicesData, Data, ModuleData, is_builtin_kind
 from contracts.task.example import ExampleRecord
-from contracts.task.training import Training
+from contracts.task.training import BUILTIN_TRAINER, Training
 
 MAX_SPEC_BYTES = 1 << 20
 
@@ -44,6 +44,8 @@ class TaskSpec(SpecModel):
     name: Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9\-]{0,63}$")]
     purpose: Annotated[str, Field(min_length=1, max_length=300, pattern=r"^[^\x00-\x1f\x7f]*$")] | None = None
     """A one-line description of what the model is for."""
+    plugin: Digest | None = None
+    """The SHA-256 of the wheel that provides the task's kind or trainer. Each hospital must approve it."""
     base_model: BaseModelSpec
     adapter: Adapter
     manifest: Manifest
@@ -107,6 +109,13 @@ class TaskSpec(SpecModel):
         for setting, is_set in language_only.items():
             if is_set:
                 raise ValueError(f"{setting} is only for causal language models, not for {self.data.kind}")
+        return self
+
+    @model_validator(mode="after")
+    def _check_plugin(self) -> Self:
+        is_builtin = is_builtin_kind(self.data.kind) and self.training.trainer == BUILTIN_TRAINER
+        if is_builtin != (self.plugin is None):
+            raise ValueError("set plugin if, and only if, data.kind or training.trainer is not built in")
         return self
 
     @property

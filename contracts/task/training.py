@@ -1,6 +1,7 @@
 """The training section of a task spec: the amount of work, the optimiser and its schedule."""
 
 import math
+import re
 from dataclasses import dataclass
 from typing import Annotated, Literal, Self
 
@@ -10,7 +11,12 @@ from contracts.spec_model import SpecModel
 
 Steps = Annotated[int, Field(ge=1, le=100_000)]
 TrainerName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63}$")]
+TrainerArgument = Annotated[str, StringConstraints(pattern=r"^[^\x00-\x1f\x7f]*$", max_length=200)]
 BUILTIN_TRAINER = "builtin"
+PLACEHOLDER = re.compile(r"\{([a-z_]+)\}")
+PLACEHOLDERS = ("records", "examples", "model", "scratch", "steps", "batch_size", "learning_rate", "seed")
+PeerWorkflow = Literal["cyclic", "swarm"]
+"""The workflows in which a hospital sees another one's update."""
 
 
 class Schedule(SpecModel):
@@ -50,11 +56,14 @@ class StepRange:
 class Training(SpecModel):
     """Local training with AdamW (arXiv:1711.05101). Each inner round starts with fresh optimiser state.
 
-    ``trainer`` is ``builtin`` or the name of a trainer that the hospitals have installed (see
-    ``tier_local.training.trainers``). ``micro_batch_size`` (gradient accumulation) and
-    ``gradient_checkpointing`` save memory and affect the result only through rounding.
+    ``micro_batch_size`` (gradient accumulation) and ``gradient_checkpointing`` save memory and affect the
+    result only through rounding.
 
     Attributes:
+        trainer: ``builtin``, or the name of a trainer in the task's plugin.
+        trainer_args: That trainer's arguments, which may contain placeholders such as ``{records}``.
+        workflow: How a network combines its sites' work. With ``fedavg`` its server averages. With ``cyclic``
+            the sites train one after the other. With ``swarm`` they take turns at averaging.
         steps: Optimiser steps per site and round. With ``epochs``, this is the upper limit.
         epochs: Passes over a site's examples per round, so that small sites take fewer steps.
         inner_rounds: How often a network averages its sites' adapters per round. The steps are divided
@@ -69,6 +78,8 @@ class Training(SpecModel):
     """
 
     trainer: TrainerName = BUILTIN_TRAINER
+    trainer_args: Annotated[tuple[TrainerArgument, ...], Field(max_length=64)] = ()
+    workflow: Literal["fedavg", PeerWorkflow] = "fedavg"
     steps: Steps
     epochs: Annotated[float, Field(gt=0, le=1000)] | None = None
     inner_rounds: Annotated[int, Field(ge=1, le=100)] = 1
@@ -85,6 +96,15 @@ class Training(SpecModel):
     gradient_checkpointing: bool = False
     seed: Annotated[int, Field(ge=0, lt=1 << 32)]
 
+    @field_validator("trainer_args")
+    @classmethod
+    def _check_trainer_args(cls, args: tuple[str, ...], info: ValidationInfo) -> tuple[str, ...]:
+        if args and info.data.get("trainer") == BUILTIN_TRAINER:
+            raise ValueError("the built-in trainer takes none")
+        if unknown := set(PLACEHOLDER.findall(" ".join(args))).difference(PLACEHOLDERS):
+            raise ValueError(f"{{{min(unknown)}}} is not one of the placeholders: {', '.join(PLACEHOLDERS)}")
+        return args
+
     @field_validator("inner_rounds")
     @classmethod
     def _check_inner_rounds(cls, inner_rounds: int, info: ValidationInfo) -> int:
@@ -97,6 +117,8 @@ class Training(SpecModel):
     def _check_gradient_averaging(cls, is_enabled: bool, info: ValidationInfo) -> bool:
         if is_enabled and info.data.get("trainer", BUILTIN_TRAINER) != BUILTIN_TRAINER:
             raise ValueError("needs the built-in trainer, because a plugin returns no gradients")
+        if is_enabled and info.data.get("workflow", "fedavg") != "fedavg":
+            raise ValueError("needs the workflow fedavg, because the network's server runs the optimiser")
         if is_enabled and info.data.get("inner_rounds", 1) != 1:
             raise ValueError("averages at every step, so set inner_rounds to 1")
         return is_enabled

@@ -6,6 +6,7 @@ Shapes: N test examples.
 import hashlib
 import json
 import math
+import tomllib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from itertools import chain, pairwise
@@ -29,13 +30,15 @@ from deploy.experiments.results import CENTRAL, FEDERATED, UNTRAINED, Comparison
 from deploy.experiments.traffic import RoundRoles
 from deploy.simulation.consortium import simulate_rounds
 from deploy.simulation.data import check_records, find_hospitals
-from tier_local.data.task_files import read_draft
+from tier_local.data.task_files import parse_draft
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.modules import predict, resample_patients, summarize_resamples
 from tier_local.files import mmap_copy
 from tier_local.job.site_cache import SiteCache
 from tier_local.kinds import load_kind
 from tier_local.kinds.module import ModuleKind, ModuleModel, collate
+from tier_local.plugins.authoring import build_wheel
+from tier_local.plugins.store import install_plugin
 from tier_local.report import ADAPTER_FILE
 from tier_local.runners.commands import init_adapter
 from tier_local.runners.in_process import InProcessNetwork
@@ -47,11 +50,6 @@ from tier_local.training.task_kind import AnyExample, AnyKind, ProgressCallback
 _HELDOUT_SHARE = 0.15
 _MAX_CHECKPOINTS = 5
 _SMALL_STEPS = 6
-_COMPUTED_FIELDS: Mapping[str, Any] = {
-    "manifest": True,
-    "initial_adapter_digest": True,
-    "base_model": {"digest"},
-}
 
 
 class Experiment:
@@ -60,11 +58,12 @@ class Experiment:
     Each site holds out 15% of its groups, for votes and for the baselines' choice of a checkpoint.
 
     Args:
-        task_file: The task's draft. Its learning rate schedule sets the number of rounds.
+        task_file: The task's draft, in TOML. Its learning rate schedule sets the number of rounds.
         networks: Each network's rows, by name.
         options: The user's choices.
         sites: The number of sites among which each network's rows are divided.
         terms: Overrides of the task's terms, such as `proposers`.
+        plugin_project: The source of the task's plugin, which is built and installed.
 
     Attributes:
         models: The adapters to compare, by name. The `train` methods add to it.
@@ -83,8 +82,14 @@ class Experiment:
         *,
         sites: int = 1,
         terms: Mapping[str, int] | None = None,
+        plugin_project: Path | None = None,
     ) -> None:
-        draft = read_draft(task_file)
+        document, plugin = tomllib.loads(task_file.read_text()), None
+        if plugin_project is not None:
+            wheel = build_wheel(plugin_project, options.out)
+            plugin = install_plugin(wheel.read_bytes(), options.model_cache, print_status)
+            document["plugin"] = plugin.wheel.digest
+        draft = parse_draft(document, str(task_file))
         self.options, self.layout = options, RunLayout(options.out / draft.name)
         _write_sites(self.layout.data, networks, sites, draft.data)
         found = find_hospitals(self.layout.data)
@@ -95,7 +100,6 @@ class Experiment:
             model_cache.add(draft.base_model.source, options.model_cache)
         if draft.training.schedule.rounds is None:
             raise InvalidInputError(f"{task_file}: an experiment needs training.schedule.rounds")
-        document = draft.model_dump(mode="json", by_alias=True, exclude_unset=True, exclude=_COMPUTED_FIELDS)
         rounds = document["training"]["schedule"]["rounds"] = options.rounds or draft.training.schedule.rounds
         if options.small:
             document["training"]["steps"] = min(draft.training.steps, _SMALL_STEPS)
@@ -106,7 +110,7 @@ class Experiment:
         self._initial = read_parent(
             spec, spec.initial_adapter_digest, mmap_copy(self.layout.task / ADAPTER_FILE)
         )
-        self._kind = load_kind(spec.data, model_cache.find(spec.base_model, options.model_cache))
+        self._kind = load_kind(spec.data, model_cache.find(spec.base_model, options.model_cache), plugin)
         self._learner = Learner(self._kind, spec, options.threads)
         self.models: dict[str, Tensors | None] = {UNTRAINED: None}
         self.rounds: list[RoundRoles] = []

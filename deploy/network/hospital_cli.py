@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 app = typer.Typer(help="Set up, check and run a hospital's site.", add_completion=False, no_args_is_help=True)
 app.add_typer(build_token_app("hospital"), name="token")
 app.add_typer(build_maintenance_app("hospital"))
+plugin_app = typer.Typer(help="Approve, list and revoke the code that tasks bring.", no_args_is_help=True)
+app.add_typer(plugin_app, name="plugin")
 
 _MAX_OPT_OUT_BYTES = 256 << 20
 ConfigOption = Annotated[
@@ -294,11 +296,7 @@ def approve(
         )
         if not yes and (review.status != "approved" or dataset not in (None, review.dataset)):
             print_status("Compare the digest with the one that the consortium's council signed.")
-            typer.echo(
-                f"Type yes to let {review.name} use the records of {settings.name}: ", nl=False, err=True
-            )
-            if sys.stdin.readline().strip().lower() != "yes":
-                raise MachineCommandError("nothing was approved; scripts can pass --yes", ExitCode.REFUSED)
+            _confirm(f"let {review.name} use the records of {settings.name}", "--yes")
         hospital.approve_task(review.digest, dataset)
         audit_command(hospital.file, f"approve task {review.digest}" + (f" on {dataset}" if dataset else ""))
         if hospital.read_policy().tasks == "any":
@@ -475,6 +473,79 @@ def withdraw(
     print_result(withdrawal.model_dump(), "\n".join(_describe_withdrawal(withdrawal)), as_json)
 
 
+@plugin_app.command("approve")
+def approve_plugin(
+    wheel: Annotated[Path, typer.Argument(help="The plugin's wheel, from your network.")],
+    digest: Annotated[
+        str | None, typer.Option(help="The digest that you have reviewed. Skips the question.")
+    ] = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Show what a plugin contains and, if you agree, install it into an environment of its own."""
+    from deploy.network.machine import exit_on_error
+    from tier_local.plugins.review import review_plugin
+    from tier_local.plugins.store import parse_wheel, read_wheel
+
+    # Read the caller's file before root switches to the site's user.
+    with exit_on_error(as_json):
+        review = review_plugin(parse_wheel(data := read_wheel(wheel)))
+    with _open_hospital(config, as_json) as hospital:
+        print_status(str(review))
+        if digest is None:
+            print_status(
+                f"To read its source: collegium plugin inspect {shlex.quote(str(wheel))} --out FOLDER"
+            )
+            _confirm(f"let {review.digest} run at {hospital.settings.name}", "--digest")
+        approved = hospital.approve_plugin(
+            review.digest if digest is None else _parse_digest(digest), data, print_status
+        )
+        audit_command(hospital.file, f"approve plugin {approved.digest}")
+        problem = f", but {approved.problem}" if approved.problem else ""
+        message = f"{review.name} is approved and installed{problem}.{_restart_hint(hospital.settings)}"
+    print_result(approved.model_dump(), message, as_json)
+
+
+@plugin_app.command("list")
+def list_plugins(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """List the approved plugins."""
+    with _open_hospital(config, as_json) as hospital:
+        found = hospital.list_plugins()
+    lines = ["  ".join(filter(None, [each.digest, each.name, each.problem])) for each in found]
+    data = {"plugins": [each.model_dump() for each in found]}
+    print_result(data, "\n".join(lines) or "No plugin is approved.", as_json)
+
+
+@plugin_app.command("revoke")
+def revoke_plugin(
+    digest: Annotated[str, typer.Argument(help="SHA-256 digest of the plugin.")],
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Revoke a plugin's approval and uninstall it. Work with it stops, even in the middle of a round."""
+    with _open_hospital(config, as_json) as hospital:
+        hospital.revoke_plugin(digest := _parse_digest(digest))
+        audit_command(hospital.file, f"revoke plugin {digest}")
+        message = f"{digest} is no longer approved.{_restart_hint(hospital.settings)}"
+    print_result({"digest": digest}, message, as_json)
+
+
+@app.command()
+def peer_key(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Print this hospital's entry for `peers` in the policies of a swarm. It is not secret."""
+    with _open_hospital(config, as_json) as hospital:
+        name, key = hospital.settings.name, hospital.read_peer_key()
+    print_result({"name": name, "key": key}, f'"{name}": "{key}"', as_json)
+
+
+def _confirm(action: str, option: str) -> None:
+    from deploy.network.machine import MachineCommandError
+
+    typer.echo(f"Type yes to {action}: ", nl=False, err=True)
+    if sys.stdin.readline().strip().lower() != "yes":
+        raise MachineCommandError(f"nothing was approved; scripts can pass {option}", ExitCode.REFUSED)
+
+
 def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
     from tier_local.job.exchange import JOB_KIND_LABELS
 
@@ -546,7 +617,7 @@ def _parse_digest(text: str) -> str:
     from deploy.network.machine import MachineCommandError
 
     if not is_digest(digest := "0x" + text.lower().removeprefix("0x")):
-        raise MachineCommandError(f"{text!r} is not a spec digest: give all 64 hex digits")
+        raise MachineCommandError(f"{text!r} is not a digest: give all 64 hex digits")
     return digest
 
 

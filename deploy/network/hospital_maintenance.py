@@ -11,6 +11,7 @@ from deploy.network.units import render_hospital_units
 from tier_local.policy import consent, egress
 from tier_local.policy.approval import OFFERED_TASKS_FOLDER, replace_policy
 from tier_local.policy.enforcer import SITE_LOG_FILE
+from tier_local.policy.peers import PEER_KEY_FILE
 from tier_local.policy.schema import read_policy
 from tier_local.provisioning.hospital import HospitalSettings, init_hospital
 from tier_local.provisioning.kit import CONFIG_FOLDERS, Kit
@@ -26,7 +27,7 @@ RESTORE_NOTICE = (
 def back_up(file: Path, out: BinaryIO) -> list[str]:
     """Back up a site's settings, key, policy, egress log and consent ledger, and return notices about it."""
     run_as_owner(file.parent, type(None), lambda: _write_backup(file.resolve(), out))
-    return ["It contains no records, checkpoints or base models."]
+    return ["It contains no records, checkpoints, base models or plugins."]
 
 
 def finish_restore(file: Path, old_folder: Path) -> None:
@@ -65,7 +66,9 @@ def _write_backup(file: Path, out: BinaryIO) -> None:
         backup.add_entries(
             home, REFUSALS_FOLDER, f"{API_FOLDER}/{DATABASE_FILE}", settings.signed_file(file).name
         )
-        backup.add_entries(state, consent.LEDGER_FILE, consent.KEY_FILE, OFFERED_TASKS_FOLDER, SITE_LOG_FILE)
+        backup.add_entries(
+            state, consent.LEDGER_FILE, consent.KEY_FILE, PEER_KEY_FILE, OFFERED_TASKS_FOLDER, SITE_LOG_FILE
+        )
         with egress.lock_egress_log(state):
             backup.add_entries(state, egress.LOG_FILE, egress.HEAD_FILE)
         if settings.api is not None:

@@ -23,14 +23,15 @@ from contracts.task import TaskSpec
 from deploy.network.machine import REFUSALS_FOLDER, ConflictError, MachineCommandError, NotFoundError
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.job.checkpoints import delete_checkpoints
+from tier_local.plugins import store as plugins
 from tier_local.policy import approval, consent
 from tier_local.policy.approval import DEFAULT_DATASET
 from tier_local.policy.enforcer import SITE_LOG_FILE
+from tier_local.policy.peers import format_public_key, load_peer_key
 from tier_local.policy.schema import (
     DataUse,
     Policy,
-    WorkRequest,
-    find_kind_refusal,
+    find_plugin_refusal,
     parse_policy,
     read_policy,
     require_kill_switch_off,
@@ -96,6 +97,14 @@ class TaskReview(TaskSummary):
 
     description: list[str]
     warnings: list[Risk]
+
+
+class PluginSummary(BaseModel):
+    """An approved plugin. If it cannot run, `problem` says why."""
+
+    digest: str
+    name: str | None = None
+    problem: str | None = None
 
 
 class RoundUse(BaseModel):
@@ -312,6 +321,31 @@ class Hospital:
         if not self.read_policy().approves(spec.digest):
             raise ConflictError(f"approve the task {spec.name} ({spec.digest}) first", "not_approved")
 
+    def list_plugins(self) -> list[PluginSummary]:
+        """Return the approved plugins."""
+        policy = self.read_policy()
+        return [self._summarize_plugin(digest, policy) for digest in policy.plugins]
+
+    def approve_plugin(self, digest: str, wheel: bytes, progress: Callable[[str], None]) -> PluginSummary:
+        """Install a wheel that has this digest into an environment of its own, and let tasks run it."""
+        if (found := sha256_digest(wheel)) != digest:
+            raise ConflictError(f"the wheel has the digest {found}, not {digest}", "wrong_plugin")
+        apply_proxy_settings(self.settings.proxy_url, self.settings.no_proxy)
+        plugins.install_plugin(wheel, self.settings.model_cache, progress)
+        approval.set_plugin_approval(self.settings.policy_file, digest, is_approved=True)
+        return self._summarize_plugin(digest, self.read_policy())
+
+    def revoke_plugin(self, digest: str) -> None:
+        """Revoke a plugin's approval, and uninstall it. Work with it stops, even within a round."""
+        if digest not in self.read_policy().plugins:
+            raise NotFoundError(f"the plugin {digest} is not approved")
+        approval.set_plugin_approval(self.settings.policy_file, digest, is_approved=False)
+        plugins.remove_plugin(digest, self.settings.model_cache)
+
+    def read_peer_key(self) -> str:
+        """Return the public key with which a swarm's hospitals encrypt for this one. Creates it if needed."""
+        return format_public_key(load_peer_key(self.settings.state_folder))
+
     def fetch_model(self, spec: TaskSpec, copy: Path | None, progress: Callable[[str], None]) -> Path | None:
         """Download a task's base model, or take it from `copy`; verify it, and return its folder."""
         apply_proxy_settings(self.settings.proxy_url, self.settings.no_proxy)
@@ -367,10 +401,13 @@ class Hospital:
         if register:
             self.require_own_data_folder()
         policy = self.read_policy()
-        if refusal := find_kind_refusal(policy, WorkRequest.from_spec(spec, "train", None)):
-            raise ConflictError(refusal.detail, "kind_not_allowed")
+        if refusal := find_plugin_refusal(policy, spec.plugin):
+            raise ConflictError(refusal.detail, "plugin_not_approved")
         model = model_cache.find(spec.base_model, self.settings.model_cache)
-        checked = check_files(spec, model, [file], columns, lambda done: progress(f"checked {done} records"))
+        plugin = plugins.find_plugin(spec, self.settings.model_cache)
+        checked = check_files(
+            spec, model, [file], columns, lambda done: progress(f"checked {done} records"), plugin
+        )
         split, name = None, policy.task_datasets.get(spec.digest)
         if register:
             hashes = self._hash_patients(checked.result.patients)
@@ -483,6 +520,15 @@ class Hospital:
         with tempfile.TemporaryDirectory() as folder:
             Path(folder, SIGNED_FILE).write_bytes(signed)
             provisioning.install_certificate(self.settings, Path(folder, SIGNED_FILE))
+
+    def _summarize_plugin(self, digest: str, policy: Policy) -> PluginSummary:
+        try:
+            wheel = plugins.open_plugin(digest, self.settings.model_cache).wheel
+        except InvalidInputError as error:
+            return PluginSummary(digest=digest, problem=str(error))
+        refused = [] if policy.trainers == "any" else sorted(wheel.trainers.keys() - policy.trainers)
+        problem = f"`trainers` in the policy does not list {', '.join(refused)}" if refused else None
+        return PluginSummary(digest=digest, name=wheel.name, problem=problem)
 
     def _has_own_data_folder(self) -> bool:
         return self.settings.data_folder.resolve().is_relative_to(self.file.resolve().parent)

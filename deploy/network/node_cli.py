@@ -270,6 +270,29 @@ def statistics(
     print_result(found.model_dump(), "\n".join(map(sanitize_line, lines)), as_json)
 
 
+@app.command()
+def fetch_plugin(
+    digest: Annotated[str, typer.Argument(help="Digest of the plugin, from the task's spec.")],
+    out: Annotated[Path, typer.Option(help="File for the wheel.")],
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Download a task's plugin from the hub, to pass it on to the hospitals. Nothing is installed."""
+    from collegium.system.files import atomic_write
+    from collegium.system.settings_file import find_settings
+    from deploy.network.machine import exit_on_error, run_as_owner
+    from deploy.network.node_operations import Node
+    from tier_global.cli.settings import open_settings
+
+    with exit_on_error(as_json):
+        file = find_settings("node", config)
+        atomic_write(
+            out, run_as_owner(file.parent, bytes, lambda: Node(open_settings(file)).download_plugin(digest))
+        )
+    text = f"send {out} to each hospital, which runs: collegium hospital plugin approve {out.name}"
+    print_result({"digest": digest, "file": str(out)}, text, as_json)
+
+
 @hospital_app.command("list")
 def list_hospitals(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """List the hospitals, with their connection and version."""

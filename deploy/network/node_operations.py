@@ -4,6 +4,7 @@ Signing, checks and downloads are those of the node's other commands, in ``tier_
 """
 
 import os
+import tempfile
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -15,6 +16,7 @@ from pydantic import BaseModel, Field
 
 import collegium
 from collegium.client.api import Client
+from collegium.client.artifacts import download
 from collegium.system.checks import all_pass, format_checks
 from collegium.system.files import locked_folder, sync_folder
 from collegium.system.settings_file import update_setting
@@ -24,6 +26,7 @@ from contracts.digests import is_digest
 from contracts.protocol.messages import Approval, Revocation
 from contracts.protocol.terms import DAY_S
 from contracts.task import TaskSpec
+from contracts.task.plugin import MAX_PLUGIN_BYTES
 from deploy.network.machine import (
     REFUSALS_FOLDER,
     ConflictError,
@@ -281,6 +284,14 @@ class Node:
             with self._open_client() as hub:
                 hub.report_statistics(self.config.address, template, statistics)
         return statistics
+
+    def download_plugin(self, digest: str) -> bytes:
+        """Return the verified wheel of a task's plugin from the hub, for the hospitals to review."""
+        if not is_digest(digest):
+            raise MachineCommandError(f"{digest!r} is not a digest: 0x and 64 hex digits are needed")
+        with self._open_client() as hub, tempfile.TemporaryDirectory() as folder:
+            download(hub, digest, file := Path(folder, "plugin.whl"), MAX_PLUGIN_BYTES)
+            return file.read_bytes()
 
     def request_hub_token(self) -> str:
         """Sign in to the hub, and return an operator token that is valid for one hour."""

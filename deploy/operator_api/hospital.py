@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import sys
 import tempfile
 from contextlib import ExitStack
 from dataclasses import replace
@@ -23,11 +24,13 @@ from collegium.system.sandbox import Sandbox
 from contracts.api.base import ListPage, StrictInteger
 from contracts.digests import Digest
 from contracts.task import TaskSpec
+from contracts.task.plugin import MAX_PLUGIN_BYTES
 from deploy.network.api_store import Job
 from deploy.network.hospital_operations import (
     DatasetSummary,
     Hospital,
     HospitalStatus,
+    PluginSummary,
     TaskReview,
     TaskSummary,
     Withdrawal,
@@ -48,6 +51,8 @@ from orchestrator.common.errors import RequestTimeoutError, TooLargeError
 from orchestrator.web.body_limits import BODY_TIMEOUT_S
 from orchestrator.web.pagination import PagingDep
 from orchestrator.web.preconditions import ExpectedVersions, entity_tag
+from tier_local.plugins.review import PluginReview, review_plugin
+from tier_local.plugins.store import parse_wheel, read_wheel
 from tier_local.policy.approval import DEFAULT_DATASET
 from tier_local.policy.egress import EgressRow, lock_egress_log
 from tier_local.policy.schema import MAX_POLICY_BYTES, DatasetName, Policy
@@ -56,6 +61,8 @@ from tier_local.training.records import InvalidRecordError, parse_record
 
 IMPORT_FOLDER = "import"
 """The folder, next to `hospital.toml`, from which the API takes base models that cannot be downloaded."""
+_PIP_SETTINGS = (Path("/etc/pip.conf"), Path("/etc/xdg/pip"))
+"""They name the hospital's package index, from which a plugin's dependencies must come."""
 
 read, operate, policy = create_routers()
 
@@ -72,6 +79,13 @@ def _find_offer(digest: DigestPath, hospital: HospitalDep) -> TaskSpec:
     return hospital.find_offer(digest)
 
 
+async def _read_wheel(request: Request) -> bytes:
+    with tempfile.TemporaryDirectory() as folder:
+        await _save_upload(request, file := Path(folder, "upload"), MAX_PLUGIN_BYTES)
+        return read_wheel(file)
+
+
+WheelBody = Annotated[bytes, Depends(_read_wheel)]
 OfferDep = Annotated[TaskSpec, Depends(_find_offer)]
 LineNumbers = list[Annotated[StrictInteger, Field(ge=1)]]
 
@@ -99,6 +113,13 @@ class CertificateRequest(BaseModel):
     """The fingerprint of the key in a certificate request. Tell it to the network by telephone."""
 
     fingerprint: str
+
+
+class PeerKey(BaseModel):
+    """A hospital's entry for `peers` in the policies of a swarm."""
+
+    name: str
+    key: str
 
 
 class Log(BaseModel):
@@ -195,6 +216,37 @@ async def upload_dataset(
         job = await run_in_threadpool(context.start_job, check, folder.cleanup)
         on_failure.pop_all()
     return job
+
+
+@read.get("/v1/plugins")
+def list_plugins(hospital: HospitalDep, paging: PagingDep) -> ListPage[PluginSummary]:
+    """List the approved plugins."""
+    return paginate("plugins", hospital.list_plugins(), paging)
+
+
+@operate.post("/v1/plugin-reviews", openapi_extra=FILE_BODY)
+def inspect_plugin(wheel: WheelBody) -> PluginReview:
+    """List a wheel's digest, entry points, files and dependencies. It is neither stored nor run."""
+    return review_plugin(parse_wheel(wheel))
+
+
+@policy.put("/v1/plugins/{digest}", status_code=HTTPStatus.ACCEPTED, openapi_extra=FILE_BODY)
+def approve_plugin(digest: Digest, wheel: WheelBody, hospital: HospitalDep, context: ContextDep) -> Job:
+    """Approve the wheel in the body, which must have this digest, and install it."""
+    parse_wheel(wheel)
+    return context.start_job(partial(hospital.approve_plugin, digest, wheel))
+
+
+@operate.delete("/v1/plugins/{digest}", status_code=HTTPStatus.NO_CONTENT)
+def revoke_plugin(digest: Digest, hospital: HospitalDep) -> None:
+    """Revoke a plugin's approval, and uninstall it. Work with it stops, even within a round."""
+    hospital.revoke_plugin(digest)
+
+
+@read.get("/v1/peer-key")
+def get_peer_key(hospital: HospitalDep) -> PeerKey:
+    """Get the public key with which the other hospitals of a swarm encrypt their updates for this one."""
+    return PeerKey(name=hospital.settings.name, key=hospital.read_peer_key())
 
 
 @read.get("/v1/datasets")
@@ -299,15 +351,15 @@ def _run_doctor(hospital: Hospital, spec: TaskSpec | None, progress: ProgressCal
     return DoctorReport(is_ok=all_pass(checks), checks=checks)
 
 
-async def _save_upload(request: Request, path: Path) -> None:
+async def _save_upload(request: Request, path: Path, max_bytes: int = sys.maxsize) -> None:
     # Leave room for the converted records, and for the site's own work.
-    max_bytes = max(0, shutil.disk_usage(path.parent).free - MIN_FREE_BYTES) // 2
+    max_bytes = min(max_bytes, max(0, shutil.disk_usage(path.parent).free - MIN_FREE_BYTES) // 2)
     size_bytes = 0
     async with await anyio.open_file(path, "wb") as file:
         with anyio.move_on_after(BODY_TIMEOUT_S) as timeout:
             async for chunk in request.stream():
                 if (size_bytes := size_bytes + len(chunk)) > max_bytes:
-                    raise TooLargeError(f"the disk has room for a data file of only {max_bytes} bytes")
+                    raise TooLargeError(f"there is room for a file of only {max_bytes} bytes")
                 await file.write(chunk)
                 timeout.deadline = anyio.current_time() + BODY_TIMEOUT_S
     if timeout.cancelled_caught:
@@ -319,7 +371,8 @@ def _configure(file: Path) -> tuple[ApiSettings | None, Sandbox]:
     # The doctor's trial starts inside this sandbox, so it must permit all that the site's does.
     site = build_site_profile(settings.site_file())
     writable = (*site.write, settings.kit, settings.policy_file.parent, settings.model_cache)
-    return settings.api, replace(site, write=tuple(filter(os.path.exists, writable)))
+    readable = (*site.read, *filter(os.path.exists, _PIP_SETTINGS))
+    return settings.api, replace(site, read=readable, write=tuple(filter(os.path.exists, writable)))
 
 
 def _read_health(file: Path) -> Health:

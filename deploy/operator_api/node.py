@@ -218,6 +218,12 @@ def report_statistics(digest: Digest, node: NodeDep, context: ContextDep, share:
     return context.start_job(partial(node.report_statistics, digest, share=share))
 
 
+@read.get("/v1/plugins/{digest}", **FILE_RESPONSE)
+def download_plugin(digest: Digest, node: NodeDep) -> Response:
+    """Download a task's plugin from the hub, to pass it on to the hospitals."""
+    return Response(node.download_plugin(digest), media_type="application/octet-stream")
+
+
 @operate.post("/v1/withdrawals")
 def report_withdrawal(
     notice: WithdrawalNotice, node: NodeDep, context: ContextDep, task: TaskQuery = None

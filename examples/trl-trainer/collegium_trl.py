@@ -3,22 +3,20 @@
 Collegium calls `train` at each hospital in every inner round. `pyproject.toml` registers it as `trl`.
 """
 
-import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 
 import numpy as np
 import torch
 from datasets import Dataset
 from torch.optim import AdamW
 from torch.optim.lr_scheduler import LambdaLR
-from transformers import TrainerCallback, TrainerControl, TrainerState, TrainingArguments
 from trl import SFTConfig, SFTTrainer
 
 from contracts.adapter.manifest import Tensors
+from tier_local.plugins.context import TrainerError, TrainingContext
 from tier_local.training.adapters import attach
 from tier_local.training.encoding import Example, load_tokenizer
 from tier_local.training.language_model import load_model
-from tier_local.training.trainers import TrainingContext
 
 IGNORE_INDEX = -100
 """The label of tokens that Transformers excludes from the loss."""
@@ -31,21 +29,14 @@ def train(context: TrainingContext) -> Tensors:
         The trained adapter: float32 arrays with the same names and shapes as `context.parent`.
 
     Raises:
-        ValueError: The task is not a `chat` task, or the site uses a GPU and sees several.
+        TrainerError: The task is not a `chat` task, or weights its strata.
     """
     spec = context.spec
     if spec.data.kind != "chat":
-        raise ValueError(f"the trl trainer supports only chat tasks, not {spec.data.kind}")
+        raise TrainerError(f"the trl trainer supports only chat tasks, not {spec.data.kind}")
     if spec.data.strata and spec.data.stratum_weights == "equal":
-        raise ValueError('the trl trainer cannot weight strata: set data.stratum_weights to "examples"')
+        raise TrainerError('the trl trainer cannot weight strata: set data.stratum_weights to "examples"')
 
-    # Use no more CPU threads than the hospital allows.
-    os.environ["TOKENIZERS_PARALLELISM"] = "false"
-    torch.set_num_threads(context.threads)
-
-    # The Trainer would spread over all visible GPUs, and multiply the batch size by their number.
-    if context.device.type == "cuda" and torch.cuda.device_count() > 1:
-        raise ValueError("the trl trainer supports one GPU: select it with CUDA_VISIBLE_DEVICES")
     model = load_model(
         context.model_folder, spec.base_model.precision, context.device, context.attn_implementation
     )
@@ -58,7 +49,6 @@ def train(context: TrainingContext) -> Tensors:
         train_dataset=build_dataset(context.examples),
         processing_class=load_tokenizer(context.model_folder),
         optimizers=build_optimizer(context, adapter.parameters.values()),
-        callbacks=[ProgressCallback(context.progress)],
     )
     trainer.train()
     return adapter.extract()
@@ -74,7 +64,7 @@ def build_config(context: TrainingContext) -> SFTConfig:
         gradient_accumulation_steps=training.batch_size // micro_batch_size,
         activation_checkpointing=training.gradient_checkpointing,
         max_grad_norm=training.max_grad_norm,
-        seed=int(context.seed[:8], 16),  # NumPy accepts at most 32 bits.
+        seed=context.seed,
         bf16=False,  # TRL would otherwise enable mixed precision.
         fp16=context.spec.base_model.precision == "float16",  # Enables loss scaling on a GPU.
         use_cpu=context.device.type == "cpu",
@@ -90,7 +80,7 @@ def build_config(context: TrainingContext) -> SFTConfig:
 
 
 def build_dataset(examples: Sequence[Example]) -> Dataset:
-    """Build the dataset in memory: `load_dataset` would write copies of the records to a disk cache."""
+    """Convert the examples' loss masks to the labels that Transformers expects."""
     return Dataset.from_dict(
         {
             "input_ids": [example.input_ids.tolist() for example in examples],
@@ -111,20 +101,3 @@ def build_optimizer(
     rates = [*context.learning_rates, 0.0]
     scheduler = LambdaLR(optimizer, lambda step: rates[step] / training.learning_rate)
     return optimizer, scheduler
-
-
-class ProgressCallback(TrainerCallback):
-    """Reports each step to Collegium, which raises an exception if the hospital's policy stops the job.
-
-    Args:
-        progress: `TrainingContext.progress`.
-    """
-
-    def __init__(self, progress: Callable[[int, int], None]) -> None:
-        self._progress = progress
-
-    def on_step_end(
-        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **kwargs: object
-    ) -> None:
-        """Report the number of finished steps."""
-        self._progress(state.global_step, state.max_steps)

@@ -4,6 +4,7 @@ from contextlib import closing
 
 from contracts.protocol.terms import Terms
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
+from contracts.task.plugin import MAX_PLUGIN_BYTES, PluginWheel
 from contracts.task.proposal import FileFormat
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.common.errors import NotFoundError, UnprocessableError
@@ -30,6 +31,24 @@ def check_stored_task(artifacts: ArtifactStore, terms: Terms) -> None:
             code="wrong_terms",
         )
     check_stored_adapter(artifacts, spec.manifest, terms.initial_adapter_digest)
+    check_stored_plugin(artifacts, spec)
+
+
+def check_stored_plugin(artifacts: ArtifactStore, spec: TaskSpec) -> None:
+    """Check that a task's plugin, if it has one, is stored and provides what the task names.
+
+    Raises:
+        UnprocessableError: It is missing.
+        InvalidPluginError: It is invalid, or lacks the task's kind or trainer.
+    """
+    if spec.plugin is None:
+        return
+    try:
+        data = artifacts.read(spec.plugin, MAX_PLUGIN_BYTES)
+    except NotFoundError as error:
+        message = f"the task's plugin {spec.plugin} is not stored; run `collegium plugin publish` first"
+        raise UnprocessableError(message, code="artifact_missing") from error
+    PluginWheel.parse(data).require(spec.data.kind, spec.training.trainer)
 
 
 def load_spec(artifacts: ArtifactStore, spec_digest: str) -> TaskSpec:

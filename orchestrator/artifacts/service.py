@@ -1,6 +1,6 @@
 """Access control, quotas and auditing for artifact uploads and downloads."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from orchestrator.artifacts.grants import Grants
@@ -11,7 +11,7 @@ from orchestrator.audit.usage import UsageRepository, require_change_quota, requ
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import NotAllowedError
-from orchestrator.database import Database
+from orchestrator.database import Database, UnitOfWork
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal
 
@@ -29,6 +29,8 @@ class ArtifactService:
     clock: Clock
     daily_bytes: int
     """Upload quota per account and day."""
+    is_plugin: Callable[[UnitOfWork, str], bool] = lambda _unit, _digest: False
+    """Whether a spec names an artifact as its plugin, which every network may then review."""
 
     def put(
         self, digest: str, principal: Principal, chunks: Iterable[bytes], length_bytes: int | None = None
@@ -117,7 +119,9 @@ class ArtifactService:
         """
         if not permissions.may(principal, "get_unpublished_artifact"):
             with self.database.read() as unit:
-                is_public = unit[ProjectionRepository].references_digest(digest)
+                is_public = unit[ProjectionRepository].references_digest(digest) or self.is_plugin(
+                    unit, digest
+                )
             if not is_public:
                 # The same error for unknown digests, so that sealed proposals cannot be probed.
                 raise NotAllowedError(

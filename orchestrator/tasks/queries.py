@@ -85,12 +85,13 @@ class SpecRepository(Repository):
         return sorted(spec_digests.difference(self._session.scalars(query)))
 
     def upsert(self, spec_digest: str, spec: TaskSpec | None) -> SpecMetadata:
-        """Store a task spec's purpose and early stopping rule, and return the database row.
+        """Store a task spec's purpose, plugin and early stopping rule, and return the database row.
 
-        Pass None for a spec that cannot be loaded; both values are then stored as None.
+        Pass None for a spec that cannot be loaded; all values are then stored as None.
         """
         note = self._session.get(SpecMetadata, spec_digest) or SpecMetadata(spec_digest)
         note.purpose = spec.purpose if spec else None
+        note.plugin_digest = spec.plugin if spec else None
         note.early_stopping = spec.early_stopping.model_dump() if spec and spec.early_stopping else None
         self._session.add(note)
         return note
@@ -128,9 +129,13 @@ class SpecRepository(Repository):
         """Delete all statistics for a task template."""
         self._session.execute(delete(TemplateStatistics).filter_by(spec_digest=template))
 
+    def names_plugin(self, digest: str) -> bool:
+        """Return whether this artifact is the plugin of a spec that has been a task or a template."""
+        return self._session.scalar(select(SpecMetadata).filter_by(plugin_digest=digest).limit(1)) is not None
+
     def references_digest(self, digest: str) -> bool:
-        """Return whether a task template needs this artifact."""
-        return any(
+        """Return whether this artifact is a plugin in use, or a task template needs it."""
+        return self.names_plugin(digest) or any(
             digest in (task_template.task_template, task_template.initial_adapter_digest)
             for task_template in self.task_templates()
         )

@@ -6,21 +6,20 @@ import numpy as np
 import pytest
 import torch
 
+from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.devices import ADAPTERS, make_hospital, run_doctor, train_on
 from tests.support.one_hospital import make_task, run_assignment
-from tests.support.trainer_plugins import build_training_context
 from tier_local import devices
 from tier_local.devices import AttnImplementation
 from tier_local.job.exchange import decode_reply
 from tier_local.rules import Rule
-from tier_local.training.trainers import TrainingContext
 
 GPU = "cuda:0"
 
 
 @pytest.fixture(scope="module")
-def context(tmp_path_factory: pytest.TempPathFactory) -> TrainingContext:
-    return build_training_context(tmp_path_factory.mktemp("training"))
+def context(tmp_path_factory: pytest.TempPathFactory) -> ChatTask:
+    return build_chat_task(tmp_path_factory.mktemp("training"))
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -35,7 +34,7 @@ def test_auto_selects_the_gpu() -> None:
 @pytest.mark.parametrize("method", ADAPTERS)
 @pytest.mark.parametrize("precision", ["float32", "bfloat16", "float16", "nf4"])
 def test_training_matches_the_cpu_and_is_deterministic(
-    context: TrainingContext, precision: str, method: str
+    context: ChatTask, precision: str, method: str
 ) -> None:
     on_cpu, first, second = (train_on(context, device, precision, method) for device in ("cpu", GPU, GPU))
     assert first.dropped_examples == 0
@@ -44,7 +43,7 @@ def test_training_matches_the_cpu_and_is_deterministic(
 
 
 @pytest.mark.parametrize("attention", ["sdpa", "flash_attention_2"])
-def test_fused_attention_matches_eager(context: TrainingContext, attention: AttnImplementation) -> None:
+def test_fused_attention_matches_eager(context: ChatTask, attention: AttnImplementation) -> None:
     if attention == "flash_attention_2":
         pytest.importorskip("flash_attn")
     eager = train_on(context, GPU, "float16", attn_implementation="eager")

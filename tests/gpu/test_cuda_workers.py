@@ -8,15 +8,14 @@ from pathlib import Path
 import pytest
 import torch
 
+from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.devices import make_hospital, run_doctor
 from tests.support.one_hospital import make_task, run_assignment
-from tests.support.trainer_plugins import build_training_context
 from tests.support.workers import CASES, Comparison, make_hospital_with_workers, start_two_workers, wait_until
 from tier_local.job.exchange import decode_reply
 from tier_local.job.idle import return_freed_memory
 from tier_local.job.site_cache import SiteCache
 from tier_local.provisioning.hospital import write_policy
-from tier_local.training.trainers import TrainingContext
 from tier_local.workers.group import WorkerGroup
 from tier_local.workers.settings import Strategy
 
@@ -25,12 +24,12 @@ both_strategies = pytest.mark.parametrize("strategy", ["ddp", "fsdp"])
 
 
 @pytest.fixture(scope="module")
-def context(tmp_path_factory: pytest.TempPathFactory) -> TrainingContext:
-    return build_training_context(tmp_path_factory.mktemp("training"))
+def context(tmp_path_factory: pytest.TempPathFactory) -> ChatTask:
+    return build_chat_task(tmp_path_factory.mktemp("training"))
 
 
 @pytest.fixture(scope="module")
-def group(context: TrainingContext) -> Iterator[WorkerGroup]:
+def group(context: ChatTask) -> Iterator[WorkerGroup]:
     with closing(start_two_workers(context, "cuda")) as started:
         yield started
 
@@ -38,9 +37,7 @@ def group(context: TrainingContext) -> Iterator[WorkerGroup]:
 @needs_two_gpus
 @both_strategies
 @pytest.mark.parametrize("case", CASES)
-def test_two_gpus_match_one(
-    group: WorkerGroup, context: TrainingContext, strategy: Strategy, case: str
-) -> None:
+def test_two_gpus_match_one(group: WorkerGroup, context: ChatTask, strategy: Strategy, case: str) -> None:
     Comparison(group, context, strategy, **CASES[case]).check(tolerance=0.01)
 
 

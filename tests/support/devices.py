@@ -6,6 +6,7 @@ import torch
 
 from collegium.system.checks import Check
 from contracts.task import TaskSpec
+from tests.support.chat_task import ChatTask
 from tests.support.one_hospital import make_site
 from tests.support.task_specs import changed
 from tier_local.devices import AttnImplementation
@@ -21,13 +22,13 @@ from tier_local.runners.hospital_checks import hospital_checks
 from tier_local.training.adapters import create_initial_adapter
 from tier_local.training.language_model import load_model
 from tier_local.training.learner import Learner, TrainedAdapter
-from tier_local.training.trainers import TrainingContext
 
 ADAPTERS: dict[str, dict[str, int]] = {
     "lora": {"rank": 4, "alpha": 8},
     "dora": {"rank": 4, "alpha": 8},
     "ia3": {},
     "prompt_tuning": {"num_virtual_tokens": 4},
+    "p_tuning": {"num_virtual_tokens": 4},
     "prefix_tuning": {"num_virtual_tokens": 4},
 }
 
@@ -54,7 +55,7 @@ def run_doctor(hospital: HospitalSettings, spec: TaskSpec | None = None) -> dict
 
 
 def train_on(
-    context: TrainingContext,
+    context: ChatTask,
     device: str,
     precision: str = "float32",
     method: str = "lora",
@@ -70,4 +71,4 @@ def train_on(
     )
     parent = create_initial_adapter(spec.adapter, load_model(folder, "float32", torch.device("cpu")), seed=1)
     learner = Learner(load_kind(spec.data, folder), spec, 1, torch.device(device), attn_implementation)
-    return learner.train(parent, context.examples, context.seed, 1, context.progress)
+    return learner.train(parent, context.examples, "12345678", 1, lambda *_: None)

@@ -1,6 +1,6 @@
 """A single hospital without a federation, which trains and evaluates on records with a marker word.
 
-``python -m tests.support.one_hospital FOLDER TRAINER`` creates the model, task and records in the folder.
+``python -m tests.support.one_hospital FOLDER TRAINER [WHEEL]`` creates model, task and records in the folder.
 """
 
 import json
@@ -27,6 +27,7 @@ from tier_local.job.exchange import (
 from tier_local.job.site_cache import SiteCache
 from tier_local.job.trainer import handle_assignment
 from tier_local.job.transfers import publish_adapter
+from tier_local.plugins.store import install_plugin
 from tier_local.runners import commands
 from tier_local.training.model_cache import add
 
@@ -35,22 +36,22 @@ RECORDS = 8
 CHAT = {"kind": "chat", "template": "plain", "max_tokens": 64}
 
 
-def make_task(folder: Path, trainer: str) -> TaskSpec:
+def make_task(folder: Path, trainer: str, plugin: str | None = None) -> TaskSpec:
     """Add the tiny model to the folder's cache, and create a task for it."""
     random_llama.write(folder / "random-llama")
     add(FolderSource(kind="folder", name="random-llama"), folder / "models", folder / "random-llama")
     training = {"steps": 2, "batch_size": 4, "learning_rate": 0.01, "seed": 7, "trainer": trainer}
-    (folder / "draft.json").write_text(json.dumps(draft(data=CHAT, training=training)))
+    (folder / "draft.json").write_text(json.dumps(draft(data=CHAT, training=training, plugin=plugin)))
     return commands.init_adapter(folder / "draft.json", folder / "models", folder / "task")
 
 
-def make_site(folder: Path, trainer: str) -> SiteFile:
+def make_site(folder: Path, trainer: str, plugin: str | None = None) -> SiteFile:
     """Write the hospital's records and policy."""
     record = {"messages": [{"role": "user", "content": WORD}, {"role": "assistant", "content": f"{WORD}!"}]}
     (folder / "records").mkdir()
     for name in ("train.jsonl", "heldout.jsonl"):
         (folder / "records" / name).write_text((json.dumps(record) + "\n") * RECORDS)
-    policy = policy_fields(folder, trainers=[trainer])
+    policy = policy_fields(folder, trainers=[trainer], plugins=[plugin] if plugin else [])
     (folder / "policy.json").write_text(json.dumps(policy))
     return SiteFile(
         site="hospital-1",
@@ -84,9 +85,10 @@ def run_assignment(
     return handle_assignment(site, encode_assignment(assignment), transport, cache)
 
 
-def main(folder: Path, trainer: str) -> None:
+def main(folder: Path, trainer: str, wheel: str | None = None) -> None:
     """Train, then evaluate; exit with an error if either fails."""
-    spec, site = make_task(folder, trainer), make_site(folder, trainer)
+    plugin = wheel and install_plugin(Path(wheel).read_bytes(), folder / "models").wheel.digest
+    spec, site = make_task(folder, trainer, plugin), make_site(folder, trainer, plugin)
     initial_adapter = (folder / "task" / "adapter.safetensors").read_bytes()
     kinds: tuple[JobKind, ...] = ("train", "evaluate")
     for kind in kinds:
@@ -97,4 +99,4 @@ def main(folder: Path, trainer: str) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]), sys.argv[2])
+    main(Path(sys.argv[1]), *sys.argv[2:])

@@ -14,6 +14,7 @@ import torch
 from tenacity import Retrying, retry_if_not_result, stop_after_delay, wait_fixed
 
 from contracts.adapter.manifest import Manifest, Tensors
+from tests.support.chat_task import ChatTask
 from tests.support.devices import ADAPTERS, make_hospital
 from tests.support.task_specs import changed
 from tier_local.kinds import load_kind
@@ -22,7 +23,6 @@ from tier_local.training.adapters import create_initial_adapter
 from tier_local.training.encoding import Example
 from tier_local.training.language_model import load_model
 from tier_local.training.learner import Learner
-from tier_local.training.trainers import TrainingContext
 from tier_local.workers.agent import WorkerPlan
 from tier_local.workers.group import WorkerGroup
 from tier_local.workers.remote_learner import RemoteLearner
@@ -57,7 +57,7 @@ def make_hospital_with_workers(folder: Path, device: str, workers: dict[str, Any
     return HospitalSettings.read(folder / "hospital.toml")
 
 
-def start_two_workers(context: TrainingContext, device: str) -> WorkerGroup:
+def start_two_workers(context: ChatTask, device: str) -> WorkerGroup:
     """Start two sandboxed workers that may read the context's model."""
     settings = WorkerSettings(per_machine=2, timeout_seconds=300)
     plan = WorkerPlan(settings=settings, device=device, threads=1, model_cache=context.model_folder)
@@ -91,7 +91,7 @@ class Comparison:
     def __init__(
         self,
         group: WorkerGroup,
-        context: TrainingContext,
+        context: ChatTask,
         strategy: Strategy,
         adapter: dict[str, Any] = LORA,
         precision: str = "float32",

@@ -52,12 +52,15 @@ def check(
     from tier_local.data.check import write_split
     from tier_local.data.check_report import build_check_report, check_files, format_check_report
     from tier_local.data.task_files import read_task
+    from tier_local.plugins.store import find_kind_plugin
 
     with handle_errors(as_json):
         spec, folder = read_task(task, model_cache)
         if show is not None and (len(files) > 1 or spec.data.kind not in LANGUAGE_KINDS):
             raise InvalidInputError("--show works with only one data file, and a causal language model")
-        checked = check_files(spec, folder, files, column or (), _print_progress)
+        checked = check_files(
+            spec, folder, files, column or (), _print_progress, find_kind_plugin(spec, model_cache)
+        )
         record = checked.preview(show) if checked.preview else None
         split = None if out is None else write_split(checked.result, out)
     report = build_check_report(checked.layouts, spec.data, checked.result, split)

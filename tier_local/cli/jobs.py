@@ -14,6 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from enum import StrEnum
 from functools import partial, wraps
 from pathlib import Path
 from types import FrameType
@@ -54,7 +55,7 @@ Parameters = ParamSpec("Parameters")
 _path_option = partial(typer.Option, readable=False)
 
 SpecOption = Annotated[Path, _path_option(help="The task spec (task.json).")]
-NetworkOption = Annotated[Path, _path_option(help="The network file that lists the hospitals.")]
+NetworkOption = Annotated[Path, _path_option(help="The file that lists the hospitals: JSON, or node.toml.")]
 ParentOption = Annotated[Path, _path_option(help="The adapter that the round starts from.")]
 OutOption = Annotated[Path, _path_option(help="Output folder.")]
 CacheOption = Annotated[Path, _path_option(help="Folder of cached base models.")]
@@ -201,6 +202,63 @@ def evaluate(
 
 
 @_job_command
+def cross_evaluate(
+    spec: SpecOption,
+    network: NetworkOption,
+    adapter: Annotated[list[str], typer.Option(metavar="NAME=FILE", help="A model to evaluate. Repeatable.")],
+    out: OutOption,
+    deadline_unix_s: DeadlineOption = None,
+) -> None:
+    """Evaluate models at each hospital that consents; print the site × model matrix and write report.json."""
+    from rich.console import Console
+    from rich.table import Table
+
+    from tier_local.job.exchange import PARENT
+    from tier_local.runners import commands
+
+    models = parse_named_files(adapter, "--adapter", reserved=[PARENT])
+    options = _build_job_options(
+        spec, network, next(iter(models.values())), out, 1, deadline_unix_s, None, None
+    )
+    with _show_progress(out):
+        report = commands.cross_evaluate(options, models)
+    table = Table("Site", "Records", *models, "Left out", title="Held-out loss in nats", box=None)
+    for site, row in report.sites.items():
+        losses = ("-" if loss is None else f"{loss:.3f}" for loss in row.losses_nats.values())
+        table.add_row(
+            site, str(row.records), *losses, f"policy rule {row.rule}" if row.rule else row.left_out
+        )
+    Console(highlight=False).print(table)
+
+
+class FlockScore(StrEnum):
+    """What a FLock task expects in the field `accuracy`."""
+
+    LOSS = "loss"
+    NEGATIVE_LOSS = "negative-loss"
+
+
+@_job_command
+def flock(
+    spec: SpecOption,
+    network: NetworkOption,
+    initial_adapter: Annotated[Path, _path_option(help="The adapter for calls without parameters.")],
+    out: Annotated[Path, _path_option(help="Folder for the round counter and the latest result.")],
+    score: Annotated[FlockScore, typer.Option(help="What `evaluate` returns as accuracy.")],
+    port: Annotated[int, typer.Option(min=1, max=65535, help="The port on 127.0.0.1.")] = 5000,
+    timeout_seconds: Annotated[
+        float, typer.Option(min=1, help="Time limit of a call.")
+    ] = DEFAULT_JOB_SECONDS,
+) -> None:
+    """Serve FLock's model protocol, so that a FLock client sees this network as one participant."""
+    from tier_local.flock.participant import Participant
+    from tier_local.flock.server import serve_calls
+
+    sign = 1 if score is FlockScore.LOSS else -1
+    serve_calls(Participant(spec, network, initial_adapter, out.resolve(), sign, timeout_seconds), port)
+
+
+@_job_command
 def network_policy(network: NetworkOption, out: OutOption) -> None:
     """Write network-policy.json, which lists the digest of each hospital's policy."""
     from tier_local.runners import commands
@@ -342,7 +400,9 @@ network_app = typer.Typer(
     help="Evaluate across a network's hospitals, and list their policies.", no_args_is_help=True
 )
 network_app.command()(evaluate)
+network_app.command()(cross_evaluate)
 network_app.command("policy")(network_policy)
 
 server_app = typer.Typer(add_completion=False)
 server_app.command("server")(serve)
+server_app.command()(flock)

@@ -51,10 +51,7 @@ def list_models(model_cache: CacheOption, as_json: JsonOption = False) -> None:
 
 
 def kinds(as_json: JsonOption = False) -> None:
-    """List the kinds of task, with the code digest by which a policy allows each that is not built in."""
-    from tier_local.kinds.registry import compute_code_digest, list_kinds
+    """List the built-in kinds of task. A plugin can add others."""
+    from tier_local.kinds.registry import BUILTIN_KINDS
 
-    with handle_errors(as_json):
-        found = {name: compute_code_digest(name) for name in list_kinds()}
-    lines = [f"{name} {digest or '(built in)'}" for name, digest in found.items()]
-    print_result({"kinds": found}, "\n".join(lines), as_json)
+    print_result({"kinds": sorted(BUILTIN_KINDS)}, "\n".join(sorted(BUILTIN_KINDS)), as_json)

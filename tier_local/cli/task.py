@@ -1,7 +1,7 @@
 """`collegium task draft` and `init-adapter`: build a task from a base model and sample data."""
 
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -25,29 +25,45 @@ def draft(
     model_cache: CacheOption = DEFAULT_CACHE,
     kind: Annotated[
         str | None,
-        typer.Option(help="One of `collegium local kinds`. Omit it for a causal language model."),
+        typer.Option(
+            help="One of `collegium local kinds`, or the plugin's. Omit it for a causal language model."
+        ),
     ] = None,
     column: ColumnOption = None,
     option: Annotated[
         list[str] | None, typer.Option(metavar="NAME=VALUE", help="Set an option of --kind. Repeatable.")
     ] = None,
+    plugin: Annotated[
+        Path | None, typer.Option(help="A wheel with --kind or --trainer. It is installed.")
+    ] = None,
+    trainer: Annotated[str, typer.Option(help="The name of the plugin's trainer.")] = "builtin",
     as_json: JsonOption = False,
 ) -> None:
     """Write a task draft for sample data, with a comment that explains each choice."""
-    from contracts.task.data import LANGUAGE_KINDS
+    from contracts.task.data import LANGUAGE_KINDS, is_builtin_kind
+    from contracts.task.training import BUILTIN_TRAINER
     from tier_local.data.drafts import build_draft
     from tier_local.data.layouts import detect_layouts
+    from tier_local.plugins.store import install_plugin, read_wheel
     from tier_local.training.encoding import load_tokenizer
     from tier_local.training.model_cache import obtain
 
     with handle_errors(as_json):
         if out.suffix != ".toml" or out.exists():
             raise InvalidInputError(f"--out {out}: must be a new file whose name ends in .toml")
+        if (is_builtin_kind(kind or "chat") and trainer == BUILTIN_TRAINER) != (plugin is None):
+            raise InvalidInputError(
+                "pass --plugin if, and only if, --kind or --trainer is not built in; "
+                "see `collegium local kinds`"
+            )
+        installed = plugin and install_plugin(read_wheel(plugin), model_cache, print_status)
         if kind is not None and kind not in LANGUAGE_KINDS:
             from tier_local.data.module_drafts import build_module_draft
 
             base_model = obtain(model, model_cache) if model else None
-            text = build_module_draft(kind, files, column or (), option or (), base_model, print_status)
+            text = build_module_draft(
+                kind, files, column or (), option or (), base_model, print_status, installed
+            )
         elif model is None or kind or option:
             raise InvalidInputError(
                 "a causal language model needs --model, and neither --kind nor --option: its kind follows "
@@ -57,6 +73,8 @@ def draft(
             layouts = detect_layouts(files, column or ())
             source, folder = obtain(model, model_cache)
             text = build_draft(source, folder, load_tokenizer(folder), layouts)
+        if installed and trainer != BUILTIN_TRAINER:
+            text = _select_trainer(text, installed.wheel.digest, trainer, model_cache)
         atomic_write(out, text.encode())
     print_result(
         {"draft": str(out)},
@@ -64,6 +82,20 @@ def draft(
         f"--model-cache {model_cache} --out FOLDER (or `collegium task create --draft`)",
         as_json,
     )
+
+
+def _select_trainer(draft: str, plugin: str, trainer: str, model_cache: Path) -> str:
+    import tomlkit
+
+    from tier_local.data.task_files import parse_draft
+    from tier_local.plugins.store import find_plugin
+
+    document: Any = tomlkit.parse(draft)
+    document["plugin"] = plugin
+    # Each inner round starts the trainer's process anew, which takes seconds.
+    document["training"].update(trainer=trainer, inner_rounds=1)
+    find_plugin(parse_draft(document.unwrap(), "the draft"), model_cache)
+    return tomlkit.dumps(document)
 
 
 @app.command()

@@ -79,6 +79,7 @@ def evaluate(
     from tier_local.evaluation.medical_sets import load_benchmark
     from tier_local.files import mmap_file
     from tier_local.kinds.registry import load_module_kind
+    from tier_local.plugins.store import find_kind_plugin
     from tier_local.runners import commands
 
     with handle_errors(as_json):
@@ -92,7 +93,9 @@ def evaluate(
                 raise InvalidInputError("--medical-set and --num-samples need a causal language model")
             if spec.data.labels and len(spec.data.labels) == 2:
                 print_status(sanitize_text(f"the positive label is {spec.data.labels[1]!r}"))
-            kind = load_module_kind(spec.data, _prepare_base_model(spec, model_cache))
+            kind = load_module_kind(
+                spec.data, _prepare_base_model(spec, model_cache), find_kind_plugin(spec, model_cache)
+            )
             report = _evaluate_module(
                 spec,
                 kind,
@@ -149,6 +152,7 @@ def export(
     from contracts.task.data import ModuleData
     from tier_local.files import make_output_folder
     from tier_local.kinds import load_kind
+    from tier_local.plugins.store import find_kind_plugin
     from tier_local.runners import commands
     from tier_local.training.task_kind import ExportOptions
 
@@ -159,7 +163,8 @@ def export(
         name, revision = (None, None) if is_whole else _base_name(spec, base)
         folder = _prepare_base_model(spec, model_cache)
         make_output_folder(out)
-        load_kind(spec.data, folder).export(spec, tensors, ExportOptions(name, revision, rounds), out)
+        kind = load_kind(spec.data, folder, find_kind_plugin(spec, model_cache))
+        kind.export(spec, tensors, ExportOptions(name, revision, rounds), out)
     print_result({"folder": str(out)}, f"exported to {out}; see {out / 'README.md'} for usage", as_json)
 
 

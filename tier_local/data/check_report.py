@@ -22,6 +22,7 @@ from tier_local.data.split import Split
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.features import UNUSUAL_BINS
 from tier_local.kinds.registry import load_module_kind
+from tier_local.plugins.store import Plugin
 from tier_local.training.encoding import load_tokenizer
 from tier_local.training.model_size import require_fits_context
 
@@ -44,6 +45,7 @@ def check_files(
     paths: Sequence[Path],
     columns: Sequence[str],
     progress: Callable[[int], None],
+    plugin: Plugin | None = None,
 ) -> CheckedFiles:
     """Check data files against a task of any kind.
 
@@ -53,6 +55,7 @@ def check_files(
         paths: The files.
         columns: Column assignments, as `ROLE=NAME`.
         progress: Called every 1,000 rows with the number done.
+        plugin: The plugin with the task's kind, if that is not built in.
 
     Raises:
         InvalidInputError: A file is unreadable, or no record is usable; the message then holds the report.
@@ -60,7 +63,7 @@ def check_files(
     if isinstance(spec.data, ModuleData):
         fields = detect_field_layouts(paths, spec.data, columns)
         checked = CheckedFiles(
-            fields, check_fields(load_module_kind(spec.data, model_folder), fields, progress)
+            fields, check_fields(load_module_kind(spec.data, model_folder, plugin), fields, progress)
         )
     else:
         assert model_folder is not None

@@ -21,7 +21,7 @@ from pydantic import ValidationError
 from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.sanitize import describe_validation_error
 from contracts.task.base_model import NoSource, Source
-from contracts.task.data import ModuleData
+from contracts.task.data import ModuleData, is_builtin_kind
 from tier_local.data.drafts import STRATUM_WEIGHTS_COMMENT, merge_spellings, to_toml, to_toml_pair
 from tier_local.data.fields import FieldLayout, Header, parse_assignments
 from tier_local.data.layouts import match_label
@@ -30,7 +30,8 @@ from tier_local.data.task_files import parse_draft
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.features import MIN_SHARED_RECORDS, round_to_two_digits
 from tier_local.kinds.module import ArrayExample, Classifier, DraftDefaults, Fields, ModuleKind
-from tier_local.kinds.registry import compute_code_digest, import_kind
+from tier_local.kinds.registry import import_kind
+from tier_local.plugins.store import Plugin
 from tier_local.training.cells import parse_category, parse_cell
 from tier_local.training.records import InvalidRecordError, RecordReader
 from tier_local.training.scoring import MAX_LOSS_NATS
@@ -84,6 +85,7 @@ def build_module_draft(
     options: Sequence[str] = (),
     base_model: tuple[Source, Path] | None = None,
     warn: Callable[[str], None] = lambda _: None,
+    plugin: Plugin | None = None,
 ) -> str:
     """Return a draft task spec as commented TOML, after trying one backward pass with it.
 
@@ -94,6 +96,7 @@ def build_module_draft(
         options: The kind's options as `NAME=JSON`, which override the calibrated ones.
         base_model: The source and the local folder of a pretrained model.
         warn: Receives a message about each kind of record that the task would reject.
+        plugin: The plugin with the kind, if that is not built in.
 
     Raises:
         InvalidInputError: The kind is unknown, or does not fit the data, the options or the model.
@@ -101,8 +104,8 @@ def build_module_draft(
     source, folder = base_model or (NoSource(kind="none"), None)
     files, named = list(map(RowFile.detect, paths)), parse_assignments(columns, "--column")
     given = {key: parse_cell(value) for key, value in parse_assignments(options, "--option").items()}
-    kind_type = import_kind(name, digest := compute_code_digest(name))
-    section = {"kind": name, "code_digest": digest, "options": given}
+    kind_type = import_kind(name, plugin)
+    section = {"kind": name, "options": given}
     section |= _select_columns(Header(files[0]), kind_type.defaults, named)
     others = {role: column for role, column in named.items() if role not in ("inputs", "target")}
     data = _parse_data(section)
@@ -121,8 +124,9 @@ def build_module_draft(
     examples = _encode(kind, sample)
     for reason, count in sample.rejected.most_common():
         warn(f"warning: at least {count} record(s) would be rejected: {reason}")
-    baseline_nats = _try_model(kind, _render(kind, source, sample.records, baseline_nats=1), examples)
-    return _render(kind, source, sample.records, baseline_nats)
+    digest = None if plugin is None or is_builtin_kind(name) else plugin.wheel.digest
+    baseline_nats = _try_model(kind, _render(kind, source, digest, sample.records, baseline_nats=1), examples)
+    return _render(kind, source, digest, sample.records, baseline_nats)
 
 
 def _parse_data(section: Mapping[str, Any]) -> ModuleData:
@@ -202,7 +206,9 @@ def _try_model(kind: ModuleKind[Any], draft: str, examples: Sequence[ArrayExampl
     return baseline_nats
 
 
-def _render(kind: ModuleKind[Any], source: Source | NoSource, records: int, baseline_nats: float) -> str:
+def _render(
+    kind: ModuleKind[Any], source: Source | NoSource, plugin: str | None, records: int, baseline_nats: float
+) -> str:
     data, defaults = kind.data, kind.defaults
     steps = math.ceil(defaults.epochs * max(1, records / defaults.batch_size))
     tolerance, min_improvement = (
@@ -210,7 +216,7 @@ def _render(kind: ModuleKind[Any], source: Source | NoSource, records: int, base
         for share in (_TOLERANCE_SHARE, _MIN_IMPROVEMENT_SHARE)
     )
     adapter = {"method": "lora", "rank": 16, "alpha": 32} if defaults.use_lora else {"method": "full"}
-    section = _format_table(data.model_dump(include={"kind", "code_digest", "inputs", "target"}))
+    section = _format_table(data.model_dump(include={"kind", "inputs", "target"}))
     if data.labels:
         section += f"""
 # Of two labels, the second is the positive one for AUPRC and F1.
@@ -224,7 +230,7 @@ stratum_weights = {to_toml(data.stratum_weights)}"""
 # A draft task spec. Edit it as needed; the reference of task kinds describes the options.
 # Every participating network can read this file, including the scales and names taken from the sample.
 schema = "collegium.task/2"
-name = "my-task"
+{_format_table({"name": "my-task", "plugin": plugin})}
 # purpose = "One sentence that each hospital reads before it approves."
 # Voters refuse a proposal that raises the loss by more than this, in millionths of a nat.
 # It is {_TOLERANCE_SHARE:.0%} of a naive prediction's loss ({baseline_nats:.2g} nats).

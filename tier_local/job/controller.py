@@ -151,25 +151,30 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         stop = Signal(parent=self.abort_signal)
         transport = CellTransport(self.engine.get_cell(), stop, _CHUNK_TIMEOUT_SECONDS, request.meter)
         fetches: dict[str, Future[FetchedReply]] = {}
-        share_deadline_unix_s = _share_deadline(job, request.assignment)
+        share_deadline_unix_s = _share_deadline(job, request)
 
         def should_stop() -> bool:
             # A frozen site that is not needed must not use up the time of the later inner rounds.
             usable = sum(_succeeded(each) and not is_failure(each.result().meta) for each in fetches.values())
-            return self._is_over(job) or (usable >= job.min_sites and _has_passed(share_deadline_unix_s))
+            return self._is_over(job) or (
+                usable >= request.min_replies and _has_passed(share_deadline_unix_s)
+            )
 
         # Not a context manager: shutdown must not wait for a site that froze in mid-transfer.
         pool = ThreadPoolExecutor(_MAX_CONCURRENT_FETCHES)
         try:
             remaining = len(request.sites)
             publish = partial(request.publish, transport, spec.manifest, work)
-            for response in self._request_work(job, request, publish, should_stop):
+            for response in self._request_work(request, publish, should_stop):
                 fetches[_site_name(response)] = pool.submit(
-                    fetch_reply, response.meta, job, spec, work, transport
+                    fetch_reply, response.meta, job, spec, work, transport, request.reply_kind
                 )
-                self._report_progress(*_count_replies(job, request.assignment, len(fetches)))
+                if request.reply_kind == "work":
+                    self._report_progress(
+                        *_count_replies(job, request.assignment, request.turn + len(fetches))
+                    )
                 remaining -= is_failure(response.meta)
-                if remaining < job.min_sites:
+                if remaining < request.min_replies:
                     # Too few sites remain. Fail early, so that the submitter can retry.
                     break
             while wait(fetches.values(), _POLL_SECONDS).not_done and not should_stop():
@@ -185,14 +190,13 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
 
     def _request_work(
         self,
-        job: JobFile,
         request: SiteRequest,
         publish: Callable[[], Assignment],
         should_stop: Callable[[], bool],
     ) -> Iterator[FLModel]:
         """Yield the refusals of the job's precheck and then, if enough sites accept, the work's replies."""
         accepted, declined = 0, set()
-        if request.assignment.inner_round == 1:
+        if request.needs_precheck:
             precheck = request.assignment.model_copy(update={"is_precheck": True})
             for response in self._broadcast(precheck, request.sites, should_stop):
                 if is_failure(response.meta):
@@ -200,7 +204,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                     yield response
                 else:
                     accepted += 1
-                if accepted == job.min_sites:
+                if accepted == request.min_replies:
                     break
             else:
                 return
@@ -244,14 +248,15 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         self._heartbeats[site] = update_heartbeat(self._heartbeats.get(site), site, response.meta)
 
 
-def _share_deadline(job: JobFile, assignment: Assignment) -> float | None:
-    """Return when an inner round has used its share of the time that is left until the reply deadline."""
+def _share_deadline(job: JobFile, request: SiteRequest) -> float | None:
+    """Return when a request has used its share of the time that is left until the reply deadline."""
     if job.reply_deadline_unix_s is None or job.kind != "train":
         return job.reply_deadline_unix_s
+    assignment = request.assignment
     now_unix_s, rounds_left = time.time(), assignment.inner_rounds - assignment.inner_round + 1
     # The first inner round also loads the model and tokenizes the records.
     shares = min(2, rounds_left) if assignment.inner_round == 1 else rounds_left
-    return now_unix_s + (job.reply_deadline_unix_s - now_unix_s) / shares
+    return now_unix_s + (job.reply_deadline_unix_s - now_unix_s) / (shares * request.turns - request.turn)
 
 
 def _count_replies(job: JobFile, assignment: Assignment, received: int) -> tuple[int, int]:

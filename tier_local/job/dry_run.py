@@ -19,16 +19,16 @@ from collegium.system.garbage_collection import reduce_full_collections
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.devices import describe_device, require_attention
-from tier_local.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError
+from tier_local.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError, redact_error
 from tier_local.job.exchange import JOB_KIND_LABELS, Assignment, JobKind, SiteFile
 from tier_local.job.idle import evict_idle_models
 from tier_local.job.trainer import build_job_context, check_records, select_dataset
 from tier_local.kinds import load_kind
+from tier_local.plugins.store import find_plugin
 from tier_local.policy.enforcer import PolicyEnforcer
 from tier_local.policy.resources import limit_to_free_memory, select_permitted_device, to_memory_refusal
 from tier_local.policy.schema import read_policy
 from tier_local.training import model_cache
-from tier_local.training.trainers import redact_error
 from tier_local.workers.group import WorkerGroup
 
 if TYPE_CHECKING:
@@ -76,6 +76,7 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
             parent_digest=spec.initial_adapter_digest,
             round_number=1,
             adapters={},
+            members=tuple(read_policy(site.policy_file).peers),
         )
         # The hospital's own staff run this, so the permitted hours do not apply.
         enforcer = PolicyEnforcer(
@@ -147,7 +148,8 @@ def _run_trial_round(
         assert site.workers is not None
         learner = RemoteLearner(device, folder, trial, site.workers.strategy, attention, lambda: None)
     else:
-        learner = Learner(load_kind(spec.data, folder), trial, site.threads, device, attention)
+        kind = load_kind(spec.data, folder, find_plugin(spec, site.model_cache))
+        learner = Learner(kind, trial, site.threads, device, attention)
     # The initial adapter is not available here. Zeros need the same time and memory.
     parent = {tensor.name: np.zeros(tensor.shape, tensor.numpy_dtype) for tensor in spec.manifest.tensors}
     learner.evaluate({"parent": parent}, heldout_examples[:batch_size], lambda _done, _total: None)

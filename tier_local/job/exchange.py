@@ -36,7 +36,8 @@ from tier_local.errors import (
     SiteRefusalError,
 )
 from tier_local.network import SiteName
-from tier_local.report import ExclusionReason
+from tier_local.policy.schema import Destination
+from tier_local.report import ExclusionReason, SiteLosses
 from tier_local.rules import Rule
 from tier_local.training.scoring import StratumSums
 from tier_local.workers.agent import WorkerPlan
@@ -91,6 +92,8 @@ class JobFile(_StrictModel):
     """Whether the sites only report what would prevent them from training or voting."""
     recipes: dict[str, Recipe] = {}
     """Candidates that the sites compute, by name. Their proposals are in `adapters`, named by digest."""
+    destination: Destination = "consortium"
+    """Where the results go. Each hospital's policy must permit it."""
 
     def get_file_name(self, name: str) -> str:
         """Return the name under which the server stores one of `adapters`, whose own name may be any text."""
@@ -125,7 +128,7 @@ class Assignment(_StrictModel):
     With gradient averaging these are the steps; in the first assignment, their upper limit.
     """
     average_digest: Digest | None = None
-    """Digest of the previous inner round's average, which is sent in place of the parent."""
+    """Digest of what replaces the parent: the last average, or in a cycle the last site's adapter."""
     adapters: Annotated[dict[str, FileReference], Field(max_length=MAX_CONTRIBUTIONS + 1)]
     """The adapters' canonical files, under the same names as in the `JobFile`."""
     adapter_digests: Annotated[dict[str, Digest], Field(max_length=MAX_CONTRIBUTIONS + 1)] = {}
@@ -140,10 +143,15 @@ class Assignment(_StrictModel):
     """Whether the site only says if it would accept the work. No adapters are included then."""
     is_dry_run: bool = False
     """Like `is_precheck`, but the site also checks its base model, tokenizer and device."""
+    destination: Destination = "consortium"
+    members: Annotated[tuple[SiteName, ...], Field(max_length=100)] = ()
+    """The sites of a swarm."""
+    updates: Annotated[dict[SiteName, FileReference], Field(max_length=100)] = {}
+    """The members' encrypted updates. If there are any, the site aggregates them instead of training."""
 
     @model_validator(mode="after")
     def _check_average(self) -> Self:
-        if (self.average_digest is None) != (self.inner_round == 1):
+        if self.average_digest is None and self.inner_round > 1:
             raise ValueError("every inner round but the first starts from an average")
         return self
 
@@ -169,7 +177,13 @@ class Assignment(_StrictModel):
             adapters={},
             approved_policy_digests=job.approved_policy_digests,
             is_dry_run=job.is_dry_run,
+            destination=job.destination,
+            members=job.sites if spec.training.workflow == "swarm" else (),
         )
+
+    def count_earlier_inner_rounds(self, spec: TaskSpec) -> int:
+        """Return the number of inner rounds that the task has had before this one, in all of its rounds."""
+        return (self.round_number - 1) * spec.training.inner_rounds + self.inner_round - 1
 
 
 class LossSums(_StrictModel):
@@ -213,7 +227,7 @@ class Reply(_StrictModel):
     """A site's successful reply. Withheld metrics appear as zero counts and no losses or device."""
 
     adapter: FileReference | None = None
-    """The trained adapter, or with gradient averaging the gradient; set only in a train job."""
+    """The trained adapter, or with gradient averaging the gradient. In a swarm, only the average is plain."""
     records: Count = 0
     records_too_long: Count = 0
     trained_tokens: Count = 0
@@ -324,6 +338,8 @@ class Outcome(_StrictModel):
     """Bytes of the files that the network's server sent to its sites and received from them."""
     statistics: DatasetStatistics | None = None
     """The sum over the sites; set only in a statistics job."""
+    site_losses: dict[SiteName, SiteLosses] = {}
+    """Set only in an evaluate job whose destination is a site report."""
     dry_run_failures: tuple[DryRunFailure, ...] = ()
     """Set only in a dry run."""
     heartbeats: tuple[SiteHeartbeat, ...] = ()

@@ -14,6 +14,7 @@ from contracts.task.recipe import Recipe
 from tier_local.errors import DeadlineExceededError
 from tier_local.job.exchange import JobFile, JobKind
 from tier_local.network import Network
+from tier_local.policy.schema import Destination
 
 _ABANDONED_SECONDS = 10.0
 _MAX_WAITING_SHARE = 0.9
@@ -43,6 +44,7 @@ class JobRequest:
     """See `JobFile.is_dry_run`. A dry run has no adapters."""
     recipes: Mapping[str, Recipe] = field(default_factory=dict)
     """See `JobFile.recipes`."""
+    destination: Destination = "consortium"
 
     def check_deadline(self) -> None:
         """Raise `DeadlineExceededError` if the deadline has passed."""
@@ -79,4 +81,5 @@ class JobRequest:
             approved_policy_digests=network.approved_policy_digests,
             is_dry_run=self.is_dry_run,
             recipes=dict(self.recipes),
+            destination=self.destination,
         )

@@ -8,7 +8,7 @@ import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, Literal
 
 import numpy as np
 
@@ -26,9 +26,11 @@ from tier_local.job.exchange import (
     decode_reply,
     encode_failure,
 )
-from tier_local.job.transfers import FileTransport
+from tier_local.job.swarm import count_update_bytes
+from tier_local.job.transfers import FileTransport, fetch_file
 from tier_local.training.scoring import StratumSums
 
+ReplyKind = Literal["precheck", "work", "average"]
 _CHUNK_BYTES = 1 << 20
 
 
@@ -74,10 +76,17 @@ class FetchedReply:
     reply: Reply = field(default_factory=Reply)
     adapter: StoredAdapter | None = None
     sums: Mapping[str, StratumSums] = field(default_factory=dict)
+    encrypted_update: memoryview | None = None
+    """In a swarm, this takes the place of `adapter`."""
 
 
 def fetch_reply(
-    meta: Mapping[str, Any], job: JobFile, spec: TaskSpec, work: Path, transport: FileTransport
+    meta: Mapping[str, Any],
+    job: JobFile,
+    spec: TaskSpec,
+    work: Path,
+    transport: FileTransport,
+    kind: ReplyKind = "work",
 ) -> FetchedReply:
     """Validate a hospital's reply to a training or evaluation job, and download its adapter, if any.
 
@@ -89,6 +98,7 @@ def fetch_reply(
         spec: The task, which defines the expected tensors and the record categories to report losses for.
         work: The folder for the adapter's unnamed temporary file.
         transport: Downloads the adapter.
+        kind: What the site was asked for.
 
     Raises:
         OSError: The server's disk is full.
@@ -98,6 +108,8 @@ def fetch_reply(
             decode_refusal_rule(meta)
             return FetchedReply(meta)
         reply = decode_reply(meta)
+        if kind == "precheck":
+            return FetchedReply(meta)
         if job.kind == "evaluate":
             return FetchedReply(meta, reply, sums=_validated_sums(reply, job, spec))
         if job.kind == "statistics":
@@ -107,6 +119,9 @@ def fetch_reply(
             return FetchedReply(meta, reply)
         if reply.adapter is None:
             raise JobFailedError("the reply has no adapter")
+        if spec.training.workflow == "swarm" and kind == "work":
+            update = fetch_file(transport, reply.adapter, count_update_bytes(spec), work)
+            return FetchedReply(meta, reply, encrypted_update=update)
         file = tempfile.TemporaryFile(dir=work)  # noqa: SIM115 # owned by the StoredAdapter
         transport.fetch(reply.adapter, file, spec.manifest.file_bytes)
         return FetchedReply(meta, reply, adapter=StoredAdapter(file, spec.manifest))

@@ -1,4 +1,4 @@
-"""Experiment tracking: logs a network's per-round metrics to MLflow or TensorBoard.
+"""Experiment tracking: logs a network's per-round metrics to MLflow, TensorBoard or Weights & Biases.
 
 Only network-level metrics are logged, never those of a single hospital. A slow or unavailable tracker delays
 a round by a minute at most, and never fails it.
@@ -7,6 +7,8 @@ MLflow is called through its REST API (2.0), because its client takes seconds to
 """
 
 import logging
+import os
+import tempfile
 import threading
 import time
 from collections.abc import Mapping
@@ -16,13 +18,14 @@ from typing import Any
 import httpx
 
 from collegium.http.client import open_client
+from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
 from tier_local.network import Network
 from tier_local.report import EvaluateReport, TrainReport
 
 _TIMEOUT_SECONDS = 10.0
-_TENSORBOARD_TIMEOUT_S = 60.0
-"""Includes importing tensorboardX, which imports torch: 3 s on an idle machine, far more on a busy one."""
+_LIBRARY_TIMEOUT_S = 60.0
+"""Includes importing the tracker's library: 3 s on an idle machine, far more on a busy one."""
 _TRACKER_ERRORS = (httpx.HTTPError, httpx.InvalidURL, ImportError, KeyError, OSError, TypeError, ValueError)
 _TASK_TAG = "collegium.task"
 
@@ -45,8 +48,8 @@ def log_round_metrics(
     if network.tracking is None or (report.sites == 1 and report.sites_left_out):
         return
     kind, _, target = network.tracking.partition(":")
-    send = _to_mlflow if kind == "mlflow" else _to_tensorboard
-    timeout_s = _TIMEOUT_SECONDS if kind == "mlflow" else _TENSORBOARD_TIMEOUT_S
+    send = {"mlflow": _to_mlflow, "tensorboard": _to_tensorboard, "wandb": _to_wandb}[kind]
+    timeout_s = _TIMEOUT_SECONDS if kind == "mlflow" else _LIBRARY_TIMEOUT_S
     values = _collect_metrics(report)
 
     def work() -> None:
@@ -89,6 +92,48 @@ def _to_tensorboard(
     with SummaryWriter(str(Path(folder) / spec.name / network), filename_suffix=suffix) as writer:
         for name, number in values.items():
             writer.add_scalar(name, number, round_number)
+
+
+def _to_wandb(
+    target: str, network: str, spec: TaskSpec, round_number: int, values: Mapping[str, float]
+) -> None:
+    """Log to one run per task and network. `WANDB_*` variables give the server, the key and the mode."""
+    os.environ["WANDB_ERROR_REPORTING"] = "false"
+    import wandb
+
+    # By default, it would also upload the console's output, and facts about the machine and its packages.
+    settings = wandb.Settings(
+        console="off",
+        silent=True,
+        host=network,
+        disable_git=True,
+        save_code=False,
+        x_disable_meta=True,
+        x_disable_stats=True,
+        x_save_requirements=False,
+        init_timeout=_LIBRARY_TIMEOUT_S / 2,
+    )
+    entity, _, project = target.rpartition("/")
+    run_id = sha256_digest(f"{spec.digest} {network}".encode())[2:34]
+    with tempfile.TemporaryDirectory() as scratch:
+        try:
+            with wandb.init(
+                entity=entity or None,
+                project=project,
+                group=spec.name,
+                name=network,
+                id=run_id,
+                resume="allow",
+                dir=os.environ.get("WANDB_DIR", scratch),
+                settings=settings,
+            ) as run:
+                # A resumed run drops a repeated `step`, and a round logs its training and its vote.
+                run.define_metric("*", step_metric="round")
+                run.log({"round": round_number, **values})
+        except wandb.Error as error:
+            raise ConnectionError from error
+        finally:
+            wandb.teardown()
 
 
 def _to_mlflow(

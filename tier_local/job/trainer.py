@@ -9,6 +9,7 @@ logged locally.
 """
 
 import hashlib
+import json
 import logging
 import shutil
 import time
@@ -26,7 +27,13 @@ from contracts.task import TaskSpec
 from contracts.task.data import get_strata
 from contracts.task.training import BUILTIN_TRAINER, StepRange
 from tier_local.devices import DeviceType, describe_device, may_use_gpu, require_attention
-from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
+from tier_local.errors import (
+    InnerRoundError,
+    InvalidInputError,
+    JobFailedError,
+    PolicyRefusalError,
+    redact_error,
+)
 from tier_local.job.checkpoints import open_checkpoints
 from tier_local.job.exchange import (
     PARENT,
@@ -45,8 +52,12 @@ from tier_local.job.idle import evict_idle_models, return_freed_memory
 from tier_local.job.site_adapters import AdapterLoader
 from tier_local.job.site_cache import BatchStream, SiteCache
 from tier_local.job.statistics import compute_statistics
-from tier_local.job.transfers import FileTransport, publish_adapter
+from tier_local.job.swarm import SwarmRound, select_aggregator
+from tier_local.job.transfers import FileTransport, publish_adapter, publish_chunks
 from tier_local.kinds import load_kind
+from tier_local.plugins.context import TrainingContext
+from tier_local.plugins.store import find_kind_plugin, find_plugin
+from tier_local.plugins.trainers import export_record, run_trainer
 from tier_local.policy.approval import store_offered_task
 from tier_local.policy.enforcer import Enforcer, JobContext, SiteResult, create_enforcer, round_down_count
 from tier_local.policy.resources import (
@@ -63,7 +74,6 @@ from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, Record, cou
 from tier_local.training.schedule import compute_learning_rates
 from tier_local.training.scoring import LOSS_DECIMALS, StratumSums
 from tier_local.training.task_kind import AnyExample, AnyKind, EncodedDataset
-from tier_local.training.trainers import TrainingContext, redact_error, require_installed, run_trainer
 from tier_local.workers.agent import WorkerPlan
 from tier_local.workers.group import WorkerGroup
 from tier_local.workers.settings import WorkerSettings
@@ -122,7 +132,9 @@ class _SiteJob:
         self._spec = _admit_task(site, assignment, enforcer)
         self._checkpoints = open_checkpoints(site, self._spec, assignment, enforcer.log_locally)
         self._work_folder = site.progress_file.parent
-        self._trainers_folder = self._work_folder / f"trainer-{site.site}"
+        self._trainers_folder = (
+            self._work_folder / f"trainer-{site.site}-{self._spec.digest[2:10]}-{assignment.kind}"
+        )
         # A killed trainer may have left records in its folder.
         shutil.rmtree(self._trainers_folder, ignore_errors=True)
         self._cache = cache
@@ -142,7 +154,7 @@ class _SiteJob:
         if not is_builtin or (cache.workers is not None and not cache.workers.is_usable()):
             cache.drop_learner()
         if self._spec.training.trainer != BUILTIN_TRAINER:
-            # A plugin loads its own model each time, and reference cycles keep the previous one alive.
+            # A plugin's trainer loads its own model, and reference cycles keep the last vote's alive.
             return_freed_memory()
         limit_to_free_memory()
         self._learner = cache.learner = (cache.learner or self._load_learner(plan)) if is_builtin else None
@@ -286,7 +298,7 @@ class _SiteJob:
         self, parent: Mapping[str, FloatArray], encoded: EncodedDataset[AnyExample], records: int
     ) -> SiteResult:
         """Train for the inner round's steps, which follow from the count given to `begin_work`."""
-        assignment, trainer, checkpoints = self._assignment, self._spec.training.trainer, self._checkpoints
+        assignment, checkpoints = self._assignment, self._checkpoints
         seed, steps = self._derive_seed(), self._select_steps(records)
         progress = _ProgressFile(
             self._site.progress_file, Stage.TRAINING, "steps", self._enforcer, self._on_progress
@@ -304,7 +316,7 @@ class _SiteJob:
                 f"resuming after step {steps.start + len(saved.losses_nats)} of {steps.total}"
             )
         if self._learner is None:
-            adapter = self._train_with_plugin(trainer, parent, encoded, seed, steps, progress)
+            adapter = self._train_with_plugin(parent, encoded, seed, steps, progress)
         else:
             save = None if checkpoints is None else checkpoints.save_state
             trained = self._learner.train(
@@ -338,37 +350,40 @@ class _SiteJob:
 
     def _train_with_plugin(
         self,
-        trainer: str,
         parent: Tensors,
         encoded: EncodedDataset[AnyExample],
         seed: str,
         steps: StepRange,
         progress: Callable[[int, int], None],
     ) -> Tensors:
+        spec, site, assignment = self._spec, self._site, self._assignment
+        plugin, limits = find_plugin(spec, site.model_cache), self._enforcer.resource_limits()
+        assert plugin is not None
         context = TrainingContext(
-            spec=self._spec,
+            task=json.loads(spec.canonical_bytes()),
+            args=spec.training.trainer_args,
+            site=site.site,
+            round_index=assignment.count_earlier_inner_rounds(spec),
             model_folder=self._kind.model_folder,
             parent=parent,
             examples=encoded.examples,
-            records=encoded.records,
+            records=[export_record(record, spec.data) for record in encoded.records],
             # A plugin shuffles anew in every call, so the same seed would repeat the same batches.
-            seed=hashlib.sha256(f"{seed}\n{steps.start}".encode()).hexdigest(),
-            learning_rates=compute_learning_rates(self._spec.training, self._assignment.round_number, steps),
-            threads=self._site.threads,
+            seed=int.from_bytes(hashlib.sha256(f"{seed}\n{steps.start}".encode()).digest()[:4]),
+            learning_rates=compute_learning_rates(spec.training, assignment.round_number, steps),
+            threads=site.threads,
             device=self._device,
-            attn_implementation=self._site.attn_implementation,
+            attn_implementation=site.attn_implementation,
             folder=self._trainers_folder,
-            progress=lambda done, _total: progress(steps.start + done, steps.total),
         )
-        self._trainers_folder.mkdir(mode=0o700)
-        try:
-            return run_trainer(trainer, context)
-        except (InnerRoundError, ProtocolError):
-            raise
-        except Exception as error:  # Third-party code can raise anything.
-            raise to_memory_refusal(error) or redact_error(f"the trainer {trainer}", error) from None
-        finally:
-            shutil.rmtree(self._trainers_folder, ignore_errors=True)
+        return run_trainer(
+            plugin,
+            self._kind,
+            context,
+            lambda done: progress(steps.start + done, steps.total),
+            gpu_memory_fraction=limits.gpu_memory_fraction if limits else None,
+            show_output=site.policy_file is None,
+        )
 
     def _check_while_loading(self) -> None:
         self._enforcer.check_still_permitted()
@@ -419,9 +434,18 @@ class _SiteJob:
         """Build the reply for a released result, publishing its adapter if it has one."""
         if result.adapter is None:
             return Reply(sums={name: LossSums.from_stratum_sums(sums) for name, sums in result.sums.items()})
+        spec, assignment, records = self._spec, self._assignment, int(result.metrics.get("records", 0))
+        if spec.training.workflow == "swarm":
+            keyring = self._enforcer.load_keyring(self._site.site, assignment.members)
+            swarm = SwarmRound(spec, assignment, keyring, self._adapters[PARENT])
+            file = publish_chunks(
+                self._transport, swarm.encrypt_update(result.adapter, records), self._work_folder
+            )
+        else:
+            file = publish_adapter(self._transport, spec.manifest, result.adapter, self._work_folder)
         return Reply(
-            adapter=publish_adapter(self._transport, self._spec.manifest, result.adapter, self._work_folder),
-            records=int(result.metrics.get("records", 0)),
+            adapter=file,
+            records=records,
             records_too_long=int(result.metrics.get("records_too_long", 0)),
             trained_tokens=int(result.metrics.get("trained_tokens", 0)),
             device=_DEVICE_TYPES.get(result.metrics.get("on_gpu")),
@@ -431,14 +455,20 @@ class _SiteJob:
 
 
 def _admit_task(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> TaskSpec:
-    """Parse the task spec, and check that the policy permits it and its trainer is installed."""
+    """Parse the task spec, and check that the policy permits it and its plugin is installed."""
     spec = TaskSpec.parse(assignment.spec.encode())
     if assignment.inner_round > (spec.training.max_inner_rounds if assignment.kind == "train" else 1):
         raise InvalidInputError(f"the task has no inner round {assignment.inner_round}")
+    workflow = spec.training.workflow if assignment.kind == "train" else None
+    if assignment.inner_round == 1 and assignment.average_digest and workflow != "cyclic":
+        raise InvalidInputError("the first inner round must start from the parent")
+    if assignment.updates and (workflow != "swarm" or assignment.is_precheck or assignment.is_dry_run):
+        raise InvalidInputError("updates are relayed only to the aggregator of a swarm")
     checkpoints = open_checkpoints(site, spec, assignment, enforcer.log_locally)
     enforcer.admit(spec, paid_steps=0 if checkpoints is None else checkpoints.count_paid_steps())
-    if assignment.kind == "train":
-        require_installed(spec.training.trainer)
+    find_plugin(spec, site.model_cache)
+    if workflow == "swarm":
+        enforcer.load_keyring(site.site, assignment.members)
     return spec
 
 
@@ -482,7 +512,7 @@ def _load_kind(site: SiteFile, spec: TaskSpec) -> AnyKind:
     # initialized.
     import tier_local.training.learner  # noqa: F401
 
-    return load_kind(spec.data, folder)
+    return load_kind(spec.data, folder, find_kind_plugin(spec, site.model_cache))
 
 
 def _encode(
@@ -578,6 +608,20 @@ def _report_statistics(site: SiteFile, assignment: Assignment, enforcer: Enforce
     return Reply(statistics=enforcer.release_result({}, SiteResult(statistics=statistics)).statistics)
 
 
+def _aggregate_updates(
+    site: SiteFile, assignment: Assignment, enforcer: Enforcer, transport: FileTransport, cache: SiteCache
+) -> Reply:
+    spec, folder = _admit_task(site, assignment, enforcer), site.progress_file.parent
+    cache.select_task(spec.digest)
+    loaded = AdapterLoader(site, assignment, spec, transport, cache.adapters).load(
+        enforcer.check_still_permitted
+    )
+    keyring = enforcer.load_keyring(site.site, assignment.members)
+    average = SwarmRound(spec, assignment, keyring, loaded.distinct[PARENT]).aggregate(transport, folder)
+    enforcer.log_average(average)
+    return Reply(adapter=publish_adapter(transport, spec.manifest, average, folder))
+
+
 def select_dataset(site: SiteFile, spec_json: str) -> SiteFile:
     """Return the site's settings with the folder of the data set to which its policy maps a task."""
     if site.policy_file is not None:
@@ -656,6 +700,8 @@ def _run_assignment(
         if assignment.is_dry_run or assignment.is_precheck:
             _dry_run(site, assignment, enforcer)
             return encode_reply(Reply())
+        if assignment.updates:
+            return encode_reply(_aggregate_updates(site, assignment, enforcer, transport, cache))
         if assignment.kind == "statistics":
             return encode_reply(_report_statistics(site, assignment, enforcer))
         unit: Literal["steps", "records"] = "steps" if assignment.kind == "train" else "records"
@@ -694,9 +740,26 @@ def build_job_context(site: SiteFile, assignment: Assignment) -> JobContext:
         parent_digest=assignment.parent_digest,
         data_folder=site.data_folder,
         dataset=site.dataset,
-        recipient=site.recipient,
+        recipient=_describe_recipient(site, assignment),
+        destination=assignment.destination,
+        is_aggregation=bool(assignment.updates),
         approved_policy_digest=assignment.approved_policy_digests.get(site.site),
         round_number=assignment.round_number,
         inner_round=assignment.inner_round,
         average_digest=assignment.average_digest,
     )
+
+
+def _describe_recipient(site: SiteFile, assignment: Assignment) -> str:
+    parts = [site.recipient]
+    if assignment.kind == "train" and not (assignment.is_precheck or assignment.updates):
+        # Admitting the task meets the same errors, and logs them.
+        with suppress(ProtocolError, UnicodeError):
+            spec = TaskSpec.parse(assignment.spec.encode())
+            if spec.training.workflow == "cyclic":
+                parts.append("then the next hospital")
+            elif spec.training.workflow == "swarm" and assignment.members:
+                parts.append(f"update encrypted for {select_aggregator(spec, assignment)}")
+    if assignment.destination != "consortium":
+        parts.append(f"for {assignment.destination}")
+    return ", ".join(parts)

@@ -7,7 +7,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import chain
 from pathlib import Path
 
@@ -36,9 +36,11 @@ from tier_local.job.exchange import (
 )
 from tier_local.job.fedavg import compute_site_weights, federated_average
 from tier_local.job.server_optimizer import ServerAdamW
-from tier_local.job.site_replies import FetchedReply
+from tier_local.job.site_replies import FetchedReply, ReplyKind
+from tier_local.job.swarm import select_aggregator
 from tier_local.job.transfers import FileTransport, publish_adapter, publish_chunks
-from tier_local.report import ExclusionReason, finite_or_none
+from tier_local.report import ExclusionReason, SiteLosses, finite_or_none
+from tier_local.rules import Rule
 from tier_local.training.schedule import compute_learning_rates
 from tier_local.training.scoring import StratumSums
 
@@ -54,6 +56,25 @@ class SiteRequest:
     """The files that the assignment's recipes use, by digest."""
     meter: TrafficMeter = field(default_factory=TrafficMeter)
     """The server's transport must count here the bytes that it moves for this request."""
+    updates: Mapping[str, Buffer] = field(default_factory=dict)
+    """The encrypted updates to relay to a swarm's aggregator, by sender."""
+    spare_sites: int = 0
+    """How many more sites the job can do without."""
+    needs_precheck: bool = False
+    """Whether no site may start before enough of them have accepted the work."""
+    turn: int = 0
+    turns: int = 1
+    """In a cycle, this request's position among those of its inner round, and their number."""
+
+    @property
+    def min_replies(self) -> int:
+        """The number of successful replies without which the job fails."""
+        return len(self.sites) - self.spare_sites
+
+    @property
+    def reply_kind(self) -> ReplyKind:
+        """What the sites are asked for."""
+        return "precheck" if self.assignment.is_precheck else "average" if self.updates else "work"
 
     def publish(self, transport: FileTransport, manifest: Manifest, folder: Path) -> Assignment:
         """Offer this request's adapters for download; return the message that tells sites where they are.
@@ -64,11 +85,13 @@ class SiteRequest:
             folder: Where to create the temporary files.
         """
         files = {name: publish_adapter(transport, manifest, each, folder) for name, each in self.adapters}
-        proposals = {
-            digest: publish_chunks(transport, split_buffer(data), folder)
-            for digest, data in self.proposals.items()
-        }
-        return self.assignment.model_copy(update={"adapters": files, "proposals": proposals})
+        proposals, updates = (
+            {name: publish_chunks(transport, split_buffer(data), folder) for name, data in each.items()}
+            for each in (self.proposals, self.updates)
+        )
+        return self.assignment.model_copy(
+            update={"adapters": files, "proposals": proposals, "updates": updates}
+        )
 
 
 Send = Callable[[SiteRequest], Mapping[str, FetchedReply]]
@@ -100,6 +123,8 @@ def run_workflow(
         for name, adapter in adapters.items()
         if len(files[name]) != spec.manifest.file_bytes
     }
+    if job.kind == "train" and spec.training.workflow == "swarm":
+        job = job.model_copy(update={"min_sites": len(job.sites)})
     sites = _Participants(job, send, {name: data for name, data in files.items() if name not in adapters})
     assignment = Assignment.from_job(job, spec).model_copy(
         update={"adapter_digests": digests, "recipes": job.recipes}
@@ -113,6 +138,8 @@ def run_workflow(
     else:
         replies = sites.request(assignment, adapters.items())
         outcome = _aggregate_losses(spec, list(replies.values()))
+        if job.destination == "site_report":
+            outcome = outcome.model_copy(update={"site_losses": _list_site_losses(spec, replies, sites)})
     return outcome.model_copy(
         update={
             "sites": tuple(sites.active),
@@ -130,21 +157,33 @@ class _Participants:
         self.meter = TrafficMeter()
         self.active = sorted(job.sites)
         self.left_out: dict[str, ExclusionReason] = {}
+        self.refusals: dict[str, Rule] = {}
+        self._has_asked = False
 
     def request(
         self, assignment: Assignment, adapters: Iterable[tuple[str, Tensors]]
     ) -> dict[str, FetchedReply]:
-        """Return the successful replies in order of site name, or raise if there are too few."""
-        replies = self._send(SiteRequest(assignment, self.active, adapters, self._proposals, self.meter))
-        for site in self.active:
+        """Send an assignment to all remaining sites; see `send`."""
+        return self.send(SiteRequest(assignment, self.active, adapters, self._proposals))
+
+    def send(self, request: SiteRequest) -> dict[str, FetchedReply]:
+        """Return the successful replies in order of site name, or raise if too few sites remain."""
+        needs_precheck, self._has_asked = not (self._has_asked or request.assignment.is_precheck), True
+        spare_sites = len(self.active) - self._job.min_sites
+        replies = self._send(
+            replace(request, meter=self.meter, spare_sites=spare_sites, needs_precheck=needs_precheck)
+        )
+        for site in request.sites:
             if site not in replies:
                 self.left_out[site] = "no reply"
             elif decode_failure(replies[site].meta) is not None:
                 self.left_out[site] = "failed"
+                if rule := decode_refusal_rule(replies[site].meta):
+                    self.refusals[site] = rule
         self.active = [site for site in self.active if site not in self.left_out]
         if len(self.active) < self._job.min_sites:
             raise self._explain_shortfall(replies)
-        return {site: replies[site] for site in self.active}
+        return {site: replies[site] for site in self.active if site in request.sites}
 
     def _explain_shortfall(self, replies: Mapping[str, FetchedReply]) -> Exception:
         for site in sorted(replies):
@@ -175,6 +214,11 @@ def _train(
     history: list[dict[str, Reply]] = []
 
     def run_inner_round(assignment: Assignment, start: Tensors) -> Iterable[bytes | memoryview]:
+        if training.workflow != "fedavg":
+            run = _train_cyclic if training.workflow == "cyclic" else _train_swarm
+            by_site, trained = run(sites, assignment, spec, start)
+            history.append(by_site)
+            return spec.manifest.iter_chunks(trained)
         replies = sites.request(assignment, [(PARENT, start)])
         history.append({site: each.reply for site, each in replies.items()})
         weights = compute_site_weights(training, [each.reply.records for each in replies.values()])
@@ -203,6 +247,38 @@ def _train(
     # The loss of a single batch is noisy, so average a quarter of the steps, as a site does otherwise.
     window = max(1, inner_rounds // 4) if training.gradient_averaging else 1
     return _aggregate_metrics([[replies[site] for site in sites.active] for replies in history], window)
+
+
+def _train_cyclic(
+    sites: _Participants, assignment: Assignment, spec: TaskSpec, adapter: Tensors
+) -> tuple[dict[str, Reply], Tensors]:
+    """Pass the adapter from site to site once (doi:10.1093/jamia/ocy017); return replies and result."""
+    if assignment.inner_round == 1:
+        sites.request(assignment.model_copy(update={"is_precheck": True}), ())
+    # The result leans towards the last site's records, so the order rotates from round to round.
+    first = (assignment.round_number - 1) % len(sites.active)
+    order, replies = sites.active[first:] + sites.active[:first], {}
+    for turn, site in enumerate(order):
+        request = SiteRequest(assignment, [site], [(PARENT, adapter)], turn=turn, turns=len(order))
+        if (fetched := sites.send(request).get(site)) is not None:
+            assert fetched.adapter is not None
+            replies[site], adapter = fetched.reply, fetched.adapter
+            digest = digest_chunks(spec.manifest.iter_chunks(adapter))
+            assignment = assignment.model_copy(update={"average_digest": digest})
+    return replies, adapter
+
+
+def _train_swarm(
+    sites: _Participants, assignment: Assignment, spec: TaskSpec, start: Tensors
+) -> tuple[dict[str, Reply], Tensors]:
+    """Relay the sites' encrypted updates to the aggregator; return their replies and its average."""
+    replies, aggregator = sites.request(assignment, [(PARENT, start)]), select_aggregator(spec, assignment)
+    updates = {site: each.encrypted_update for site, each in replies.items() if each.encrypted_update}
+    average = sites.send(SiteRequest(assignment, [aggregator], [(PARENT, start)], updates=updates))[
+        aggregator
+    ].adapter
+    assert average is not None
+    return {site: each.reply for site, each in replies.items()}, average
 
 
 def _count_inner_rounds(training: Training, first_replies: Mapping[str, Reply]) -> int:
@@ -239,6 +315,19 @@ def _aggregate_statistics(replies: Iterable[FetchedReply]) -> Outcome:
         return Outcome(statistics=DatasetStatistics(**dict(total)))
     except ValidationError:
         raise JobFailedError("the sites' statistics exceed the limits of a report") from None
+
+
+def _list_site_losses(
+    spec: TaskSpec, replies: Mapping[str, FetchedReply], sites: _Participants
+) -> dict[str, SiteLosses]:
+    rules = {site: rule.value for site, rule in sites.refusals.items()}
+    rows = {
+        site: SiteLosses(left_out=reason, rule=rules.get(site)) for site, reason in sites.left_out.items()
+    }
+    for site, reply in replies.items():
+        own = _aggregate_losses(spec, [reply])
+        rows[site] = SiteLosses(records=own.records, losses_nats=own.losses_nats)
+    return dict(sorted(rows.items()))
 
 
 def _aggregate_losses(spec: TaskSpec, replies: Sequence[FetchedReply]) -> Outcome:

@@ -27,7 +27,7 @@ from contracts.task import TaskSpec
 from contracts.task.adapter import Adapter, FullFineTuning
 from contracts.task.data import ModuleData
 from tier_local.devices import AttnImplementation
-from tier_local.errors import InvalidInputError, is_out_of_memory
+from tier_local.errors import InvalidInputError, is_out_of_memory, redact_error
 from tier_local.kinds.metrics import compute_classification_metrics
 from tier_local.report import SPEC_FILE
 from tier_local.training.adapters import AttachedAdapter
@@ -43,7 +43,6 @@ from tier_local.training.task_kind import (
     TaskKind,
     TaskModel,
 )
-from tier_local.training.trainers import redact_error
 
 IGNORE_INDEX = -100
 """Pads integer arrays. PyTorch's losses skip targets with this value."""
@@ -140,6 +139,13 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
     @abstractmethod
     def metrics(self, outputs: Tensor, targets: Tensor) -> Mapping[str, float]:
         """Return metrics by name for a whole test set, `(N, ...)`; the most important one first."""
+
+    def vote_loss(self, outputs: Tensor, targets: Tensor) -> Tensor:
+        """Return the voter's metric for each example, `(B,)`: from 0 to 8, where lower is better.
+
+        It takes the place of `nll` in votes and evaluations, and need not be differentiable.
+        """
+        return self.nll(outputs, targets)
 
     def forward(self, model: nn.Module, inputs: Tensor) -> Tensor:
         """Return the model's outputs for a batch of inputs, both `(B, ...)`."""
@@ -283,7 +289,7 @@ class ModuleModel(TaskModel[ArrayExample]):
                 layer.train().dropout = 0.0
         for layer in self._batch_norms:
             layer.train(len(batch) > 1)
-        _, losses_B = self._forward(batch)
+        _, losses_B = self._forward(batch, self._kind.nll)
         (losses_B * torch.from_numpy(weights_B).to(losses_B)).sum().backward()  # type: ignore[no-untyped-call]
         return losses_B.detach().double().cpu().numpy()
 
@@ -317,15 +323,19 @@ class ModuleModel(TaskModel[ArrayExample]):
         size = 1 if separately else self._batch_size
         for start in range(0, len(order), size):
             indices = order[start : start + size]
-            outputs, losses_B = self._forward([examples[index] for index in indices])
+            outputs, losses_B = self._forward([examples[index] for index in indices], self._kind.vote_loss)
             yield indices, outputs.cpu(), losses_B.cpu()
 
-    def _forward(self, batch: Sequence[ArrayExample]) -> tuple[Tensor, Tensor]:
+    def _forward(
+        self, batch: Sequence[ArrayExample], loss: Callable[[Tensor, Tensor], Tensor]
+    ) -> tuple[Tensor, Tensor]:
         inputs = collate([example.inputs for example in batch]).to(self._device)
         outputs = self._kind.forward(self.adapter.module, inputs)
-        losses_B = self._kind.nll(outputs, collate([example.target for example in batch]).to(self._device))
+        losses_B = loss(outputs, collate([example.target for example in batch]).to(self._device))
         if losses_B.shape != (len(batch),):
-            raise InvalidInputError(f"`nll` of {self._kind.data.kind} must return one value per example")
+            raise InvalidInputError(
+                f"`nll` and `vote_loss` of {self._kind.data.kind} must return one value per example"
+            )
         return outputs, losses_B
 
 

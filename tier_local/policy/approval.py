@@ -116,6 +116,15 @@ def revoke_task(policy_file: Path, digest: str) -> None:
         replace_policy(policy_file, policy.model_copy(update={"tasks": tasks}))
 
 
+def set_plugin_approval(policy_file: Path, digest: str, *, is_approved: bool) -> None:
+    """Add a plugin's digest to `plugins` in the policy file, or remove it. Raises as `approve_task` does."""
+    with locked_folder(policy_file.parent):
+        policy = read_policy(policy_file)
+        if (digest in policy.plugins) != is_approved:
+            plugins = tuple(sorted({*policy.plugins} ^ {digest}))
+            replace_policy(policy_file, policy.model_copy(update={"plugins": plugins}))
+
+
 def _read_offered_task(file: Path) -> TaskSpec:
     try:
         return TaskSpec.parse(read_user_text(file, "the offered task", MAX_SPEC_BYTES).encode())

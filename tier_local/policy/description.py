@@ -22,8 +22,11 @@ def _describe(policy: Policy) -> Iterator[str]:
     yield f"tasks: {tasks or 'none approved'}"
     for digest, name in policy.task_datasets.items():
         yield f"task {digest} uses the data set {name}"
-    for name, digest in policy.kinds.items():
-        yield f"third-party kind: {name} with the code {digest}"
+    yield f"plugins: {', '.join(policy.plugins) or 'none approved'}"
+    yield f"workflows: {', '.join(('fedavg', *policy.workflows))}"
+    for name, key in policy.peers.items():
+        yield f"peer: {name} with the key {key}"
+    yield f"destinations of results: {', '.join(('consortium', *policy.destinations))}"
     yield f"base models: {_format_names(policy.base_models)}"
     yield f"precisions of base models: {_format_names(policy.precisions)}"
     yield f"trainers: {_format_names(policy.trainers)}"

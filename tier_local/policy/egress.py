@@ -40,7 +40,16 @@ HEAD_FILE = "head.json"
 _LOCK_FILE = "lock"
 
 PayloadKind = Literal[
-    "adapter", "gradient", "metrics", "loss_sums", "statistics", "dry_run", "refusal", "failure", "summary"
+    "adapter",
+    "gradient",
+    "average",
+    "metrics",
+    "loss_sums",
+    "statistics",
+    "dry_run",
+    "refusal",
+    "failure",
+    "summary",
 ]
 _Count = Annotated[int, Field(ge=0, le=MAX_SAFE_INTEGER)]
 _Positive = Annotated[float, Field(gt=0, allow_inf_nan=False)]

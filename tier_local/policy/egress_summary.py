@@ -30,7 +30,7 @@ _KINDS: Mapping[str, EgressKind] = {
     "refusal": "refusal",
     "failure": "failure",
 }
-"""Maps payload kinds to the summary's kinds. Dry runs and summaries are not counted."""
+"""Maps payload kinds to the summary's kinds. Dry runs, summaries and a swarm's averages are not counted."""
 
 
 def summarize_egress(

@@ -44,8 +44,10 @@ from tier_local.policy.egress import (
     lock_egress_log,
 )
 from tier_local.policy.egress_summary import summarize_egress
+from tier_local.policy.peers import Keyring, format_public_key, load_peer_key
 from tier_local.policy.schema import (
     DataUse,
+    Destination,
     Policy,
     PrivacySettings,
     ResourceLimits,
@@ -86,6 +88,9 @@ class JobContext:
     """Digest of the previous inner round's average, if there is one."""
     dataset: str | None = None
     """The name of the data set in `data_folder`; None for the site's default one."""
+    destination: Destination = "consortium"
+    is_aggregation: bool = False
+    """Whether the site only averages a swarm's updates, which reads no record and spends no budget."""
 
     @property
     def start_digest(self) -> str:
@@ -192,6 +197,12 @@ class Enforcer(Protocol):
             PolicyRefusalError: The policy forbids sending the result.
         """
 
+    def load_keyring(self, site: str, members: Sequence[str]) -> Keyring:
+        """Return the site's keys for a swarm, if its members are exactly the peers that the policy pins."""
+
+    def log_average(self, average: Tensors) -> None:
+        """Write to the egress log that the site is sending the average of a swarm's updates."""
+
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
         """Return a version of an error that is safe to send to the server, and log the original locally."""
 
@@ -263,6 +274,13 @@ class AllowAllEnforcer:
         """Return a job's result unchanged for sending to the server, without noise or logging."""
         return result
 
+    def load_keyring(self, site: str, members: Sequence[str]) -> Keyring:
+        """Return keys that anyone can derive; a site without a policy pins no peers."""
+        return Keyring.for_simulation(site, members)
+
+    def log_average(self, average: Tensors) -> None:
+        """Do nothing; a site without a policy has no egress log in which to record a swarm's average."""
+
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
         """Return the error unchanged; without a policy, its details may be sent to the server."""
         return error
@@ -329,6 +347,9 @@ class PolicyEnforcer:
         """
         self._spec, self._paid_steps = spec, paid_steps
         policy, context = self._permitting_policy(spec), self._job_context
+        if context.is_aggregation:
+            resources.limit_memory(policy.resources)
+            return
         with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._checked_time(log)
             # Refuse now what could not be finished, or the earlier inner rounds would be spent in vain.
@@ -546,6 +567,35 @@ class PolicyEnforcer:
             )
         return result
 
+    def load_keyring(self, site: str, members: Sequence[str]) -> Keyring:
+        """Return the site's private key and its peers' public keys, for a swarm with these members.
+
+        Raises:
+            PolicyRefusalError: The policy pins other peers, or another key for this site.
+        """
+        peers, key = self._permitting_policy(self._admitted()).peers, load_peer_key(self._state_folder)
+        if sorted(members) != sorted(peers):
+            raise PolicyRefusalError(
+                Rule.PEERS, f"the swarm is {sorted(members)}, but the peers are {sorted(peers)}"
+            )
+        if peers.get(site) != format_public_key(key):
+            raise PolicyRefusalError(
+                Rule.PEERS, f"peers.{site} is not the key of `collegium hospital peer-key`"
+            )
+        return Keyring(site, key, peers)
+
+    def log_average(self, average: Tensors) -> None:
+        """Write to the egress log that the site is sending the average of a swarm's updates.
+
+        Raises:
+            PolicyRefusalError: The policy now forbids the job, or the log is unusable.
+        """
+        spec = self._admitted()
+        policy, (payload,) = self._permitting_policy(spec), _build_payloads(spec, SiteResult(adapter=average))
+        with lock_egress_log(self._state_folder) as log:
+            payloads = (payload.model_copy(update={"kind": "average"}),)
+            log.append(self._build_event(policy.digest, self._checked_time(log), payloads, None))
+
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
         """Return a version of an error that is safe to send to the server, and log both versions.
 
@@ -612,7 +662,8 @@ class PolicyEnforcer:
                 Rule.POLICY_CHANGED,
                 f"the policy's digest is {policy.digest}, but the network approved {approved}",
             )
-        request = WorkRequest.from_spec(spec, self._job_context.use, self._job_context.data_folder)
+        context = self._job_context
+        request = WorkRequest.from_spec(spec, context.use, context.data_folder, context.destination)
         for refusal in find_refusals(policy, request, self._now_unix_s()):
             if not (self._ignore_hours and refusal.rule is Rule.HOURS):
                 raise PolicyRefusalError(refusal.rule, refusal.detail)

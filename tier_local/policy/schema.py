@@ -34,8 +34,7 @@ from contracts.digests import Digest, sha256_digest
 from contracts.sanitize import describe_validation_error
 from contracts.task import TaskSpec
 from contracts.task.base_model import Precision
-from contracts.task.data import KindName, ModuleData
-from contracts.task.training import TrainerName
+from contracts.task.training import PeerWorkflow, TrainerName
 from tier_local.errors import PolicyRefusalError
 from tier_local.network import SiteName
 from tier_local.rules import Rule
@@ -46,6 +45,10 @@ _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 Day = Literal["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"]
 _DAYS: tuple[Day, ...] = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 DataUse = Literal["train", "evaluate", "statistics"]
+OtherDestination = Literal["flock", "site_report"]
+"""`flock` is a FLock task's other participants. A `site_report` shows each hospital's losses by name."""
+Destination = Literal["consortium", OtherDestination]
+PeerKey = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{64}$")]
 DATASET_NAME_PATTERN = r"^[a-z0-9][a-z0-9_\-]{0,63}$"
 DatasetName = Annotated[str, StringConstraints(pattern=DATASET_NAME_PATTERN)]
 
@@ -156,13 +159,19 @@ class Policy(_PolicyModel):
     """Digests of the task specs that the hospital approved. ``any`` lets the network's server choose."""
     task_datasets: dict[Digest, DatasetName] = Field(default_factory=dict, exclude_if=not_)
     """The named data set of each task that does not use the default one."""
-    kinds: dict[KindName, Digest] = Field(default_factory=dict, exclude_if=not_)
-    """The code digest of each third party's task kind that may run."""
+    plugins: tuple[Digest, ...] = Field(default=(), exclude_if=not_)
+    """Digests of the plugins that may run. Even ``"tasks": "any"`` permits no others."""
+    workflows: tuple[PeerWorkflow, ...] = Field(default=(), exclude_if=not_)
+    """The permitted workflows in which another hospital sees this one's update."""
+    peers: dict[SiteName, PeerKey] = Field(default_factory=dict, exclude_if=not_)
+    """The public keys of all hospitals of the swarm, including this one."""
+    destinations: tuple[OtherDestination, ...] = Field(default=(), exclude_if=not_)
+    """Where the network may send results, besides the consortium."""
     base_models: Digests | AnyValue
     precisions: Annotated[tuple[Precision, ...], Field(min_length=1, max_length=10)] | AnyValue
     """Numeric precisions in which a base model may be loaded."""
     trainers: Annotated[tuple[TrainerName, ...], Field(min_length=1, max_length=100)] | AnyValue
-    """Permitted trainers by name: `builtin`, or plugins that this hospital has installed."""
+    """Permitted trainers by name: `builtin`, or those of the approved plugins."""
     max_completion_tokens: Annotated[int, Field(ge=1, le=1 << 20)] | None
     """Records with longer completions are not trained on, because a model may repeat them verbatim."""
     datasets: Annotated[tuple[Dataset, ...], Field(min_length=1, max_length=100)]
@@ -201,14 +210,22 @@ class Policy(_PolicyModel):
             )
         return self
 
+    @model_validator(mode="after")
+    def _check_peers(self) -> Self:
+        if "swarm" in self.workflows and self.site not in self.peers:
+            raise ValueError(
+                "peers: swarm needs every hospital's `collegium hospital peer-key`, also your own"
+            )
+        return self
+
     @property
     def digest(self) -> str:
-        """SHA-256 of the policy as canonical JSON (RFC 8785), without the approved tasks and their data sets.
+        """SHA-256 of the policy as canonical JSON (RFC 8785), without approved tasks, data sets and plugins.
 
         A network signs this digest for each task, so it must not change when another task is approved or
         revoked.
         """
-        fields = self.model_dump(mode="json", by_alias=True, exclude={"task_datasets"})
+        fields = self.model_dump(mode="json", by_alias=True, exclude={"task_datasets", "plugins"})
         return sha256_digest(rfc8785.dumps(fields if self.tasks == "any" else fields | {"tasks": []}))
 
     def approves(self, task_digest: str) -> bool:
@@ -237,19 +254,23 @@ class WorkRequest:
     """None if not known yet; any dataset of the policy then matches."""
     gradient_batch_size: int | None = None
     """Examples behind each gradient that is sent; None without gradient averaging."""
-    plugin_kind: tuple[str, str] | None = None
-    """The name and the code digest of a kind that is not built in."""
+    plugin: str | None = None
+    workflow: str = "fedavg"
+    destination: Destination = "consortium"
 
     @classmethod
-    def from_spec(cls, spec: TaskSpec, use: DataUse, data_folder: Path | None) -> Self:
+    def from_spec(
+        cls, spec: TaskSpec, use: DataUse, data_folder: Path | None, destination: Destination = "consortium"
+    ) -> Self:
         """Extract from a task spec what a policy checks: its digest, base model, trainer and steps.
 
         Args:
             spec: The task.
             use: Whether the job trains or evaluates.
             data_folder: The folder of records that the job would read, if known.
+            destination: Where the network says that it will send the results.
         """
-        data, trains = spec.data, use == "train"
+        trains = use == "train"
         sends_gradients = trains and spec.training.gradient_averaging
         return cls(
             use=use,
@@ -260,9 +281,9 @@ class WorkRequest:
             steps=spec.training.steps if trains else 0,
             data_folder=data_folder,
             gradient_batch_size=spec.training.batch_size if sends_gradients else None,
-            plugin_kind=(data.kind, data.code_digest)
-            if isinstance(data, ModuleData) and data.code_digest
-            else None,
+            plugin=spec.plugin,
+            workflow=spec.training.workflow if trains else "fedavg",
+            destination=destination,
         )
 
 
@@ -304,8 +325,12 @@ def find_refusals(policy: Policy, request: WorkRequest, now_unix_s: float) -> It
         )
     if policy.trainers != "any" and request.trainer is not None and request.trainer not in policy.trainers:
         yield Refusal(Rule.TRAINERS, f"the trainer {request.trainer} is not among the policy's trainers")
-    if refusal := find_kind_refusal(policy, request):
+    if refusal := find_plugin_refusal(policy, request.plugin):
         yield refusal
+    if request.workflow not in ("fedavg", *policy.workflows):
+        yield Refusal(Rule.WORKFLOWS, f"{request.workflow} is not among the policy's workflows")
+    if request.destination not in ("consortium", *policy.destinations):
+        yield Refusal(Rule.DESTINATIONS, f"{request.destination} is not among the policy's destinations")
     if not _permits_use(policy, request):
         yield Refusal(
             Rule.DATASETS,
@@ -323,12 +348,15 @@ def find_refusals(policy: Policy, request: WorkRequest, now_unix_s: float) -> It
         yield from _find_gradient_refusals(policy, request.gradient_batch_size, request.steps)
 
 
-def find_kind_refusal(policy: Policy, request: WorkRequest) -> Refusal | None:
-    """Return a refusal if the task needs a third party's code that the policy does not allow."""
-    if request.plugin_kind is None or request.plugin_kind in policy.kinds.items():
+def find_plugin_refusal(policy: Policy, plugin: str | None) -> Refusal | None:
+    """Return a refusal if a task has a plugin whose digest the hospital has not approved."""
+    if plugin is None or plugin in policy.plugins:
         return None
-    name, digest = request.plugin_kind
-    return Refusal(Rule.KINDS, f'after reviewing its code, add "{name}": "{digest}" to `kinds` in the policy')
+    return Refusal(
+        Rule.PLUGINS,
+        f"the plugin {plugin} is not approved; get its wheel from your network, and review it with "
+        "`collegium hospital plugin approve WHEEL`",
+    )
 
 
 def _find_gradient_refusals(policy: Policy, batch_size: int, steps: int) -> Iterator[Refusal]:

@@ -6,13 +6,22 @@ gradient (DAGER, arXiv:2405.15586). A task without warnings is not private: only
 
 import json
 import math
+import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
 
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning, Ia3, Lora
-from contracts.task.data import ChatData, ChoicesData, LanguageData, ModuleData, TextData, get_strata
+from contracts.task.data import (
+    ChatData,
+    ChoicesData,
+    LanguageData,
+    ModuleData,
+    TextData,
+    get_strata,
+    is_builtin_kind,
+)
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.policy.schema import Policy
 
@@ -57,6 +66,10 @@ def describe_task(spec: TaskSpec) -> list[str]:
     rows += _describe_columns(data) if isinstance(data, ModuleData) else _describe_texts(data)
     if len(get_strata(data)) > 1 and data.stratum_weights == "equal":
         rows.append(("Weights", "each label or stratum weighs the same, so records of a rare one count more"))
+    if spec.plugin is not None:
+        rows.append(("Plugin", f"{spec.plugin}, which needs an approval of its own"))
+    if training.trainer_args:
+        rows.append(("Arguments", shlex.join(training.trainer_args)))
     schedule = training.schedule
     work = f"{training.steps} steps"
     if training.epochs is not None:
@@ -107,7 +120,7 @@ def _describe_columns(data: ModuleData) -> list[tuple[str, str]]:
     # The shortest first, so that a long list of features hides no other option.
     options = sorted((f"{name} = {json.dumps(value)}" for name, value in data.options.items()), key=len)
     return [
-        ("Kind", data.kind + (f", with the code {data.code_digest}" if data.code_digest else "")),
+        ("Kind", data.kind),
         # Never shortened: these are what the hospital consents to.
         ("Reads", ", ".join(map(_quote, data.columns))),
         ("Learns", f"to predict {_quote(data.target)}{labels}"),
@@ -160,6 +173,13 @@ def _training_risks(spec: TaskSpec) -> Iterator[Risk]:
         yield Risk(
             "extreme_weight_decay",
             "Weight decay erases the earlier steps of a round, so an update shows mostly its last records.",
+        )
+    if training.workflow != "fedavg":
+        reader = "the next hospital" if training.workflow == "cyclic" else "the hospital that aggregates"
+        yield Risk(
+            "peer_sees_update",
+            f"In the workflow {training.workflow}, {reader} sees your update. The task runs only if "
+            "`workflows` in your policy lists it.",
         )
     if training.trainer != BUILTIN_TRAINER:
         yield Risk(
@@ -225,11 +245,11 @@ def _adapter_risks(spec: TaskSpec) -> Iterator[Risk]:
 def _data_risks(spec: TaskSpec) -> Iterator[Risk]:
     data = spec.data
     if isinstance(data, ModuleData):
-        if data.code_digest is not None:
+        if not is_builtin_kind(data.kind):
             yield Risk(
                 "custom_kind",
                 f"The kind {data.kind} is not Collegium's. Its code sees your records and decides what "
-                "updates and votes contain. It runs only if it is installed, and allowed by the policy.",
+                "updates and votes contain. It runs only after you have approved its plugin.",
             )
     elif data.max_tokens < MIN_MAX_TOKENS:
         yield Risk(

@@ -144,7 +144,7 @@ class HospitalSettings(BaseModel):
 def build_default_policy(site: str, data_folder: Path) -> dict[str, object]:
     """Return a new hospital's policy as JSON data: it permits no work until a task is approved.
 
-    Approved tasks may train and evaluate on `data_folder` with the built-in trainer. Updates get no
+    Approved tasks may train and evaluate on `data_folder` and no plugin is approved. Updates get no
     differential privacy noise, and error messages are not shared.
     """
     return {
@@ -153,7 +153,7 @@ def build_default_policy(site: str, data_folder: Path) -> dict[str, object]:
         "tasks": [],
         "base_models": "any",
         "precisions": "any",
-        "trainers": ["builtin"],
+        "trainers": "any",
         "max_completion_tokens": None,
         "datasets": [{"folder": str(data_folder.resolve()), "uses": ["train", "evaluate", "statistics"]}],
         "work": {

@@ -5,13 +5,14 @@ import tempfile
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from importlib.machinery import PathFinder
 from pathlib import Path
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Buffer, Manifest, Tensors
+from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE
 from contracts.digests import sha256_digest
@@ -28,12 +29,15 @@ from tier_local.job.request import JobRequest
 from tier_local.job.tracking import log_round_metrics
 from tier_local.kinds import load_kind
 from tier_local.network import Network
+from tier_local.plugins.store import find_plugin
 from tier_local.policy.network_policy import build_network_policy, pin_approved_policies
 from tier_local.policy.resources import limit_to_free_memory
+from tier_local.policy.schema import Destination
 from tier_local.report import (
     ADAPTER_FILE,
     NETWORK_POLICY_FILE,
     SPEC_FILE,
+    CrossSiteReport,
     EvaluateReport,
     TrainReport,
 )
@@ -57,6 +61,7 @@ class JobOptions:
         deadline_unix_s: When the job is aborted.
         purpose: Idempotency key: in production, a repeated request resumes the same job.
         policy_digest: Digest of the network policy under which the task was approved, if known.
+        destination: Where the results go. Each hospital's policy must permit it.
     """
 
     spec_file: Path
@@ -68,6 +73,7 @@ class JobOptions:
     deadline_unix_s: float
     purpose: str
     policy_digest: str | None = None
+    destination: Destination = "consortium"
 
 
 @dataclass(frozen=True)
@@ -96,7 +102,7 @@ def init_adapter(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskS
     draft = read_draft(draft_file)
     make_output_folder(out_folder)
     base_model = models.complete(draft.base_model, model_cache)
-    kind = load_kind(draft.data, models.find(base_model, model_cache))
+    kind = load_kind(draft.data, models.find(base_model, model_cache), find_plugin(draft, model_cache))
     limit_to_free_memory()
     tensors = kind.create_initial_adapter(draft)
     manifest = Manifest.from_tensors(tensors)
@@ -122,7 +128,7 @@ def train(options: JobOptions) -> TrainReport:
     """Run one round of federated training at the network's sites, and return its report.
 
     Writes the averaged adapter and `report.json` to `options.out_folder`, and sends the metrics to the
-    network's MLflow or TensorBoard, if it has one.
+    network's experiment tracker, if it has one.
 
     Raises:
         InvalidInputError: An input is invalid.
@@ -176,7 +182,7 @@ def evaluate(
     """Compute the loss of the parent and of each candidate adapter on the sites' held-out records.
 
     Writes the returned report to `report.json` in `options.out_folder`, and sends the metrics to the
-    network's MLflow or TensorBoard, if it has one.
+    network's experiment tracker, if it has one.
 
     Args:
         options: The task, network, parent and deadline.
@@ -219,6 +225,46 @@ def evaluate(
     )
     report.write(options.out_folder)
     log_round_metrics(network, spec, options.round_number, report)
+    return report
+
+
+def cross_evaluate(options: JobOptions, models: Mapping[str, Path]) -> CrossSiteReport:
+    """Evaluate adapters at every site, and write the site × model matrix to `report.json`.
+
+    A site whose policy refuses, or that does not reply, is listed as left out.
+
+    Args:
+        options: The task, network and deadline. The first model takes the place of the parent.
+        models: Up to 16 adapter files, by name. None may be named `parent`.
+
+    Raises:
+        InnerRoundError: An input is invalid, or no site replied with losses.
+    """
+    if not 1 <= len(models) <= MAX_CONTRIBUTIONS:
+        raise InvalidInputError(f"one job evaluates 1 to {MAX_CONTRIBUTIONS} models, not {len(models)}")
+    first, *others = models
+    options = replace(options, parent_file=models[first], destination="site_report")
+    spec, network, parent = _read_job(options)
+    files = {PARENT: parent} | {
+        name: read_adapter(spec, models[name], name, options.out_folder) for name in others
+    }
+    timeout_s = network.reply_timeout_seconds or options.deadline_unix_s - options.requested_unix_s
+    network = network.model_copy(update={"min_sites": 1, "reply_timeout_seconds": timeout_s})
+    result = _run(options, "evaluate", spec, network, files, {})
+    keys = dict(zip(models, files, strict=True))
+    report = CrossSiteReport(
+        task_digest=spec.digest,
+        network=network.name,
+        models={name: sha256_digest(files[key]) for name, key in keys.items()},
+        sites={
+            site: row.model_copy(
+                update={"losses_nats": {name: row.losses_nats.get(key) for name, key in keys.items()}}
+            )
+            for site, row in result.outcome.site_losses.items()
+        },
+        seconds=round(result.seconds, 3),
+    )
+    report.write(options.out_folder)
     return report
 
 
@@ -288,6 +334,7 @@ def _run(
             requested_unix_s=options.requested_unix_s,
             deadline_unix_s=options.deadline_unix_s,
             purpose=options.purpose,
+            destination=options.destination,
         )
     )
 

@@ -232,19 +232,20 @@ class _LocalSites:
 
     def _send(self, request: SiteRequest) -> dict[str, FetchedReply]:
         replies: dict[str, FetchedReply] = {}
-        if not self.heartbeats:
+        if request.needs_precheck:
             # Ask all sites before the first request, so that none spends its budget on a job that fails.
             metas = {site: self._precheck(site, request.assignment) for site in request.sites}
             replies = {site: FetchedReply(meta) for site, meta in metas.items() if is_failure(meta)}
-        spare_sites = len(request.sites) - self.job.min_sites
         with closing(_LocalTransport()) as transport:
             assignment = request.publish(transport, self.spec.manifest, self.work)
             for site in sorted(set(request.sites) - replies.keys()):
-                if sum(is_failure(reply.meta) for reply in replies.values()) > spare_sites:
+                if sum(is_failure(reply.meta) for reply in replies.values()) > request.spare_sites:
                     break
                 meta = self._deliver(site, assignment, transport)
                 request.meter.add(Traffic(sent_bytes=transport.pop_copied_bytes()))
-                replies[site] = fetch_reply(meta, self.job, self.spec, self.work, transport)
+                replies[site] = fetch_reply(
+                    meta, self.job, self.spec, self.work, transport, request.reply_kind
+                )
                 request.meter.add(Traffic(received_bytes=transport.pop_copied_bytes()))
         return replies
 

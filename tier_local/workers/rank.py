@@ -25,13 +25,13 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
 from tier_local.devices import AttnImplementation, describe_device, select_device
-from tier_local.errors import InnerRoundError, InvalidInputError, PolicyRefusalError
+from tier_local.errors import InnerRoundError, InvalidInputError, PolicyRefusalError, redact_error
 from tier_local.kinds import load_kind
+from tier_local.plugins.store import find_kind_plugin
 from tier_local.policy import resources
 from tier_local.policy.schema import ResourceLimits
 from tier_local.training import model_cache
 from tier_local.training.task_kind import AnyExample
-from tier_local.training.trainers import redact_error
 from tier_local.training.training_state import TrainingState
 from tier_local.workers import wire
 from tier_local.workers.agent import WorkerPlan
@@ -148,7 +148,7 @@ class Worker:
             model_cache.find(task.base_model, self._plan.model_cache)
         parallel = ShardedLearner if strategy == "fsdp" else ReplicatedLearner
         learner: type[Learner] = parallel if self._world_size > 1 else Learner
-        self._kind = load_kind(task.data, path)
+        self._kind = load_kind(task.data, path, find_kind_plugin(task, self._plan.model_cache))
         self._learner = learner(self._kind, task, self._plan.threads, self._device, attn_implementation)
 
     def with_adapter(self, tensors: Tensors) -> None:

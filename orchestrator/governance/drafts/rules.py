@@ -24,7 +24,7 @@ from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS, MAX_START_DELAY_
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Lora
-from contracts.task.data import ModuleData, get_strata
+from contracts.task.data import ModuleData, get_strata, is_builtin_kind
 
 _FIELDS = tuple(TaskDraft.model_fields)
 _DATA_FIELDS = {"kind", "system", "prompt", "labels", "label_words", "strata", "max_tokens", "too_long"}
@@ -104,7 +104,9 @@ def have_same_layout(one: TaskSpec, other: TaskSpec) -> bool:
     parts: Any = {"base_model": {"digest"}, "adapter": True, "manifest": True}
     if isinstance(one.data, ModuleData):
         # The same shapes can stand for other columns, scales or labels.
-        parts["data"] = {"kind", "code_digest", "inputs", "target", "labels", "options"}
+        parts["data"] = {"kind", "inputs", "target", "labels", "options"}
+    if not is_builtin_kind(one.data.kind):
+        parts["plugin"] = True
     return one.model_dump(include=parts) == other.model_dump(include=parts)
 
 

@@ -14,7 +14,12 @@ from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
 from contracts.task.example import example_parts
-from orchestrator.artifacts.checks import check_stored_adapter, check_stored_task, load_spec
+from orchestrator.artifacts.checks import (
+    check_stored_adapter,
+    check_stored_plugin,
+    check_stored_task,
+    load_spec,
+)
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.lookups import chain_time_unix_s, require_task
 from orchestrator.chain.projection.names import NameRepository
@@ -77,6 +82,7 @@ class DraftService:
         """
         spec = load_spec(self.artifacts, spec_digest)
         check_stored_adapter(self.artifacts, spec.manifest, spec.initial_adapter_digest)
+        check_stored_plugin(self.artifacts, spec)
         with self.database.write() as unit:
             if (
                 sum(each.task_template != spec_digest for each in unit[SpecRepository].task_templates())

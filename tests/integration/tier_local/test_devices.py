@@ -7,9 +7,9 @@ import torch
 from transformers import AutoConfig, AutoModelForCausalLM
 
 from deploy.network.units import render_hospital_units
+from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.devices import ADAPTERS, make_hospital, run_doctor, train_on
 from tests.support.one_hospital import make_task, run_assignment
-from tests.support.trainer_plugins import build_training_context
 from tier_local import devices
 from tier_local.devices import AttnImplementation
 from tier_local.errors import DeviceUnavailableError, InvalidInputError
@@ -17,14 +17,13 @@ from tier_local.job.exchange import decode_refusal_rule, decode_reply
 from tier_local.rules import Rule
 from tier_local.runners.sandbox_profiles import build_site_profile
 from tier_local.training.language_model import load_model
-from tier_local.training.trainers import TrainingContext
 
 MISSING_GPU = "cuda:99"
 
 
 @pytest.fixture(scope="module")
-def context(tmp_path_factory: pytest.TempPathFactory) -> TrainingContext:
-    return build_training_context(tmp_path_factory.mktemp("training"))
+def context(tmp_path_factory: pytest.TempPathFactory) -> ChatTask:
+    return build_chat_task(tmp_path_factory.mktemp("training"))
 
 
 @pytest.fixture(autouse=True)
@@ -104,7 +103,7 @@ def test_doctor_notes_a_gpu_that_auto_does_not_use(tmp_path: Path, machine: Path
 
 
 @pytest.mark.parametrize("method", ADAPTERS)
-def test_float16_trains_like_float32(context: TrainingContext, method: str) -> None:
+def test_float16_trains_like_float32(context: ChatTask, method: str) -> None:
     exact, half = (train_on(context, "cpu", precision, method) for precision in ("float32", "float16"))
     assert half.dropped_examples == 0
     gain_nats = exact.first_loss_nats - exact.last_loss_nats
@@ -113,7 +112,7 @@ def test_float16_trains_like_float32(context: TrainingContext, method: str) -> N
 
 @pytest.mark.parametrize("attention", ["eager", "sdpa"])
 def test_attention_implementation_is_used_and_gives_the_same_loss(
-    context: TrainingContext, attention: AttnImplementation
+    context: ChatTask, attention: AttnImplementation
 ) -> None:
     model = load_model(context.model_folder, "float32", torch.device("cpu"), attention)
     assert model.config._attn_implementation == attention

@@ -51,13 +51,13 @@ class Experiment:
 
         data = {
             "kind": "own",
-            "code_digest": ZERO_DIGEST,
             "inputs": ["x"],
             "target": "y",
             "labels": ["0", "1"],
         }
         spec = task_spec(
             data=data | {"stratum_weights": weights},
+            plugin=ZERO_DIGEST,
             adapter={"method": "full"},
             training={"steps": 125, "batch_size": 16, "learning_rate": 0.02, "seed": 1},
         )

@@ -1,23 +1,15 @@
 """Named data sets, statistics and a third party's kind, under a hospital's policy."""
 
-import shutil
-import subprocess
-import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from contracts.api.statistics import DatasetStatistics
-from deploy.network.machine import ConflictError
 from tests.support.kind_data import make_series, make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site, run
-from tests.support.paths import REPOSITORY
 from tier_local.job.exchange import PARENT, decode_refusal_rule, decode_reply, is_failure
 from tier_local.policy.egress import lock_egress_log
 from tier_local.rules import Rule
-
-EXAMPLE = REPOSITORY / "examples" / "poisson-kind"
 
 
 @pytest.fixture(scope="module")
@@ -87,53 +79,6 @@ def test_statistics_need_the_hospitals_consent(site: Site, table: DraftedTask) -
     datasets = [{"folder": str(site.home / "records"), "uses": ["train", "evaluate"]}]
     site.hospital.change_policy({"privacy": None, "datasets": datasets}, None)
     assert decode_refusal_rule(site.request(table, "statistics")) is Rule.DATASETS
-
-
-@pytest.fixture
-def plugin(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    options = ["--quiet", "--no-deps", "--no-build-isolation", "--no-index", "--target", tmp_path / "lib"]
-    source = shutil.copytree(EXAMPLE, tmp_path / "source")
-    subprocess.run([sys.executable, "-m", "pip", "install", *options, source], check=True)
-    monkeypatch.syspath_prepend(tmp_path / "lib")
-    yield tmp_path / "lib" / "collegium_poisson.py"
-    sys.modules.pop("collegium_poisson", None)
-
-
-def test_a_third_partys_kind_runs_only_with_the_allowed_code(
-    site: Site, plugin: Path, tmp_path: Path
-) -> None:
-    rows = [{"x": number / 100, "target": number // 40} for number in range(200)]
-    task, digest = DraftedTask(tmp_path, "poisson", rows), run("local", "kinds")["kinds"]["poisson"]
-    del sys.modules["collegium_poisson"]
-    warnings = site.run("approve", "--task", task.file, "--yes")["warnings"]
-    assert "custom_kind" in [each["code"] for each in warnings]
-    for kinds in ({}, {"poisson": "0x" + "11" * 32}, {"other": digest}):
-        site.hospital.change_policy({"kinds": kinds}, None)
-        for work in ("train", "evaluate", "statistics"):
-            assert decode_refusal_rule(site.request(task, work)) is Rule.KINDS
-        with pytest.raises(ConflictError):
-            site.hospital.check_dataset(task.spec, task.rows, (), print, register=False)
-    site.hospital.change_policy({"kinds": {"poisson": digest}}, None)
-    code = plugin.read_text()
-    plugin.write_text(code + "# changed\n")
-    assert is_failure(site.request(task, "train"))
-    assert "collegium_poisson" not in sys.modules
-
-    plugin.write_text(code)
-    site.join(task)
-    reply = decode_reply(site.request(task, "train"))
-    assert reply.last_loss_nats < reply.first_loss_nats / 2
-    run(
-        "local",
-        "export",
-        "--task",
-        task.file,
-        "--adapter",
-        tmp_path / "adapter.safetensors",
-        "--out",
-        tmp_path / "out",
-    )
-    assert (tmp_path / "out" / "model.safetensors").exists()
 
 
 def test_patients_with_the_same_row_are_told_apart(site: Site, table: DraftedTask, tmp_path: Path) -> None:

@@ -4,7 +4,6 @@ import json
 import random
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -18,6 +17,7 @@ from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.support.local_policies import FLOOR, policy_fields
 from tests.support.local_world import draft, write_records
+from tests.support.plugins import make_wheel
 from tests.support.task_specs import changed
 from tests.support.transport_double import TransportDouble
 from tier_local.job import trainer
@@ -32,17 +32,17 @@ from tier_local.job.exchange import (
 )
 from tier_local.job.transfers import publish_adapter
 from tier_local.kinds import load_kind
+from tier_local.plugins.store import install_plugin
 from tier_local.policy import consent
 from tier_local.policy.egress import EgressEvent, TrainingEvent, read_rows
 from tier_local.rules import Rule
 from tier_local.runners import commands
-from tier_local.training import model_cache, trainers
+from tier_local.training import model_cache
 from tier_local.training.encoding import Encoder, load_tokenizer
 from tier_local.training.language_model import load_model
 from tier_local.training.learner import Learner
 from tier_local.training.records import Message, Record, read_records
 from tier_local.training.scoring import MAX_LOSS_NATS
-from tier_local.training.trainers import TrainingContext
 
 TRIGGER = "q"
 """A letter that ``write_records`` never uses."""
@@ -263,21 +263,23 @@ def test_under_noise_no_threshold_tells_whether_a_record_fits_the_task(task: Tas
     assert_indistinguishable(sites, task.spec, task.initial_adapter)
 
 
-@pytest.mark.parametrize("failure", [IndexError(), MemoryError(), None], ids=["error", "memory", "nan"])
+@pytest.mark.slow
+@pytest.mark.parametrize("failure", ["[][0]", "bytearray(1 << 60)", "float('nan')"])
 def test_under_noise_a_trainer_that_fails_on_a_record_gives_an_update_too(
-    task: Task, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failure: Exception | None
+    task: Task, tmp_path: Path, failure: str
 ) -> None:
-    def train(context: TrainingContext) -> Tensors:
-        if not any(TRIGGER in record.messages[0].content for record in context.records):
-            return context.parent
-        if failure is not None:
-            raise failure
-        return {name: np.full_like(tensor, np.nan) for name, tensor in context.parent.items()}
-
-    installed = SimpleNamespace(load=lambda: SimpleNamespace(train=train))
-    monkeypatch.setattr(trainers, "_entry_point", lambda _name: installed)
-    # Restored afterwards: a trainer's run sets it.
-    monkeypatch.setenv("HF_DATASETS_CACHE", str(tmp_path))
-    spec = changed(task.spec, training=task.spec.training.model_dump(mode="json") | {"trainer": "fragile"})
-    sites = [make_site(tmp_path / end, task, line(f"mnop{end}"), privacy=FLOOR) for end in ("x", TRIGGER)]
-    assert_indistinguishable(sites, spec, task.initial_adapter)
+    wheel = make_wheel(f"""
+        def train(context):
+            factor = {failure} if any({TRIGGER!r} in each["text"] for each in context.records) else 1
+            return {{name: each * factor for name, each in context.parent.items()}}
+    """)
+    digest = install_plugin(wheel, task.model_folder.parent).wheel.digest
+    training = task.spec.training.model_dump(mode="json") | {"trainer": "own"}
+    sites = [
+        make_site(tmp_path / end, task, line(f"mnop{end}"), privacy=FLOOR, plugins=[digest])
+        for end in ("x", TRIGGER)
+    ]
+    assert_indistinguishable(
+        sites, changed(task.spec, training=training, plugin=digest), task.initial_adapter
+    )
+    assert ["noise alone" in (each.state_folder / "site.log").read_text() for each in sites] == [False, True]

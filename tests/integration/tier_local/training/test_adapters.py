@@ -37,6 +37,7 @@ METHODS: dict[str, dict[str, Any]] = {
     "dora": {"rank": 2, "alpha": 4},
     "ia3": {},
     "prompt_tuning": {"num_virtual_tokens": 3},
+    "p_tuning": {"num_virtual_tokens": 3},
     "prefix_tuning": {"num_virtual_tokens": 3},
     "full": {},
 }
@@ -182,7 +183,7 @@ def serialize(tensors: Tensors) -> bytes:
 @pytest.mark.parametrize(
     ("parts", "reason"),
     [
-        ({"adapter": {"method": "p_tuning", "num_virtual_tokens": 3}}, "p_tuning"),
+        ({"adapter": {"method": "adalora"}}, "adalora"),
         (
             {"adapter": {"method": "prefix_tuning", "num_virtual_tokens": 3, "prefix_projection": True}},
             "Extra",

@@ -11,7 +11,7 @@ import torch
 from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText
 
 from contracts.adapter.manifest import Manifest
-from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning
+from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning, PTuning
 from contracts.task.base_model import BaseModelSpec, FolderSource
 from contracts.task.data import ChatData
 from deploy.demo import random_llama
@@ -37,6 +37,7 @@ WEIGHTS: list[Adapter] = [
 ]
 BEFORE_RECORDS: list[Adapter] = [
     PromptTuning(method="prompt_tuning", num_virtual_tokens=4),
+    PTuning(method="p_tuning", num_virtual_tokens=4, encoder_hidden_size=16),
     PrefixTuning(method="prefix_tuning", num_virtual_tokens=4),
 ]
 FULL = FullFineTuning(method="full")

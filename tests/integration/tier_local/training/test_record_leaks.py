@@ -10,39 +10,31 @@ import pytest
 
 from tests.support.local_world import REPOSITORY
 from tests.support.one_hospital import RECORDS, WORD
-from tests.support.trainer_plugins import install_trl_example
+from tier_local.plugins.authoring import build_wheel
 
 pytestmark = pytest.mark.slow
 
 CACHES = ("HOME", "TMPDIR", "XDG_CACHE_HOME", "HF_HOME", "HF_DATASETS_CACHE", "TORCH_HOME", "MPLCONFIGDIR")
 
 
-@pytest.fixture(scope="module")
-def package(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The example trainer plugin, installed into this folder."""
-    folder = tmp_path_factory.mktemp("site-packages")
-    install_trl_example(folder)
-    return folder
-
-
 @pytest.mark.parametrize("trainer", ["builtin", "trl"])
-def test_no_copy_of_a_record_is_left(tmp_path: Path, package: Path, trainer: str) -> None:
+def test_no_copy_of_a_record_is_left(tmp_path: Path, trainer: str) -> None:
     watched, hospital = tmp_path / "watched", tmp_path / "hospital"
     folders = {name: str(watched / name.lower()) for name in CACHES}
     for folder in folders.values():
         Path(folder).mkdir(parents=True)
     hospital.mkdir(mode=0o700)
+    wheels = [build_wheel(REPOSITORY / "examples/trl-trainer", tmp_path)] if trainer == "trl" else []
     done = subprocess.run(
-        [sys.executable, "-m", "tests.support.one_hospital", str(hospital), trainer],
-        env=os.environ | folders | {"PYTHONPATH": f"{REPOSITORY}{os.pathsep}{package}"},
+        [sys.executable, "-m", "tests.support.one_hospital", str(hospital), trainer, *wheels],
+        env=os.environ | folders | {"PYTHONPATH": str(REPOSITORY)},
         cwd=watched,
         capture_output=True,
         text=True,
         check=False,
     )
     assert done.returncode == 0, done.stderr
-    # TRL writes a line of its own, which is not JSON.
-    trained, evaluated = (json.loads(line) for line in done.stdout.splitlines() if line.startswith('{"'))
+    trained, evaluated = map(json.loads, done.stdout.splitlines())
     assert (trained["records"], trained["adapter"] is None) == (RECORDS, False)
     assert evaluated["sums"]["parent"]["records"] == [RECORDS]
 

@@ -6,10 +6,9 @@ from contextlib import closing
 import numpy as np
 import pytest
 
-from tests.support.trainer_plugins import build_training_context
+from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.workers import CASES, Comparison, assert_close, find_workers, ignore, start_two_workers
 from tier_local.errors import WorkerError
-from tier_local.training.trainers import TrainingContext
 from tier_local.training.training_state import TrainingState
 from tier_local.workers.group import WorkerGroup
 from tier_local.workers.settings import Strategy
@@ -19,25 +18,23 @@ both_strategies = pytest.mark.parametrize("strategy", ["ddp", "fsdp"])
 
 
 @pytest.fixture(scope="module")
-def context(tmp_path_factory: pytest.TempPathFactory) -> TrainingContext:
-    return build_training_context(tmp_path_factory.mktemp("training"))
+def context(tmp_path_factory: pytest.TempPathFactory) -> ChatTask:
+    return build_chat_task(tmp_path_factory.mktemp("training"))
 
 
 @pytest.fixture(scope="module")
-def group(context: TrainingContext) -> Iterator[WorkerGroup]:
+def group(context: ChatTask) -> Iterator[WorkerGroup]:
     with closing(start_two_workers(context, "cpu")) as started:
         yield started
 
 
 @both_strategies
 @pytest.mark.parametrize("case", CASES)
-def test_two_ranks_match_one(
-    group: WorkerGroup, context: TrainingContext, strategy: Strategy, case: str
-) -> None:
+def test_two_ranks_match_one(group: WorkerGroup, context: ChatTask, strategy: Strategy, case: str) -> None:
     Comparison(group, context, strategy, **CASES[case]).check()
 
 
-def test_full_fine_tuning_matches(group: WorkerGroup, context: TrainingContext) -> None:
+def test_full_fine_tuning_matches(group: WorkerGroup, context: ChatTask) -> None:
     Comparison(group, context, "ddp", {"method": "full"}).check()
 
 
@@ -45,14 +42,14 @@ def test_full_fine_tuning_matches(group: WorkerGroup, context: TrainingContext) 
     ("strategy", "precision"), [("fsdp", "float16"), ("fsdp", "bfloat16"), ("ddp", "nf4")]
 )
 def test_low_precision_matches(
-    group: WorkerGroup, context: TrainingContext, strategy: Strategy, precision: str
+    group: WorkerGroup, context: ChatTask, strategy: Strategy, precision: str
 ) -> None:
     Comparison(group, context, strategy, precision=precision).check(tolerance=0.2)
 
 
 @both_strategies
 def test_ranks_stay_in_step_when_examples_diverge(
-    group: WorkerGroup, context: TrainingContext, strategy: Strategy
+    group: WorkerGroup, context: ChatTask, strategy: Strategy
 ) -> None:
     both = Comparison(group, context, strategy, steps=1)
     hostile = {name: np.full_like(tensor, 1e30) for name, tensor in both.parent.items()}
@@ -62,7 +59,7 @@ def test_ranks_stay_in_step_when_examples_diverge(
 
 @both_strategies
 def test_training_resumes_on_any_number_of_ranks(
-    group: WorkerGroup, context: TrainingContext, strategy: Strategy
+    group: WorkerGroup, context: ChatTask, strategy: Strategy
 ) -> None:
     # The smaller the adapter, the sooner the first checkpoint is due.
     smallest = {"method": "lora", "rank": 1, "alpha": 2, "target_modules": ["v_proj"]}
@@ -76,7 +73,7 @@ def test_training_resumes_on_any_number_of_ranks(
     assert_close(both.alone.train(*arguments, resume=saved[-1]).tensors, expected, both.parent)
 
 
-def test_ranks_of_one_machine_listen_only_on_loopback(group: WorkerGroup, context: TrainingContext) -> None:
+def test_ranks_of_one_machine_listen_only_on_loopback(group: WorkerGroup, context: ChatTask) -> None:
     processes = find_workers(context.model_folder.parent)
     assert {each.laddr.ip for process in processes for each in process.net_connections()} <= {
         "127.0.0.1",
@@ -84,7 +81,7 @@ def test_ranks_of_one_machine_listen_only_on_loopback(group: WorkerGroup, contex
     }
 
 
-def test_dead_rank_fails_the_call_and_leaves_no_process(group: WorkerGroup, context: TrainingContext) -> None:
+def test_dead_rank_fails_the_call_and_leaves_no_process(group: WorkerGroup, context: ChatTask) -> None:
     # This ends the shared workers, so it must come last.
     both = Comparison(group, context, "fsdp", steps=10_000)
     victims = find_workers(context.model_folder.parent)[-1:]

@@ -75,7 +75,6 @@ def test_a_draft_holds_no_rare_value(tmp_path: Path) -> None:
     ("section", "change"),
     [
         ("data", {"kind": "unknown"}),
-        ("data", {"code_digest": "0x" + "11" * 32}),
         ("data", {"target": "age"}),
         ("data", {"options": {"size": 2**60}}),
         ("base_model", {"precision": "nf4"}),

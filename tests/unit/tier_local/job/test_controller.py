@@ -65,7 +65,11 @@ class ScriptedController(InnerRoundController):
 
     def collect(self, job: JobFile, folder: Path, inner_round: int = 1) -> dict[str, FetchedReply]:
         assignment = Assignment.from_job(job, SPEC).model_copy(update={"inner_round": inner_round})
-        return self._collect_replies(job, SPEC, folder, SiteRequest(assignment, job.sites, ()))
+        spare_sites = len(job.sites) - job.min_sites
+        request = SiteRequest(
+            assignment, job.sites, (), spare_sites=spare_sites, needs_precheck=inner_round == 1
+        )
+        return self._collect_replies(job, SPEC, folder, request)
 
     def send_model(
         self, _name: str, task: FLModel, targets: list[str], callback: Callable[[FLModel], None]

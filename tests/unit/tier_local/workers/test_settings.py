@@ -57,7 +57,7 @@ def test_unsupported_settings_are_rejected(settings: dict[str, Any]) -> None:
 
 def test_unsupported_tasks_are_refused() -> None:
     fields, sharded = task_spec().model_dump(mode="json"), WorkerSettings.model_validate(FSDP)
-    plugin = task_spec(training=fields["training"] | {"trainer": "trl"})
+    plugin = task_spec(training=fields["training"] | {"trainer": "trl"}, plugin="0x" + "11" * 32)
     quantized = task_spec(base_model=fields["base_model"] | {"precision": "nf4"})
     sharded.check_task(plugin, is_training=False)
     for spec in (plugin, quantized, task_spec(adapter={"method": "full"})):

@@ -1,0 +1,1 @@
+"""A model for FLock's SDK. Only `kind` is specific to Collegium."""

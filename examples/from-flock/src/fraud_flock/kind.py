@@ -1,0 +1,18 @@
+"""Tells voters how to score the model. This file is new for Collegium."""
+
+from torch import nn
+
+from fraud_flock.model import build_net, parse_payment
+from tier_local.kinds.module import Classifier, Fields
+
+
+class CardFraud(Classifier):
+    """Detects fraudulent card payments."""
+
+    def parse(self, fields: Fields) -> tuple[list[float], int]:
+        """Return a record's features and label."""
+        return parse_payment(fields)
+
+    def build_model(self) -> nn.Module:
+        """Return the model that the trainer uses."""
+        return build_net()

@@ -1,0 +1,1 @@
+"""Scripts for NVFlare's Client API. Only `kind` is specific to Collegium."""

@@ -1,0 +1,18 @@
+"""Tells voters how to score the model. This file is new for Collegium."""
+
+from torch import nn
+
+from heart_nvflare.model import Net, parse_patient
+from tier_local.kinds.module import Classifier, Fields
+
+
+class HeartDisease(Classifier):
+    """Predicts heart disease from an exercise test."""
+
+    def parse(self, fields: Fields) -> tuple[list[float], int]:
+        """Return a record's features and label."""
+        return parse_patient(fields)
+
+    def build_model(self) -> nn.Module:
+        """Return the model that the trainer uses."""
+        return Net()

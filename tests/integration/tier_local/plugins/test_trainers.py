@@ -1,0 +1,159 @@
+"""Trainers in their own environments and sandboxes. Some tests install packages from pip's index."""
+
+import socket
+import tomllib
+from concurrent.futures import ThreadPoolExecutor
+from importlib import metadata
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from collegium.system.processes import is_alive
+from collegium.system.sandbox import landlock_version
+from deploy.demo import random_llama
+from tests.support.kind_data import make_table
+from tests.support.local_world import draft
+from tests.support.one_hospital import CHAT
+from tests.support.paths import REPOSITORY
+from tests.support.plugins import make_script_wheel, make_wheel
+from tests.support.simulated_network import SimulatedNetwork
+from tests.support.waiting import until
+from tier_local.errors import JobFailedError
+from tier_local.plugins.authoring import build_wheel
+from tier_local.rules import Rule
+from tier_local.training import model_cache
+
+pytestmark = pytest.mark.slow
+
+EXAMPLE = REPOSITORY / "examples" / "from-nvflare"
+ROWS = make_table(40)
+CONVERSATIONS = [
+    {"messages": [{"role": "user", "content": "ab"[n % 2]}, {"role": "assistant", "content": "xy"[n % 2]}]}
+    for n in range(12)
+]
+SCRIPT = "import nvflare.client as flare\nflare.init()\nparams = flare.receive().params\n"
+
+
+def create_chat_network(
+    folder: Path, wheel: bytes, method: str = "lora", **training: Any
+) -> SimulatedNetwork:
+    random_llama.write(folder / "random-llama")
+    model_cache.add_by_name(str(folder / "random-llama"), folder / "models")
+    task = draft(data=CHAT, adapter={"method": "lora", "rank": 8, "alpha": 16})
+    if method == "full":
+        task |= {"adapter": {"method": "full"}, "aggregation": {"rule": "mean"}}
+    return SimulatedNetwork(
+        folder, [CONVERSATIONS], task, wheel, **{"steps": 20, "trainer": "own"} | training
+    )
+
+
+def test_a_trainer_reaches_only_the_permitted_columns(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("SITE_SECRET", "1")
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        wheel = make_wheel(f"""
+            import os, socket, pytest
+
+            def train(context):
+                assert set(context.records[0]) == {{"age", "label"}} and "SITE_SECRET" not in os.environ
+                for path, mode in [("records/heldout.jsonl", "r"), ("policy.json", "r"), ("state/x", "w")]:
+                    pytest.raises(PermissionError, open, "{tmp_path}/h1/" + path, mode)
+                pytest.raises(PermissionError, open, __file__, "a")
+                if {landlock_version()} >= 4:
+                    pytest.raises(PermissionError, socket.create_connection, {listener.getsockname()})
+                return {{name: each + len(context.examples) for name, each in context.parent.items()}}
+        """)
+        network = SimulatedNetwork(tmp_path, [ROWS], wheel=wheel, trainer="own")
+        assert network.train()["mlp.0.bias"].tolist() == [40, 40]
+
+
+@pytest.mark.parametrize(
+    ("code", "cause"),
+    [
+        ("raise KeyError(open('train.jsonl').read())", "KeyError in own_code.py line 4"),
+        ("pass", "flare.send"),
+        ("import os; os.abort()", "exit code"),
+        ("params['standardize.mean'] += 1; flare.send(flare.FLModel(params=params))", "standardize.mean"),
+        ("del params['mlp.0.bias']; flare.send(flare.FLModel(params=params))", "mlp.0.bias"),
+        ("import torch\nwhile True: torch.optim.SGD([params['mlp.0.bias']]).step()", "training.steps"),
+    ],
+)
+def test_a_failure_is_explained_only_locally_and_quotes_no_record(
+    tmp_path: Path, code: str, cause: str
+) -> None:
+    network = SimulatedNetwork(tmp_path, [ROWS], wheel=make_script_wheel(SCRIPT + code), trainer="own")
+    with pytest.raises(JobFailedError) as failure:
+        network.train()
+    assert cause in network.read_log()
+    assert cause not in str(failure.value)
+    assert '"age"' not in network.read_log()
+
+
+def test_the_kill_switch_ends_a_trainer_that_hangs(tmp_path: Path) -> None:
+    code = "import os, time\nopen(f'{os.getpid()}.pid', 'w')\ntime.sleep(600)"
+    network = SimulatedNetwork(tmp_path, [ROWS], wheel=make_wheel(code), trainer="own")
+    with ThreadPoolExecutor() as pool:
+        training = pool.submit(network.train)
+        until(lambda: any(tmp_path.glob("out/*/*/*.pid")), 300)
+        (file,) = tmp_path.glob("out/*/*/*.pid")
+        (tmp_path / "h1" / "STOP").touch()
+        assert training.exception(timeout=120).rule is Rule.KILL_SWITCH
+    assert not is_alive(int(file.stem))
+
+
+def test_a_script_gets_a_language_models_weights_and_may_send_differences(tmp_path: Path) -> None:
+    code = "name = 'model.norm.weight'\n"
+    code += "flare.send(flare.FLModel(params={name: params[name]}, params_type='DIFF'))"
+    trained = create_chat_network(tmp_path, make_script_wheel(SCRIPT + code), "full").train()
+    assert {name: set(each) for name, each in trained.items() if each.any()} == {"model.norm.weight": {1}}
+
+
+def test_a_trainer_may_return_a_lower_rank(tmp_path: Path) -> None:
+    wheel = make_wheel("""
+        def train(context):
+            ones = {name: 0 * each + 1 for name, each in context.parent.items()}
+            return {name: each[:1] if "lora_A" in name else each[:, :1] for name, each in ones.items()}
+    """)
+    a, b, *_ = create_chat_network(tmp_path, wheel).train().values()
+    np.testing.assert_array_equal(b @ a, 1)
+
+
+def test_a_patched_lightning_trainer_learns(tmp_path: Path) -> None:
+    task = tomllib.loads((EXAMPLE / "task.toml").read_text())
+    rows = [
+        dict.fromkeys(task["data"]["inputs"]) | {"age": 30 + n, "label": "none" if n < 25 else "disease"}
+        for n in range(50)
+    ]
+    network = SimulatedNetwork(
+        tmp_path, [rows], task, build_wheel(EXAMPLE, tmp_path).read_bytes(), trainer="lightning"
+    )
+    network.train(round_number=2)
+    assert network.measure_loss_ratio() < 0.6
+
+
+def test_a_patched_hugging_face_trainer_learns_with_another_transformers(tmp_path: Path) -> None:
+    version = "4.57.6"
+    code = f"import transformers\nassert transformers.__version__ == '{version}'\n"
+    code += (EXAMPLE / "src/heart_nvflare/client_hf.py").read_text()
+    wheel = make_script_wheel(code, [f"transformers=={version}", "peft==0.17.1"])
+    args = [
+        "--model={model}",
+        "--data={examples}",
+        "--steps={steps}",
+        "--lr={learning_rate}",
+        "--seed={seed}",
+    ]
+    network = create_chat_network(tmp_path, wheel, trainer_args=args)
+    network.train(round_number=2)
+    assert network.measure_loss_ratio() < 0.5
+    assert metadata.version("transformers") != version
+
+
+def test_the_trl_example_learns(tmp_path: Path) -> None:
+    wheel = build_wheel(REPOSITORY / "examples" / "trl-trainer", tmp_path).read_bytes()
+    network = create_chat_network(tmp_path, wheel, trainer="trl", batch_size=6, micro_batch_size=8)
+    network.train()
+    assert network.measure_loss_ratio() < 0.5

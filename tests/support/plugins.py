@@ -1,0 +1,30 @@
+"""Plugins for tests."""
+
+import io
+import zipfile
+from collections.abc import Mapping, Sequence
+from textwrap import dedent
+
+
+def make_wheel(
+    code: str = "def train(context): return context.parent",
+    group: str = "collegium.trainers",
+    target: str = "own_code:train",
+    requires: Sequence[str] = (),
+    files: Mapping[str, str] | None = None,
+) -> bytes:
+    """Return a wheel with the module `own_code`, and one entry point named `own`."""
+    contents = {
+        "own_code.py": dedent(code),
+        "own-1.dist-info/METADATA": "Name: own\nVersion: 1\n"
+        + "".join(f"Requires-Dist: {each}\n" for each in requires),
+        "own-1.dist-info/entry_points.txt": f"[{group}]\nown = {target}\n",
+    }
+    with zipfile.ZipFile(data := io.BytesIO(), "w") as archive:
+        for name, text in {**contents, **(files or {})}.items():
+            archive.writestr(zipfile.ZipInfo(name), text, zipfile.ZIP_DEFLATED)
+    return data.getvalue()
+
+
+def make_script_wheel(code: str, requires: Sequence[str] = ()) -> bytes:
+    return make_wheel(code, "collegium.nvflare_scripts", "own_code", requires)

@@ -1,0 +1,105 @@
+"""A network in the `simulator` environment, whose hospitals have policies."""
+
+import json
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from contracts.adapter.manifest import Tensors
+from tests.support.kind_data import Rows, write_rows
+from tests.support.local_policies import Hospital
+from tier_local.plugins.store import install_plugin
+from tier_local.policy.egress import EgressEvent, read_rows
+from tier_local.runners import commands
+
+TABLE = {
+    "schema": "collegium.task/2",
+    "name": "table",
+    "base_model": {"source": {"kind": "none"}},
+    "adapter": {"method": "full"},
+    "data": {
+        "kind": "tabular-classification",
+        "inputs": ["age"],
+        "target": "label",
+        "labels": ["no", "yes"],
+        "options": {"features": {"age": {"mean": 60, "std": 15}}, "hidden_sizes": []},
+    },
+    "training": {"steps": 10, "batch_size": 16, "learning_rate": 0.1, "seed": 1},
+    "aggregation": {"rule": "mean"},
+}
+
+
+class SimulatedNetwork:
+    """One hospital for each list of rows, which it both trains and votes on. Each approves `wheel`."""
+
+    def __init__(
+        self,
+        folder: Path,
+        rows: Sequence[Rows],
+        draft: dict[str, Any] = TABLE,
+        wheel: bytes | None = None,
+        **training: Any,
+    ) -> None:
+        self.folder, self.file, cache = folder, folder / "network.json", folder / "models"
+        self.plugin = wheel and install_plugin(wheel, cache)
+        self.hospitals = {
+            f"hospital-{number}": Hospital(folder / f"h{number}") for number in range(1, len(rows) + 1)
+        }
+        for (name, hospital), own in zip(self.hospitals.items(), rows, strict=True):
+            for file in ("train.jsonl", "heldout.jsonl"):
+                write_rows(
+                    hospital.folder / "records" / file,
+                    (row if "messages" in row else {"fields": row} for row in own),
+                )
+            self.permit(name)
+        draft = draft | {
+            "plugin": self.plugin and self.plugin.wheel.digest,
+            "training": draft["training"] | training,
+        }
+        (folder / "draft.json").write_text(json.dumps(draft))
+        self.spec = commands.init_adapter(folder / "draft.json", cache, folder)
+        self.spec_file, self.initial = folder / "task.json", folder / "adapter.safetensors"
+        self.trained = folder / "out" / "adapter.safetensors"
+        self.configure()
+
+    def configure(self, names: Sequence[str] = (), **settings: Any) -> None:
+        sites = [
+            {
+                "name": name,
+                "data_folder": each.folder / "records",
+                "policy_file": each.policy_file,
+                "state_folder": each.state,
+            }
+            for name, each in self.hospitals.items()
+            if name in (names or self.hospitals)
+        ]
+        self.file.write_text(
+            json.dumps({"name": "aurora", "sites": sites, "model_cache": "models", **settings}, default=str)
+        )
+
+    def permit(self, *names: str, **changes: Any) -> None:
+        """Rewrite the policies of some hospitals, or of all."""
+        plugins = [self.plugin.wheel.digest] if self.plugin else []
+        for name in names or self.hospitals:
+            self.hospitals[name].permit(**{"site": name, "plugins": plugins} | changes)
+
+    def options(self, round_number: int = 1) -> commands.JobOptions:
+        files = self.spec_file, self.file, self.initial, self.trained.parent
+        return commands.JobOptions(*files, round_number, time.time(), time.time() + 600, "test")
+
+    def train(self, round_number: int = 1) -> Tensors:
+        self.report = commands.train(self.options(round_number))
+        return self.spec.manifest.decode(self.trained.read_bytes())
+
+    def measure_loss_ratio(self) -> float:
+        """Return the trained adapter's held-out loss, relative to the initial one's."""
+        losses = commands.evaluate(self.options(), {"trained": self.trained}).losses_nats
+        return losses["trained"] / losses["parent"]
+
+    def list_egress(self, name: str, kind: str) -> list[EgressEvent]:
+        entries = (row.entry for row in read_rows(self.hospitals[name].state))
+        return [each for each in entries if isinstance(each, EgressEvent) and each.payloads[0].kind == kind]
+
+    def read_log(self, name: str = "hospital-1") -> str:
+        return (self.hospitals[name].state / "site.log").read_text()

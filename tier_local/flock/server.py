@@ -1,0 +1,113 @@
+"""`POST /call`, the only route of FLock's model protocol.
+
+The protocol has no authentication, so the server listens only on loopback, and refuses web pages.
+"""
+
+import base64
+import socket
+from http import HTTPStatus
+from typing import Annotated, Literal
+
+import anyio
+import uvicorn
+from fastapi import FastAPI, Request
+from fastapi.responses import JSONResponse
+from pydantic import AfterValidator, BaseModel, Field, ValidationError
+
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import print_status
+from collegium.system.files import try_lock
+from contracts.sanitize import describe_validation_error
+from tier_local.errors import InnerRoundError, InvalidInputError
+from tier_local.flock.parameters import compute_max_bytes
+from tier_local.flock.participant import Participant
+
+MAX_AGGREGATED = 32
+_BODY_TIMEOUT_S = 300
+_ERRORS = {
+    ExitCode.BAD_INPUT: (HTTPStatus.UNPROCESSABLE_ENTITY, "invalid_input"),
+    ExitCode.REFUSED: (HTTPStatus.FORBIDDEN, "policy_refused"),
+    ExitCode.TIMED_OUT: (HTTPStatus.GATEWAY_TIMEOUT, "timed_out"),
+    ExitCode.FAILED: (HTTPStatus.BAD_GATEWAY, "job_failed"),
+}
+# Strict, or garbage would decode to nothing, which stands for the initial adapter.
+_Base64 = Annotated[
+    bytes, AfterValidator(lambda text: base64.b64decode(b"".join(text.split()), validate=True))
+]
+
+
+class _Call(BaseModel):
+    """A request. Other fields are ignored, as in the SDK."""
+
+    method: Literal["train", "evaluate", "aggregate"]
+    parameters: _Base64 | None = None
+    parameters_list: Annotated[list[_Base64], Field(max_length=MAX_AGGREGATED)] | None = None
+
+
+def create_app(participant: Participant) -> FastAPI:
+    """Return the application, which runs one call at a time."""
+    app, lock = FastAPI(openapi_url=None), anyio.Lock()
+    max_bytes = MAX_AGGREGATED * compute_max_bytes(participant.manifest) * 4 // 3
+
+    @app.post("/call")
+    async def call(request: Request) -> JSONResponse:
+        # Browsers send this header with every POST.
+        if "origin" in request.headers:
+            return _respond_with_error(
+                HTTPStatus.FORBIDDEN, "not_allowed", "web pages may not call this server"
+            )
+        try:
+            async with lock:
+                body = await _read_body(request, max_bytes)
+                return JSONResponse(
+                    await anyio.to_thread.run_sync(_dispatch, participant, body, abandon_on_cancel=True)
+                )
+        except InnerRoundError as error:
+            return _respond_with_error(*_ERRORS[error.exit_code], str(error))
+
+    return app
+
+
+def serve_calls(participant: Participant, port: int) -> None:
+    """Serve the protocol on 127.0.0.1 until a signal arrives.
+
+    Raises:
+        InvalidInputError: Another process uses the port, or the participant's folder.
+    """
+    with (participant.folder / "lock").open("w") as lock:
+        if not try_lock(lock):
+            raise InvalidInputError(f"another process is using {participant.folder}")
+        try:
+            listener = socket.create_server(("127.0.0.1", port))
+        except OSError as error:
+            raise InvalidInputError(f"cannot listen on port {port}: {error.strerror}") from error
+        print_status(f"serving POST http://127.0.0.1:{port}/call")
+        uvicorn.Server(uvicorn.Config(create_app(participant), timeout_graceful_shutdown=1)).run([listener])
+
+
+async def _read_body(request: Request, max_bytes: int) -> bytearray:
+    body = bytearray()
+    with anyio.move_on_after(_BODY_TIMEOUT_S):
+        async for chunk in request.stream():
+            body += chunk
+            if len(body) > max_bytes:
+                raise InvalidInputError(f"a request for this task has at most {max_bytes} bytes")
+        return body
+    raise InvalidInputError(f"the request did not arrive within {_BODY_TIMEOUT_S} s")
+
+
+def _dispatch(participant: Participant, body: bytearray) -> dict[str, object]:
+    try:
+        call = _Call.model_validate_json(body)
+    except ValidationError as error:
+        raise InvalidInputError(describe_validation_error(error, "the request")) from None
+    if call.method == "evaluate":
+        return {"accuracy": participant.evaluate(call.parameters or b"")}
+    if call.method == "train":
+        return {"parameters": base64.b64encode(participant.train(call.parameters or b"")).decode()}
+    mean, skipped = participant.aggregate(call.parameters_list or [])
+    return {"parameters": base64.b64encode(mean).decode(), **({"skipped": skipped} if skipped else {})}
+
+
+def _respond_with_error(status: HTTPStatus, code: str, detail: str) -> JSONResponse:
+    return JSONResponse({"code": code, "detail": detail}, status)

@@ -1,0 +1,84 @@
+"""Creating a plugin's project from the template, and building its wheel."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from importlib.util import find_spec
+from keyword import iskeyword
+from pathlib import Path
+from string import Template
+
+from collegium.system.files import atomic_write
+from contracts.task.data import is_builtin_kind
+from contracts.task.training import BUILTIN_TRAINER
+from tier_local.errors import InvalidInputError
+from tier_local.plugins.store import parse_wheel, read_wheel
+
+_TEMPLATE = Path(__file__).with_name("template")
+_BUILD_TIMEOUT_S = 600
+_ZIP_EPOCH = "315532800"
+
+
+def create_project(folder: Path) -> None:
+    """Write a working plugin with a kind, a trainer and a voter's metric, all named after the folder.
+
+    Raises:
+        InvalidInputError: The folder exists, or its name is unsuitable.
+    """
+    name, package = folder.name, folder.name.replace("-", "_")
+    if not re.fullmatch(r"[a-z][a-z0-9\-]{0,38}[a-z0-9]", name):
+        raise InvalidInputError(
+            f'{name}: use up to 40 lowercase letters, digits and "-", as in readmission-risk'
+        )
+    if (
+        folder.exists()
+        or iskeyword(name)
+        or is_builtin_kind(name)
+        or name == BUILTIN_TRAINER
+        or find_spec(package)
+    ):
+        raise InvalidInputError(f"{folder}: the folder exists, or its name is taken; choose another")
+    (folder / package).mkdir(parents=True)
+    for file in _TEMPLATE.glob("*.template"):
+        target = (folder / package if file.stem.endswith(".py") else folder) / file.stem
+        target.write_text(Template(file.read_text()).substitute(name=name, package=package))
+
+
+def build_wheel(project: Path, out_folder: Path) -> Path:
+    """Build a project's wheel with the build backend that is installed here, and return its path.
+
+    The same source and backend give the same bytes, so a reviewer can reproduce the digest.
+
+    Raises:
+        InvalidInputError: The build fails, or its result is no valid plugin.
+    """
+    if not (project / "pyproject.toml").is_file():
+        raise InvalidInputError(f"{project} has no pyproject.toml; `collegium plugin new` creates a project")
+    with tempfile.TemporaryDirectory() as scratch:
+        # A copy has no stale build files, and no file modes that depend on the author's umask.
+        ignore = shutil.ignore_patterns(".*", "build", "dist", "venv", "*.egg-info", "__pycache__")
+        source = shutil.copytree(project, Path(scratch, "source"), ignore=ignore, copy_function=_copy)
+        options = ["--quiet", "--no-deps", "--no-build-isolation", "--no-index", "--wheel-dir", scratch]
+        done = subprocess.run(
+            [sys.executable, "-P", "-m", "pip", "wheel", *options, source],
+            env=os.environ | {"SOURCE_DATE_EPOCH": _ZIP_EPOCH},
+            umask=0o022,
+            capture_output=True,
+            text=True,
+            timeout=_BUILD_TIMEOUT_S,
+            check=False,
+        )
+        if done.returncode:
+            raise InvalidInputError(f"cannot build {project}:\n{done.stderr[-2000:]}")
+        (built,) = Path(scratch).glob("*.whl")
+        parse_wheel(data := read_wheel(built))
+    out_folder.mkdir(parents=True, exist_ok=True)
+    atomic_write(out_folder / built.name, data)
+    return out_folder / built.name
+
+
+def _copy(source: str, target: str) -> None:
+    os.chmod(shutil.copyfile(source, target), 0o644)

@@ -1,0 +1,66 @@
+"""What a plugin's trainer receives."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    import torch
+
+    from contracts.adapter.manifest import Tensors
+    from contracts.task import TaskSpec
+    from tier_local.devices import AttnImplementation
+
+
+class TrainerError(Exception):
+    """A trainer cannot do its work. The site logs the message, so it must not quote a record."""
+
+
+@dataclass(frozen=True)
+class TrainingContext:
+    """The input of a plugin's trainer for one inner round.
+
+    Attributes:
+        task: The task spec, as parsed JSON.
+        args: The task's `training.trainer_args`, with the placeholders filled in.
+        site: The hospital's name.
+        round_index: The number of inner rounds that the task has had before this one.
+        model_folder: Local folder of the base model; None if the task trains from scratch.
+        parent: The adapter to start from: float32 arrays by name.
+        examples: Objects with `stratum` and the arrays `inputs` and `target`, or for a causal language
+            model `input_ids` and `loss_mask`.
+        records: The same records as JSON objects, in the same order, with only the task's columns.
+        seed: Python's, NumPy's and PyTorch's global generators are already seeded with it.
+        learning_rates: Take one optimizer step for each entry, at that learning rate.
+        threads: The number of CPU threads, to which PyTorch is already set.
+        device: The only device that the trainer can see.
+        attn_implementation: The hospital's choice; None leaves it to Transformers.
+        folder: The working directory, which alone is writable. It is deleted afterwards.
+    """
+
+    task: Mapping[str, Any]
+    args: Sequence[str]
+    site: str
+    round_index: int
+    model_folder: Path | None
+    parent: Tensors
+    examples: Sequence[Any]
+    records: Sequence[Mapping[str, Any]]
+    seed: int
+    learning_rates: Sequence[float]
+    threads: int
+    device: torch.device
+    attn_implementation: AttnImplementation | None
+    folder: Path
+
+    @cached_property
+    def spec(self) -> TaskSpec:
+        """The validated `task`, with its defaults. Needs Collegium's versions of pydantic and NumPy."""
+        from contracts.task import TaskSpec
+
+        return TaskSpec.parse(json.dumps(self.task).encode())

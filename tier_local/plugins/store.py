@@ -1,0 +1,247 @@
+"""The installed plugins: one folder per digest, in the model cache, which a site can read but not write.
+
+A plugin's virtual environment is layered on Collegium's. It holds only the packages that are missing there,
+or of which the plugin needs another version, so most plugins need no second copy of PyTorch.
+"""
+
+import re
+import shutil
+import site
+import subprocess
+import sys
+import sysconfig
+import threading
+import venv
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from importlib.machinery import ModuleSpec
+from importlib.util import find_spec
+from pathlib import Path
+from pkgutil import resolve_name
+from typing import Any
+
+from packaging.utils import canonicalize_name
+
+import collegium
+from collegium.system.files import atomic_write, locked_folder
+from contracts.errors import InvalidPluginError
+from contracts.task import TaskSpec
+from contracts.task.data import is_builtin_kind
+from contracts.task.plugin import MAX_PLUGIN_BYTES, PluginWheel
+from tier_local.errors import InvalidInputError, JobFailedError
+
+_WHEEL_FILE, _STAMP_FILE = "plugin.whl", "installed-for"
+_STAMP = f"Collegium {collegium.__version__} in {sysconfig.get_path('purelib')}\n".encode()
+_INSTALL_TIMEOUT_S = 3600
+
+_import_lock = threading.Lock()
+_imported: "Plugin | None" = None
+
+
+@dataclass(frozen=True)
+class Plugin:
+    """An installed plugin."""
+
+    wheel: PluginWheel
+    folder: Path
+
+    @property
+    def code_folder(self) -> Path:
+        """The wheel's unpacked files."""
+        return self.folder / "code"
+
+    @property
+    def environment(self) -> Path:
+        """The virtual environment."""
+        return self.folder / "environment"
+
+    @property
+    def python(self) -> Path:
+        """The environment's interpreter."""
+        return self.environment / "bin" / "python"
+
+    @property
+    def site_packages(self) -> Path:
+        """The environment's own packages."""
+        return Path(sysconfig.get_path("purelib", "venv", {"base": self.environment}))
+
+    def import_object(self, target: str) -> Any:
+        """Import the plugin's `module:name` into this process, in which Collegium's packages take precedence.
+
+        Raises:
+            ImportError: The import fails, or another package has the module's name.
+        """
+        global _imported
+        with _import_lock:
+            if _imported is not None and _imported.folder != self.folder:
+                _imported._unload()
+            _imported, package = self, re.split("[.:]", target)[0]
+            sys.path += [path for path in self._import_paths if path not in sys.path]
+            if not self._owns(find_spec(package)):
+                raise ImportError(f"another package is named {package}; rename the plugin's")
+            return resolve_name(target)
+
+    @property
+    def _import_paths(self) -> list[str]:
+        return [str(self.code_folder), str(self.site_packages)]
+
+    def _owns(self, module: ModuleSpec | None) -> bool:
+        locations = module and ([module.origin] if module.origin else module.submodule_search_locations)
+        return any(Path(each).is_relative_to(self.code_folder) for each in locations or ())
+
+    def _unload(self) -> None:
+        """Forget the plugin's modules, because another version of it uses the same names."""
+        packages = {re.split("[./]", path)[0] for path in self.wheel.files} & sys.modules.keys()
+        own = {name for name in packages if self._owns(sys.modules[name].__spec__)}
+        for name in [name for name in list(sys.modules) if name.partition(".")[0] in own]:
+            del sys.modules[name]
+        sys.path[:] = [path for path in sys.path if path not in self._import_paths]
+
+
+def read_wheel(file: Path) -> bytes:
+    """Read a file that should be a plugin. Raises `InvalidInputError`."""
+    try:
+        with file.open("rb") as opened:
+            return opened.read(MAX_PLUGIN_BYTES + 1)
+    except OSError as error:
+        raise InvalidInputError(f"cannot read the plugin {file}: {error.strerror}") from error
+
+
+def parse_wheel(data: bytes) -> PluginWheel:
+    """Validate a plugin's wheel. Raises `InvalidInputError`."""
+    try:
+        return PluginWheel.parse(data)
+    except InvalidPluginError as error:
+        raise InvalidInputError(str(error)) from error
+
+
+def write_files(wheel: PluginWheel, folder: Path) -> None:
+    """Unpack a wheel into a new folder."""
+    folder.mkdir(parents=True)
+    for name, data in wheel.files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_bytes(data)
+
+
+def install_plugin(data: bytes, cache: Path, progress: Callable[[str], None] = lambda _: None) -> Plugin:
+    """Install a wheel, unless it is installed and intact. No code of it or its dependencies is run.
+
+    Args:
+        data: The wheel.
+        cache: The model cache.
+        progress: Receives a message before pip downloads the dependencies from its configured index.
+
+    Raises:
+        InvalidInputError: The wheel is no valid plugin, or needs another version of Collegium.
+        JobFailedError: The dependencies cannot be installed.
+    """
+    wheel = parse_wheel(data)
+    plugin, requirements = Plugin(wheel, _get_folder(wheel.digest, cache)), _select_requirements(wheel)
+    plugin.folder.parent.mkdir(parents=True, exist_ok=True)
+    with locked_folder(plugin.folder.parent):
+        with suppress(InvalidInputError):
+            return open_plugin(wheel.digest, cache)
+        shutil.rmtree(plugin.folder, ignore_errors=True)
+        write_files(wheel, plugin.code_folder)
+        (plugin.folder / _WHEEL_FILE).write_bytes(data)
+        venv.create(plugin.environment, symlinks=True)
+        layers = "".join(f"import site; site.addsitedir({each!r})\n" for each in site.getsitepackages())
+        (plugin.site_packages / "collegium.pth").write_text(layers)
+        if requirements:
+            progress(f"installing {', '.join(requirements)}")
+            _install_requirements(plugin, requirements)
+        # Written last, so that an interrupted installation does not count.
+        atomic_write(plugin.folder / _STAMP_FILE, _STAMP)
+    return plugin
+
+
+def remove_plugin(digest: str, cache: Path) -> None:
+    """Delete a plugin and its environment, if it is installed."""
+    if (folder := _get_folder(digest, cache)).exists():
+        with locked_folder(folder.parent):
+            (folder / _STAMP_FILE).unlink(missing_ok=True)
+            shutil.rmtree(folder)
+
+
+def open_plugin(digest: str, cache: Path) -> Plugin:
+    """Return an installed plugin, after verifying its files against the digest. Runs none of its code.
+
+    Raises:
+        InvalidInputError: It is missing, was changed, or was installed for another version of Collegium.
+    """
+    folder = _get_folder(digest, cache)
+    if not (folder / _STAMP_FILE).is_file():
+        problem = "is not installed"
+    elif (folder / _STAMP_FILE).read_bytes() != _STAMP:
+        problem = "was installed for another version of Collegium"
+    else:
+        plugin = Plugin(parse_wheel(read_wheel(folder / _WHEEL_FILE)), folder)
+        files = {
+            str(file.relative_to(plugin.code_folder)): file.read_bytes()
+            for file in plugin.code_folder.rglob("*")
+            if file.is_file() and file.parent.name != "__pycache__"
+        }
+        if plugin.wheel.digest == digest and files == plugin.wheel.files:
+            return plugin
+        problem = "was changed"
+    raise InvalidInputError(
+        f"the plugin {digest} {problem} in {cache}; run `collegium plugin install WHEEL`, or at a hospital "
+        "`collegium hospital plugin approve WHEEL`"
+    )
+
+
+def find_plugin(spec: TaskSpec, cache: Path) -> Plugin | None:
+    """Return a task's installed plugin, if it has one. A site must check its policy first.
+
+    Raises:
+        InvalidInputError: `open_plugin` fails, or the plugin lacks the task's kind or trainer.
+    """
+    if spec.plugin is None:
+        return None
+    plugin = open_plugin(spec.plugin, cache)
+    try:
+        plugin.wheel.require(spec.data.kind, spec.training.trainer)
+    except InvalidPluginError as error:
+        raise InvalidInputError(str(error)) from error
+    return plugin
+
+
+def find_kind_plugin(spec: TaskSpec, cache: Path) -> Plugin | None:
+    """Like `find_plugin`, for work without training: None if the plugin provides only the trainer."""
+    return None if is_builtin_kind(spec.data.kind) else find_plugin(spec, cache)
+
+
+def _get_folder(digest: str, cache: Path) -> Path:
+    return cache.resolve() / "plugins" / digest.removeprefix("0x")
+
+
+def _select_requirements(wheel: PluginWheel) -> list[str]:
+    """Return the requirements for pip, which must never look for Collegium in a package index."""
+    selected = []
+    for each in wheel.requirements:
+        if each.marker is not None and not each.marker.evaluate({"extra": ""}):
+            continue
+        if canonicalize_name(each.name) != "collegium":
+            selected.append(str(each))
+        elif collegium.__version__ not in each.specifier:
+            raise InvalidInputError(f"{wheel.name} needs {each}, but this is {collegium.__version__}")
+    return selected
+
+
+def _install_requirements(plugin: Plugin, requirements: list[str]) -> None:
+    # Building a source distribution would run its code, outside any sandbox.
+    options = ["--quiet", "--only-binary=:all:", "--no-input", "--no-warn-conflicts"]
+    try:
+        subprocess.run(
+            [plugin.python, "-I", "-m", "pip", "install", *options, "--", *requirements],
+            cwd=plugin.environment,
+            capture_output=True,
+            timeout=_INSTALL_TIMEOUT_S,
+            check=True,
+        )
+    except (subprocess.CalledProcessError, subprocess.TimeoutExpired) as error:
+        cause = " ".join((error.stderr or b"timed out").decode(errors="replace").splitlines()[-3:])
+        raise JobFailedError(
+            f"pip cannot install the dependencies of {plugin.wheel.name}: {cause}"
+        ) from error

@@ -1,0 +1,255 @@
+"""The site's side of a plugin's trainer, which runs in the plugin's environment and a sandbox of its own.
+
+The trainer can read the base model and the records that the policy permits, but not the site's data folder,
+keys or state, and it has no TCP access. Its result leaves through the policy enforcer like any other.
+"""
+
+import json
+import os
+import shutil
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import nullcontext
+from pathlib import Path
+from typing import IO, Any
+
+import numpy as np
+
+from collegium.system.processes import MARK_VARIABLE, ProcessTree
+from collegium.system.sandbox import NO_SANDBOX_VARIABLE, Sandbox
+from contracts.adapter.manifest import Tensors
+from contracts.aggregation.ranks import match_parent_rank
+from contracts.sanitize import sanitize_excerpt
+from contracts.task.data import ChoicesData, Data, ModuleData, TextData
+from contracts.task.training import PLACEHOLDER
+from tier_local.errors import JobFailedError, PolicyRefusalError
+from tier_local.plugins.context import TrainerError, TrainingContext
+from tier_local.plugins.store import Plugin
+from tier_local.rules import Rule
+from tier_local.training.mapped_weights import exempt_from_memory_limit
+from tier_local.training.records import Record
+from tier_local.training.task_kind import AnyKind
+
+_POLL_SECONDS = 0.1
+_IGNORE_INDEX = -100
+_SHOWN_OUTPUT_BYTES = 3000
+_INHERITED = (
+    *("PATH", "LD_LIBRARY_PATH", "CUDA_", "NVIDIA_", "PYTORCH_", "GLIBC_TUNABLES"),
+    *(MARK_VARIABLE, NO_SANDBOX_VARIABLE),
+)
+"""Prefixes of the variables that a trainer inherits. Others may hold the site's credentials."""
+
+
+def export_record(record: Record, data: Data) -> dict[str, Any]:
+    """Return a record as a trainer sees it: without its patient, or columns that the task does not name."""
+    if isinstance(data, ModuleData):
+        assert record.fields is not None
+        return {column: record.fields[column] for column in data.columns}
+    if isinstance(data, ChoicesData):
+        return {"text": record.messages[0].content, "label": data.labels[record.stratum]}
+    if isinstance(data, TextData):
+        return {"text": record.messages[0].content}
+    return {"messages": [message.model_dump() for message in record.messages]}
+
+
+def run_trainer(
+    plugin: Plugin,
+    kind: AnyKind,
+    context: TrainingContext,
+    progress: Callable[[int], None],
+    *,
+    gpu_memory_fraction: float | None = None,
+    show_output: bool = False,
+) -> Tensors:
+    """Run the task's trainer for one inner round, and return the validated adapter.
+
+    If the task averages LoRA products (`aggregation.space` is `updates`), the trainer may return any rank.
+
+    Args:
+        plugin: The task's plugin.
+        kind: The task's kind.
+        context: The trainer's input. Its `folder` is created and deleted, and its `args` are filled in.
+        progress: Called ten times a second with the steps done. If it raises, the trainer is killed.
+        gpu_memory_fraction: The policy's limit.
+        show_output: Add the end of the trainer's output, which may quote records, to an error.
+
+    Raises:
+        JobFailedError: The trainer failed, or took more steps than it has learning rates.
+        PolicyRefusalError: It ran out of memory.
+        ProtocolError: The result's tensors are not finite, or do not have the task's names and shapes.
+    """
+    # Imported late, because it loads PyTorch.
+    from tier_local.plugins.state_dicts import StateDictConverter
+
+    spec = context.spec
+    entry = plugin.wheel.trainers[spec.training.trainer]
+    needs_state_dict = entry.interface != "function" and spec.adapter.method == "full"
+    converter = StateDictConverter(kind, spec) if needs_state_dict else None
+    context.folder.mkdir(mode=0o700)
+    try:
+        request = _write_inputs(
+            context, converter.to_state_dict(context.parent) if converter else context.parent
+        )
+        request |= vars(entry) | {"gpu_memory_fraction": gpu_memory_fraction}
+        tensors = _run_process(plugin, context, request, progress, show_output)
+    finally:
+        shutil.rmtree(context.folder, ignore_errors=True)
+    if converter is not None:
+        tensors = converter.to_adapter(tensors)
+    if spec.aggregation.space == "updates":
+        tensors = match_parent_rank(context.parent, tensors)
+    spec.manifest.check(tensors)
+    return tensors
+
+
+def _write_inputs(context: TrainingContext, parent: Tensors) -> dict[str, Any]:
+    """Write the trainer's files, and return the request that describes them to `runtime`."""
+    folder, model_folder = context.folder.resolve(), context.model_folder and context.model_folder.resolve()
+    records_file, examples_file, arrays_file = (
+        folder / name for name in ("train.jsonl", "examples.jsonl", "arrays")
+    )
+    names = [name for name, value in vars(context.examples[0]).items() if isinstance(value, np.ndarray)]
+    with arrays_file.open("wb") as file:
+        for array in (
+            *parent.values(),
+            *(getattr(each, name) for each in context.examples for name in names),
+        ):
+            np.save(file, array)
+    _write_lines(records_file, context.records)
+    if any("{examples}" in each for each in context.args):
+        _write_lines(examples_file, map(_export_example, context.examples))
+    values = {
+        "records": records_file,
+        "examples": examples_file,
+        "model": model_folder,
+        "scratch": folder,
+        "steps": len(context.learning_rates),
+        "batch_size": context.spec.training.batch_size,
+        "learning_rate": max(context.learning_rates),
+        "seed": context.seed,
+    }
+    args = [PLACEHOLDER.sub(lambda found: str(values[found[1]]), each) for each in context.args]
+    plain = ("task", "site", "round_index", "seed", "learning_rates", "threads", "attn_implementation")
+    return {
+        "context": {name: getattr(context, name) for name in plain} | {"args": args},
+        "model_folder": model_folder,
+        "device": context.device.type,
+        "records_file": records_file,
+        "arrays_file": arrays_file,
+        "parent_names": list(parent),
+        "example_arrays": names,
+        "strata": [each.stratum for each in context.examples],
+    }
+
+
+def _export_example(example: Any) -> dict[str, Any]:
+    if not hasattr(example, "input_ids"):
+        return {"inputs": example.inputs.tolist(), "target": example.target.tolist()}
+    if not example.loss_mask.any():
+        return {"input_ids": example.input_ids.tolist(), "label": example.stratum}
+    labels = np.where(example.loss_mask, example.input_ids, _IGNORE_INDEX)
+    return {"input_ids": example.input_ids.tolist(), "labels": labels.tolist()}
+
+
+def _write_lines(file: Path, rows: Iterable[Mapping[str, Any]]) -> None:
+    with file.open("w") as lines:
+        lines.writelines(json.dumps(row) + "\n" for row in rows)
+
+
+def _run_process(
+    plugin: Plugin,
+    context: TrainingContext,
+    request: dict[str, Any],
+    progress: Callable[[int], None],
+    show_output: bool,
+) -> Tensors:
+    folder, model_folder = context.folder.resolve(), request["model_folder"]
+    sandbox = Sandbox(
+        read=tuple(filter(None, [plugin.folder, model_folder])),
+        write=(folder,),
+        connect_ports=(),
+        gpus=context.device.type == "cuda",
+    )
+    # The files are opened here, so that the trainer cannot replace one with a link to a file of the site.
+    with (
+        tempfile.TemporaryFile(dir=folder) as events,
+        tempfile.TemporaryFile(dir=folder) as result,
+        tempfile.TemporaryFile(dir=folder) as output,
+        ProcessTree.create(scratch_folder=folder) as tree,
+    ):
+        request |= {
+            "events_fd": events.fileno(),
+            "result_fd": result.fileno(),
+            "code_folder": plugin.code_folder,
+        }
+        (request_file := folder / "request.json").write_text(json.dumps(request, default=str))
+        # The trainer inherits the memory limit that this process has when it starts.
+        with exempt_from_memory_limit(model_folder) if model_folder else nullcontext():
+            process = tree.start(
+                sandbox.command(
+                    [str(plugin.python), "-I", "-u", "-m", "tier_local.plugins.runtime", str(request_file)]
+                ),
+                env=_build_environment(context),
+                cwd=folder,
+                stdin=subprocess.DEVNULL,
+                stdout=output if show_output else subprocess.DEVNULL,
+                stderr=subprocess.STDOUT,
+                pass_fds=(events.fileno(), result.fileno()),
+            )
+        try:
+            names = _follow(process, events, len(context.learning_rates), progress)
+        except TrainerError as error:
+            output.seek(max(0, output.seek(0, os.SEEK_END) - _SHOWN_OUTPUT_BYTES))
+            text = output.read().decode(errors="replace").strip()
+            message = f"the trainer {context.spec.training.trainer} failed: {error}"
+            raise JobFailedError(f"{message}; its last output:\n{text}" if text else message) from None
+        finally:
+            process.kill()
+            process.wait()
+        result.seek(0)
+        return {name: np.load(result, allow_pickle=False) for name in names}
+
+
+def _follow(
+    process: "subprocess.Popen[bytes]", events: IO[bytes], max_steps: int, progress: Callable[[int], None]
+) -> Sequence[str]:
+    """Report the trainer's progress until it has a result, and return the names of that result's tensors."""
+    offset = done = 0
+    while True:
+        has_exited = process.poll() is not None
+        *lines, _ = os.pread(events.fileno(), os.fstat(events.fileno()).st_size - offset, offset).split(b"\n")
+        for line in lines:
+            offset += len(line) + 1
+            match json.loads(line):
+                case ["steps", int(done)] if done > max_steps:
+                    raise TrainerError(
+                        f"it took more than the {max_steps} optimizer steps of an inner round; raise "
+                        "training.steps, or pass it {steps}"
+                    )
+                case ["out_of_memory", "gpu" | "memory" as rule]:
+                    raise PolicyRefusalError(Rule(rule), "the trainer reached its memory limit")
+                case ["failure", str(message)]:
+                    raise TrainerError(sanitize_excerpt(message))
+                case ["result", [*names]]:
+                    progress(max_steps)
+                    return names
+        if has_exited:
+            raise TrainerError(f"its process ended with exit code {process.returncode}")
+        progress(done)
+        time.sleep(_POLL_SECONDS)
+
+
+def _build_environment(context: TrainingContext) -> dict[str, str]:
+    # Lightning and the Transformers Trainer would spread over all GPUs that they see.
+    visible, index = os.environ.get("CUDA_VISIBLE_DEVICES"), context.device.index or 0
+    gpu = visible.split(",")[index] if visible else str(index)
+    return {name: value for name, value in os.environ.items() if name.startswith(_INHERITED)} | {
+        **dict.fromkeys(("HOME", "TMPDIR"), str(context.folder.resolve())),
+        "CUDA_VISIBLE_DEVICES": gpu if context.device.type == "cuda" else "",
+        "OMP_NUM_THREADS": str(context.threads),
+        "TOKENIZERS_PARALLELISM": "false",
+        "HF_HUB_OFFLINE": "1",
+        "WANDB_MODE": "disabled",
+    }
