@@ -106,6 +106,15 @@ test-dashboard: setup ## run user workflows in Chromium against real contracts; 
 test-bench: setup ## run every benchmark once in a tiny form; a crash, a hang or no result fails, a missed target does not
 	$(BIN)/pytest --numprocesses 2 --maxschedchunk 1 tests/bench $(PYTEST_ARGS)
 
+.PHONY: examples
+examples: setup ## run the small form of every reproduction in examples/; downloads 0.5 GB of models
+	$(BIN)/pytest --numprocesses 2 --maxschedchunk 1 tests/examples/test_small_forms.py tests/examples/test_inputs.py $(PYTEST_ARGS)
+
+.PHONY: example
+example: setup ## run one reproduction in full; EXAMPLE=its folder in examples/, DATA=its data set
+	@test -f 'examples/$(EXAMPLE)/run.py' || { echo "error: set EXAMPLE to one of: $(patsubst examples/%/run.py,%,$(wildcard examples/*/run.py))" >&2; exit 2; }
+	$(BIN)/python examples/$(EXAMPLE)/run.py $(if $(DATA),--data '$(DATA)')
+
 .PHONY: test-faults
 test-faults: setup ## run all fault-injection tests: killed processes, reorganisations, RPC, disk, clock and database faults
 	$(MAKE) --jobs=3 --output-sync=target test-faults-worker test-faults-api test-faults-infra

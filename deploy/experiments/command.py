@@ -10,7 +10,7 @@ import typer
 
 from collegium.cli.output import CommandError, fail, print_status
 from deploy.demo.cli import managed_processes, new_run_folder
-from deploy.experiments.results import Result, write_results
+from deploy.experiments.results import Result, to_markdown, write_results
 from tier_local.cli.common import handle_errors
 from tier_local.errors import InvalidInputError
 
@@ -59,7 +59,11 @@ def run_experiment(
             options = Options(out.resolve(), model_cache.resolve(), data, small, rounds, threads)
             try:
                 with new_run_folder(out), managed_processes():
-                    typer.echo(write_results(list(experiment(options)), out))
+                    results = []
+                    for result in experiment(options):
+                        results.append(result)
+                        typer.echo(to_markdown(result) + "\n")
+                        write_results(results, out)
             except CommandError as error:
                 fail(error.exit_code, str(error), as_json=False)
             print_status(f"wrote results.md, results.json and results.png to {out}")

@@ -67,9 +67,9 @@ Result = Comparison | Mapping[str, float]
 """A comparison of models, or other measurements by name."""
 
 
-def write_results(results: Sequence[Result], folder: Path) -> str:
-    """Write `results.md`, `results.json` and `results.png` to a folder, and return the Markdown."""
-    markdown = "\n\n".join(map(_to_markdown, results))
+def write_results(results: Sequence[Result], folder: Path) -> None:
+    """Write `results.md`, `.json` and `.png` to a folder. The first result must be a comparison."""
+    markdown = "\n\n".join(map(to_markdown, results))
     (folder / "results.md").write_text(markdown + "\n")
     (folder / "results.json").write_text(json.dumps(to_jsonable_python(results), indent=2) + "\n")
     comparisons = [each for each in results if isinstance(each, Comparison)]
@@ -79,10 +79,10 @@ def write_results(results: Sequence[Result], folder: Path) -> str:
     for number, comparison in enumerate(comparisons, 1):
         comparison.plot(figure.add_subplot(rows, columns, number))
     figure.savefig(folder / "results.png", dpi=100)
-    return markdown
 
 
-def _to_markdown(result: Result) -> str:
+def to_markdown(result: Result) -> str:
+    """Render a result as a table."""
     if isinstance(result, Comparison):
         return result.to_markdown()
     rows = (f"| {name} | {round(value, 2):,g} |" for name, value in result.items())

@@ -78,4 +78,4 @@ def install(
         plugin = install_plugin(read_wheel(wheel), model_cache, print_status)
     digest = plugin.wheel.digest
     text = f'installed {plugin.wheel.name}; a task names it with\nplugin = "{digest}"'
-    print_result({"digest": digest, "python": str(plugin.python)}, text, as_json)
+    print_result({"digest": digest, "python": str(plugin.environment.python)}, text, as_json)

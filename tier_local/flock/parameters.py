@@ -12,6 +12,7 @@ import resource
 import subprocess
 import sys
 import tempfile
+from pathlib import Path
 from typing import Literal
 
 from collegium.system.processes import MARK_VARIABLE
@@ -52,20 +53,24 @@ def save_parameters(manifest: Manifest, adapter: bytes) -> bytes:
 
 
 def _run_child(action: Literal["load", "save"], manifest: Manifest, data: bytes) -> memoryview:
-    command = Sandbox(connect_ports=()).command([sys.executable, "-I", "-m", __name__, action])
     inherited = {
         name: os.environ[name] for name in (NO_SANDBOX_VARIABLE, MARK_VARIABLE) if name in os.environ
     }
     # Files, because the child's limit on file sizes does not apply to pipes.
-    with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
+    with (
+        tempfile.TemporaryFile() as output,
+        tempfile.TemporaryFile() as errors,
+        tempfile.TemporaryDirectory() as scratch,
+    ):
+        sandbox = Sandbox(write=(Path(scratch),), connect_ports=())
         try:
             subprocess.run(
-                command,
+                sandbox.command([sys.executable, "-I", "-m", __name__, action]),
                 input=manifest.model_dump_json().encode() + b"\n" + data,
                 stdout=output,
                 stderr=errors,
                 env=inherited | {"OMP_NUM_THREADS": "1"},
-                cwd="/",
+                cwd=scratch,
                 timeout=_TIMEOUT_S,
                 check=True,
             )

@@ -1,17 +1,10 @@
-"""The installed plugins: one folder per digest, in the model cache, which a site can read but not write.
-
-A plugin's virtual environment is layered on Collegium's. It holds only the packages that are missing there,
-or of which the plugin needs another version, so most plugins need no second copy of PyTorch.
-"""
+"""The installed plugins: one folder per digest, in the model cache, which a site can read but not write."""
 
 import re
 import shutil
-import site
-import subprocess
 import sys
 import sysconfig
 import threading
-import venv
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -21,19 +14,17 @@ from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any
 
-from packaging.utils import canonicalize_name
-
 import collegium
 from collegium.system.files import atomic_write, locked_folder
 from contracts.errors import InvalidPluginError
 from contracts.task import TaskSpec
 from contracts.task.data import is_builtin_kind
 from contracts.task.plugin import MAX_PLUGIN_BYTES, PluginWheel
-from tier_local.errors import InvalidInputError, JobFailedError
+from tier_local.errors import InvalidInputError
+from tier_local.plugins.environment import Environment
 
 _WHEEL_FILE, _STAMP_FILE = "plugin.whl", "installed-for"
 _STAMP = f"Collegium {collegium.__version__} in {sysconfig.get_path('purelib')}\n".encode()
-_INSTALL_TIMEOUT_S = 3600
 
 _import_lock = threading.Lock()
 _imported: "Plugin | None" = None
@@ -52,19 +43,9 @@ class Plugin:
         return self.folder / "code"
 
     @property
-    def environment(self) -> Path:
-        """The virtual environment."""
-        return self.folder / "environment"
-
-    @property
-    def python(self) -> Path:
-        """The environment's interpreter."""
-        return self.environment / "bin" / "python"
-
-    @property
-    def site_packages(self) -> Path:
-        """The environment's own packages."""
-        return Path(sysconfig.get_path("purelib", "venv", {"base": self.environment}))
+    def environment(self) -> Environment:
+        """The plugin's virtual environment."""
+        return Environment(self.folder / "environment")
 
     def import_object(self, target: str) -> Any:
         """Import the plugin's `module:name` into this process, in which Collegium's packages take precedence.
@@ -84,7 +65,7 @@ class Plugin:
 
     @property
     def _import_paths(self) -> list[str]:
-        return [str(self.code_folder), str(self.site_packages)]
+        return [str(self.code_folder), str(self.environment.site_packages)]
 
     def _owns(self, module: ModuleSpec | None) -> bool:
         locations = module and ([module.origin] if module.origin else module.submodule_search_locations)
@@ -137,7 +118,7 @@ def install_plugin(data: bytes, cache: Path, progress: Callable[[str], None] = l
         JobFailedError: The dependencies cannot be installed.
     """
     wheel = parse_wheel(data)
-    plugin, requirements = Plugin(wheel, _get_folder(wheel.digest, cache)), _select_requirements(wheel)
+    plugin = Plugin(wheel, _get_folder(wheel.digest, cache))
     plugin.folder.parent.mkdir(parents=True, exist_ok=True)
     with locked_folder(plugin.folder.parent):
         with suppress(InvalidInputError):
@@ -145,12 +126,7 @@ def install_plugin(data: bytes, cache: Path, progress: Callable[[str], None] = l
         shutil.rmtree(plugin.folder, ignore_errors=True)
         write_files(wheel, plugin.code_folder)
         (plugin.folder / _WHEEL_FILE).write_bytes(data)
-        venv.create(plugin.environment, symlinks=True)
-        layers = "".join(f"import site; site.addsitedir({each!r})\n" for each in site.getsitepackages())
-        (plugin.site_packages / "collegium.pth").write_text(layers)
-        if requirements:
-            progress(f"installing {', '.join(requirements)}")
-            _install_requirements(plugin, requirements)
+        plugin.environment.create(wheel.requirements, progress)
         # Written last, so that an interrupted installation does not count.
         atomic_write(plugin.folder / _STAMP_FILE, _STAMP)
     return plugin
@@ -214,34 +190,3 @@ def find_kind_plugin(spec: TaskSpec, cache: Path) -> Plugin | None:
 
 def _get_folder(digest: str, cache: Path) -> Path:
     return cache.resolve() / "plugins" / digest.removeprefix("0x")
-
-
-def _select_requirements(wheel: PluginWheel) -> list[str]:
-    """Return the requirements for pip, which must never look for Collegium in a package index."""
-    selected = []
-    for each in wheel.requirements:
-        if each.marker is not None and not each.marker.evaluate({"extra": ""}):
-            continue
-        if canonicalize_name(each.name) != "collegium":
-            selected.append(str(each))
-        elif collegium.__version__ not in each.specifier:
-            raise InvalidInputError(f"{wheel.name} needs {each}, but this is {collegium.__version__}")
-    return selected
-
-
-def _install_requirements(plugin: Plugin, requirements: list[str]) -> None:
-    # Building a source distribution would run its code, outside any sandbox.
-    options = ["--quiet", "--only-binary=:all:", "--no-input", "--no-warn-conflicts"]
-    try:
-        subprocess.run(
-            [plugin.python, "-I", "-m", "pip", "install", *options, "--", *requirements],
-            cwd=plugin.environment,
-            capture_output=True,
-            timeout=_INSTALL_TIMEOUT_S,
-            check=True,
-        )
-    except (subprocess.CalledProcessError, subprocess.TimeoutExpired) as error:
-        cause = " ".join((error.stderr or b"timed out").decode(errors="replace").splitlines()[-3:])
-        raise JobFailedError(
-            f"pip cannot install the dependencies of {plugin.wheel.name}: {cause}"
-        ) from error

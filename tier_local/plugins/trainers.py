@@ -189,7 +189,14 @@ def _run_process(
         with exempt_from_memory_limit(model_folder) if model_folder else nullcontext():
             process = tree.start(
                 sandbox.command(
-                    [str(plugin.python), "-I", "-u", "-m", "tier_local.plugins.runtime", str(request_file)]
+                    [
+                        str(plugin.environment.python),
+                        "-I",
+                        "-u",
+                        "-m",
+                        "tier_local.plugins.runtime",
+                        str(request_file),
+                    ]
                 ),
                 env=_build_environment(context),
                 cwd=folder,

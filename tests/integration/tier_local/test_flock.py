@@ -77,7 +77,9 @@ def test_a_network_and_the_sdk_train_together(tmp_path: Path) -> None:
     ports = sdk, ours = free_ports(2)
     options = ["--spec", network.spec_file, "--network", network.file, "--initial-adapter", network.initial]
     with ProcessTree.create() as tree:
-        tree.start([network.plugin.python, network.plugin.code_folder / "own_code.py", dataset, str(sdk)])
+        tree.start(
+            [network.plugin.environment.python, network.plugin.code_folder / "own_code.py", dataset, str(sdk)]
+        )
         tree.start(
             [
                 BIN / "collegium",

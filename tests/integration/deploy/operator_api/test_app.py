@@ -35,7 +35,7 @@ def client(file: Path) -> TestClient:
 @pytest.mark.parametrize(
     ("api", "policy_operations"),
     [
-        (hospital.API, {"approve_task", "change_policy"}),
+        (hospital.API, {"approve_plugin", "approve_task", "change_policy"}),
         (
             node.API,
             {

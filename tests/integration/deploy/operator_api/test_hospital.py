@@ -1,6 +1,7 @@
 """A hospital's endpoints, on real files. `tests/e2e/test_operator_guide.py` covers a running site."""
 
 import json
+import secrets
 from pathlib import Path
 from typing import Any
 
@@ -10,7 +11,9 @@ from fastapi.testclient import TestClient
 from deploy.operator_api.hospital import API
 from tests.support.node_settings import set_settings
 from tests.support.operator_api import open_client
+from tests.support.plugins import make_wheel
 from tests.support.task_specs import task_spec
+from tests.support.waiting import until
 from tier_local.policy.approval import store_offered_task
 from tier_local.policy.consent import open_ledger
 from tier_local.policy.schema import read_policy
@@ -117,3 +120,25 @@ def test_planted_symlink_is_not_followed(client: TestClient, home: Path, name: s
 def test_records_outside_the_sites_folder_are_never_replaced(client: TestClient) -> None:
     client.put(f"{TASK}/approval")
     assert client.post(f"{TASK}/dataset?register=true", content=b"x").json()["code"] == "external_data_folder"
+
+
+def test_a_plugin_is_reviewed_approved_by_its_digest_and_revoked(client: TestClient, home: Path) -> None:
+    wheel = make_wheel(files={"large.txt": secrets.token_hex(1 << 20)})
+    digest = client.post("/v1/plugin-reviews", content=wheel).json()["digest"]
+    assert client.put(f"/v1/plugins/{digest}", content=b"PK").status_code == 422
+    for named, approved in (
+        (SPEC.digest, []),
+        (digest, [{"digest": digest, "name": "own 1", "problem": None}]),
+    ):
+        job = client.put(f"/v1/plugins/{named}", content=wheel).headers["Location"]
+        until(lambda job=job: client.get(job).json()["state"] != "running", 300)
+        assert client.get("/v1/plugins").json()["items"] == approved
+    assert [client.delete(f"/v1/plugins/{digest}").status_code for _ in range(2)] == [204, 404]
+    assert not any((home / "models" / "plugins").iterdir())
+
+
+def test_the_peer_key_is_created_once_and_lets_the_policy_permit_a_swarm(client: TestClient) -> None:
+    first, second = (client.get("/v1/peer-key").json()["key"] for _ in range(2))
+    assert first == second
+    for peers, status in (({}, 422), ({"north": first}, 200)):
+        assert client.patch("/v1/policy", json={"workflows": ["swarm"], "peers": peers}).status_code == status

@@ -17,14 +17,20 @@ from typer.testing import CliRunner
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.main import app
+from collegium.client.errors import HubRejectedError
+from contracts.digests import sha256_digest
+from deploy.network.node_operations import Node
 from orchestrator.events.feed import EventFeed
 from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.identity.sessions import SessionService
 from orchestrator.web.access.principal import Principal
+from orchestrator.worker.retention import is_referenced
 from tests.support.node_settings import set_settings
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig
-from tests.support.orchestrator_rig import NETWORKS
+from tests.support.orchestrator_rig import INITIAL_ADAPTER, NETWORKS, task_spec
 from tests.support.orchestrator_server import serving
+from tests.support.plugins import make_wheel
+from tests.support.task_specs import changed
 from tier_global.cli import sign_in as node_side
 from tier_global.flower.bundle import installed_bundle
 
@@ -290,3 +296,31 @@ def test_browser_session_is_revoked_immediately(rig: Rig, runner: CommandRunner)
         ExitCode.BAD_INPUT,
         "not_found",
     )
+
+
+def test_a_published_plugin_is_kept_and_reaches_networks_once_a_spec_names_it(
+    rig: Rig, runner: CommandRunner, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rig.admit_networks()
+    rig.put(INITIAL_ADAPTER)
+    monkeypatch.setattr(Node, "_open_client", lambda _: rig.make_node_client(NETWORKS[0].address))
+    admin, file, wheel = runner.token_file("admin", bearer(rig.admin)), tmp_path / "own.whl", make_wheel()
+    digest, spec = sha256_digest(wheel), task_spec("own")
+
+    def add_template(trainer: str) -> str | None:
+        own = changed(
+            spec, plugin=digest, training=spec.training.model_dump(mode="json") | {"trainer": trainer}
+        )
+        return rig.admin.put(f"/v1/task-templates/{rig.put(own.canonical_bytes())}").json().get("code")
+
+    assert add_template("own") == "artifact_missing"
+    for data, result in ((wheel[:100], "invalid_plugin"), (wheel, {"digest": digest})):
+        file.write_bytes(data)
+        assert runner.as_holder(admin, "plugin", "publish", str(file))[1] == result
+    assert add_template("other") == "invalid_plugin"
+    with pytest.raises(HubRejectedError):
+        Node(None).download_plugin(digest)
+    assert add_template("own") is None
+    assert Node(None).download_plugin(digest) == wheel
+    with rig.database.read() as unit:
+        assert is_referenced(unit, digest)

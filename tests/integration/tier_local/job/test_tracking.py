@@ -1,6 +1,7 @@
 """A network's metrics in real MLflow and TensorBoard, read back with their own tools."""
 
 import logging
+import re
 import socket
 import subprocess
 import sys
@@ -184,3 +185,18 @@ def test_unresponsive_tracker_is_abandoned(
                 thread.join()
     assert caplog.messages
     assert all("not reach mlflow" in message for message in caplog.messages)
+
+
+def test_wandb_gets_one_run_and_nothing_about_the_machine(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("WANDB_MODE", "offline")
+    monkeypatch.setenv("WANDB_DIR", str(tmp_path))
+    for report in (trained(0.625), EVALUATED):
+        tracking.log_round_metrics(network("wandb:team/project"), SPEC, 3, report)
+    files = list(tmp_path.glob("wandb/offline-run-*/*.wandb"))
+    logged = b"".join(file.read_bytes() for file in files)
+    assert len({file.name for file in files}) == 1
+    assert re.search(rb"last_steps.{3}0\.625", logged, re.DOTALL)
+    assert re.search(rb"heldout_loss_nats/all.{3}1\.5", logged, re.DOTALL)
+    assert sys.executable.encode() not in logged

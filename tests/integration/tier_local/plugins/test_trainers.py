@@ -54,7 +54,8 @@ def test_a_trainer_reaches_only_the_permitted_columns(
 ) -> None:
     monkeypatch.setenv("SITE_SECRET", "1")
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        wheel = make_wheel(f"""
+        wheel = make_wheel(
+            f"""
             import os, socket, pytest
 
             def train(context):
@@ -62,10 +63,13 @@ def test_a_trainer_reaches_only_the_permitted_columns(
                 for path, mode in [("records/heldout.jsonl", "r"), ("policy.json", "r"), ("state/x", "w")]:
                     pytest.raises(PermissionError, open, "{tmp_path}/h1/" + path, mode)
                 pytest.raises(PermissionError, open, __file__, "a")
+                pytest.raises(ImportError, __import__, "peft")
                 if {landlock_version()} >= 4:
                     pytest.raises(PermissionError, socket.create_connection, {listener.getsockname()})
                 return {{name: each + len(context.examples) for name, each in context.parent.items()}}
-        """)
+        """,
+            requires=["pytest"],
+        )
         network = SimulatedNetwork(tmp_path, [ROWS], wheel=wheel, trainer="own")
         assert network.train()["mlp.0.bias"].tolist() == [40, 40]
 

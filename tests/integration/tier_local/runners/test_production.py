@@ -20,6 +20,7 @@ import pytest
 from nvflare.fuel.flare_api.api_spec import InternalError, JobNotRunning
 
 from contracts.protocol.network_policy import NetworkPolicy
+from deploy.demo.services import BIN
 from tests.support.federation import (
     SITES,
     Federation,
@@ -32,12 +33,15 @@ from tests.support.federation import (
 from tests.support.flower_rig import free_port
 from tests.support.hostile_participant import ATTACKS, FORGED
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, run, start
+from tests.support.plugins import make_script_wheel
 from tests.support.task_specs import changed
 from tier_local.errors import InvalidInputError
 from tier_local.job.job_folder import write_job_folder
 from tier_local.network import Network
 from tier_local.nvflare_patches.message_rules import is_listed
+from tier_local.plugins.store import install_plugin
 from tier_local.policy.egress import EgressEvent, read_rows, verify_log
+from tier_local.policy.peers import format_public_key, load_peer_key
 from tier_local.policy.schema import read_policy
 from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.kit_checks import check_server
@@ -160,6 +164,63 @@ def test_site_that_restarts_between_rounds_takes_part_in_the_next(
     done = run(*arguments(federation, tmp_path, "after-restart", network))
     assert (done.returncode, done.stderr) == (0, "")
     assert report_in(tmp_path)["sites"] == 2
+
+
+@pytest.fixture
+def permit(federation: Federation) -> Iterator[Callable[..., None]]:
+    """Changes both sites' policies until the test ends."""
+
+    def change(**changes: Any) -> None:
+        for site in SITES:
+            federation.change_policy(site, **changes)
+
+    yield change
+    change()
+
+
+@pytest.mark.parametrize(("workflow", "trainer"), [("cyclic", "own"), ("swarm", "builtin")])
+def test_deployed_workflows_and_scripts_match_the_simulator(
+    federation: Federation, permit: Callable[..., None], tmp_path: Path, workflow: str, trainer: str
+) -> None:
+    wheel = make_script_wheel("""
+        import nvflare.client as flare
+        flare.init()
+        params, number = flare.receive().params, int(flare.get_site_name()[-1])
+        flare.send(flare.FLModel(params={name: each / 2 + number for name, each in params.items()}))
+    """)
+    spec, plugin = federation.world.spec, install_plugin(wheel, federation.world.model_cache).wheel.digest
+    changes = {"workflow": workflow, "trainer": trainer, "inner_rounds": 1 if trainer == "own" else 2}
+    spec = changed(
+        spec,
+        training=spec.training.model_dump(mode="json") | changes,
+        plugin=plugin if trainer == "own" else None,
+    )
+    (file := tmp_path / "task.json").write_bytes(spec.canonical_bytes())
+    peers = {
+        site: format_public_key(load_peer_key(federation.site_file(site).state_folder)) for site in SITES
+    }
+    permit(workflows=[workflow], peers=peers, plugins=[plugin])
+    for job in (
+        arguments(federation, tmp_path / "deployed", workflow),
+        federation.world.job("train", tmp_path),
+    ):
+        done = run(*job, "--spec", str(file))
+        assert (done.returncode, done.stderr) == (0, "")
+    assert report_in(tmp_path / "deployed")["adapter_digest"] == report_in(tmp_path)["adapter_digest"]
+
+
+@pytest.mark.usefixtures("permit")
+def test_deployed_cross_site_evaluation_follows_each_policy(
+    federation: Federation, simulated: Path, tmp_path: Path
+) -> None:
+    federation.change_policy("hospital-2", destinations=["site_report"])
+    world, network = federation.world, federation.network_file("deployed.json")
+    models = f"--adapter=new={simulated}/adapter.safetensors", f"--adapter=old={world.initial_adapter_file}"
+    options = ["--spec", world.spec_file, "--network", network, *models, "--out", tmp_path]
+    subprocess.run([BIN / "collegium", "local", "network", "cross-evaluate", *options], check=True)
+    refusing, consenting = report_in(tmp_path)["sites"].values()
+    assert (refusing["rule"], consenting["records"]) == ("destinations", 8)
+    assert consenting["losses_nats"]["new"] < consenting["losses_nats"]["old"]
 
 
 def test_deployed_gradient_averaging_needs_every_policy_and_matches_the_simulator(

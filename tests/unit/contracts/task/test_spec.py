@@ -10,7 +10,7 @@ from contracts.aggregation.spec import AggregationRule, NoOuterOptimiser
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
-from contracts.task.adapter import Ia3, Lora
+from contracts.task.adapter import Ia3, Lora, PTuning
 from contracts.task.base_model import BaseModelSpec
 from contracts.task.compression import NoCompression, QuantizedDelta
 from contracts.task.data import ChatData, ChoicesData
@@ -85,7 +85,7 @@ def test_defaults_are_frozen() -> None:
     parts = (BaseModelSpec, ChatData, ChoicesData, Ia3, Lora, QuantizedDelta, Schedule, TaskSpec, Training)
     defaults = {
         f"{part.__name__}.{name}": field.get_default()
-        for part in (*parts, *RULES)
+        for part in (*parts, PTuning, *RULES)
         for name, field in part.model_fields.items()
         if not field.is_required()
     }
