@@ -81,9 +81,13 @@ nav:
           - how-to/hospital-data.md
           - how-to/feasibility.md
           - how-to/simulate.md
+          - how-to/workflows.md
+          - how-to/validators.md
+      - Bring your own code:
+          - how-to/plugins.md
           - how-to/custom-trainer.md
           - how-to/custom-kind.md
-          - how-to/validators.md
+          - how-to/flock.md
   - Reference:
       - reference/glossary.md
       - Interfaces:
@@ -106,6 +110,7 @@ nav:
       - changelog.md
   - Explanation:
       - explanation/architecture.md
+      - explanation/comparison.md
       - explanation/inner-tier.md
       - explanation/communication.md
       - security.md

@@ -6,7 +6,6 @@ from rich.console import Console
 
 from contracts.adapter.manifest import Tensors
 from contracts.protocol.phase import Phase
-from contracts.protocol.settlement import Standing
 from contracts.task.parent import extract_adapter
 from deploy.demo.networks import POISONING_BACKEND
 from deploy.demo.profile import DEMO
@@ -57,7 +56,7 @@ def train_deployed(experiment: Experiment, malicious: str) -> DeployedResult:
             if played.phase is Phase.ABORTED:
                 raise DemoError(f"round {number} was aborted; see {layout.logs}")
             for proposal in played.proposals:
-                accepted[by_address[proposal.node]] += proposal.standing is Standing.ACCEPTED
+                accepted[by_address[proposal.node]] += proposal.standing == "accepted"
         hub.run_command(*hub.verify_arguments(task))
         hub.client.download(
             hub.client.task(task).parent_digest, file := layout.folder / "deployed.safetensors"

@@ -56,7 +56,7 @@ def draft(
                 "pass --plugin if, and only if, --kind or --trainer is not built in; "
                 "see `collegium local kinds`"
             )
-        installed = plugin and install_plugin(read_wheel(plugin), model_cache, print_status)
+        installed = install_plugin(read_wheel(plugin), model_cache, print_status) if plugin else None
         if kind is not None and kind not in LANGUAGE_KINDS:
             from tier_local.data.module_drafts import build_module_draft
 

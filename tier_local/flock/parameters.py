@@ -15,6 +15,8 @@ import tempfile
 from pathlib import Path
 from typing import Literal
 
+import numpy as np
+
 from collegium.system.processes import MARK_VARIABLE
 from collegium.system.sandbox import NO_SANDBOX_VARIABLE, Sandbox
 from contracts.adapter.manifest import Manifest, Tensors
@@ -97,7 +99,7 @@ def _convert(action: str, manifest: Manifest, data: bytes) -> bytes:
         sys.exit("they are not a file of torch.save that holds only tensors")
     tensors = {name: each for name, each in loaded.items() if not name.endswith(_BATCH_NORM_COUNTER)}
     return manifest.encode(
-        {name: torch.atleast_1d(each.detach()).float().numpy() for name, each in tensors.items()}
+        {name: np.atleast_1d(each.detach().float().numpy()) for name, each in tensors.items()}
     )
 
 

@@ -61,7 +61,7 @@ def _prepare_torch(context: TrainingContext, gpu_memory_fraction: float | None) 
         loader.num_workers, loader.timeout = 0, 0
         return iterate(loader)
 
-    DataLoader.__iter__ = iterate_without_workers  # type: ignore[method-assign,assignment]
+    DataLoader.__iter__ = iterate_without_workers  # type: ignore[method-assign]
 
 
 def _count_steps(on_step: Callable[[int], None]) -> None:

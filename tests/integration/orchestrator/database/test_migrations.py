@@ -19,7 +19,12 @@ from orchestrator.migrations.migrate import alembic_config, migrate
 from orchestrator.migrations.revision import UnknownSchemaError, is_migrated, revisions
 from tests.support.databases import Databases, all_rows
 
-SCHEMAS = {"0106": "fd7aeef56e8d5209", "0107": "cde6c81ad812cbdd", "0108": "49d8f18c9c926317"}
+SCHEMAS = {
+    "0106": "fd7aeef56e8d5209",
+    "0107": "cde6c81ad812cbdd",
+    "0108": "49d8f18c9c926317",
+    "0109": "96818c9171f399c2",
+}
 """Schema digests by revision. A released digest never changes: add a migration and a new entry."""
 
 
@@ -72,6 +77,7 @@ def test_first_schema_is_migrated_to_that_of_the_models(tmp_path: Path, database
             "webhooks.node",
             "webhooks.signer",
             "evaluations.metrics",
+            "spec_metadata.plugin_digest",
         ):
             connection.exec_driver_sql("ALTER TABLE {} DROP COLUMN {}".format(*column.split(".")))
         connection.exec_driver_sql("DROP TABLE template_statistics")
