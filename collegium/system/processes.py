@@ -200,6 +200,13 @@ class ProcessTree:
         self.stop()
 
 
+def kill_group(leader: subprocess.Popen[bytes]) -> None:
+    """Kill a process that was started with ``start_new_session``, and all of its process group."""
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(leader.pid, signal.SIGKILL)
+    leader.wait()
+
+
 def is_alive(pid: int) -> bool:
     """Return whether a process exists and is not a zombie."""
     try:

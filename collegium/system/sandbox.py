@@ -91,10 +91,10 @@ _KEPT_CAPABILITIES = 1 << 1 | 1 << 10
 """CAP_DAC_OVERRIDE (Landlock still limits which files) and CAP_NET_BIND_SERVICE."""
 
 # Per machine: the AUDIT_ARCH value and the syscall numbers of socket, socketpair, (add_key, request_key,
-# keyctl).
+# keyctl) and (setpgid, setsid).
 _SYSTEM_CALLS = {
-    "x86_64": (0xC000003E, 41, 53, (248, 249, 250)),
-    "aarch64": (0xC00000B7, 198, 199, (217, 218, 219)),
+    "x86_64": (0xC000003E, 41, 53, (248, 249, 250), (109, 112)),
+    "aarch64": (0xC00000B7, 198, 199, (217, 218, 219), (154, 157)),
 }
 _IO_URING_SETUP = 425
 """The same on every machine. io_uring can open sockets without calling ``socket``."""
@@ -132,6 +132,8 @@ class Sandbox:
     """Whether it may use the machine's GPUs, and create the SOCK_SEQPACKET socket that CUDA needs."""
     nccl: bool = False
     """Whether it may use what NCCL needs between GPUs: /dev/shm, Unix datagram sockets and InfiniBand."""
+    isolated: bool = False
+    """Whether it gets no IP sockets at all, and cannot leave its process group. For other people's code."""
     user: str | None = None
     """The user to switch to; needs root."""
 
@@ -141,6 +143,7 @@ class Sandbox:
         if self.connect_ports is not None:
             options += ["--no-network", *(f"--connect={port}" for port in self.connect_ports)]
         options += ["--unix-sockets"] * self.unix_sockets + ["--gpus"] * self.gpus + ["--nccl"] * self.nccl
+        options += ["--isolated"] * self.isolated
         options += [f"--user={self.user}"] if self.user is not None else []
         return [sys.executable, "-I", "-S", __file__, *options, "--", *command]
 
@@ -322,9 +325,14 @@ def _install_seccomp_filters(sandbox: Sandbox) -> None:
     """Deny the keyring syscalls and, unless allowed, Unix sockets other than pairs, CUDA's and NCCL's."""
     if platform.machine() not in _SYSTEM_CALLS:
         raise SandboxError(f"Unix sockets and keyrings cannot be blocked on {platform.machine()}")
-    architecture, socket_call, pair_call, key_calls = _SYSTEM_CALLS[platform.machine()]
+    architecture, socket_call, pair_call, key_calls, group_calls = _SYSTEM_CALLS[platform.machine()]
     for call in key_calls:
         _deny_syscall(architecture, call)
+    if sandbox.isolated:
+        for call in (*group_calls, _IO_URING_SETUP):
+            _deny_syscall(architecture, call)
+        # Landlock's rules for ports cover neither UDP nor MPTCP, nor listening without `bind`.
+        _deny_syscall(architecture, socket_call, allowed_families=(_AF_UNIX,))
     if sandbox.unix_sockets:
         return
     _deny_syscall(architecture, _IO_URING_SETUP)
@@ -393,6 +401,7 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("--unix-sockets", action="store_true")
     parser.add_argument("--gpus", action="store_true")
     parser.add_argument("--nccl", action="store_true")
+    parser.add_argument("--isolated", action="store_true", help="block IP sockets and new process groups")
     parser.add_argument("--user", metavar="NAME")
     parser.add_argument("command", nargs="+")
     return parser.parse_args()
@@ -411,6 +420,7 @@ def main() -> None:
                 unix_sockets=arguments.unix_sockets,
                 gpus=arguments.gpus,
                 nccl=arguments.nccl,
+                isolated=arguments.isolated,
                 user=arguments.user,
             )
         )

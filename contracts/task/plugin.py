@@ -3,12 +3,14 @@
 Parsing a wheel runs none of its code.
 """
 
+import codecs
 import configparser
 import io
 import re
+import tokenize
 import zipfile
 import zlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from email import message_from_string
 from pathlib import PurePosixPath
@@ -36,6 +38,10 @@ _TRAINER_GROUPS: Mapping[str, Interface] = {
 _MAX_FILES = 1000
 _PATH = re.compile(r"(\w[\w.+\-]{0,199}/){0,16}\w[\w.+\-]{0,199}", re.ASCII)
 _TARGET = re.compile(r"\w+(\.\w+)*(:\w+(\.\w+)*)?", re.ASCII)
+_NOT_FROM_AN_INDEX = re.compile(r"[@/\\]|===|\.(whl|zip|tar|t[bglx]z)\b", re.IGNORECASE)
+"""Matches a requirement that pip would take for a URL or a path, and might build."""
+_MISLEADING = re.compile("\r(?!\n)|[\x00-\x08\x1b\u202a-\u202e\u2066-\u2069]")
+"""Matches characters with which code can look like a comment (CVE-2021-42574)."""
 _NOT_SOURCE = (".pyc", ".pth", ".so", ".pyd")
 
 
@@ -78,12 +84,12 @@ class PluginWheel:
             files = _unpack(data)
             metadata = message_from_string(_read_metadata(files, "METADATA"))
             kinds, trainers = _parse_entry_points(files)
-            requirements = tuple(map(Requirement, metadata.get_all("Requires-Dist", [])))
-            if any(each.url for each in requirements):
-                raise ValueError("a dependency names a URL, but each hospital chooses its package index")
+            requirements = tuple(_parse_requirements(metadata.get_all("Requires-Dist", [])))
         except (
             ValueError,
             RuntimeError,
+            KeyError,
+            SyntaxError,
             EOFError,
             zipfile.BadZipFile,
             zlib.error,
@@ -128,7 +134,28 @@ def _unpack(data: bytes) -> dict[str, bytes]:
                 raise ValueError(f"{name} cannot be reviewed; depend on a package for compiled code")
             with archive.open(entry) as file:
                 files[name] = file.read(entry.file_size)
+            if name.endswith(".py"):
+                _check_source(name, files[name])
     return files
+
+
+def _check_source(name: str, data: bytes) -> None:
+    encoding, _ = tokenize.detect_encoding(io.BytesIO(data).readline)
+    if not codecs.lookup(encoding).name.startswith("utf-8") or _MISLEADING.search(data.decode()):
+        raise ValueError(f"{name} must be UTF-8 without control characters, which could hide code")
+
+
+def _parse_requirements(lines: Iterable[str]) -> Iterator[Requirement]:
+    """Yield all requirements, also those for other machines, because a reviewer must see them."""
+    for requirement in map(Requirement, lines):
+        if _NOT_FROM_AN_INDEX.search(str(requirement)):
+            raise ValueError(
+                f"{requirement} names a URL or a path, but each hospital chooses its package index"
+            )
+        if requirement.marker is not None:
+            # Raises if the marker has no meaning.
+            requirement.marker.evaluate({"extra": ""})
+        yield requirement
 
 
 def _read_metadata(files: Mapping[str, bytes], name: str) -> str:

@@ -200,7 +200,7 @@ class Experiment:
                 sums = self._learner.evaluate({name: adapter}, heldout, lambda *_: None)[name]
                 loss_nats = sums.loss_nats(1, data.stratum_weights)
                 print_status(f"{name}: step {stop} of {ends[-1]}, validation loss {loss_nats:.3f} nats")
-                if loss_nats < lowest_nats:
+                if start == 0 or loss_nats < lowest_nats:
                     self.models[name], lowest_nats = adapter, loss_nats
 
     def _encode(self, file: Path) -> list[AnyExample]:

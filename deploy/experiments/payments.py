@@ -26,7 +26,9 @@ def generate_payment(number: int) -> Row:
 
 def load_payments(path: Path | None) -> tuple[list[Row], list[Row]]:
     """Return the training and the test payments of a file, or generated ones if there is none."""
-    train, test = split(read_rows(path, parse_payment) if path else map(generate_payment, range(1500)), 0.3)
+    rows = read_rows(path, parse_payment) if path else map(generate_payment, range(1500))
+    # The publisher's file has duplicates, which must not be both trained and tested on.
+    train, test = split({tuple(row.values()): row for row in rows}.values(), 0.3)
     genuine, fraud = ([row for row in train if row["label"] == label] for label in ("genuine", "fraud"))
     # This keeps fraud rare if the file is a sample in which it is overrepresented.
     return genuine + sample(fraud, round(len(genuine) * MAX_FRAUD_SHARE / (1 - MAX_FRAUD_SHARE))), test

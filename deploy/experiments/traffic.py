@@ -35,5 +35,6 @@ def count_hub_bytes(spec: TaskSpec, rounds: Sequence[RoundRoles]) -> int:
             total += 0 if name in known_rounds else len(spec.canonical_bytes())
             # A voter moves every proposal once: it uploads its own, and downloads the others.
             total += proposal_bytes * (len(roles.proposers) if name in roles.voters else 1)
-            known_rounds[name] = index + (name in roles.voters)
+            # A voter attests the result, and so has the next parent.
+            known_rounds[name] = index + 1 if name in roles.voters else index
     return total

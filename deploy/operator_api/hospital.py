@@ -51,6 +51,7 @@ from orchestrator.common.errors import RequestTimeoutError, TooLargeError
 from orchestrator.web.body_limits import BODY_TIMEOUT_S
 from orchestrator.web.pagination import PagingDep
 from orchestrator.web.preconditions import ExpectedVersions, entity_tag
+from tier_local.plugins.environment import list_pip_paths
 from tier_local.plugins.review import PluginReview, review_plugin
 from tier_local.plugins.store import parse_wheel, read_wheel
 from tier_local.policy.approval import DEFAULT_DATASET
@@ -61,8 +62,6 @@ from tier_local.training.records import InvalidRecordError, parse_record
 
 IMPORT_FOLDER = "import"
 """The folder, next to `hospital.toml`, from which the API takes base models that cannot be downloaded."""
-_PIP_SETTINGS = (Path("/etc/pip.conf"), Path("/etc/xdg/pip"))
-"""They name the hospital's package index, from which a plugin's dependencies must come."""
 
 read, operate, policy = create_routers()
 
@@ -371,7 +370,7 @@ def _configure(file: Path) -> tuple[ApiSettings | None, Sandbox]:
     # The doctor's trial starts inside this sandbox, so it must permit all that the site's does.
     site = build_site_profile(settings.site_file())
     writable = (*site.write, settings.kit, settings.policy_file.parent, settings.model_cache)
-    readable = (*site.read, *filter(os.path.exists, _PIP_SETTINGS))
+    readable = (*site.read, *list_pip_paths())
     return settings.api, replace(site, read=readable, write=tuple(filter(os.path.exists, writable)))
 
 

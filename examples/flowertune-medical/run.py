@@ -22,6 +22,7 @@ from deploy.simulation.consortium import draw_networks
 from tier_local.evaluation.medical_sets import Benchmark, MedicalSet, Question, load_benchmark
 
 HERE = Path(__file__).resolve().parent
+TASK_FILE = HERE / "task.toml"
 PARTITIONS, PROPOSERS, VOTERS = 20, 2, 3
 TRAINED_ALONE = 2
 """The partitions are identically distributed, so a few stand for all."""
@@ -44,7 +45,7 @@ def read_training_set(folder: Path) -> list[Row]:
     return read_rows(path, lambda row: build_conversation(row["input"], row["output"]))
 
 
-def measure_communication(experiment: Experiment) -> Result:
+def compute_communication(experiment: Experiment) -> Result:
     """Count the bytes of this run, and of the leaderboard's 200 rounds if every proposal were accepted."""
     spec, rounds = experiment.spec, experiment.rounds
     draws = (draw_networks(spec, experiment.terms, n + 1, experiment.folders) for n in range(BOARD_ROUNDS))
@@ -70,9 +71,7 @@ def run(options: Options) -> Iterator[Result]:
         benchmarks = {"Generated": Benchmark(questions, ("yes", "no"))}
     train, test = split(rows, 0.02)
     networks = partition_iid(train, PARTITIONS)
-    experiment = Experiment(
-        HERE / "task.toml", networks, options, terms={"proposers": PROPOSERS, "voters": VOTERS}
-    )
+    experiment = Experiment(TASK_FILE, networks, options, terms={"proposers": PROPOSERS, "voters": VOTERS})
     experiment.train_baselines(alone=list(networks)[:TRAINED_ALONE])
     experiment.train_federated()
     yield experiment.compare("Unseen answers: loss in nats per token", sample(test, QUESTIONS), "loss_nats")
@@ -80,7 +79,7 @@ def run(options: Options) -> Iterator[Result]:
         rows = [{"text": each.prompt.rstrip(), "label": each.label} for each in benchmark.questions]
         data = ChoicesData(kind="choices", labels=benchmark.labels, max_tokens=2048)
         yield experiment.compare(f"{name}: accuracy", sample(rows, QUESTIONS), "accuracy", data)
-    yield measure_communication(experiment)
+    yield compute_communication(experiment)
 
 
 if __name__ == "__main__":

@@ -71,6 +71,7 @@ def run(options: Options) -> Iterator[Result]:
     deployed = train_deployed(experiment, malicious)
     experiment.models["federated, real tiers, one malicious"] = deployed.adapter
     yield experiment.compare("RMSE in mg/dL", test, "rmse")
+    yield experiment.compare("Mean absolute relative difference", test, "mard")
     yield {
         "Rounds": experiment.terms.rounds,
         "Accepted proposals of the malicious network": deployed.accepted[malicious],

@@ -2,6 +2,7 @@
 
 import random
 import re
+from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,14 +22,19 @@ HERE = Path(__file__).resolve().parent
 ALPHA = 1.0
 
 
+def read_table(path: Path) -> tuple[list[Row], list[Row]]:
+    """Return the training and the test proteins of a table with `text`, `label` and `part`."""
+    parts: defaultdict[str, list[Row]] = defaultdict(list)
+    for row in read_rows(path, lambda row: {name: row[name] for name in ("text", "label", "part")}):
+        parts[row["part"]].append(row)
+    # Without DeepLoc's training part, its test part stands in for that, and is not tested on.
+    return (parts["train"], parts["test"]) if "train" in parts else (parts["test"], parts["validation"])
+
+
 def read_deeploc(path: Path) -> tuple[list[Row], list[Row]]:
     """Return the training and the test proteins of DeepLoc 1.0's FASTA file, or of a table."""
     if path.suffix != ".fasta":
-        # This table lacks DeepLoc's training part, so its largest part stands in for that.
-        rows = read_rows(path, lambda row: {name: row[name] for name in ("text", "label", "part")})
-        return [row for row in rows if row["part"] == "test"], [
-            row for row in rows if row["part"] == "validation"
-        ]
+        return read_table(path)
     train: list[Row] = []
     test: list[Row] = []
     for entry in path.read_text().split(">")[1:]:

@@ -222,7 +222,7 @@ def cross_evaluate(
     )
     with _show_progress(out):
         report = commands.cross_evaluate(options, models)
-    table = Table("Site", "Records", *models, "Left out", title="Held-out loss in nats", box=None)
+    table = Table("Site", "Records", *models, "Left out", title="Held-out loss", box=None)
     for site, row in report.sites.items():
         losses = ("-" if loss is None else f"{loss:.3f}" for loss in row.losses_nats.values())
         table.add_row(

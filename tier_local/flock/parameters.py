@@ -1,8 +1,8 @@
 """Conversion between adapters and FLock's parameters, which are state dicts written by `torch.save`.
 
 That format is a pickle, and other participants are not trusted. It is therefore opened only with
-`weights_only=True`, in a child process without access to the node's files or to TCP. The caller validates
-what the child returns, and never imports PyTorch.
+`weights_only=True`, in a child process without access to the node's files or the network. The caller
+validates what the child returns, and never imports PyTorch.
 """
 
 import io
@@ -12,12 +12,13 @@ import resource
 import subprocess
 import sys
 import tempfile
+from contextlib import suppress
 from pathlib import Path
 from typing import Literal
 
 import numpy as np
 
-from collegium.system.processes import MARK_VARIABLE
+from collegium.system.processes import MARK_VARIABLE, kill_group
 from collegium.system.sandbox import NO_SANDBOX_VARIABLE, Sandbox
 from contracts.adapter.manifest import Manifest, Tensors
 from contracts.errors import ProtocolError
@@ -51,10 +52,10 @@ def load_parameters(manifest: Manifest, parameters: bytes) -> Tensors:
 
 def save_parameters(manifest: Manifest, adapter: bytes) -> bytes:
     """Convert an adapter's safetensors file to parameters. Raises `InvalidInputError`."""
-    return bytes(_run_child("save", manifest, adapter))
+    return _run_child("save", manifest, adapter)
 
 
-def _run_child(action: Literal["load", "save"], manifest: Manifest, data: bytes) -> memoryview:
+def _run_child(action: Literal["load", "save"], manifest: Manifest, data: bytes) -> bytes:
     inherited = {
         name: os.environ[name] for name in (NO_SANDBOX_VARIABLE, MARK_VARIABLE) if name in os.environ
     }
@@ -64,25 +65,29 @@ def _run_child(action: Literal["load", "save"], manifest: Manifest, data: bytes)
         tempfile.TemporaryFile() as errors,
         tempfile.TemporaryDirectory() as scratch,
     ):
-        sandbox = Sandbox(write=(Path(scratch),), connect_ports=())
+        sandbox = Sandbox(write=(Path(scratch),), isolated=True)
+        child = subprocess.Popen(
+            sandbox.command([sys.executable, "-I", "-m", __name__, action]),
+            stdin=subprocess.PIPE,
+            stdout=output,
+            stderr=errors,
+            env=inherited | {"OMP_NUM_THREADS": "1"},
+            cwd=scratch,
+            start_new_session=True,
+        )
         try:
-            subprocess.run(
-                sandbox.command([sys.executable, "-I", "-m", __name__, action]),
-                input=manifest.model_dump_json().encode() + b"\n" + data,
-                stdout=output,
-                stderr=errors,
-                env=inherited | {"OMP_NUM_THREADS": "1"},
-                cwd=scratch,
-                timeout=_TIMEOUT_S,
-                check=True,
-            )
-        except subprocess.SubprocessError as error:
+            with suppress(subprocess.TimeoutExpired):
+                child.communicate(manifest.model_dump_json().encode() + b"\n" + data, _TIMEOUT_S)
+        finally:
+            kill_group(child)
+        if child.returncode:
             errors.seek(0)
-            cause = errors.read().decode(errors="replace").strip().rpartition("\n")[2] or type(error).__name__
-            raise InvalidInputError(f"cannot {action} the parameters: {sanitize_excerpt(cause)}") from error
+            cause = (
+                errors.read().decode(errors="replace").strip().rpartition("\n")[2] or "timed out or crashed"
+            )
+            raise InvalidInputError(f"cannot {action} the parameters: {sanitize_excerpt(cause)}")
         output.seek(0)
-        # A copy, which no process that the child has left behind can change after it is validated.
-        return memoryview(output.read())
+        return output.read()
 
 
 def _convert(action: str, manifest: Manifest, data: bytes) -> bytes:

@@ -76,9 +76,8 @@ class Participant:
         """Return the parameters after one round at the hospitals. Repeating the latest call trains once."""
         parent, latest = self._write_parent(parameters), self._read_round()
         if (digest := file_digest(parent)) != latest.parent_digest:
-            latest = _Round(
-                task_digest=latest.task_digest, number=latest.number + latest.is_done, parent_digest=digest
-            )
+            number = latest.number + 1 if latest.is_done else latest.number
+            latest = _Round(task_digest=latest.task_digest, number=number, parent_digest=digest)
             self._write_round(latest)
         options = self._build_options("train", parent, latest.number, latest.job_key)
         if not latest.is_done:

@@ -12,7 +12,7 @@ import anyio
 import uvicorn
 from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse
-from pydantic import AfterValidator, BaseModel, Field, ValidationError
+from pydantic import BaseModel, Field, ValidationError
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import print_status
@@ -30,18 +30,14 @@ _ERRORS = {
     ExitCode.TIMED_OUT: (HTTPStatus.GATEWAY_TIMEOUT, "timed_out"),
     ExitCode.FAILED: (HTTPStatus.BAD_GATEWAY, "job_failed"),
 }
-# Strict, or garbage would decode to nothing, which stands for the initial adapter.
-_Base64 = Annotated[
-    bytes, AfterValidator(lambda text: base64.b64decode(b"".join(text.split()), validate=True))
-]
 
 
 class _Call(BaseModel):
     """A request. Other fields are ignored, as in the SDK."""
 
     method: Literal["train", "evaluate", "aggregate"]
-    parameters: _Base64 | None = None
-    parameters_list: Annotated[list[_Base64], Field(max_length=MAX_AGGREGATED)] | None = None
+    parameters: str | None = None
+    parameters_list: Annotated[list[str | None], Field(max_length=MAX_AGGREGATED)] | None = None
 
 
 def create_app(participant: Participant) -> FastAPI:
@@ -102,11 +98,26 @@ def _dispatch(participant: Participant, body: bytearray) -> dict[str, object]:
     except ValidationError as error:
         raise InvalidInputError(describe_validation_error(error, "the request")) from None
     if call.method == "evaluate":
-        return {"accuracy": participant.evaluate(call.parameters or b"")}
+        return {"accuracy": participant.evaluate(_decode(call.parameters))}
     if call.method == "train":
-        return {"parameters": base64.b64encode(participant.train(call.parameters or b"")).decode()}
-    mean, skipped = participant.aggregate(call.parameters_list or [])
+        return {"parameters": base64.b64encode(participant.train(_decode(call.parameters))).decode()}
+    entries = []
+    for each in call.parameters_list or ():
+        try:
+            entries.append(_decode(each))
+        except InvalidInputError:
+            # It is then skipped and reported like any other invalid entry.
+            entries.append(b"")
+    mean, skipped = participant.aggregate(entries)
     return {"parameters": base64.b64encode(mean).decode(), **({"skipped": skipped} if skipped else {})}
+
+
+def _decode(parameters: str | None) -> bytes:
+    try:
+        # Strict, or garbage would decode to nothing, which stands for the initial adapter.
+        return base64.b64decode("".join((parameters or "").split()), validate=True)
+    except ValueError:
+        raise InvalidInputError("the parameters are not base64") from None
 
 
 def _respond_with_error(status: HTTPStatus, code: str, detail: str) -> JSONResponse:

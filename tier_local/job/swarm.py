@@ -79,7 +79,8 @@ class SwarmRound:
 
     @cached_property
     def _context(self) -> str:
-        # With a start on which the others learn nothing, the server could isolate one site's update.
+        # All must start from the same adapter. Otherwise the server could give all sites but one an adapter
+        # that training does not change, and subtract it from the average (arXiv:2111.07380).
         start_digest = digest_chunks(self.spec.manifest.iter_chunks(self.start))
         position = self.assignment.model_dump(
             include={"parent_digest", "round_number", "inner_round", "destination"}

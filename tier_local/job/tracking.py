@@ -99,6 +99,8 @@ def _to_wandb(
 ) -> None:
     """Log to one run per task and network. `WANDB_*` variables give the server, the key and the mode."""
     os.environ["WANDB_ERROR_REPORTING"] = "false"
+    # The node's sandbox does not include the home folder.
+    os.environ.setdefault("WANDB_CACHE_DIR", tempfile.gettempdir())
     import wandb
 
     # By default, it would also upload the console's output, and facts about the machine and its packages.

@@ -11,7 +11,7 @@ logged locally.
 import hashlib
 import json
 import logging
-import shutil
+import tempfile
 import time
 import traceback
 from collections.abc import Callable, Mapping
@@ -132,11 +132,6 @@ class _SiteJob:
         self._spec = _admit_task(site, assignment, enforcer)
         self._checkpoints = open_checkpoints(site, self._spec, assignment, enforcer.log_locally)
         self._work_folder = site.progress_file.parent
-        self._trainers_folder = (
-            self._work_folder / f"trainer-{site.site}-{self._spec.digest[2:10]}-{assignment.kind}"
-        )
-        # A killed trainer may have left records in its folder.
-        shutil.rmtree(self._trainers_folder, ignore_errors=True)
         self._cache = cache
         cache.select_task(self._spec.digest)
         loaded = AdapterLoader(site, assignment, self._spec, transport, cache.adapters).load(
@@ -316,7 +311,9 @@ class _SiteJob:
                 f"resuming after step {steps.start + len(saved.losses_nats)} of {steps.total}"
             )
         if self._learner is None:
-            adapter = self._train_with_plugin(parent, encoded, seed, steps, progress)
+            # It will hold records. A site empties its temporary folder when it starts, as after a power cut.
+            with tempfile.TemporaryDirectory(prefix="trainer-") as folder:
+                adapter = self._train_with_plugin(parent, encoded, seed, steps, progress, Path(folder))
         else:
             save = None if checkpoints is None else checkpoints.save_state
             trained = self._learner.train(
@@ -355,6 +352,7 @@ class _SiteJob:
         seed: str,
         steps: StepRange,
         progress: Callable[[int, int], None],
+        folder: Path,
     ) -> Tensors:
         spec, site, assignment = self._spec, self._site, self._assignment
         plugin, limits = find_plugin(spec, site.model_cache), self._enforcer.resource_limits()
@@ -374,7 +372,7 @@ class _SiteJob:
             threads=site.threads,
             device=self._device,
             attn_implementation=site.attn_implementation,
-            folder=self._trainers_folder,
+            folder=folder,
         )
         return run_trainer(
             plugin,

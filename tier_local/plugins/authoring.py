@@ -33,14 +33,10 @@ def create_project(folder: Path) -> None:
         raise InvalidInputError(
             f'{name}: use up to 40 lowercase letters, digits and "-", as in readmission-risk'
         )
-    if (
-        folder.exists()
-        or iskeyword(name)
-        or is_builtin_kind(name)
-        or name == BUILTIN_TRAINER
-        or find_spec(package)
-    ):
-        raise InvalidInputError(f"{folder}: the folder exists, or its name is taken; choose another")
+    if folder.exists():
+        raise InvalidInputError(f"{folder} exists; choose a new folder")
+    if iskeyword(name) or is_builtin_kind(name) or name == BUILTIN_TRAINER or find_spec(package):
+        raise InvalidInputError(f"Python, Collegium or another package uses the name {name}; choose another")
     (folder / package).mkdir(parents=True)
     for file in _TEMPLATE.glob("*.template"):
         target = (folder / package if file.stem.endswith(".py") else folder) / file.stem

@@ -5,12 +5,15 @@ second copy of PyTorch. Collegium's other packages stay invisible: libraries imp
 fail on one that does not fit the plugin's versions.
 """
 
+import os
+import re
 import site
 import subprocess
 import sysconfig
 import venv
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from glob import glob
 from importlib.metadata import Distribution, distributions
 from pathlib import Path
 
@@ -22,6 +25,8 @@ from tier_local.errors import InvalidInputError, JobFailedError
 
 _ALWAYS_PRESENT = ("collegium", "numpy", "nvflare", "torch")
 _INSTALL_TIMEOUT_S = 3600
+_PIP_SETTINGS = ("/etc/pip.conf", "/etc/xdg/pip/pip.conf")
+_LOCAL_PATH = re.compile(r"(?:^|[\s=]|file://)(/[^/\s]\S*)")
 
 
 @dataclass(frozen=True)
@@ -86,6 +91,23 @@ class Environment:
                 for name in {file.parts[0] for file in package.files or ()} - {"..", "__pycache__"}:
                     if not (shared / name).is_symlink():
                         (shared / name).symlink_to(root / name)
+
+
+def list_pip_paths() -> list[Path]:
+    """Return what pip must be able to read in a sandbox: its settings, and the files that those name."""
+    files = [
+        each for each in (*_PIP_SETTINGS, os.environ.get("PIP_CONFIG_FILE", "")) if os.access(each, os.R_OK)
+    ]
+    settings = [value for name, value in os.environ.items() if name.startswith("PIP_")]
+    settings += [re.sub("[#;].*", "", Path(each).read_text()) for each in files]
+    # pip reads the name of the Linux distribution for its user agent.
+    paths = [
+        *files,
+        *_LOCAL_PATH.findall("\n".join(settings)),
+        *glob("/etc/*[-_]release"),
+        *glob("/etc/*_version"),
+    ]
+    return [Path(each) for each in paths if os.path.exists(each)]
 
 
 def _find_closure(requirements: Sequence[Requirement], path: list[str]) -> Iterator[Distribution]:

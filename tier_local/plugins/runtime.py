@@ -141,7 +141,7 @@ def _main(request: Mapping[str, Any]) -> None:
                 np.save(file, _to_array(values))
         report("result", list(trained))
     except BaseException as error:  # Third-party code can raise anything, or call `sys.exit`.
-        traceback.print_exc()
+        traceback.print_exc(limit=0 if isinstance(error, SystemExit) else -4, chain=False)
         report(*_describe(error, request["code_folder"]))
 
 

@@ -24,6 +24,7 @@ from tier_local.errors import InvalidInputError
 from tier_local.plugins.environment import Environment
 
 _WHEEL_FILE, _STAMP_FILE = "plugin.whl", "installed-for"
+_BYTECODE_FOLDER = "__pycache__"
 _STAMP = f"Collegium {collegium.__version__} in {sysconfig.get_path('purelib')}\n".encode()
 
 _import_lock = threading.Lock()
@@ -126,7 +127,14 @@ def install_plugin(data: bytes, cache: Path, progress: Callable[[str], None] = l
         shutil.rmtree(plugin.folder, ignore_errors=True)
         write_files(wheel, plugin.code_folder)
         (plugin.folder / _WHEEL_FILE).write_bytes(data)
-        plugin.environment.create(wheel.requirements, progress)
+        # A file of this name keeps Python from caching bytecode, which the digest would not cover.
+        for name in wheel.files:
+            (plugin.code_folder / name).with_name(_BYTECODE_FOLDER).touch()
+        try:
+            plugin.environment.create(wheel.requirements, progress)
+        except BaseException:
+            shutil.rmtree(plugin.folder, ignore_errors=True)
+            raise
         # Written last, so that an interrupted installation does not count.
         atomic_write(plugin.folder / _STAMP_FILE, _STAMP)
     return plugin
@@ -156,7 +164,7 @@ def open_plugin(digest: str, cache: Path) -> Plugin:
         files = {
             str(file.relative_to(plugin.code_folder)): file.read_bytes()
             for file in plugin.code_folder.rglob("*")
-            if file.is_file() and file.parent.name != "__pycache__"
+            if file.is_file() and file.name != _BYTECODE_FOLDER
         }
         if plugin.wheel.digest == digest and files == plugin.wheel.files:
             return plugin

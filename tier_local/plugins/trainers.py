@@ -1,12 +1,11 @@
 """The site's side of a plugin's trainer, which runs in the plugin's environment and a sandbox of its own.
 
 The trainer can read the base model and the records that the policy permits, but not the site's data folder,
-keys or state, and it has no TCP access. Its result leaves through the policy enforcer like any other.
+keys or state, and it has no network access. Its result leaves through the policy enforcer like any other.
 """
 
 import json
 import os
-import shutil
 import subprocess
 import tempfile
 import time
@@ -17,7 +16,7 @@ from typing import IO, Any
 
 import numpy as np
 
-from collegium.system.processes import MARK_VARIABLE, ProcessTree
+from collegium.system.processes import MARK_VARIABLE, ProcessTree, kill_group
 from collegium.system.sandbox import NO_SANDBOX_VARIABLE, Sandbox
 from contracts.adapter.manifest import Tensors
 from contracts.aggregation.ranks import match_parent_rank
@@ -70,7 +69,7 @@ def run_trainer(
     Args:
         plugin: The task's plugin.
         kind: The task's kind.
-        context: The trainer's input. Its `folder` is created and deleted, and its `args` are filled in.
+        context: The trainer's input. Its `args` are filled in, and its `folder` must be empty and private.
         progress: Called ten times a second with the steps done. If it raises, the trainer is killed.
         gpu_memory_fraction: The policy's limit.
         show_output: Add the end of the trainer's output, which may quote records, to an error.
@@ -87,15 +86,9 @@ def run_trainer(
     entry = plugin.wheel.trainers[spec.training.trainer]
     needs_state_dict = entry.interface != "function" and spec.adapter.method == "full"
     converter = StateDictConverter(kind, spec) if needs_state_dict else None
-    context.folder.mkdir(mode=0o700)
-    try:
-        request = _write_inputs(
-            context, converter.to_state_dict(context.parent) if converter else context.parent
-        )
-        request |= vars(entry) | {"gpu_memory_fraction": gpu_memory_fraction}
-        tensors = _run_process(plugin, context, request, progress, show_output)
-    finally:
-        shutil.rmtree(context.folder, ignore_errors=True)
+    parent = converter.to_state_dict(context.parent) if converter else context.parent
+    request = _write_inputs(context, parent) | vars(entry) | {"gpu_memory_fraction": gpu_memory_fraction}
+    tensors = _run_process(plugin, context, request, progress, show_output)
     if converter is not None:
         tensors = converter.to_adapter(tensors)
     if spec.aggregation.space == "updates":
@@ -169,7 +162,7 @@ def _run_process(
     sandbox = Sandbox(
         read=tuple(filter(None, [plugin.folder, model_folder])),
         write=(folder,),
-        connect_ports=(),
+        isolated=True,
         gpus=context.device.type == "cuda",
     )
     # The files are opened here, so that the trainer cannot replace one with a link to a file of the site.
@@ -200,6 +193,7 @@ def _run_process(
                 ),
                 env=_build_environment(context),
                 cwd=folder,
+                start_new_session=True,
                 stdin=subprocess.DEVNULL,
                 stdout=output if show_output else subprocess.DEVNULL,
                 stderr=subprocess.STDOUT,
@@ -209,12 +203,11 @@ def _run_process(
             names = _follow(process, events, len(context.learning_rates), progress)
         except TrainerError as error:
             output.seek(max(0, output.seek(0, os.SEEK_END) - _SHOWN_OUTPUT_BYTES))
-            text = output.read().decode(errors="replace").strip()
+            text = output.read().decode(errors="replace").replace(f"{plugin.folder}/", "").strip()
             message = f"the trainer {context.spec.training.trainer} failed: {error}"
             raise JobFailedError(f"{message}; its last output:\n{text}" if text else message) from None
         finally:
-            process.kill()
-            process.wait()
+            kill_group(process)
         result.seek(0)
         return {name: np.load(result, allow_pickle=False) for name in names}
 
@@ -230,10 +223,12 @@ def _follow(
         for line in lines:
             offset += len(line) + 1
             match json.loads(line):
-                case ["steps", int(done)] if done > max_steps:
+                case ["steps", int(steps)] if steps <= max_steps:
+                    done = steps
+                case ["steps", _]:
                     raise TrainerError(
-                        f"it took more than the {max_steps} optimizer steps of an inner round; raise "
-                        "training.steps, or pass it {steps}"
+                        f"it took more than the {max_steps} optimizer steps of an inner round; pass it "
+                        "{steps}, or remove training.epochs and raise training.steps"
                     )
                 case ["out_of_memory", "gpu" | "memory" as rule]:
                     raise PolicyRefusalError(Rule(rule), "the trainer reached its memory limit")

@@ -244,7 +244,7 @@ def cross_evaluate(options: JobOptions, models: Mapping[str, Path]) -> CrossSite
         raise InvalidInputError(f"one job evaluates 1 to {MAX_CONTRIBUTIONS} models, not {len(models)}")
     first, *others = models
     options = replace(options, parent_file=models[first], destination="site_report")
-    spec, network, parent = _read_job(options)
+    spec, network, parent = _read_job(options, first)
     files = {PARENT: parent} | {
         name: read_adapter(spec, models[name], name, options.out_folder) for name in others
     }
@@ -302,11 +302,11 @@ def write_network_policy(network_file: Path, out_folder: Path) -> NetworkPolicy:
     return policy
 
 
-def _read_job(options: JobOptions) -> tuple[TaskSpec, Network, Buffer]:
+def _read_job(options: JobOptions, parent_name: str = PARENT) -> tuple[TaskSpec, Network, Buffer]:
     spec = read_spec(options.spec_file)
     network = pin_approved_policies(Network.read(options.network_file), options.policy_digest)
     make_output_folder(options.out_folder)
-    parent = read_adapter(spec, options.parent_file, PARENT, options.out_folder)
+    parent = read_adapter(spec, options.parent_file, parent_name, options.out_folder)
     if network.model_cache is not None:
         # Check once here, before all sites do so concurrently, to fail with a single clear error.
         models.find(spec.base_model, network.model_cache)

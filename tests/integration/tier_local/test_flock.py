@@ -142,7 +142,7 @@ def test_hostile_input_is_refused(tmp_path: Path) -> None:
         torch.ones(1).half().expand(1 << 40),
         torch.ones(1 << 16),
     ]
-    entries = [encode(good), "", *(encode(good | {"mlp.0.bias": each}) for each in biases)]
+    entries = [encode(good), "!!", *(encode(good | {"mlp.0.bias": each}) for each in biases)]
     reply = client.post("/call", json={"method": "aggregate", "parameters_list": entries}).json()
     assert reply["skipped"] == [1, 2, 3, 4, 5]
     torch.testing.assert_close(decode(reply["parameters"]), good, check_dtype=False)

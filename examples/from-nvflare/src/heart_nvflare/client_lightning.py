@@ -6,17 +6,17 @@ from model import Net, load_batches, parse_args
 from pytorch_lightning import LightningModule, Trainer
 
 
-class LitNet(Net, LightningModule):
+class LitNet(LightningModule):
     """`Net` with its training step."""
 
     def __init__(self, lr: float) -> None:
         super().__init__()
-        self.lr = lr
+        self.model, self.lr = Net(), lr
 
     def training_step(self, batch: list[torch.Tensor]) -> torch.Tensor:
         """Return the cross-entropy."""
         features, labels = batch
-        return torch.nn.functional.cross_entropy(self(features), labels)
+        return torch.nn.functional.cross_entropy(self.model(features), labels)
 
     def configure_optimizers(self) -> torch.optim.Optimizer:
         """Return AdamW."""

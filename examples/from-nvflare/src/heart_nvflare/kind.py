@@ -1,5 +1,7 @@
 """Tells voters how to score the model. This file is new for Collegium."""
 
+from collections import OrderedDict
+
 from torch import nn
 
 from heart_nvflare.model import Net, parse_patient
@@ -16,3 +18,11 @@ class HeartDisease(Classifier):
     def build_model(self) -> nn.Module:
         """Return the model that the trainer uses."""
         return Net()
+
+
+class LightningHeartDisease(HeartDisease):
+    """The same for the Lightning module, in whose state dict every name starts with `model.`."""
+
+    def build_model(self) -> nn.Module:
+        """Return the model under the name of that attribute."""
+        return nn.Sequential(OrderedDict(model=Net()))

@@ -6,15 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from contracts.digests import sha256_digest
 from deploy.network.machine import ConflictError
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.paths import REPOSITORY
 from tests.support.plugins import make_wheel
 from tests.support.simulated_network import SimulatedNetwork
-from tier_local.errors import InnerRoundError, InvalidInputError
+from tier_local.errors import InnerRoundError
 from tier_local.job.exchange import decode_refusal_rule, decode_reply, is_failure
-from tier_local.plugins.store import install_plugin, open_plugin
+from tier_local.plugins.store import install_plugin
 from tier_local.rules import Rule
 
 ROWS = [{"x": number / 50 - 2, "label": "yes" if number >= 100 else "no"} for number in range(200)]
@@ -90,6 +89,7 @@ def test_installing_runs_no_code_and_versions_do_not_mix(tmp_path: Path) -> None
     )
     assert not marker.exists()
     assert [each.import_object("own_code:train") for each in (first, second, first)] == [1, 2, 1]
+    assert not any(first.code_folder.rglob("*.pyc"))
     shadow = install_plugin(make_wheel(target="json:loads", files={"json.py": ""}), tmp_path)
     with pytest.raises(ImportError):
         shadow.import_object("json:loads")
@@ -101,6 +101,5 @@ def test_a_failed_installation_does_not_count(
 ) -> None:
     monkeypatch.setenv("PIP_NO_INDEX", "1")
     with pytest.raises(InnerRoundError):
-        install_plugin(wheel := make_wheel(requires=[requirement]), tmp_path)
-    with pytest.raises(InvalidInputError):
-        open_plugin(sha256_digest(wheel), tmp_path)
+        install_plugin(make_wheel(requires=[requirement]), tmp_path)
+    assert not any((tmp_path / "plugins").iterdir())

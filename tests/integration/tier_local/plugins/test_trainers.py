@@ -1,6 +1,7 @@
 """Trainers in their own environments and sandboxes. Some tests install packages from pip's index."""
 
-import socket
+import os
+import subprocess
 import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from importlib import metadata
@@ -11,8 +12,9 @@ import numpy as np
 import pytest
 
 from collegium.system.processes import is_alive
-from collegium.system.sandbox import landlock_version
+from collegium.system.sandbox import Sandbox
 from deploy.demo import random_llama
+from deploy.demo.services import BIN
 from tests.support.kind_data import make_table
 from tests.support.local_world import draft
 from tests.support.one_hospital import CHAT
@@ -22,6 +24,7 @@ from tests.support.simulated_network import SimulatedNetwork
 from tests.support.waiting import until
 from tier_local.errors import JobFailedError
 from tier_local.plugins.authoring import build_wheel
+from tier_local.plugins.environment import list_pip_paths
 from tier_local.rules import Rule
 from tier_local.training import model_cache
 
@@ -53,25 +56,29 @@ def test_a_trainer_reaches_only_the_permitted_columns(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SITE_SECRET", "1")
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        wheel = make_wheel(
-            f"""
-            import os, socket, pytest
+    code = f"""
+        import os, socket, pytest
 
-            def train(context):
-                assert set(context.records[0]) == {{"age", "label"}} and "SITE_SECRET" not in os.environ
-                for path, mode in [("records/heldout.jsonl", "r"), ("policy.json", "r"), ("state/x", "w")]:
-                    pytest.raises(PermissionError, open, "{tmp_path}/h1/" + path, mode)
-                pytest.raises(PermissionError, open, __file__, "a")
-                pytest.raises(ImportError, __import__, "peft")
-                if {landlock_version()} >= 4:
-                    pytest.raises(PermissionError, socket.create_connection, {listener.getsockname()})
-                return {{name: each + len(context.examples) for name, each in context.parent.items()}}
-        """,
-            requires=["pytest"],
-        )
-        network = SimulatedNetwork(tmp_path, [ROWS], wheel=wheel, trainer="own")
-        assert network.train()["mlp.0.bias"].tolist() == [40, 40]
+        def train(context):
+            assert set(context.records[0]) == {{"age", "label"}} and "SITE_SECRET" not in os.environ
+            for path, mode in [("records/heldout.jsonl", "r"), ("policy.json", "r"), ("state/x", "w")]:
+                pytest.raises(PermissionError, open, "{tmp_path}/h1/" + path, mode)
+            pytest.raises(PermissionError, open, __file__, "a")
+            pytest.raises(ImportError, __import__, "peft")
+            for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
+                pytest.raises(PermissionError, socket.socket, socket.AF_INET, kind)
+            return {{name: each + len(context.examples) for name, each in context.parent.items()}}
+    """
+    network = SimulatedNetwork(tmp_path, [ROWS], wheel=make_wheel(code, requires=["pytest"]), trainer="own")
+    assert network.train()["mlp.0.bias"].tolist() == [40, 40]
+
+
+def test_dependencies_can_be_downloaded_inside_the_apis_sandbox(tmp_path: Path) -> None:
+    (wheel := tmp_path / "own.whl").write_bytes(make_wheel(requires=["six==1.16.0"]))
+    sandbox = Sandbox(read=tuple(list_pip_paths()), write=(tmp_path,))
+    command = sandbox.command([str(BIN / "collegium"), "plugin", "install", str(wheel)])
+    subprocess.run(command, cwd=tmp_path, env=os.environ | {"HOME": str(tmp_path)}, check=True)
+    assert any(tmp_path.glob("models/plugins/*/environment/lib/*/site-packages/six.py"))
 
 
 @pytest.mark.parametrize(
@@ -96,16 +103,28 @@ def test_a_failure_is_explained_only_locally_and_quotes_no_record(
     assert '"age"' not in network.read_log()
 
 
-def test_the_kill_switch_ends_a_trainer_that_hangs(tmp_path: Path) -> None:
-    code = "import os, time\nopen(f'{os.getpid()}.pid', 'w')\ntime.sleep(600)"
+def test_the_kill_switch_ends_a_trainer_and_its_children(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    code = """
+        import subprocess, time
+        try:
+            child = subprocess.Popen(["sleep", "600"], env={}, start_new_session=True)
+        except PermissionError:
+            child = subprocess.Popen(["sleep", "600"], env={})
+        open(f"{child.pid}.pid", "w")
+        time.sleep(600)
+    """
     network = SimulatedNetwork(tmp_path, [ROWS], wheel=make_wheel(code), trainer="own")
     with ThreadPoolExecutor() as pool:
         training = pool.submit(network.train)
-        until(lambda: any(tmp_path.glob("out/*/*/*.pid")), 300)
-        (file,) = tmp_path.glob("out/*/*/*.pid")
+        until(lambda: any(tmp_path.glob("trainer-*/*.pid")), 300)
+        (file,) = tmp_path.glob("trainer-*/*.pid")
         (tmp_path / "h1" / "STOP").touch()
         assert training.exception(timeout=120).rule is Rule.KILL_SWITCH
-    assert not is_alive(int(file.stem))
+    until(lambda: not is_alive(int(file.stem)))
+    assert not file.parent.exists()
 
 
 def test_a_script_gets_a_language_models_weights_and_may_send_differences(tmp_path: Path) -> None:
@@ -127,6 +146,7 @@ def test_a_trainer_may_return_a_lower_rank(tmp_path: Path) -> None:
 
 def test_a_patched_lightning_trainer_learns(tmp_path: Path) -> None:
     task = tomllib.loads((EXAMPLE / "task.toml").read_text())
+    task["data"]["kind"] = "heart-lightning"
     rows = [
         dict.fromkeys(task["data"]["inputs"]) | {"age": 30 + n, "label": "none" if n < 25 else "disease"}
         for n in range(50)

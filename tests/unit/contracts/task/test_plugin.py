@@ -40,6 +40,8 @@ def test_a_wheel_is_named_by_its_hash_and_provides_its_entry_points() -> None:
         {"files": {"own-1.dist-info/entry_points.txt": "[collegium.kinds]\nchat = own_code:Kind"}},
         {"requires": ["evil @ https://example.org/evil.whl"]},
         {"requires": ["--index-url=https://example.org"]},
+        *({"requires": [each]} for each in ("numpy===/../../code", "a.tar.gz", "a; python_version ~= 'a'")),
+        *({"code": each} for each in ("# coding: utf-7\n# +AAo-print()", "#\rprint()", "# \u202e")),
         {"target": "os:system"},
         {"target": "own_code"},
         {"group": "collegium.trainer"},
