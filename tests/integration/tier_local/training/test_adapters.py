@@ -16,6 +16,7 @@ from contracts.errors import InvalidTaskSpecError
 from contracts.task import TaskSpec
 from contracts.task.adapter import Ia3, Lora, PrefixTuning
 from contracts.task.base_model import Precision
+from contracts.task.peft_config import encode_virtual_tokens
 from tests.integration.tier_local.training.test_architectures import (
     FAMILIES,
     GPT,
@@ -130,7 +131,8 @@ def test_training_resumes_exactly_from_the_saved_adapter(
     assert manifest.encode(again.extract()) == manifest.encode(attached.extract()) != saved
 
     if method != "full":
-        (tmp_path / "adapter_model.safetensors").write_bytes(saved)
+        exported = encode_virtual_tokens(tensors) if method == "p_tuning" else saved
+        (tmp_path / "adapter_model.safetensors").write_bytes(exported)
         config = attached.module.peft_config["default"]
         config.base_model_name_or_path = str(folders[family])
         config.save_pretrained(tmp_path)
