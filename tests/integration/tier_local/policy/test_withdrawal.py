@@ -16,8 +16,8 @@ from tests.support import one_hospital
 
 make_site = one_hospital.make_site
 
-def with_one_more(folder, trainer):
-    site = make_site(folder, trainer)
+def with_one_more(folder, *more):
+    site = make_site(folder, *more)
     for file in site.data_folder.iterdir():
         file.write_text(file.read_text() + (folder / "withdrawn.jsonl").read_text())
     return site

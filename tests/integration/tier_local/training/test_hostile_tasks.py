@@ -7,11 +7,14 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from collegium.system.sandbox import Sandbox
 from contracts.adapter.manifest import Manifest
 from contracts.task import TaskSpec
 from tests.support.one_hospital import WORD, make_site, make_task, run_assignment
 from tests.support.task_specs import changed
-from tier_local.job.exchange import SiteFile, decode_failure, decode_reply
+from tier_local.job.exchange import SiteFile, decode_failure
+from tier_local.provisioning.kit import Kit, Role
+from tier_local.runners.sandbox_profiles import make_workspace, scratch_folder
 from tier_local.training.learner import Learner
 
 
@@ -72,14 +75,9 @@ def test_record_text_in_library_errors_stays_out_of_replies_and_logs(
     assert WORD not in caplog.text + (folder / "state" / "site.log").read_text()
 
 
-def test_files_of_a_killed_trainer_are_removed_by_the_next_job(
-    task: tuple[Path, TaskSpec], site: SiteFile
-) -> None:
-    folder, spec = task
-    left = folder / "trainer-hospital-1" / "cache"
-    left.mkdir(parents=True)
-    (left / "records").write_text(WORD)
-    decode_reply(
-        run_assignment(site, spec, "evaluate", (folder / "task" / "adapter.safetensors").read_bytes())
-    )
-    assert not left.parent.exists()
+def test_files_of_a_killed_trainer_are_removed_when_the_site_starts(tmp_path: Path) -> None:
+    kit = Kit(tmp_path, Role.SITE, "hospital-1")
+    (left := scratch_folder(kit) / "trainer-1").mkdir(parents=True)
+    (left / "train.jsonl").write_text(WORD)
+    make_workspace(kit, Sandbox(write=(kit.workspace, scratch_folder(kit))))
+    assert not left.exists()

@@ -1,4 +1,8 @@
-"""NVFlare's Client API for one round of training, served inside the script's own process."""
+"""NVFlare's Client API for one round of training, served inside the script's own process.
+
+Replaces `InProcessClientAPI.send`, and the executor that would publish the global model. Tested by
+`tests/integration/tier_local/plugins/test_trainers.py`.
+"""
 
 import runpy
 import sys
