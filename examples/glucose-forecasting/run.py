@@ -3,6 +3,7 @@
 import math
 import random
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pandas as pd
@@ -64,7 +65,8 @@ def run(options: Options) -> Iterator[Result]:
     rows = read_shanghai(options.data) if options.data else [simulate_patient(n, days=2) for n in range(100)]
     train, test = split(rows, 0.2)
     networks = partition_iid(train, 4 if options.small else 5)
-    experiment = Experiment(HERE / "task.toml", networks, options, sites=2)
+    # The small form keeps all steps of its round: at this learning rate, a few steps can raise the loss.
+    experiment = Experiment(HERE / "task.toml", networks, replace(options, small=False), sites=2)
     experiment.train_baselines()
     experiment.train_federated()
     *honest, malicious = networks
