@@ -18,6 +18,7 @@ from typing import Any
 
 import pytest
 from nvflare.fuel.flare_api.api_spec import InternalError, JobNotRunning
+from safetensors.numpy import load_file
 
 from contracts.protocol.network_policy import NetworkPolicy
 from deploy.demo.services import BIN
@@ -37,6 +38,7 @@ from tests.support.plugins import make_script_wheel
 from tests.support.task_specs import changed
 from tier_local.errors import InvalidInputError
 from tier_local.job.job_folder import write_job_folder
+from tier_local.kinds import load_kind
 from tier_local.network import Network
 from tier_local.nvflare_patches.message_rules import is_listed
 from tier_local.plugins.store import install_plugin
@@ -55,6 +57,9 @@ from tier_local.provisioning.provision import (
 )
 from tier_local.runners.network_status import get_network_status
 from tier_local.runners.participant import LOG_FILE, AlreadyRunningError, get_running_pid, serve
+from tier_local.training import model_cache
+from tier_local.training.learner import Learner
+from tier_local.training.records import HELDOUT_FILE, read_records
 
 pytestmark = pytest.mark.slow
 
@@ -215,12 +220,19 @@ def test_deployed_cross_site_evaluation_follows_each_policy(
 ) -> None:
     federation.change_policy("hospital-2", destinations=["site_report"])
     world, network = federation.world, federation.network_file("deployed.json")
-    models = f"--adapter=new={simulated}/adapter.safetensors", f"--adapter=old={world.initial_adapter_file}"
+    files = {"new": simulated / "adapter.safetensors", "old": world.initial_adapter_file}
+    models = [f"--adapter={name}={file}" for name, file in files.items()]
     options = ["--spec", world.spec_file, "--network", network, *models, "--out", tmp_path]
     subprocess.run([BIN / "collegium", "local", "network", "cross-evaluate", *options], check=True)
     refusing, consenting = report_in(tmp_path)["sites"].values()
     assert (refusing["rule"], consenting["records"]) == ("destinations", 8)
-    assert consenting["losses_nats"]["new"] < consenting["losses_nats"]["old"]
+
+    spec, adapters = world.spec, {name: load_file(file) for name, file in files.items()}
+    kind = load_kind(spec.data, model_cache.find(spec.base_model, world.model_cache))
+    examples = kind.encode(read_records(world.hospital(2) / HELDOUT_FILE, spec.data)).examples
+    results = Learner(kind, spec, 1).evaluate_per_example(adapters, examples, lambda *_: None)
+    expected = {name: each.losses_nats.mean() for name, each in results.items()}
+    assert consenting["losses_nats"] == pytest.approx(expected, abs=0.01)
 
 
 def test_deployed_gradient_averaging_needs_every_policy_and_matches_the_simulator(

@@ -27,7 +27,8 @@ def test_no_copy_of_a_record_is_left(tmp_path: Path, trainer: str) -> None:
     wheels = [build_wheel(REPOSITORY / "examples/trl-trainer", tmp_path)] if trainer == "trl" else []
     done = subprocess.run(
         [sys.executable, "-m", "tests.support.one_hospital", str(hospital), trainer, *wheels],
-        env=os.environ | folders | {"PYTHONPATH": str(REPOSITORY)},
+        # pip runs `rustc --version` for its user agent, and rustup then writes its settings.
+        env=os.environ | folders | {"PYTHONPATH": str(REPOSITORY), "RUSTUP_HOME": str(tmp_path / "rustup")},
         cwd=watched,
         capture_output=True,
         text=True,
