@@ -326,6 +326,8 @@ def kill_during_job(federation: Federation, name: str) -> None:
     federation.freeze(name, signal.SIGKILL)
 
 
+# Otherwise the job waits in the queue behind the standing jobs of earlier tests.
+@pytest.mark.usefixtures("cold_start")
 def test_a_job_that_brings_code_is_refused_by_the_sites(federation: Federation, tmp_path: Path) -> None:
     marker = tmp_path / "was-here"
     status, detail = _submit(federation, with_code(write_job_folder(tmp_path, "intruder", SITES, 2), marker))
