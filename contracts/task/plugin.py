@@ -47,7 +47,7 @@ _NOT_SOURCE = (".pyc", ".pth", ".so", ".pyd")
 
 @dataclass(frozen=True)
 class TrainerEntry:
-    """How a plugin's trainer is called, and its `module` or `module:attribute`."""
+    """The interface of a plugin's trainer, and its `module` or `module:attribute`."""
 
     interface: Interface
     target: str

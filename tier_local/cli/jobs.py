@@ -232,7 +232,7 @@ def cross_evaluate(
 
 
 class FlockScore(StrEnum):
-    """What a FLock task expects in the field `accuracy`."""
+    """The metric that a FLock task expects in the field `accuracy`."""
 
     LOSS = "loss"
     NEGATIVE_LOSS = "negative-loss"

@@ -93,7 +93,7 @@ class JobFile(_StrictModel):
     recipes: dict[str, Recipe] = {}
     """Candidates that the sites compute, by name. Their proposals are in `adapters`, named by digest."""
     destination: Destination = "consortium"
-    """Where the results go. Each hospital's policy must permit it."""
+    """The destination of the results. Each hospital's policy must permit it."""
 
     def get_file_name(self, name: str) -> str:
         """Return the name under which the server stores one of `adapters`, whose own name may be any text."""

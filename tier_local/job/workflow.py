@@ -59,7 +59,7 @@ class SiteRequest:
     updates: Mapping[str, Buffer] = field(default_factory=dict)
     """The encrypted updates to relay to a swarm's aggregator, by sender."""
     spare_sites: int = 0
-    """How many more sites the job can do without."""
+    """The number of further site failures that the job tolerates."""
     needs_precheck: bool = False
     """Whether no site may start before enough of them have accepted the work."""
     turn: int = 0
@@ -73,7 +73,7 @@ class SiteRequest:
 
     @property
     def reply_kind(self) -> ReplyKind:
-        """What the sites are asked for."""
+        """The kind of work requested from the sites."""
         return "precheck" if self.assignment.is_precheck else "average" if self.updates else "work"
 
     def publish(self, transport: FileTransport, manifest: Manifest, folder: Path) -> Assignment:

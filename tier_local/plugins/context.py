@@ -1,4 +1,4 @@
-"""What a plugin's trainer receives."""
+"""The inputs of a plugin's trainer."""
 
 from __future__ import annotations
 

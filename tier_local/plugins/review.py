@@ -1,4 +1,4 @@
-"""What a plugin contains, for the person who decides whether it may run."""
+"""A summary of a plugin's contents for the person who approves it."""
 
 from pydantic import BaseModel
 

@@ -31,7 +31,7 @@ from tier_local.rules import Rule
 PEER_KEY_FILE = "peer.key"
 _SALT_BYTES, _TAG_BYTES = 32, 16
 OVERHEAD_BYTES = _SALT_BYTES + _TAG_BYTES
-"""How much longer a message is than its plaintext."""
+"""The bytes that encryption adds to a message."""
 
 
 @dataclass(frozen=True)

@@ -166,7 +166,7 @@ class Policy(_PolicyModel):
     peers: dict[SiteName, PeerKey] = Field(default_factory=dict, exclude_if=not_)
     """The public keys of all hospitals of the swarm, including this one."""
     destinations: tuple[OtherDestination, ...] = Field(default=(), exclude_if=not_)
-    """Where the network may send results, besides the consortium."""
+    """Permitted destinations of results, besides the consortium."""
     base_models: Digests | AnyValue
     precisions: Annotated[tuple[Precision, ...], Field(min_length=1, max_length=10)] | AnyValue
     """Numeric precisions in which a base model may be loaded."""

@@ -61,7 +61,7 @@ class JobOptions:
         deadline_unix_s: When the job is aborted.
         purpose: Idempotency key: in production, a repeated request resumes the same job.
         policy_digest: Digest of the network policy under which the task was approved, if known.
-        destination: Where the results go. Each hospital's policy must permit it.
+        destination: The destination of the results. Each hospital's policy must permit it.
     """
 
     spec_file: Path
