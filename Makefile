@@ -73,10 +73,10 @@ s3-server: ## install MinIO into var/s3 with micromamba; the S3 tests are skippe
 	test -x var/s3/bin/minio || micromamba create --quiet --yes --prefix $(CURDIR)/var/s3 --channel conda-forge minio-server
 
 .PHONY: demo
-demo: setup ## run a whole consortium on this machine; DATA=file, MODEL=folder-or-name, POISON=1, MONEY=1, BASELINES=1, PROXY=1, KEEP=1, SEED=n, FOLDER=dir
+demo: setup ## run a whole consortium on this machine; DATA=file, MODEL=folder-or-name, PRIVATE=1, POISON=1, MONEY=1, BASELINES=1, PROXY=1, KEEP=1, SEED=n, FOLDER=dir
 	$(BIN)/collegium demo --folder $(FOLDER) --seed $(SEED) \
 	  $(if $(DATA),--data '$(DATA)') $(if $(MODEL),--model '$(MODEL)') $(foreach column,$(COLUMN),--column '$(column)') \
-	  $(if $(PROXY),--proxy) \
+	  $(if $(PROXY),--proxy) $(if $(PRIVATE),--private) \
 	  $(if $(POISON),--poison) $(if $(MONEY),--money) $(if $(BASELINES),--baselines) $(if $(KEEP),--keep)
 
 .PHONY: test
@@ -188,7 +188,7 @@ test-contracts: setup ## run the Solidity tests (Forge, with fuzzing)
 	cd $(EVM) && $(FORGE) test --offline
 
 .PHONY: bench
-bench: setup ## run the benchmarks and compare them with their targets; ONLY=gas,incentives,aggregation,verify,api,artifacts,chain,sse,pages,scale,start,inner,learning,rivals,training,kinds; DATA=folder of data sets; SEEDS=n; writes var/bench/NAME.json
+bench: setup ## run the benchmarks and compare them with their targets; ONLY=gas,incentives,aggregation,verify,api,artifacts,chain,sse,pages,scale,start,inner,learning,rivals,training,kinds,privacy; DATA=folder of data sets; SEEDS=n; writes var/bench/NAME.json
 	DATA=$(DATA) $(BIN)/python -m tests.bench $(if $(ONLY),--only $(ONLY))
 
 .PHONY: rivals-plot

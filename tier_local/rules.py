@@ -31,6 +31,7 @@ class Rule(Enum):
     DATASETS = "datasets"
     STEPS_PER_ROUND = "steps_per_round"
     EPOCHS_PER_ROUND = "epochs_per_round"
+    EPOCHS_PER_TASK = "epochs_per_task"
     STEPS_PER_DAY = "steps_per_day"
     STEPS_PER_TASK = "steps_per_task"
     MIN_RECORDS = "min_records"
@@ -39,9 +40,11 @@ class Rule(Enum):
     GPU = "gpu"
     DEVICE = "device"
     WORKERS = "workers"
-    METRICS = "metrics"
     GRADIENTS = "gradients"
+    PRIVACY = "privacy"
     PRIVACY_BUDGET = "privacy_budget"
+    SECURE_AGGREGATION = "secure_aggregation"
+    LEAKAGE = "leakage"
     EGRESS_LOG = "egress_log"
     CONSENT = "consent"
 
@@ -70,6 +73,7 @@ _PUBLIC_MESSAGES = {
     Rule.DATASETS: "the policy does not permit this use of the dataset",
     Rule.STEPS_PER_ROUND: "the task needs more steps per round than the policy permits",
     Rule.EPOCHS_PER_ROUND: "the task needs more epochs per round than the policy permits",
+    Rule.EPOCHS_PER_TASK: "the policy's limit of epochs for this task is reached",
     Rule.STEPS_PER_DAY: "the policy's limit of training steps per 24 hours is reached",
     Rule.STEPS_PER_TASK: "the policy's limit of training steps for this task is reached",
     Rule.MIN_RECORDS: "the hospital has fewer records than its policy requires",
@@ -79,9 +83,13 @@ _PUBLIC_MESSAGES = {
     Rule.DEVICE: "the site cannot use its GPU; the hospital's staff can run `collegium hospital doctor`",
     Rule.WORKERS: "the site's workers did not start, or do not support this task; the hospital's staff can "
     "run `collegium hospital doctor`",
-    Rule.METRICS: "the policy withholds metrics, so the hospital cannot evaluate adapters or count records",
     Rule.GRADIENTS: "the policy does not permit gradient averaging, or not with batches this small",
-    Rule.PRIVACY_BUDGET: "the annual privacy budget is used up",
+    Rule.PRIVACY: "the task lacks the differential privacy that it states or that the policy requires, or "
+    "the records name no patients",
+    Rule.PRIVACY_BUDGET: "the privacy budget of the task or data set is spent, or unknown after a restore",
+    Rule.SECURE_AGGREGATION: "the task, the hospitals or their keys do not meet the policy's conditions for "
+    "secure aggregation",
+    Rule.LEAKAGE: "the update did not pass the hospital's membership inference test",
     Rule.EGRESS_LOG: "the hospital cannot read or write its egress log",
     Rule.CONSENT: "records used by this job were withdrawn, or the hospital cannot check for withdrawals",
 }

@@ -30,6 +30,7 @@ CATALOG = {
     "models": CommandInfo(_ENGINEERS, "List trained adapters and manage task templates.", "hub"),
     "artifacts": CommandInfo(_ENGINEERS, "Upload and download adapters, reports and specs.", "hub"),
     "hospital": CommandInfo(_OPERATORS, "Set up, check and run a hospital's site.", "hospital"),
+    "privacy": CommandInfo(_OPERATORS, "Audit what a task leaks, and show the privacy budget.", "hospital"),
     "node": CommandInfo(_OPERATORS, "Set up and run a network's node; list and admit nodes.", "node"),
     "sandbox": CommandInfo(_OPERATORS, "Run a program with restricted file and network access."),
     "council": CommandInfo(_ADMINS, "Draft, review, sign and submit governance actions.", "council"),

@@ -81,6 +81,32 @@ def refit(
             yield from pending.popleft().result()
 
 
+def fit_b(a_RI: FloatArray, b_OR: FloatArray, parent_a_RI: FloatArray) -> Float64Array:
+    """Return one adapter's term of the B that ``refit`` finds, for a module with the factors A and B.
+
+    The weighted mean of these terms equals that B, up to rounding that differs between machines.
+    """
+    start_RI = _initial_a(parent_a_RI).astype(np.float64)
+    gram_RR = start_RI @ start_RI.T
+    return b_OR @ _solve(gram_RR + _damping(gram_RR), start_RI @ a_RI.T).T
+
+
+def fit_a(
+    a_RI: FloatArray,
+    b_OR: FloatArray,
+    parent_a_RI: FloatArray,
+    fitted_b_OR: FloatArray,
+    ridge_millionths: int,
+) -> Float64Array:
+    """Return one adapter's term of the A that ``refit`` finds, given the weighted mean of ``fit_b``."""
+    b_RO = fitted_b_OR.T.astype(np.float64)
+    gram_RR = b_RO @ b_RO.T
+    damping_RR = _damping_with_ridge(gram_RR, ridge_millionths / MILLION)
+    coefficients_RS = _solve(gram_RR + damping_RR, np.hstack([damping_RR, b_RO @ b_OR]))
+    fitted_RI: Float64Array = coefficients_RS @ np.vstack([_initial_a(parent_a_RI), a_RI])
+    return fitted_RI
+
+
 def _best_factors(
     inputs: Stack, outputs: Stack, coefficients_N1: Float64Array, dtype_b: FloatDtype, ridge: float
 ) -> tuple[Float64Array, Float64Array]:
@@ -93,9 +119,7 @@ def _best_factors(
     b_RO = _cast(b_RO, dtype_b).astype(np.float64)
     round_to(rounding_unit(b_RO, axis=1), b_RO)
     gram_RR = product(b_RO, b_RO.T)
-    # fsum rounds once, so it is the same on every machine.
-    mean_square = math.fsum(np.diag(gram_RR)) / len(gram_RR)
-    damping_RR = _damping(gram_RR) + ridge * mean_square * np.eye(len(gram_RR))
+    damping_RR = _damping_with_ridge(gram_RR, ridge)
     # Damp towards the current A rather than 0, so that unused rows keep their values and stay trainable.
     right_RNR = np.concatenate([damping_RR[:, None], coefficients_N1 * outputs.times(b_RO)], axis=1)
     return inputs.combined(_solve(gram_RR + damping_RR, right_RNR)), b_RO
@@ -113,6 +137,12 @@ def _initial_a(a_RI: FloatArray) -> FloatArray:
 
 def _damping(gram_RR: Float64Array) -> Float64Array:
     return np.diag(DAMPING * np.diag(gram_RR) + np.finfo(np.float64).tiny)
+
+
+def _damping_with_ridge(gram_RR: Float64Array, ridge: float) -> Float64Array:
+    # fsum rounds once, so it is the same on every machine.
+    mean_square = math.fsum(np.diag(gram_RR)) / len(gram_RR)
+    return _damping(gram_RR) + ridge * mean_square * np.eye(len(gram_RR))
 
 
 def _solve(matrix_RR: Float64Array, right_RNR: Float64Array) -> Float64Array:

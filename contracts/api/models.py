@@ -7,6 +7,8 @@ from pydantic import Field, computed_field
 from contracts.api.base import Name, ResponseModel
 from contracts.api.communication import CommunicationResponse
 from contracts.api.confidence_intervals import wilson
+from contracts.api.nodes import PrivacySpentResponse
+from contracts.api.status import Privacy
 
 _Count = Annotated[int, Field(ge=0, lt=1 << 53)]
 _Loss = Annotated[float, Field(allow_inf_nan=False)] | None
@@ -15,7 +17,7 @@ CardLimitation = Literal[
     "reports_unchecked",
     "evaluated_by_admin",
     "no_clinical_validation",
-    "privacy_not_stated",
+    "no_differential_privacy",
     "reports_missing",
     "not_evaluated",
     "no_results_by_stratum",
@@ -174,6 +176,7 @@ class ModelCardResponse(ResponseModel):
     `lineage` runs from the initial adapter to this model, and `evaluations` cover the task up to this model.
     `results` are this model's own evaluations, largest test set first. `limits` lists the caveats.
     `communication` covers the task's rounds up to this model's, including rejected and aborted ones.
+    `privacy` is the limit in the task spec, and `privacy_spent` what hospitals report for the whole task.
     """
 
     model: ModelResponse
@@ -193,4 +196,6 @@ class ModelCardResponse(ResponseModel):
     evaluations: tuple[EvaluationResponse, ...]
     results: tuple[ResultsResponse, ...]
     communication: CommunicationResponse
+    privacy: Privacy | None
+    privacy_spent: tuple[PrivacySpentResponse, ...]
     limits: tuple[CardLimitation, ...]

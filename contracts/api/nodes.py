@@ -1,10 +1,10 @@
 """Schemas for nodes, and for the policies and site status that their networks report."""
 
 from collections.abc import Sequence
-from typing import Any, Literal, Self
+from typing import Any, Literal, Self, get_args
 
 from contracts.api.base import AddressText, ResponseModel
-from contracts.api.status import PrivacyBudget, SiteProblem, SiteState, TaskEgress
+from contracts.api.status import PrivacyBudget, ReportedUnit, SiteProblem, SiteState, TaskEgress
 from contracts.digests import Digest
 
 
@@ -74,7 +74,7 @@ class PrivacySpentResponse(ResponseModel):
     """Privacy budget that a network's hospitals report to have spent on a task, without their names.
 
     It covers `sites_reporting` of the network's `sites`. `epsilon` and `delta` are the maximum over those
-    sites, and are null unless `noise` is `always`. They do not cover exact metrics or vote scores.
+    sites, and are null unless `noise` is `always`. `unit` is the weakest of their units of privacy.
     """
 
     node: AddressText
@@ -83,21 +83,22 @@ class PrivacySpentResponse(ResponseModel):
     noise: Literal["not_reported", "no_updates", "never", "sometimes", "always"]
     epsilon: float | None
     delta: float | None
+    unit: ReportedUnit | None = None
     has_exact_metrics: bool
 
     @classmethod
     def from_sites(cls, node: str, sites: int, egress: Sequence[TaskEgress]) -> Self:
         """Summarize the differential privacy budget that a network's sites report to have spent on one task.
 
-        Epsilon and delta are the maxima over the sites that sent updates. They are None unless every one of
-        those sites reports a guarantee.
+        Epsilon and delta are the maxima over the sites that sent updates or spent any budget. They are None
+        unless every one of those sites reports a guarantee.
 
         Args:
             node: The network's node address.
             sites: Total number of sites in the network.
             egress: One entry for each site that reported on the task.
         """
-        trained = [each for each in egress if each.count("update")]
+        trained = [each for each in egress if each.count("update") or each.privacy]
         spent = [each.privacy for each in trained if each.privacy is not None]
         is_bounded = bool(spent) and len(spent) == len(trained)
         has_noise = any(left.with_noise for each in trained for left in each.totals)
@@ -111,5 +112,10 @@ class PrivacySpentResponse(ResponseModel):
             noise=of_updates if trained else "no_updates" if egress else "not_reported",
             epsilon=max(each.epsilon for each in spent) if is_bounded else None,
             delta=max(each.delta for each in spent) if is_bounded else None,
-            has_exact_metrics=any(each.count("metrics", "scores") for each in egress),
+            unit=min((each.unit for each in spent), key=get_args(ReportedUnit).index) if is_bounded else None,
+            has_exact_metrics=any(
+                sent.kind in ("metrics", "scores") and sent.with_noise < sent.count
+                for each in egress
+                for sent in each.totals
+            ),
         )

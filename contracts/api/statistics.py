@@ -19,11 +19,13 @@ _Histogram = Annotated[
 
 
 class DatasetStatistics(BaseModel):
-    """Counts of the usable records at one or more hospitals. All are lower limits.
+    """Counts of the usable records at one or more hospitals.
 
     Each hospital rounds down to a multiple of its minimum cell size, and reports 0 for fewer patients than
     that. `records` includes `heldout_records`. `patients` counts only where records name their patient.
     `features` has the records in each bin of each feature.
+
+    With differential privacy, a hospital instead counts one record per patient, and adds noise.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")

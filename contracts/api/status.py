@@ -29,6 +29,8 @@ SiteProblem = Literal[
 """`server_unreachable`: the node cannot reach its NVFlare server, and therefore none of its sites."""
 SiteState = Literal["ready", "paused", "unavailable"]
 EgressKind = Literal["update", "metrics", "scores", "refusal", "failure"]
+ReportedUnit = Literal["record", "patient", "hospital"]
+"""Units of privacy, from the weakest to the strongest."""
 
 UnixSeconds = Annotated[StrictInteger, Field(ge=0, lt=1 << 36)]
 """A Unix time small enough to be formatted as a date."""
@@ -51,20 +53,21 @@ class EgressTotals(_StatusModel):
 
 
 class Privacy(_StatusModel):
-    """An (epsilon, delta) differential privacy guarantee for a hospital's data set as a whole."""
+    """An (epsilon, delta) differential privacy guarantee. Only older sites report the unit `hospital`."""
 
     epsilon: Epsilon
     delta: Delta
+    unit: ReportedUnit = "hospital"
 
 
 class PrivacyBudget(Privacy):
-    """Privacy budget spent on all tasks in the last 365 days, and its limit."""
+    """Privacy budget spent by all tasks on a hospital's most used data set, and its limit."""
 
     max_epsilon: Epsilon
 
 
 class TaskEgress(_StatusModel):
-    """A hospital's data egress for one task. `privacy` is set only if all of its updates had noise."""
+    """A hospital's data egress for one task. `privacy` is the budget spent, if the task has one."""
 
     spec_digest: Digest
     totals: Annotated[tuple[EgressTotals, ...], Field(max_length=5)]

@@ -27,8 +27,9 @@ _YEAR_10000_UNIX_S = 253_402_300_800
 _PhaseSeconds = Annotated[int, Field(ge=1, le=7 * DAY_S)]
 
 
+DEFAULT_ROUNDS = 5
 DEFAULT_TERMS: dict[str, object] = {
-    "rounds": 5,
+    "rounds": DEFAULT_ROUNDS,
     "proposers": MAX_PROPOSERS,
     "voters": 7,
     "min_seats": 3,

@@ -30,6 +30,8 @@ class Lora(SpecModel):
 
     ``trainable_token_indices`` also trains these tokens' rows in the embeddings and the output head of a
     causal language model: ``all``, or the ids of tokens that were added after pre-training.
+
+    ``freeze_a`` trains only the B matrices (FFA-LoRA, arXiv:2403.12313), which suits differential privacy.
     """
 
     method: Literal["lora", "rslora", "dora"]
@@ -38,6 +40,7 @@ class Lora(SpecModel):
     target_modules: TargetModules = "all_linear"
     layers_to_transform: LayerIndices = "all"
     trainable_token_indices: Literal["all"] | tuple[Annotated[int, Field(ge=0, lt=1 << 24)], ...] = ()
+    freeze_a: bool = False
 
 
 class Ia3(SpecModel):

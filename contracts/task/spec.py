@@ -17,14 +17,15 @@ from contracts.aggregation.spec import AggregationRule, NoOuterOptimiser, OuterO
 from contracts.digests import Digest, sha256_digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.protocol.early_stopping import EarlyStopping
-from contracts.protocol.terms import DEFAULT_TERMS
+from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS
 from contracts.sanitize import sanitize_excerpt
 from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter, FullFineTuning, Lora, PrefixTuning
 from contracts.task.base_model import BaseModelSpec, NoSource
 from contracts.task.compression import Compression, NoCompression
-from contracts.task.data import ChoicesData, Data, ModuleData, is_builtin_kind
+from contracts.task.data import ChoicesData, Data, ModuleData, get_strata, is_builtin_kind
 from contracts.task.example import ExampleRecord
+from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.training import BUILTIN_TRAINER, Training
 
 MAX_SPEC_BYTES = 1 << 20
@@ -53,6 +54,7 @@ class TaskSpec(SpecModel):
     data: Data
     example: ExampleRecord | None = None
     training: Training
+    privacy: DifferentialPrivacy | None = None
     tolerance_micronats: Annotated[int, Field(ge=0, le=2_000_000)] | None = None
     """The tolerance that suits this task's loss. It is a default for the terms, which alone are binding."""
     early_stopping: EarlyStopping | None = None
@@ -85,6 +87,11 @@ class TaskSpec(SpecModel):
         if isinstance(self.adapter, PrefixTuning) and self.training.gradient_checkpointing:
             raise ValueError("prefix tuning and gradient_checkpointing do not go together")
         training = self.training
+        if isinstance(self.adapter, Lora) and self.adapter.freeze_a:
+            if self.aggregation.space != "factors":
+                raise ValueError('freeze_a needs aggregation.space = "factors", which is then exact')
+            if training.trainer != BUILTIN_TRAINER or training.gradient_averaging:
+                raise ValueError("freeze_a needs the built-in trainer, without gradient_averaging")
         if isinstance(self.adapter, FullFineTuning) and training.gradient_averaging and training.weight_decay:
             raise ValueError(
                 "full fine-tuning with gradient_averaging needs a weight_decay of 0: "
@@ -118,6 +125,32 @@ class TaskSpec(SpecModel):
             raise ValueError("set plugin if, and only if, data.kind or training.trainer is not built in")
         return self
 
+    @model_validator(mode="after")
+    def _check_privacy(self) -> Self:
+        if self.privacy is None:
+            return self
+        data, training = self.data, self.training
+        uncovered = {
+            "a plugin, whose code could mix patients": self.plugin is not None,
+            "training.gradient_averaging": training.gradient_averaging,
+            "training.epochs, which makes the steps depend on the data": training.epochs is not None,
+            'weights by size: set training.site_weights = "equal"': training.site_weights != "equal",
+            "data.max_vote_examples, by which a patient displaces others": data.max_vote_examples is not None,
+            'weights by frequency: set data.stratum_weights = "examples"': len(get_strata(data)) > 1
+            and data.stratum_weights == "equal",
+        }
+        for setting, is_set in uncovered.items():
+            if is_set:
+                raise ValueError(f"differential privacy does not cover {setting}")
+        if training.steps > self.privacy.max_steps:
+            raise ValueError("privacy.max_steps must be at least training.steps")
+        return self
+
+    @property
+    def max_rounds(self) -> int | None:
+        """The rounds of training that the privacy budget pays for; None without differential privacy."""
+        return None if self.privacy is None else self.privacy.max_steps // self.training.steps
+
     @property
     def _trains_tokens(self) -> bool:
         return isinstance(self.adapter, Lora) and bool(self.adapter.trainable_token_indices)
@@ -144,6 +177,8 @@ class TaskSpec(SpecModel):
     def default_terms(self) -> dict[str, object]:
         """The fields of the task's on-chain terms, before its creator overrides any."""
         own = self.model_dump(include={"initial_adapter_digest", "tolerance_micronats"}, exclude_none=True)
+        if self.max_rounds is not None:
+            own["rounds"] = min(self.max_rounds, MAX_ROUNDS)
         return DEFAULT_TERMS | own | {"spec_digest": self.digest}
 
     @property

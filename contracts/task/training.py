@@ -13,6 +13,8 @@ Steps = Annotated[int, Field(ge=1, le=100_000)]
 TrainerName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63}$")]
 TrainerArgument = Annotated[str, StringConstraints(pattern=r"^[^\x00-\x1f\x7f]*$", max_length=200)]
 BUILTIN_TRAINER = "builtin"
+MIN_MASKING_SITES = 3
+"""With two sites, each could subtract its own update from the sum."""
 PLACEHOLDER = re.compile(r"\{([a-z_]+)\}")
 PLACEHOLDERS = ("records", "examples", "model", "scratch", "steps", "batch_size", "learning_rate", "seed")
 PeerWorkflow = Literal["cyclic", "swarm"]
@@ -64,6 +66,8 @@ class Training(SpecModel):
         trainer_args: That trainer's arguments, which may contain placeholders such as ``{records}``.
         workflow: How a network combines its sites' work. With ``fedavg`` its server averages. With ``cyclic``
             the sites train one after the other. With ``swarm`` they take turns at averaging.
+        secure_aggregation: Mask the sites' updates and votes, so that the network's server sees only their
+            sums. Every network then needs at least three sites.
         steps: Optimiser steps per site and round. With ``epochs``, this is the upper limit.
         epochs: Passes over a site's examples per round, so that small sites take fewer steps.
         inner_rounds: How often a network averages its sites' adapters per round. The steps are divided
@@ -80,6 +84,7 @@ class Training(SpecModel):
     trainer: TrainerName = BUILTIN_TRAINER
     trainer_args: Annotated[tuple[TrainerArgument, ...], Field(max_length=64)] = ()
     workflow: Literal["fedavg", PeerWorkflow] = "fedavg"
+    secure_aggregation: bool = False
     steps: Steps
     epochs: Annotated[float, Field(gt=0, le=1000)] | None = None
     inner_rounds: Annotated[int, Field(ge=1, le=100)] = 1
@@ -104,6 +109,13 @@ class Training(SpecModel):
         if unknown := set(PLACEHOLDER.findall(" ".join(args))).difference(PLACEHOLDERS):
             raise ValueError(f"{{{min(unknown)}}} is not one of the placeholders: {', '.join(PLACEHOLDERS)}")
         return args
+
+    @field_validator("secure_aggregation")
+    @classmethod
+    def _check_secure_aggregation(cls, is_enabled: bool, info: ValidationInfo) -> bool:
+        if is_enabled and info.data.get("workflow", "fedavg") != "fedavg":
+            raise ValueError("needs the workflow fedavg")
+        return is_enabled
 
     @field_validator("inner_rounds")
     @classmethod

@@ -85,6 +85,12 @@ def demo(
     baselines: Annotated[
         bool, typer.Option("--baselines", help="Also train each network alone.", rich_help_panel=_VARIATIONS)
     ] = False,
+    private: Annotated[
+        bool,
+        typer.Option(
+            "--private", help="Use differential privacy and secure aggregation.", rich_help_panel=_VARIATIONS
+        ),
+    ] = False,
     proxy: Annotated[
         bool,
         typer.Option(
@@ -115,6 +121,8 @@ def demo(
     """
     if data is None and (model or column):
         raise bad_input("--model and --column need --data (with make: DATA=file)", "bad_usage")
+    if private and (data or baselines):
+        raise bad_input("--private works with neither --data nor --baselines", "bad_usage")
     if not ANVIL.exists():
         raise CommandError(
             f"the demo needs the local chain Anvil, which is not at {ANVIL}. It is installed only in a "
@@ -132,7 +140,7 @@ def demo(
     from deploy.demo.networks import BREAKING_BACKEND, POISONING_BACKEND
     from deploy.demo.run import CustomData, DemoOptions
 
-    chosen = PROFILES[profile]
+    chosen = PROFILES[profile].with_privacy() if private else PROFILES[profile]
     inner_backends: dict[str, str] = {}
     if poison:
         inner_backends[chosen.networks[-1]] = POISONING_BACKEND

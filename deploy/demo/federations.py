@@ -7,13 +7,14 @@ between rounds.
 from collections.abc import Sequence
 from pathlib import Path
 
-from deploy.demo.hospitals import HOSPITALS, THREADS_PER_HOSPITAL
+from deploy.demo.hospitals import THREADS_PER_HOSPITAL, list_hospitals, pin_peers, policy_file
 from deploy.demo.hosts import Hosts
 from deploy.demo.layout import RunLayout
 from deploy.demo.services import BIN, READY_TIMEOUT_S
 from deploy.demo.supervisor import DemoError, Supervisor
 from deploy.network.machine import MachineCommandError, translate_errors
 from deploy.network.node_setup import CA_FOLDER, SERVER_KIT, certify
+from tier_local.policy.schema import read_policy
 from tier_local.provisioning import provision
 from tier_local.provisioning.hospital import init_hospital, prepare_kit, render_settings
 from tier_local.provisioning.kit import Kit
@@ -39,11 +40,15 @@ def start_hospitals(
     Raises:
         DemoError: A site cannot be provisioned, a process exited, or a site did not connect in time.
     """
-    sites = [(name, hospital) for name in network_names for hospital in HOSPITALS]
+    sites = [(name, hospital) for name in network_names for hospital in list_hospitals(layout, name)]
     try:
         with translate_errors():
-            for name, hospital in sites:
-                _make_site(layout, name, hospital, model_cache)
+            for name in network_names:
+                keys = {
+                    each: _make_site(layout, name, each, model_cache) for each in list_hospitals(layout, name)
+                }
+                if read_policy(policy_file(layout, name, min(keys))).secure_aggregation:
+                    pin_peers(layout, name, keys)
     except MachineCommandError as failure:
         raise DemoError(failure.message) from failure
     servers = {name: Kit.load(layout.network(name) / SERVER_KIT) for name in network_names}
@@ -72,7 +77,8 @@ def start_hospitals(
     )
 
 
-def _make_site(layout: RunLayout, network: str, name: str, model_cache: Path) -> None:
+def _make_site(layout: RunLayout, network: str, name: str, model_cache: Path) -> str:
+    """Provision a site, and return its key's fingerprint."""
     file = layout.hospital_settings(network, name)
     values = {
         "name": name,
@@ -88,3 +94,4 @@ def _make_site(layout: RunLayout, network: str, name: str, model_cache: Path) ->
     signed, _ = certify(layout.node_settings(network), name, hospital.request_file.read_bytes(), key)
     hospital.signed_file(file).write_bytes(signed)
     prepare_kit(hospital, file)
+    return key

@@ -20,6 +20,8 @@ from dataclasses import dataclass
 from itertools import cycle, islice
 from pathlib import Path
 
+PUBLIC_TEXTS_FILE = "public.txt"
+"""The descriptions that are in no split, without their labels."""
 LETTERS = "ABCDEFGHIJKLMNOPQR"
 
 SPECIALTIES = (
@@ -31,7 +33,7 @@ SPECIALTIES = (
 """The letters of each network's specialty. Every letter belongs to exactly one."""
 
 _MAX_DESCRIPTION_CHARS = 50
-_CODES_PER_LETTER = 260
+CODES_PER_LETTER = 260
 
 
 @dataclass(frozen=True)
@@ -48,10 +50,15 @@ class SplitSizes:
 
 
 DEMO_SIZES = SplitSizes()
+PRIVATE_SIZES = SplitSizes(train_records=250, heldout_records=48)
+"""About as many records per network, for the three hospitals that secure aggregation needs."""
 
 
 @dataclass(frozen=True)
-class _Code:
+class Code:
+    """An ICD-10-CM code, its description and its first letter."""
+
+    code: str
     text: str
     label: str
 
@@ -81,11 +88,11 @@ def build(
     if len(network_names) != len(SPECIALTIES):
         raise ValueError(f"there are {len(SPECIALTIES)} specialties, not {len(network_names)}")
     rng = random.Random(seed)
-    pools = {letter: _shuffled(codes, rng) for letter, codes in _codes_by_letter().items()}
-    pools = {letter: pool[:_CODES_PER_LETTER] for letter, pool in pools.items()}
+    pools = {letter: _shuffled(codes, rng) for letter, codes in list_codes().items()}
+    pools = {letter: pool[:CODES_PER_LETTER] for letter, pool in pools.items()}
     test = _take(pools, _even_counts(sizes.test_records, LETTERS))
     folder.mkdir(parents=True, exist_ok=True)
-    _write(folder / "test.jsonl", _shuffled(test, rng))
+    write_records(folder / "test.jsonl", _shuffled(test, rng))
     for name, specialty in zip(network_names, SPECIALTIES, strict=True):
         records_taken = _draw_network_records(pools, specialty, hospitals_per_network, sizes, rng)
         for number in range(hospitals_per_network):
@@ -94,13 +101,15 @@ def build(
             # The records are ordered by letter, so every k-th, whatever the k, is a stratified sample.
             of_hospital = records_taken[number::hospitals_per_network]
             heldout, train = _split_evenly(of_hospital, sizes.heldout_records)
-            _write(hospital / "train.jsonl", _shuffled(train, rng))
-            _write(hospital / "heldout.jsonl", _shuffled(heldout, rng))
+            write_records(hospital / "train.jsonl", _shuffled(train, rng))
+            write_records(hospital / "heldout.jsonl", _shuffled(heldout, rng))
+    unused = (f"{code.text}\n" for pool in pools.values() for code in pool)
+    (folder / PUBLIC_TEXTS_FILE).write_text("".join(unused), encoding="utf-8")
 
 
 def _draw_network_records(
-    pools: dict[str, list[_Code]], specialty: str, hospitals: int, sizes: SplitSizes, rng: random.Random
-) -> list[_Code]:
+    pools: dict[str, list[Code]], specialty: str, hospitals: int, sizes: SplitSizes, rng: random.Random
+) -> list[Code]:
     """Take one network's records out of the pools, ordered by letter."""
     records = hospitals * (sizes.train_records + sizes.heldout_records)
     own = round(records * sizes.specialty_share)
@@ -110,17 +119,18 @@ def _draw_network_records(
     return _take(pools, _even_counts(own, specialty) + _even_counts(records - own, others))
 
 
-def _codes_by_letter() -> dict[str, list[_Code]]:
+def list_codes() -> dict[str, list[Code]]:
+    """Return the leaf codes that have a short and unique description, by letter."""
     # Imported here because the import parses the whole classification.
     import simple_icd_10_cm as icd
 
     codes = [
-        _Code(text=str(icd.get_description(code)), label=code[0])
+        Code(code=code, text=str(icd.get_description(code)), label=code[0])
         for code in icd.get_all_codes()
         if code[0] in LETTERS and icd.is_category_or_subcategory(code) and icd.is_leaf(code)
     ]
     times = Counter(code.text for code in codes)
-    by_letter: dict[str, list[_Code]] = {letter: [] for letter in LETTERS}
+    by_letter: dict[str, list[Code]] = {letter: [] for letter in LETTERS}
     for code in codes:
         # Skip descriptions that several codes share: they are ambiguous, and could leak into the test set.
         if len(code.text) <= _MAX_DESCRIPTION_CHARS and times[code.text] == 1:
@@ -128,7 +138,7 @@ def _codes_by_letter() -> dict[str, list[_Code]]:
     return by_letter
 
 
-def _shuffled(codes: Sequence[_Code], rng: random.Random) -> list[_Code]:
+def _shuffled(codes: Sequence[Code], rng: random.Random) -> list[Code]:
     return rng.sample(codes, len(codes))
 
 
@@ -137,9 +147,9 @@ def _even_counts(records: int, letters: Sequence[str]) -> Counter[str]:
     return Counter(islice(cycle(letters), records))
 
 
-def _take(pools: dict[str, list[_Code]], counts: Mapping[str, int]) -> list[_Code]:
+def _take(pools: dict[str, list[Code]], counts: Mapping[str, int]) -> list[Code]:
     """Remove the given number of codes from each letter's pool, and return them ordered by letter."""
-    records_taken: list[_Code] = []
+    records_taken: list[Code] = []
     for letter in LETTERS:
         count = counts.get(letter, 0)
         if count > len(pools[letter]):
@@ -149,7 +159,7 @@ def _take(pools: dict[str, list[_Code]], counts: Mapping[str, int]) -> list[_Cod
     return records_taken
 
 
-def _split_evenly(codes: Sequence[_Code], count: int) -> tuple[list[_Code], list[_Code]]:
+def _split_evenly(codes: Sequence[Code], count: int) -> tuple[list[Code], list[Code]]:
     """Split the codes into ``count`` evenly spaced ones and the rest."""
     indices = {(2 * index + 1) * len(codes) // (2 * count) for index in range(count)}
     return (
@@ -158,6 +168,7 @@ def _split_evenly(codes: Sequence[_Code], count: int) -> tuple[list[_Code], list
     )
 
 
-def _write(file: Path, codes: Sequence[_Code]) -> None:
+def write_records(file: Path, codes: Sequence[Code]) -> None:
+    """Write codes as the JSON lines of a classification task."""
     lines = [json.dumps({"text": code.text, "label": code.label}, ensure_ascii=False) for code in codes]
     file.write_text("\n".join(lines) + "\n", encoding="utf-8")

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from deploy.demo.commands import CommandRunner
-from deploy.demo.hospitals import HOSPITALS, THREADS_PER_HOSPITAL, policy_file
+from deploy.demo.hospitals import THREADS_PER_HOSPITAL, list_hospitals, policy_file
 from deploy.demo.hosts import Hosts
 from deploy.demo.layout import RunLayout
 from deploy.demo.ports import free_ports
@@ -92,7 +92,7 @@ def approve_task(
 
 
 def _network(layout: RunLayout, name: str, model_cache: Path, inner: InnerMode) -> dict[str, object]:
-    policies = {hospital: policy_file(layout, name, hospital) for hospital in HOSPITALS}
+    policies = {hospital: policy_file(layout, name, hospital) for hospital in list_hospitals(layout, name)}
     if inner is InnerMode.DEPLOYED:
         return {
             "sites": [

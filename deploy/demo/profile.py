@@ -6,6 +6,8 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Literal, Self
 
+from contracts.task.training import MIN_MASKING_SITES
+
 TOKEN = 10**18
 """One token, in base units."""
 POOL, COLLATERAL = 3_000 * TOKEN, 1_000 * TOKEN
@@ -37,6 +39,18 @@ class Profile:
     draft: Path
     terms: Mapping[str, int]
     networks: tuple[str, ...] = NETWORK_NAMES
+    hospitals_per_network: int = HOSPITALS_PER_NETWORK
+    is_private: bool = False
+
+    @property
+    def hospitals(self) -> tuple[str, ...]:
+        """The hospitals' names, which are the same in every network."""
+        return tuple(f"hospital-{number}" for number in range(1, self.hospitals_per_network + 1))
+
+    def with_privacy(self) -> Self:
+        """Return the variant of this profile with differential privacy and secure aggregation."""
+        draft = self.draft.with_name(self.draft.name.replace("_task", "_private_task"))
+        return replace(self, draft=draft, hospitals_per_network=MIN_MASKING_SITES, is_private=True)
 
     def with_terms(self, **terms: int) -> Self:
         """Return a copy of this demo profile with some of the task's terms replaced, such as ``rounds=2``."""

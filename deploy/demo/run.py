@@ -8,6 +8,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property
+from itertools import product, starmap
 from pathlib import Path
 from typing import Any
 
@@ -29,12 +30,12 @@ from deploy.demo.custom_data import DEMO_MODEL
 from deploy.demo.enrolment import enrol_networks
 from deploy.demo.evaluation import TRAINED, Evaluation, Evaluator
 from deploy.demo.federations import start_hospitals
-from deploy.demo.hospitals import HOSPITALS, MIN_RECORDS_FOR_GROUPS, write_policies
+from deploy.demo.hospitals import MIN_RECORDS_FOR_GROUPS, require_privacy, write_policies
 from deploy.demo.hosts import Hosts
 from deploy.demo.layout import RunLayout, write_json
 from deploy.demo.learning_curve import plot_learning_curve
 from deploy.demo.networks import POISONING_BACKEND, NetworkNode, approve_task, build_node_options
-from deploy.demo.profile import HOSPITALS_PER_NETWORK, MIN_PHASE_S, InnerMode, Profile
+from deploy.demo.profile import MIN_PHASE_S, InnerMode, Profile
 from deploy.demo.progress import RoundWatcher, show_step
 from deploy.demo.report import (
     AuditReport,
@@ -61,6 +62,7 @@ from deploy.demo.supervisor import DemoError, Supervisor
 from deploy.demo.treasury import create_funder, fund_task, wait_for_payout
 from deploy.hub.ports import is_port_in_use
 from deploy.hub.proxy import find_nginx
+from deploy.network.hospital_operations import Hospital
 from tier_local.provisioning.provision import shared_nvflare_process
 from tier_local.training.model_cache import model_path
 from tier_local.training.records import HELDOUT_FILE, count_lines
@@ -251,6 +253,8 @@ class DemoRun:
             self._export(rounds)
         with self._step("test_set", "Evaluating on the test set"):
             results = {number: future.result() for number, future in evaluations.items()}
+        if self._profile.is_private and self._options.inner is InnerMode.DEPLOYED:
+            self._print_privacy_spent()
         self._model_commands.close()
         test_set = build_test_set_report(
             base.result(),
@@ -279,7 +283,7 @@ class DemoRun:
         with self._step("start", "Starting the chain, the hub, the council and the networks' nodes"):
             nodes = self._start(task_prepared)
         if self._options.inner is InnerMode.DEPLOYED:
-            with self._step("federations", f"Starting the {len(HOSPITALS)} hospitals of each network"):
+            with self._step("federations", "Starting the hospitals of each network"):
                 self._start_hospitals()
         return nodes
 
@@ -303,16 +307,15 @@ class DemoRun:
 
     def _prepare(self) -> Path:
         """Write the hospitals' data, fetch the base model, and return the task's draft."""
-        draft = self._profile.draft
+        draft, hospitals = self._profile.draft, self._profile.hospitals_per_network
         if self._options.custom_data is not None:
             draft = self._prepare_custom_data(self._options.custom_data)
         elif self._profile.name == "demo":
-            icd10.build(self._options.seed, self._layout.data, self._profile.networks, HOSPITALS_PER_NETWORK)
+            sizes = icd10.PRIVATE_SIZES if self._profile.is_private else icd10.DEMO_SIZES
+            icd10.build(self._options.seed, self._layout.data, self._profile.networks, hospitals, sizes)
             self._add_model(DEMO_MODEL)
         elif self._profile.name == "tiny":
-            toy_data.build(
-                self._options.seed, self._layout.data, self._profile.networks, HOSPITALS_PER_NETWORK
-            )
+            toy_data.build(self._options.seed, self._layout.data, self._profile.networks, hospitals)
             model_folder = self._layout.folder / "random-llama"
             random_llama.write(model_folder)
             self._add_model("folder:random-llama", "--path", model_folder)
@@ -320,18 +323,28 @@ class DemoRun:
 
     def _prepare_task(self, draft: Path) -> None:
         """Create the initial adapter, the task's spec, and the hospitals' policies that approve it."""
+        has_frozen_a = self._profile.is_private and self._profile.name == "demo"
         self._model_commands.run(
             "init-adapter",
             [
                 *(sys.executable, "-P", "-m", "tier_local", "init-adapter", "--draft", draft),
                 *("--model-cache", self._options.model_cache, "--out", self._layout.task),
+                *(("--public-texts", self._layout.data / icd10.PUBLIC_TEXTS_FILE) if has_frozen_a else ()),
             ],
             timeout_s=INIT_ADAPTER_TIMEOUT_S,
         )
         spec = TaskSpec.parse(self._layout.spec.read_bytes())
         fewest = min(map(count_lines, self._layout.data.glob(f"*/*/{HELDOUT_FILE}")))
         for name in self._profile.networks:
-            write_policies(self._layout, name, spec.digest, has_few_records=fewest < MIN_RECORDS_FOR_GROUPS)
+            write_policies(
+                self._layout,
+                name,
+                spec.digest,
+                self._profile.hospitals,
+                has_few_records=fewest < MIN_RECORDS_FOR_GROUPS,
+            )
+            if self._profile.is_private and spec.privacy is not None:
+                require_privacy(self._layout, name, spec.privacy)
 
     def _prepare_custom_data(self, data: CustomData) -> Path:
         """Partition the user's file among the hospitals, and return the task draft for it."""
@@ -382,6 +395,17 @@ class DemoRun:
         wait_for_flower_keys(self._supervisor, layout, len(nodes))
         start_nodes(self._supervisor, layout, names, self._hosts)
         return nodes
+
+    def _print_privacy_spent(self) -> None:
+        files = starmap(
+            self._layout.hospital_settings, product(self._profile.networks, self._profile.hospitals)
+        )
+        budgets = [each for file in files for each in Hospital.load(file).read_privacy_budget().tasks]
+        if most := max(budgets, key=lambda each: each.epsilon, default=None):
+            self._console.print(
+                f"The {len(budgets)} hospitals each spent at most ε = {most.epsilon:.2f} "
+                f"of {most.max_epsilon:g} per {most.unit}. Their servers saw only sums."
+            )
 
     def _init_hub(self) -> None:
         addresses = self.hub.addresses

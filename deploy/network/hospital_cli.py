@@ -198,8 +198,8 @@ def init(
 @app.command()
 def doctor(task: TaskOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Check policy, records, device, certificates, server and disk, and try one training step of a task."""
-    spec = _read_spec(task, as_json)
-    with _open_hospital(config, as_json) as hospital:
+    spec = read_task_option(task, as_json)
+    with open_hospital(config, as_json) as hospital:
         found = hospital.run_doctor(spec or next(iter(hospital.list_offers()), None))
     exit_with_checks(found, as_json)
 
@@ -215,7 +215,7 @@ def start(
     from deploy.network.hospital_service import run_site, supervise_services
     from deploy.network.machine import MachineCommandError
 
-    with _open_hospital(config, as_json=False) as hospital:
+    with open_hospital(config, as_json=False) as hospital:
         if parent is not None:
             die_with_parent(parent)
         if only is not HospitalPart.SITE and hospital.settings.api is not None:
@@ -230,7 +230,7 @@ def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Show whether the site can work, its connection, and the progress of its latest job."""
     from contracts.sanitize import sanitize_line
 
-    with _open_hospital(config, as_json) as hospital:
+    with open_hospital(config, as_json) as hospital:
         found = hospital.read_status()
     state = ", ".join(found.problems).replace("_", " ") or "ready"
     lines = [f"{found.name} in {found.network}, version {found.version}: {state}"]
@@ -246,7 +246,7 @@ def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
 @app.command()
 def pause(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Stop all work, even in the middle of a round, until `resume`."""
-    with _open_hospital(config, as_json) as hospital:
+    with open_hospital(config, as_json) as hospital:
         hospital.set_paused(True)
         audit_command(hospital.file, "pause")
     print_result({"is_paused": True}, "the site refuses all work", as_json)
@@ -255,7 +255,7 @@ def pause(config: ConfigOption = None, as_json: JsonOption = False) -> None:
 @app.command()
 def resume(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Allow work again after `pause`."""
-    with _open_hospital(config, as_json) as hospital:
+    with open_hospital(config, as_json) as hospital:
         hospital.set_paused(False)
         audit_command(hospital.file, "resume")
     print_result({"is_paused": False}, "the site accepts work on approved tasks", as_json)
@@ -278,8 +278,8 @@ def approve(
     """
     from deploy.network.machine import MachineCommandError
 
-    spec = _read_spec(task, as_json)
-    with _open_hospital(config, as_json) as hospital:
+    spec = read_task_option(task, as_json)
+    with open_hospital(config, as_json) as hospital:
         digest = None if digest is None else _parse_digest(digest)
         if yes and digest is None and task is None:
             raise MachineCommandError(
@@ -312,7 +312,7 @@ def revoke(digest: DigestArgument, config: ConfigOption = None, as_json: JsonOpt
 
     DIGEST is the SHA-256 of the task's spec, as listed by `collegium hospital tasks`.
     """
-    with _open_hospital(config, as_json) as hospital:
+    with open_hospital(config, as_json) as hospital:
         hospital.revoke_task(digest := _parse_digest(digest))
         audit_command(hospital.file, f"revoke task {digest}")
         message = f"{digest} is no longer approved.{_restart_hint(hospital.settings)}"
@@ -322,7 +322,7 @@ def revoke(digest: DigestArgument, config: ConfigOption = None, as_json: JsonOpt
 @app.command()
 def refuse(digest: DigestArgument, config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Refuse a task, so that it is no longer listed as pending. Revokes its approval if it has one."""
-    with _open_hospital(config, as_json) as hospital:
+    with open_hospital(config, as_json) as hospital:
         hospital.refuse_task(digest := _parse_digest(digest))
         audit_command(hospital.file, f"refuse task {digest}")
     print_result({"digest": digest}, f"{digest} is refused.", as_json)
@@ -333,7 +333,7 @@ def tasks(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """List the tasks that the network offered, newest first, and those that you approved."""
     from tier_local.policy.description import ANY_TASK_WARNING
 
-    with _open_hospital(config, as_json) as hospital:
+    with open_hospital(config, as_json) as hospital:
         rows, is_any = hospital.list_tasks(), hospital.read_policy().tasks == "any"
     lines = [f"{row.status:<8}  {row.digest}  {row.name or ''}".rstrip() for row in rows]
     if is_any:
@@ -358,8 +358,8 @@ def fetch_model(
     as_json: JsonOption = False,
 ) -> None:
     """Download or copy a task's base model, and verify its digest."""
-    spec = _read_spec(task, as_json)
-    with _open_hospital(config, as_json) as hospital:
+    spec = read_task_option(task, as_json)
+    with open_hospital(config, as_json) as hospital:
         folder = hospital.fetch_model(spec or _find_latest_task(hospital), path, print_status)
         if folder is not None:
             audit_command(hospital.file, f"fetch model {folder.name}")
@@ -387,12 +387,12 @@ def dataset(
     from deploy.network.machine import exit_on_error
     from tier_local.data.check_report import format_check_report
 
-    spec = _read_spec(task, as_json)
+    spec = read_task_option(task, as_json)
     # Open the caller's file before root switches to the site's user, who must be able to read a folder.
     with (
         exit_on_error(as_json),
         nullcontext() if file.is_dir() else file.open("rb") as source,
-        _open_hospital(config, as_json) as hospital,
+        open_hospital(config, as_json) as hospital,
         hospital.stage_file(source, file.name) if source else nullcontext(file) as copy,
     ):
         spec = spec or _find_latest_task(hospital)
@@ -409,7 +409,7 @@ def datasets(
     as_json: JsonOption = False,
 ) -> None:
     """List the registered data sets, and the approved tasks that use each."""
-    with _open_hospital(config, as_json) as hospital:
+    with open_hospital(config, as_json) as hospital:
         if delete is not None:
             hospital.delete_dataset(delete)
             audit_command(hospital.file, f"delete data set {delete}")
@@ -425,7 +425,7 @@ def datasets(
 @app.command()
 def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Create a new key and certificate request. The old key stays in use until the request is signed."""
-    with _open_hospital(config, as_json) as hospital:
+    with open_hospital(config, as_json) as hospital:
         hospital.renew_key()
         audit_command(hospital.file, "renew the key")
         request = hospital.settings, hospital.file, hospital.read_request_fingerprint()
@@ -462,7 +462,7 @@ def withdraw(
         named = [] if records is None else list(read_records_by_line(records).values())
         rows = [] if patients is None else read_text(patients, _MAX_OPT_OUT_BYTES).splitlines()
         identifiers = [row for row in rows if row.strip()]
-    with _open_hospital(config, as_json) as hospital:
+    with open_hospital(config, as_json) as hospital:
         withdrawal = hospital.withdraw(
             named, line or [], heldout_line or [], identifiers, dry_run=dry_run, dataset=dataset
         )
@@ -490,7 +490,7 @@ def approve_plugin(
     # Read the caller's file before root switches to the site's user.
     with exit_on_error(as_json):
         review = review_plugin(parse_wheel(data := read_wheel(wheel)))
-    with _open_hospital(config, as_json) as hospital:
+    with open_hospital(config, as_json) as hospital:
         print_status(str(review))
         if digest is None:
             print_status(
@@ -509,7 +509,7 @@ def approve_plugin(
 @plugin_app.command("list")
 def list_plugins(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """List the approved plugins."""
-    with _open_hospital(config, as_json) as hospital:
+    with open_hospital(config, as_json) as hospital:
         found = hospital.list_plugins()
     lines = ["  ".join(filter(None, [each.digest, each.name, each.problem])) for each in found]
     data = {"plugins": [each.model_dump() for each in found]}
@@ -523,7 +523,7 @@ def revoke_plugin(
     as_json: JsonOption = False,
 ) -> None:
     """Revoke a plugin's approval and uninstall it. Work with it stops, even in the middle of a round."""
-    with _open_hospital(config, as_json) as hospital:
+    with open_hospital(config, as_json) as hospital:
         hospital.revoke_plugin(digest := _parse_digest(digest))
         audit_command(hospital.file, f"revoke plugin {digest}")
         message = f"{digest} is no longer approved.{_restart_hint(hospital.settings)}"
@@ -533,7 +533,7 @@ def revoke_plugin(
 @app.command()
 def peer_key(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Print this hospital's entry for `peers` in the policies of a swarm. It is not secret."""
-    with _open_hospital(config, as_json) as hospital:
+    with open_hospital(config, as_json) as hospital:
         name, key = hospital.settings.name, hospital.read_peer_key()
     print_result({"name": name, "key": key}, f'"{name}": "{key}"', as_json)
 
@@ -579,7 +579,7 @@ def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
 
 
 @contextmanager
-def _open_hospital(config: Path | None, as_json: bool) -> "Iterator[Hospital]":
+def open_hospital(config: Path | None, as_json: bool) -> "Iterator[Hospital]":
     """Switch from root to the site's user, yield the hospital, and handle errors in the block."""
     from collegium.system.privileges import become_owner
     from collegium.system.settings_file import find_settings
@@ -592,7 +592,7 @@ def _open_hospital(config: Path | None, as_json: bool) -> "Iterator[Hospital]":
         yield Hospital.load(file)
 
 
-def _read_spec(task: Path | None, as_json: bool) -> "TaskSpec | None":
+def read_task_option(task: Path | None, as_json: bool) -> "TaskSpec | None":
     """Read the caller's task file. Call this before root switches to the site's user."""
     from deploy.network.machine import exit_on_error
     from tier_local.runners.commands import read_spec

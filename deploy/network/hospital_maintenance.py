@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from collegium.system.settings_file import resolve_paths
+from contracts.digests import ZERO_DIGEST
 from deploy.network.api_store import API_FOLDER, DATABASE_FILE
 from deploy.network.backup_archive import open_backup
 from deploy.network.machine import REFUSALS_FOLDER, ConflictError, run_as_owner
@@ -12,6 +13,7 @@ from tier_local.policy import consent, egress
 from tier_local.policy.approval import OFFERED_TASKS_FOLDER, replace_policy
 from tier_local.policy.enforcer import SITE_LOG_FILE
 from tier_local.policy.peers import PEER_KEY_FILE
+from tier_local.policy.privacy_budget import RESTORED_FILE
 from tier_local.policy.schema import read_policy
 from tier_local.provisioning.hospital import HospitalSettings, init_hospital
 from tier_local.provisioning.kit import CONFIG_FOLDERS, Kit
@@ -20,7 +22,7 @@ from tier_local.runners.participant import get_running_pid
 RESTORE_NOTICE = (
     "The site is paused. The backup lacks the withdrawals, revoked approvals, policy changes and privacy "
     "budget spent since then, and it has no records or models. Bring these up to date, and then run "
-    "`collegium hospital resume`."
+    "`collegium hospital resume`. Private tasks also need `collegium privacy recover`."
 )
 
 
@@ -69,8 +71,11 @@ def _write_backup(file: Path, out: BinaryIO) -> None:
         backup.add_entries(
             state, consent.LEDGER_FILE, consent.KEY_FILE, PEER_KEY_FILE, OFFERED_TASKS_FOLDER, SITE_LOG_FILE
         )
-        with egress.lock_egress_log(state):
+        with egress.lock_egress_log(state) as log:
             backup.add_entries(state, egress.LOG_FILE, egress.HEAD_FILE)
+            # Private tasks must not spend again what was spent after this row.
+            marker, head = state / RESTORED_FILE, log.rows[-1].hash if log.rows else ZERO_DIGEST
+            backup.add_bytes(marker, marker.read_bytes() if marker.exists() else head.encode())
         if settings.api is not None:
             api = resolve_paths(home, settings.api)
             backup.add_files(api.certificate_file, api.key_file)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
-from typing import Any, BinaryIO, Literal, Self, TypeVar
+from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self, TypeVar
 
 from pydantic import BaseModel
 
@@ -24,8 +24,9 @@ from deploy.network.machine import REFUSALS_FOLDER, ConflictError, MachineComman
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.job.checkpoints import delete_checkpoints
 from tier_local.plugins import store as plugins
-from tier_local.policy import approval, consent
+from tier_local.policy import approval, consent, privacy_budget
 from tier_local.policy.approval import DEFAULT_DATASET
+from tier_local.policy.egress import lock_egress_log
 from tier_local.policy.enforcer import SITE_LOG_FILE
 from tier_local.policy.peers import format_public_key, load_peer_key
 from tier_local.policy.schema import (
@@ -50,8 +51,12 @@ from tier_local.training.records import (
     TRAINING_FILE,
     Record,
     is_plain_patient_id,
+    read_records,
     read_records_by_line,
 )
+
+if TYPE_CHECKING:
+    from tier_local.evaluation.leakage_audit import LeakageAudit
 
 _STAGING_FOLDER = "staging"
 _MAX_READ_BYTES = 1 << 20
@@ -61,7 +66,10 @@ SiteProblem = Literal["not_connected", "not_running", "no_certificate", "paused"
 
 
 class HospitalStatus(BaseModel):
-    """The state of a site. It can work if `problems` is empty. `progress` is that of its latest job."""
+    """The state of a site. It can work if `problems` is empty. `progress` is that of its latest job.
+
+    `key_fingerprint` is what other hospitals pin for secure aggregation.
+    """
 
     name: str
     network: str
@@ -72,6 +80,7 @@ class HospitalStatus(BaseModel):
     progress: Progress | None
     policy_digest: str | None
     certificate_expires_unix_s: int | None
+    key_fingerprint: str | None
 
 
 class TaskSummary(BaseModel):
@@ -183,6 +192,7 @@ class Hospital:
             progress=progress,
             policy_digest=policy.digest if policy else None,
             certificate_expires_unix_s=int(kit.certificate().valid_until.timestamp()) if kit else None,
+            key_fingerprint=kit.certificate().key_fingerprint if kit else None,
         )
 
     def run_doctor(self, spec: TaskSpec | None, *, with_workers: bool = True) -> list[Check]:
@@ -342,6 +352,40 @@ class Hospital:
         approval.set_plugin_approval(self.settings.policy_file, digest, is_approved=False)
         plugins.remove_plugin(digest, self.settings.model_cache)
 
+    def read_privacy_budget(self) -> privacy_budget.BudgetReport:
+        """Return the ε spent by each task and on each data set, after verifying the egress log."""
+        state = self.settings.state_folder
+        with lock_egress_log(state) as log:
+            is_restored = (state / privacy_budget.RESTORED_FILE).exists()
+            return privacy_budget.build_report(log.rows, self.read_policy(), needs_recovery=is_restored)
+
+    def recover_privacy_budget(self, old_state: Path | None, later_tasks: Sequence[TaskSpec]) -> None:
+        """Let a restored site run private tasks again.
+
+        Args:
+            old_state: The replaced machine's state folder. None counts all approved tasks as fully spent.
+            later_tasks: Further tasks to count so, which began after the backup.
+        """
+        state, policy = self.settings.state_folder, self.read_policy()
+        if not self.read_privacy_budget().needs_recovery:
+            raise ConflictError("the privacy budget is up to date", "not_restored")
+        if old_state is not None:
+            privacy_budget.recover_from_state(state, old_state)
+        else:
+            approved = [spec for spec in self.list_offers() if policy.approves(spec.digest)]
+            privacy_budget.assume_spent(state, policy, [*approved, *later_tasks])
+
+    def prepare_audit(self, spec: TaskSpec) -> "LeakageAudit":
+        """Set up a leakage audit of a task on its data set, without the withdrawn records."""
+        from tier_local.evaluation.leakage_audit import LeakageAudit
+        from tier_local.policy.resources import select_permitted_device
+
+        policy, site = self.read_policy(), self.settings.site_file()
+        if refusal := find_plugin_refusal(policy, spec.plugin):
+            raise ConflictError(refusal.detail, "plugin_not_approved")
+        device = select_permitted_device(site.local_device, policy.resources)
+        return LeakageAudit(spec, site.model_cache, self._read_training_records(spec), site.threads, device)
+
     def read_peer_key(self) -> str:
         """Return the public key with which a swarm's hospitals encrypt for this one. Creates it if needed."""
         return format_public_key(load_peer_key(self.settings.state_folder))
@@ -410,8 +454,17 @@ class Hospital:
         )
         split, name = None, policy.task_datasets.get(spec.digest)
         if register:
+            if spec.privacy and spec.privacy.unit == "patient" and not checked.result.patients:
+                raise ConflictError(
+                    "the task protects patients, so the file needs a patient column", "no_patient_column"
+                )
             hashes = self._hash_patients(checked.result.patients)
-            split = write_split(checked.result, self.settings.data_folder / (name or ""), hashes)
+            split = write_split(
+                checked.result,
+                self.settings.data_folder / (name or ""),
+                hashes,
+                is_private=bool(spec.privacy),
+            )
         report = build_check_report(checked.layouts, spec.data, checked.result, split)
         return report | {"dataset": name or DEFAULT_DATASET}
 
@@ -552,6 +605,12 @@ class Hospital:
         if (folder := self.settings.find_datasets().get(name)) is None:
             raise NotFoundError(f"the site has no data set {name!r}")
         return folder
+
+    def _read_training_records(self, spec: TaskSpec) -> Sequence[Record]:
+        folder = self._find_dataset(self.read_policy().task_datasets.get(spec.digest, DEFAULT_DATASET))
+        records = read_records(folder / TRAINING_FILE, spec.data)
+        with consent.open_ledger(self.settings.state_folder) as ledger:
+            return ledger.without_withdrawn(records)
 
     def _read_lines(self, dataset: str, name: str, numbers: Sequence[int]) -> list[Record]:
         if not numbers:

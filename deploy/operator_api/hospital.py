@@ -56,6 +56,7 @@ from tier_local.plugins.review import PluginReview, review_plugin
 from tier_local.plugins.store import parse_wheel, read_wheel
 from tier_local.policy.approval import DEFAULT_DATASET
 from tier_local.policy.egress import EgressRow, lock_egress_log
+from tier_local.policy.privacy_budget import BudgetReport
 from tier_local.policy.schema import MAX_POLICY_BYTES, DatasetName, Policy
 from tier_local.runners.sandbox_profiles import build_site_profile
 from tier_local.training.records import InvalidRecordError, parse_record
@@ -305,6 +306,12 @@ def list_egress(hospital: HospitalDep, paging: PagingDep) -> ListPage[EgressRow]
     """List the size and digest of everything that left the hospital, after verifying the log's hash chain."""
     with lock_egress_log(hospital.settings.state_folder) as log:
         return paginate("egress", log.rows, paging)
+
+
+@read.get("/v1/privacy")
+def get_privacy_budget(hospital: HospitalDep) -> BudgetReport:
+    """Get the ε that each task and each data set has spent, with its unit and its limit."""
+    return hospital.read_privacy_budget()
 
 
 @read.get("/v1/log")

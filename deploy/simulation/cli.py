@@ -91,6 +91,8 @@ def simulate(
                 )
         if min(terms.proposers, len(folders)) < (needed := spec.aggregation.min_contributions):
             raise InvalidInputError(f"the rule {spec.aggregation.rule} needs {needed} proposing networks")
+        if spec.max_rounds is not None and terms.rounds > spec.max_rounds:
+            raise InvalidInputError(f"the task's privacy budget covers only {spec.max_rounds} rounds")
         check_records(folders, spec.data)
         spec = init_adapter(draft, model_cache, out / "task")
         report, lines = _run(spec, terms, folders, model_cache, threads or len(os.sched_getaffinity(0)), out)

@@ -30,6 +30,11 @@ def check_stored_task(artifacts: ArtifactStore, terms: Terms) -> None:
             f"a round may have {fewest} proposers; raise proposers and min_seats",
             code="wrong_terms",
         )
+    if spec.max_rounds is not None and terms.rounds > spec.max_rounds:
+        raise UnprocessableError(
+            f"the spec's privacy budget covers {spec.max_rounds} rounds, not {terms.rounds}",
+            code="wrong_terms",
+        )
     check_stored_adapter(artifacts, spec.manifest, terms.initial_adapter_digest)
     check_stored_plugin(artifacts, spec)
 

@@ -10,7 +10,7 @@ LIMITS: dict[CardLimitation, str] = {
     "evaluated_by_admin": "Evaluations were run by the consortium's admin on the named test sets.",
     "no_clinical_validation": "Scores show a proposal's effect on the voters' own records. They are not a "
     "clinical validation.",
-    "privacy_not_stated": "This card does not say how much privacy was spent.",
+    "no_differential_privacy": "The task has no differential privacy, so the model may reveal records.",
     "reports_missing": "The last report of a network that trained this model cannot be read.",
     "not_evaluated": "No evaluation of this model is recorded.",
     "no_results_by_stratum": "No results by stratum are recorded for this model.",
@@ -78,10 +78,29 @@ def render_markdown(card: ModelCardResponse) -> str:
         _table(("test set", "stratum", *_ACCURACY), strata),
         "## Communication cost, as reported by the networks",
         _communication(card.communication),
+        "## Differential privacy",
+        _privacy(card),
         "## Limits",
         "".join(f"* {LIMITS[each]}\n" for each in card.limits),
     )
     return "\n\n".join(paragraphs)
+
+
+def _privacy(card: ModelCardResponse) -> str:
+    if (limit := card.privacy) is None:
+        return "None."
+    names = {each.node: each.node_name for each in card.networks}
+    rows = (
+        (
+            names.get(each.node) or each.node,
+            _number(each.epsilon),
+            each.unit or "unknown",
+            each.sites_reporting,
+        )
+        for each in card.privacy_spent
+    )
+    table = _table(("network", "ε spent in the whole task", "per", "hospitals reporting"), rows)
+    return f"At most ε = {limit.epsilon:g}, δ = {limit.delta:g} per {limit.unit} at each hospital.\n\n{table}"
 
 
 def _communication(cost: CommunicationResponse) -> str:

@@ -16,6 +16,7 @@ from contracts.api.models import (
     NetworkResponse,
     ResultsResponse,
 )
+from contracts.api.status import Privacy
 from contracts.protocol.settlement import Standing
 from contracts.task.adapter import Lora
 from contracts.task.data import get_strata
@@ -28,6 +29,7 @@ from orchestrator.chain.projection.state import ProposalState, RoundState
 from orchestrator.common.errors import NotFoundError
 from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
+from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.rounds.communication.queries import load_communication
 from orchestrator.rounds.reports import read_report
@@ -144,7 +146,11 @@ def build_model_card(unit: UnitOfWork, artifacts: ArtifactStore, digest: str) ->
         evaluations=history,
         results=results,
         communication=load_communication(unit, state.task, 1, state.round),
-        limits=tuple(_limits(networks, results)),
+        privacy=None
+        if spec.privacy is None
+        else Privacy(**spec.privacy.model_dump(include={*Privacy.model_fields})),
+        privacy_spent=tuple(load_privacy_spent(unit, state.task)),
+        limits=tuple(_limits(networks, results, is_private=spec.privacy is not None)),
     )
 
 
@@ -176,12 +182,14 @@ def _contributors(
 
 
 def _limits(
-    networks: Sequence[ContributorResponse], results: Sequence[ResultsResponse]
+    networks: Sequence[ContributorResponse], results: Sequence[ResultsResponse], *, is_private: bool
 ) -> Iterator[CardLimitation]:
     yield "reports_unchecked"
     if results:
         yield "evaluated_by_admin"
-    yield from ("no_clinical_validation", "privacy_not_stated")
+    yield "no_clinical_validation"
+    if not is_private:
+        yield "no_differential_privacy"
     if any(each.rounds_accepted and each.report is None for each in networks):
         yield "reports_missing"
     if not any(each.strata for each in results):

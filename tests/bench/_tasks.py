@@ -131,6 +131,7 @@ class Task:
             self.spec,
             training={"steps": 1, "batch_size": 1, "learning_rate": 1.0, "seed": 0},
             compression={"method": "none"},
+            privacy=None,
             initial_adapter_digest=self.spec.base_model.digest,
         )
         return _load_learner(self.model, shared.canonical_bytes()).with_spec(self.spec)
@@ -166,7 +167,7 @@ def _load_learner(model: Path, spec_json: bytes) -> _SharedLearner:
 @cache
 def build_demo_task(seed: int) -> Task:
     """Build the demo's task. The seed selects the records, the initial adapter, the batches and the draws."""
-    task = _initialize(json.loads(PROFILE.draft.read_bytes()), seed, PROFILE.terms)
+    task = initialize_task(json.loads(PROFILE.draft.read_bytes()), seed, PROFILE.terms)
     (toy_data if TINY else icd10).build(seed, task.data, PROFILE.networks, profile.HOSPITALS_PER_NETWORK)
     return task
 
@@ -208,7 +209,7 @@ def build_medquad_task(source: Path, seed: int) -> Task:
         "learning_rate": 1e-3,
         "schedule": schedule,
     }
-    task = _initialize(draft, seed, {"rounds": rounds})
+    task = initialize_task(draft, seed, {"rounds": rounds})
     checker = DataChecker(task.spec.data, _load_tokenizer(task.model))
     test = []
     for number, file in enumerate(files):
@@ -241,7 +242,7 @@ def _scratch() -> tempfile.TemporaryDirectory[str]:
 
 
 @cache
-def _add_model() -> Path:
+def add_model() -> Path:
     """Put the base model into a model cache, and return the cache."""
     source = read_draft(PROFILE.draft).base_model.source
     if TINY:
@@ -254,8 +255,13 @@ def _add_model() -> Path:
     return folder
 
 
-def _initialize(draft: dict[str, Any], seed: int, terms: Mapping[str, int]) -> Task:
+def initialize_task(
+    draft: dict[str, Any], seed: int, terms: Mapping[str, int], public_texts: Path | None = None
+) -> Task:
+    """Complete a draft with this seed, in a new folder without data."""
     folder = make_scratch_folder()
     (folder / "draft.json").write_text(json.dumps(draft | {"training": draft["training"] | {"seed": seed}}))
     with restore_memory_limit():
-        return Task(init_adapter(folder / "draft.json", _add_model(), folder), folder, _add_model(), terms)
+        return Task(
+            init_adapter(folder / "draft.json", add_model(), folder, public_texts), folder, add_model(), terms
+        )

@@ -1,7 +1,6 @@
 """Property tests for hospital policies: tightening never permits more, and budgets are never exceeded."""
 
 import json
-import math
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -9,18 +8,21 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from contracts.adapter.manifest import FloatArray
-from tests.support.local_policies import FLOOR, NOON_UNIX_S, Hospital, make_tensors
+from tests.support.local_policies import NOON_UNIX_S, PRIVACY_LIMITS, Hospital, make_private, make_tensors
 from tier_local.errors import PolicyRefusalError
-from tier_local.policy.budgets import DAY_S, YEAR_S
-from tier_local.policy.egress import EgressEvent, EgressRow, TrainingEvent, read_rows, verify_log
+from tier_local.policy.budgets import DAY_S
+from tier_local.policy.egress import (
+    EgressRow,
+    PrivacyEvent,
+    TrainingEvent,
+    read_rows,
+    verify_log,
+)
 from tier_local.policy.enforcer import SiteResult
-from tier_local.policy.privacy import clip_and_add_noise, compute_epsilon
-from tier_local.policy.schema import AllowedHours, Policy, PrivacySettings, WorkRequest, find_refusals
+from tier_local.policy.schema import AllowedHours, Policy, WorkRequest, find_refusals
 
 DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 MONDAY = datetime(2026, 6, 1, tzinfo=UTC)
@@ -158,22 +160,6 @@ def test_permitted_hours_equal_the_union_of_their_windows(
     assert hours.contains(moment) is (minute in set().union(*map(covered_minutes, window_list)))
 
 
-@given(st.integers(0, 1000), st.floats(1e-6, 1e30), st.floats(1e-3, 1e3))
-def test_released_update_never_exceeds_the_clip_norm(seed: int, scale: float, clip_norm: float) -> None:
-    trained: dict[str, FloatArray] = {"w": make_tensors(seed)["layer.a"] * np.float32(scale)}
-    parent: dict[str, FloatArray] = {"w": np.zeros((3, 5), dtype=np.float32)}
-    floor = PrivacySettings.model_validate(FLOOR | {"clip_norm": clip_norm, "noise_multiplier": 0.01})
-    left = clip_and_add_noise(parent, trained, floor)["w"].astype(float)
-    # The noise has 15 values with a sigma of 1% of the clip norm; its norm stays below 20 sigma.
-    assert math.sqrt(float(np.square(left).sum())) <= clip_norm * (1 + 0.2 + 1e-6)
-
-
-@given(st.lists(st.floats(0.0, 100.0), max_size=20), st.floats(1e-12, 1e-3))
-def test_epsilon_grows_with_the_spent_budget(costs: list[float], delta: float) -> None:
-    spent = [compute_epsilon(math.fsum(costs[:count]), delta) for count in range(len(costs) + 1)]
-    assert spent == sorted(spent)
-
-
 # Sequences of jobs
 
 history_steps = st.lists(
@@ -182,18 +168,17 @@ history_steps = st.lists(
             ["leaves", "leaves again", "dies before the work", "dies before the door", "evaluates"]
         ),
         # The clock jumps forward by up to half a year, or back by more or less than NTP would correct.
-        st.one_of(st.integers(0, YEAR_S // 2), st.integers(-2000, 0)),
+        st.one_of(st.integers(0, 365 * DAY_S // 2), st.integers(-2000, 0)),
     ),
     min_size=1,
     max_size=25,
 )
-BUDGET = 10.0
 MAX_STEPS_PER_DAY = 35
 
 
 @settings(max_examples=25, deadline=None)
 @given(history_steps)
-def test_no_job_sequence_exceeds_a_daily_or_yearly_budget(history: Sequence[tuple[str, int]]) -> None:
+def test_no_job_sequence_exceeds_a_step_or_privacy_budget(history: Sequence[tuple[str, int]]) -> None:
     with TemporaryDirectory() as folder:
         hospital = Hospital(Path(folder))
         (hospital.folder / "records").mkdir()
@@ -203,8 +188,7 @@ def test_no_job_sequence_exceeds_a_daily_or_yearly_budget(history: Sequence[tupl
             "max_steps_per_day": MAX_STEPS_PER_DAY,
             "max_steps_per_task": None,
         }
-        floor = FLOOR | {"max_epsilon_per_year": BUDGET, "metrics": "exact"}
-        hospital.permit(privacy=floor, work=work)
+        hospital.permit(privacy=PRIVACY_LIMITS, work=work).spec = make_private(hospital.spec)
         hospital.now_unix_s = NOON_UNIX_S
         left: list[bytes] = []
         for seed, (what, seconds) in enumerate(history):
@@ -249,21 +233,6 @@ def _require_within_budgets(hospital: Hospital, rows: Sequence[EgressRow], left:
             and now_unix_s - DAY_S < other.entry.time_unix_s <= now_unix_s
         ]
         assert sum(steps) <= MAX_STEPS_PER_DAY
-        releases = [
-            other.entry.privacy_cost
-            for other in rows
-            if isinstance(other.entry, EgressEvent)
-            and other.entry.privacy_cost is not None
-            and now_unix_s - YEAR_S < other.entry.time_unix_s <= now_unix_s
-        ]
-        spent = math.fsum(release.mu_squared for release in releases)
-        assert compute_epsilon(spent, 1e-6) <= BUDGET
-    # Every distinct adapter that was released was charged at least once.
-    paid = [
-        row.entry
-        for row in rows
-        if isinstance(row.entry, EgressEvent)
-        and row.entry.privacy_cost is not None
-        and row.entry.privacy_cost.mu_squared > 0
-    ]
-    assert len(paid) >= len(set(left))
+    charges = [row.entry for row in rows if isinstance(row.entry, PrivacyEvent)]
+    assert all(each.task_total.epsilon <= each.settings.epsilon for each in charges)
+    assert len(charges) >= len(set(left))

@@ -22,13 +22,39 @@ MANIFEST = Manifest(
         TensorSpec(name="layer.b", dtype="F16", shape=(7,)),
     )
 )
-FLOOR = {
-    "clip_norm": 1.0,
-    "noise_multiplier": 2.0,
-    "delta": 1e-6,
-    "max_epsilon_per_year": 20.0,
-    "metrics": "withheld",
+PRIVACY_LIMITS = {
+    "unit": "record",
+    "delta": 1e-5,
+    "max_epsilon_per_task": 8.0,
+    "max_epsilon_per_dataset": 12.0,
 }
+PRIVACY = {
+    "unit": "record",
+    "epsilon": 8,
+    "delta": 1e-5,
+    "sample_rate": 0.4,
+    "noise_multiplier": 1.6,
+    "max_steps": 30,
+    "vote_noise_multiplier": 1.1,
+    "max_votes": 3,
+    "statistics_noise_multiplier": 4.3,
+    "max_statistics": 2,
+}
+"""A task's `privacy` section that nearly spends its ε."""
+
+
+def with_privacy(draft: dict[str, Any], **privacy: Any) -> dict[str, Any]:
+    """Return a draft with differential privacy."""
+    return draft | {
+        "privacy": PRIVACY | privacy,
+        "data": draft["data"] | {"stratum_weights": "examples", "max_vote_examples": None},
+        "training": draft["training"] | {"site_weights": "equal", "epochs": None},
+    }
+
+
+def make_private(spec: TaskSpec, **privacy: Any) -> TaskSpec:
+    """Return a task with differential privacy."""
+    return TaskSpec.parse(json.dumps(with_privacy(json.loads(spec.canonical_bytes()), **privacy)).encode())
 
 
 def make_spec(**training: Any) -> TaskSpec:

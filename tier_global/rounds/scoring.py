@@ -314,6 +314,10 @@ class _Comparison:
             can_evaluate = math.isfinite(losses_nats[self._parent.digest])
             if self.losses_nats and not can_evaluate:
                 raise InnerJobError("the parent's loss is no longer finite")
+            if self.losses_nats:
+                # With differential privacy, all losses of a job share the noise of its parent's loss.
+                offset = self.losses_nats[self._parent.digest] - losses_nats[self._parent.digest]
+                losses_nats = {digest: loss + offset for digest, loss in losses_nats.items()}
             self.losses_nats.update(losses_nats)
             candidates = candidates[size:] if can_evaluate else ()
 

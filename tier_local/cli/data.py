@@ -1,5 +1,6 @@
 """`collegium local data`: validate a hospital's data files and convert them for training."""
 
+import secrets
 import sys
 from pathlib import Path
 from typing import Annotated
@@ -27,6 +28,10 @@ ColumnOption = Annotated[
         "For other kinds of task, ROLE is one of its columns; in a draft, target or inputs.",
     ),
 ]
+PresidioOption = Annotated[
+    str | None,
+    typer.Option(metavar="SPACY_MODEL", help="Also look for names and places; needs collegium[presidio]."),
+]
 
 
 @data_app.command()
@@ -42,6 +47,7 @@ def check(
     out: Annotated[
         Path | None, typer.Option(help="Write the hospital's train.jsonl and heldout.jsonl into this folder.")
     ] = None,
+    presidio: PresidioOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Count the usable records, explain the rejected ones, and preview one training example.
@@ -51,10 +57,12 @@ def check(
     from contracts.task.data import LANGUAGE_KINDS
     from tier_local.data.check import write_split
     from tier_local.data.check_report import build_check_report, check_files, format_check_report
+    from tier_local.data.identifiers import load_detector
     from tier_local.data.task_files import read_task
     from tier_local.plugins.store import find_kind_plugin
 
     with handle_errors(as_json):
+        detector = load_detector(presidio)
         spec, folder = read_task(task, model_cache)
         if show is not None and (len(files) > 1 or spec.data.kind not in LANGUAGE_KINDS):
             raise InvalidInputError("--show works with only one data file, and a causal language model")
@@ -62,8 +70,15 @@ def check(
             spec, folder, files, column or (), _print_progress, find_kind_plugin(spec, model_cache)
         )
         record = checked.preview(show) if checked.preview else None
-        split = None if out is None else write_split(checked.result, out)
-    report = build_check_report(checked.layouts, spec.data, checked.result, split)
+        split = None
+        if out is not None:
+            # A private task groups records by patient. Only a site has a key for hashing their identifiers.
+            patients = checked.result.patients if spec.privacy else []
+            pseudonyms = {each: secrets.token_bytes(16) for each in patients}
+            split = write_split(
+                checked.result, out, [pseudonyms[each] for each in patients], is_private=bool(spec.privacy)
+            )
+    report = build_check_report(checked.layouts, spec.data, checked.result, split, detector)
     text = format_check_report(report)
     if record is not None:
         title = "a synthetic record" if show is None else f"the record at {show}"

@@ -124,11 +124,12 @@ def init_adapter(
     draft: Annotated[Path, _path_option(help="The task draft, in TOML or JSON.")],
     model_cache: CacheOption,
     out: OutOption,
+    public_texts: Annotated[Path | None, _path_option(help="Public texts to fit LoRA's A to.")] = None,
 ) -> None:
     """Create a task's initial adapter from a draft spec, and write it with the complete spec (task.json)."""
     from tier_local.runners import commands
 
-    commands.init_adapter(draft, model_cache, out)
+    commands.init_adapter(draft, model_cache, out, public_texts)
 
 
 @_job_command

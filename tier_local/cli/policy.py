@@ -143,7 +143,7 @@ def _load_rows(folder: Path, as_json: bool) -> "tuple[EgressRow, ...]":
 
 
 def _format_row(row: "EgressRow") -> str:
-    from tier_local.policy.egress import TrainingEvent
+    from tier_local.policy.egress import PrivacyEvent, TrainingEvent, UnmaskingEvent
 
     entry = row.entry
     stamp = datetime.fromtimestamp(entry.time_unix_s, tz=UTC).strftime("%Y-%m-%d %H:%M:%S")
@@ -151,9 +151,12 @@ def _format_row(row: "EgressRow") -> str:
     if isinstance(entry, TrainingEvent):
         work = f"started {entry.steps} training steps" if entry.steps else "resumed earlier training"
         return f"{prefix}  {work}"
+    if isinstance(entry, PrivacyEvent):
+        total = entry.task_total
+        return f"{prefix}  charged {entry.count} × {entry.use}: ε {total.epsilon:.2f} per {total.unit} so far"
+    if isinstance(entry, UnmaskingEvent):
+        return f"{prefix}  let the server unmask the sum of {', '.join(entry.cohort)}"
     payloads = ", ".join(
         f"{payload.kind} of {payload.size_bytes} bytes {payload.digest}" for payload in entry.payloads
     )
-    cost = entry.privacy_cost
-    spent = "" if cost is None else f", annual ε {cost.annual_epsilon:.2f} at δ {cost.delta:g}"
-    return f"{prefix}  to {entry.recipient}: {payloads}{spent}"
+    return f"{prefix}  to {entry.recipient}: {payloads}{', with noise' if entry.charge else ''}"

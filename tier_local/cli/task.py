@@ -1,7 +1,7 @@
 """`collegium task draft` and `init-adapter`: build a task from a base model and sample data."""
 
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -11,6 +11,9 @@ from tier_local.cli.common import handle_errors
 from tier_local.cli.data import ColumnOption, FilesArgument
 from tier_local.cli.model import DEFAULT_CACHE, CacheOption
 from tier_local.errors import InvalidInputError
+
+if TYPE_CHECKING:
+    from tier_local.data.private_drafts import PrivacyTarget
 
 app = typer.Typer(help="Draft a task and create its initial adapter.", no_args_is_help=True)
 
@@ -37,6 +40,17 @@ def draft(
         Path | None, typer.Option(help="A wheel with --kind or --trainer. It is installed.")
     ] = None,
     trainer: Annotated[str, typer.Option(help="The name of the plugin's trainer.")] = "builtin",
+    epsilon: Annotated[
+        float | None,
+        typer.Option(help="Add differential privacy with this ε; per patient if the data names them."),
+    ] = None,
+    delta: Annotated[float | None, typer.Option(help="The δ of --epsilon. Default: 1e-5.")] = None,
+    freeze_a: Annotated[
+        bool, typer.Option("--freeze-a", help="Train only LoRA's B; see `init-adapter --public-texts`.")
+    ] = False,
+    secure_aggregation: Annotated[
+        bool, typer.Option("--secure-aggregation", help="Show each network's server only sums.")
+    ] = False,
     as_json: JsonOption = False,
 ) -> None:
     """Write a task draft for sample data, with a comment that explains each choice."""
@@ -44,6 +58,7 @@ def draft(
     from contracts.task.training import BUILTIN_TRAINER
     from tier_local.data.drafts import build_draft
     from tier_local.data.layouts import detect_layouts
+    from tier_local.data.private_drafts import PrivacyTarget, freeze_lora_a
     from tier_local.plugins.store import install_plugin, read_wheel
     from tier_local.training.encoding import load_tokenizer
     from tier_local.training.model_cache import obtain
@@ -56,11 +71,15 @@ def draft(
                 "pass --plugin if, and only if, --kind or --trainer is not built in; "
                 "see `collegium local kinds`"
             )
+        if (epsilon is None and delta is not None) or (epsilon is not None and plugin):
+            raise InvalidInputError("--delta needs --epsilon, which does not cover a --plugin")
+        target = None if epsilon is None else PrivacyTarget.parse(epsilon, delta)
         installed = install_plugin(read_wheel(plugin), model_cache, print_status) if plugin else None
         if kind is not None and kind not in LANGUAGE_KINDS:
             from tier_local.data.module_drafts import build_module_draft
 
             base_model = obtain(model, model_cache) if model else None
+            folder = base_model[1] if base_model else None
             text = build_module_draft(
                 kind, files, column or (), option or (), base_model, print_status, installed
             )
@@ -75,13 +94,63 @@ def draft(
             text = build_draft(source, folder, load_tokenizer(folder), layouts)
         if installed and trainer != BUILTIN_TRAINER:
             text = _select_trainer(text, installed.wheel.digest, trainer, model_cache)
+        if freeze_a:
+            text = freeze_lora_a(text, folder)
+        if secure_aggregation:
+            text = text.replace("\n[training]\n", "\n[training]\nsecure_aggregation = true\n")
+        if target is not None:
+            text = _add_privacy(text, target, folder, files, column or [])
         atomic_write(out, text.encode())
     print_result(
         {"draft": str(out)},
         f"wrote {out}; review it, then run: collegium task init-adapter --draft {out} "
-        f"--model-cache {model_cache} --out FOLDER (or `collegium task create --draft`)",
+        f"--model-cache {model_cache} --out FOLDER "
+        + ("--public-texts FILE" if freeze_a else "(or `collegium task create --draft`)"),
         as_json,
     )
+
+
+@app.command()
+def calibrate(
+    draft: Annotated[Path, typer.Argument(help="A .toml draft with a privacy section. It is rewritten.")],
+    as_json: JsonOption = False,
+) -> None:
+    """Recompute a private draft's noise after you have edited its ε, sample rate, steps or votes."""
+    from tier_local.data.private_drafts import recalibrate
+    from tier_local.data.task_files import read_draft
+    from tier_local.files import read_user_text
+
+    with handle_errors(as_json):
+        read_draft(draft)
+        if draft.suffix != ".toml":
+            raise InvalidInputError(f"{draft}: only a .toml draft can be calibrated")
+        atomic_write(draft, recalibrate(read_user_text(draft, "the draft")).encode())
+        settings = read_draft(draft).privacy
+    assert settings is not None
+    text = f"{draft}: the noise multiplier for ε = {settings.epsilon:g} is {settings.noise_multiplier:g}"
+    print_result(settings.model_dump(), text, as_json)
+
+
+def _add_privacy(
+    draft: str, target: "PrivacyTarget", model: Path | None, files: list[Path], columns: list[str]
+) -> str:
+    import tomllib
+
+    from tier_local.data.check_report import check_files
+    from tier_local.data.private_drafts import add_privacy
+    from tier_local.data.task_files import parse_draft
+
+    # These two roles exist only while drafting; the draft now names their columns.
+    roles = [each for each in columns if each.partition("=")[0] not in ("target", "inputs")]
+    checked = check_files(
+        parse_draft(tomllib.loads(draft), "the draft"), model, files, roles, lambda _: None
+    ).result
+    if checked.patients:
+        return add_privacy(draft, target, "patient", len(set(checked.patients)))
+    print_status(
+        'the data has no patient column, so ε holds per record; to change that, set unit = "patient"'
+    )
+    return add_privacy(draft, target, "record", len(checked.lines))
 
 
 def _select_trainer(draft: str, plugin: str, trainer: str, model_cache: Path) -> str:
@@ -103,6 +172,12 @@ def init_adapter(
     draft: Annotated[Path, typer.Option(help="The task draft, in TOML or JSON.")],
     out: Annotated[Path, typer.Option(help="Output folder for task.json and the initial adapter.")],
     model_cache: CacheOption = DEFAULT_CACHE,
+    public_texts: Annotated[
+        Path | None,
+        typer.Option(
+            help="Fit LoRA's A to these texts (.txt) or records (.jsonl). Never use patients' data."
+        ),
+    ] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Turn a draft into a task spec, and create the initial adapter that round 1 starts from."""
@@ -113,7 +188,7 @@ def init_adapter(
     from tier_local.training.model_size import estimate_step_cost, estimate_weight_bytes
 
     with handle_errors(as_json):
-        spec = commands.init_adapter(draft, model_cache, out)
+        spec = commands.init_adapter(draft, model_cache, out, public_texts)
     task, adapter = out / SPEC_FILE, out / ADAPTER_FILE
     result: dict[str, object] = {"task": str(task), "digest": spec.digest, "adapter": str(adapter)}
     text = f"wrote the task spec {task} and the initial adapter {adapter}\ndigest {spec.digest}"

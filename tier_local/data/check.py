@@ -22,7 +22,7 @@ from contracts.task.data import LanguageData
 from tier_local.data.columns import Columns
 from tier_local.data.layouts import Conversation, Layout
 from tier_local.data.row_files import Row, RowFile
-from tier_local.data.split import Split, split_patients, split_records
+from tier_local.data.split import Split, split_independently, split_patients, split_records
 from tier_local.data.synthetic import build_synthetic_conversation
 from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
@@ -234,7 +234,9 @@ class DataChecker:
             return None
 
 
-def write_split(checked: CheckResult, folder: Path, patient_hashes: Sequence[bytes] = ()) -> Split:
+def write_split(
+    checked: CheckResult, folder: Path, patient_hashes: Sequence[bytes] = (), *, is_private: bool = False
+) -> Split:
     """Hold out about 10% of the usable records; write `train.jsonl` and `heldout.jsonl` into `folder`.
 
     The split is deterministic, and keeps each patient, or else near-duplicates, on one side. Existing files
@@ -244,6 +246,8 @@ def write_split(checked: CheckResult, folder: Path, patient_hashes: Sequence[byt
         checked: The usable records.
         folder: Created if needed.
         patient_hashes: The keyed hash of each record's patient. Without them, the files name no patient.
+        is_private: Split by hashes alone, as differential privacy needs, without regard to rare strata and
+            near-duplicates.
 
     Raises:
         InvalidInputError: One of the two sets would be empty, or the files cannot be written.
@@ -257,13 +261,16 @@ def write_split(checked: CheckResult, folder: Path, patient_hashes: Sequence[byt
             "many records are identical; remove the copies, or tell them apart with --column patient=NAME"
         )
     texts, strata_N = list(map(record_text, checked.lines)), np.array(checked.strata, dtype=np.int64)
-    split = (
-        split_patients(checked.patients, texts, strata_N)
-        if checked.patients
-        else split_records(texts, strata_N)
-    )
+    if is_private:
+        split = split_independently(checked.patients or [" ".join(each.casefold().split()) for each in texts])
+    elif checked.patients:
+        split = split_patients(checked.patients, texts, strata_N)
+    else:
+        split = split_records(texts, strata_N)
     is_held_out = split.is_held_out
     if is_held_out.all() or not is_held_out.any():
+        if is_private:
+            raise InvalidInputError("cannot hold out a tenth of so few patients or records")
         if checked.patients:
             raise InvalidInputError("cannot hold out any records: no stratum has two patients")
         raise InvalidInputError(

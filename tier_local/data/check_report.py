@@ -16,6 +16,7 @@ from contracts.task import TaskSpec
 from contracts.task.data import Data, ModuleData, get_strata
 from tier_local.data.check import AnyLayout, CheckResult, DataChecker
 from tier_local.data.fields import check_fields, detect_field_layouts
+from tier_local.data.identifiers import Detector, count_identifiers, match_patterns
 from tier_local.data.layouts import Layout, detect_layouts
 from tier_local.data.row_files import RowFile
 from tier_local.data.split import Split
@@ -93,6 +94,7 @@ def build_check_report(
     data: Data,
     result: CheckResult,
     split: Split | None,
+    detector: Detector = match_patterns,
 ) -> dict[str, Any]:
     """Summarize a data check as a JSON-serializable dict that contains no record text.
 
@@ -101,6 +103,7 @@ def build_check_report(
         data: The `data` section of the task spec.
         result: The result of `DataChecker.check`.
         split: The train/held-out split, or None if no files were written.
+        detector: Finds direct identifiers in the usable records.
     """
     usable = len(result.lines)
     strata_N = np.array(result.strata, dtype=np.int64)
@@ -122,6 +125,7 @@ def build_check_report(
             {"reason": reason, "records": rejected.records, "first": rejected.locations}
             for reason, rejected in sorted(result.rejected.items(), key=lambda each: -each[1].records)
         ],
+        "identifiers": count_identifiers(result.lines, detector),
         "features": result.features,
         "tokens": None
         if isinstance(data, ModuleData)
@@ -176,6 +180,11 @@ def format_check_report(report: Mapping[str, Any]) -> str:
             f"{report['patients']} patients; each is either trained on or held out"
             if report["patients"]
             else "warning: without --column patient=NAME, a patient can be both trained on and held out"
+        )
+    if identifiers := report["identifiers"]:
+        kinds = ", ".join(f"{kind} ({count})" for kind, count in identifiers.items())
+        lines.append(
+            f"warning: records seem to contain direct identifiers, which a model may memorize: {kinds}"
         )
     if shared := report["shared_between_patients"]:
         lines.append(f"{shared} held-out records are near-duplicates of other patients' training records")

@@ -86,6 +86,12 @@ def split_patients(patients: Sequence[str], texts: Sequence[str], strata_N: NDAr
     return Split(is_held_out_N, kept_in_training=0, possible_leaks=0, shared_between_patients=shared)
 
 
+def split_independently(units: Sequence[str]) -> Split:
+    """Hold out about 10% by each record's patient or text alone, so that no patient can move another."""
+    hashes_N = np.array([_hash_to_unit_interval(each) for each in units])
+    return Split(hashes_N < _HELD_OUT_FRACTION, kept_in_training=0, possible_leaks=0)
+
+
 def _hold_out_groups(
     hashes: NDArray[np.float64], group_N: NDArray[np.int64], strata_N: NDArray[np.int64]
 ) -> NDArray[np.bool_]:

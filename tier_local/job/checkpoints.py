@@ -7,7 +7,7 @@ Each task has one folder, for its latest round, with two files per inner round:
 * `N.checkpoint` holds the training state, and finally the result: a line of JSON, one or three safetensors
   files, and the SHA-256 of all that.
 
-Checkpoints hold no records, but they do hold updates without noise. Failing to store one is logged, and never
+Checkpoints hold no records, but may hold updates without noise. Failing to store one is logged, and never
 fails the work. See ADR 0084.
 """
 

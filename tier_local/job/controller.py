@@ -250,13 +250,15 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
 
 def _share_deadline(job: JobFile, request: SiteRequest) -> float | None:
     """Return when a request has used its share of the time that is left until the reply deadline."""
-    if job.reply_deadline_unix_s is None or job.kind != "train":
-        return job.reply_deadline_unix_s
+    if job.reply_deadline_unix_s is None:
+        return None
     assignment = request.assignment
     now_unix_s, rounds_left = time.time(), assignment.inner_rounds - assignment.inner_round + 1
     # The first inner round also loads the model and tokenizes the records.
     shares = min(2, rounds_left) if assignment.inner_round == 1 else rounds_left
-    return now_unix_s + (job.reply_deadline_unix_s - now_unix_s) / (shares * request.turns - request.turn)
+    return now_unix_s + request.time_share * (job.reply_deadline_unix_s - now_unix_s) / (
+        shares * request.turns - request.turn
+    )
 
 
 def _count_replies(job: JobFile, assignment: Assignment, received: int) -> tuple[int, int]:

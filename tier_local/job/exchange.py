@@ -37,6 +37,7 @@ from tier_local.errors import (
 )
 from tier_local.network import SiteName
 from tier_local.policy.schema import Destination
+from tier_local.privacy.masking import Hex, Hex32, SignedKey
 from tier_local.report import ExclusionReason, SiteLosses
 from tier_local.rules import Rule
 from tier_local.training.scoring import StratumSums
@@ -46,6 +47,8 @@ from tier_local.workers.settings import WorkerSettings
 JobKind = Literal["train", "evaluate", "statistics"]
 JOB_KIND_LABELS: Mapping[JobKind, str] = {"train": "training", "evaluate": "voting"}
 """The kinds of job that make up a round."""
+MaskedPart = Literal["update", "lora_B", "lora_A", "vote"]
+"""The sums of secure aggregation."""
 PARENT = "parent"
 """Key of the parent among a job's adapters."""
 
@@ -104,12 +107,30 @@ class JobFile(_StrictModel):
         """The sorted names of the job's files that are adapters, as opposed to proposals."""
         return sorted(set(self.adapters).difference(list_proposals(self.recipes.values())))
 
+    @property
+    def evaluated_adapters(self) -> set[str]:
+        """The names for which an evaluate job returns losses."""
+        return {*self.whole_adapters, *self.recipes}
+
 
 class FileReference(_StrictModel):
     """Address of a published file: the NVFlare cell that serves it, and its id there."""
 
     owner_cell: str
     reference: str
+
+
+class MaskRequest(_StrictModel):
+    """Asks a site to mask its finished result for one sum, over the sites that `keys` names."""
+
+    part: MaskedPart
+    keys: Annotated[dict[SiteName, SignedKey], Field(max_length=100)]
+
+
+class UnmaskRequest(_StrictModel):
+    """Asks a site for the seed of its self mask, with every site's signature on the cohort."""
+
+    signatures: Annotated[dict[SiteName, Hex], Field(max_length=100)]
 
 
 class Assignment(_StrictModel):
@@ -145,7 +166,9 @@ class Assignment(_StrictModel):
     """Like `is_precheck`, but the site also checks its base model, tokenizer and device."""
     destination: Destination = "consortium"
     members: Annotated[tuple[SiteName, ...], Field(max_length=100)] = ()
-    """The sites of a swarm."""
+    """The sites of a swarm, or of a job with secure aggregation."""
+    masking: MaskRequest | UnmaskRequest | None = None
+    """If set, the site takes this step of secure aggregation instead of working."""
     updates: Annotated[dict[SiteName, FileReference], Field(max_length=100)] = {}
     """The members' encrypted updates. If there are any, the site aggregates them instead of training."""
 
@@ -178,7 +201,9 @@ class Assignment(_StrictModel):
             approved_policy_digests=job.approved_policy_digests,
             is_dry_run=job.is_dry_run,
             destination=job.destination,
-            members=job.sites if spec.training.workflow == "swarm" else (),
+            members=job.sites
+            if spec.training.workflow == "swarm" or spec.training.secure_aggregation
+            else (),
         )
 
     def count_earlier_inner_rounds(self, spec: TaskSpec) -> int:
@@ -237,6 +262,12 @@ class Reply(_StrictModel):
     sums: dict[str, LossSums] = {}
     """Loss sums by adapter name; set only in an evaluate job."""
     statistics: DatasetStatistics | None = None
+    masking_key: SignedKey | None = None
+    """With secure aggregation, this takes the place of the result. `adapter` later names the masked one."""
+    earlier_cohort: Annotated[tuple[SiteName, ...], Field(max_length=100)] = ()
+    """If the work is a retry, the only sites with which this one will be summed."""
+    cohort_signature: Hex | None = None
+    self_mask_seed: Hex32 | None = None
 
 
 class SiteFile(_JsonFile):
@@ -267,6 +298,8 @@ class SiteFile(_JsonFile):
     """Holds the checkpoints of a site without a state folder. If both are None, it saves none."""
     certificate_expires_unix_s: int | None = None
     """Expiry of the site's TLS certificate, if it has one. The server sees it on every connection anyway."""
+    key_file: Path | None = None
+    """The certificate's private key, which signs the site's messages in secure aggregation."""
 
     @property
     def worker_plan(self) -> WorkerPlan | None:

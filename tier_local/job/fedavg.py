@@ -18,7 +18,7 @@ def compute_site_weights(training: Training, examples: Sequence[int]) -> list[in
 
     Args:
         training: The task's training settings.
-        examples: The count that each site reported; 0 if its policy withholds it. Such a site gets the
+        examples: The count that each site reported; 0 if it reported none. Such a site gets the
             median weight of the others.
     """
     capped = [min(count, training.max_site_weight) for count in examples]

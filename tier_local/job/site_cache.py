@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from tier_local.errors import InvalidInputError
 from tier_local.job.exchange import Assignment, SiteFile
 from tier_local.job.idle import IdleTimer, return_freed_memory
+from tier_local.job.secure_aggregation import PendingResult
 from tier_local.job.site_adapters import AdapterCache
 from tier_local.policy.resources import restore_memory_limit
 from tier_local.policy.schema import ResourceLimits
@@ -58,6 +59,8 @@ class SiteCache:
     """Files on disk that hold no records. They outlast the idle timeout."""
     streams: dict[Path, BatchStream] = field(default_factory=dict)
     """For each site's data folder, the batches of its round, so that a step need not read all records."""
+    pending: dict[str, PendingResult] = field(default_factory=dict)
+    """For each site, its last result under secure aggregation. It outlasts the idle timeout."""
     limits: ResourceLimits | None = None
     """The policy's limits under which the model was loaded."""
     is_mid_round: bool = False
@@ -128,6 +131,7 @@ class SiteCache:
         if digest != self.task_digest:
             self.free()
             self.task_digest, self.positions, self.adapters = digest, {}, AdapterCache()
+            self.pending = {}
 
     def advance(self, site: SiteFile, assignment: Assignment) -> None:
         """Record the inner round that the server requests from a site, and check that it comes in order.

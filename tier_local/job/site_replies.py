@@ -20,17 +20,19 @@ from contracts.task.data import get_strata
 from tier_local.errors import JobFailedError
 from tier_local.job.exchange import (
     JobFile,
+    MaskedPart,
     Reply,
     decode_failure,
     decode_refusal_rule,
     decode_reply,
     encode_failure,
 )
+from tier_local.job.masked_sums import count_upload_bytes
 from tier_local.job.swarm import count_update_bytes
 from tier_local.job.transfers import FileTransport, fetch_file
 from tier_local.training.scoring import StratumSums
 
-ReplyKind = Literal["precheck", "work", "average"]
+ReplyKind = Literal["precheck", "work", "average", MaskedPart, "seed"]
 _CHUNK_BYTES = 1 << 20
 
 
@@ -77,7 +79,7 @@ class FetchedReply:
     adapter: StoredAdapter | None = None
     sums: Mapping[str, StratumSums] = field(default_factory=dict)
     encrypted_update: memoryview | None = None
-    """In a swarm, this takes the place of `adapter`."""
+    """In a swarm or with secure aggregation, this takes the place of `adapter`."""
 
 
 def fetch_reply(
@@ -110,6 +112,10 @@ def fetch_reply(
         reply = decode_reply(meta)
         if kind == "precheck":
             return FetchedReply(meta)
+        if spec.training.secure_aggregation and job.kind != "statistics":
+            return FetchedReply(
+                meta, reply, encrypted_update=_fetch_masked(reply, job, spec, work, transport, kind)
+            )
         if job.kind == "evaluate":
             return FetchedReply(meta, reply, sums=_validated_sums(reply, job, spec))
         if job.kind == "statistics":
@@ -129,7 +135,21 @@ def fetch_reply(
         return FetchedReply(encode_failure(JobFailedError(str(error))))
 
 
+def _fetch_masked(
+    reply: Reply, job: JobFile, spec: TaskSpec, work: Path, transport: FileTransport, kind: ReplyKind
+) -> memoryview | None:
+    """Validate a message of secure aggregation, and download its masked values if it has any."""
+    match kind:
+        case "work" if reply.masking_key:
+            return None
+        case "seed" if reply.self_mask_seed:
+            return None
+        case "update" | "lora_A" | "lora_B" | "vote" if reply.adapter and reply.cohort_signature:
+            return fetch_file(transport, reply.adapter, count_upload_bytes(spec, job, kind), work)
+    raise JobFailedError("the reply lacks its part of secure aggregation")
+
+
 def _validated_sums(reply: Reply, job: JobFile, spec: TaskSpec) -> dict[str, StratumSums]:
-    if reply.sums.keys() != {*job.whole_adapters, *job.recipes}:
+    if reply.sums.keys() != job.evaluated_adapters:
         raise JobFailedError("the reply's loss sums do not match the job's adapters")
     return {name: sums.to_stratum_sums(len(get_strata(spec.data))) for name, sums in reply.sums.items()}

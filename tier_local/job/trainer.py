@@ -11,20 +11,25 @@ logged locally.
 import hashlib
 import json
 import logging
+import random
 import tempfile
 import time
 import traceback
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
+
+import numpy as np
 
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.api.status import SiteHeartbeat
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
+from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.training import BUILTIN_TRAINER, StepRange
 from tier_local.devices import DeviceType, describe_device, may_use_gpu, require_attention
 from tier_local.errors import (
@@ -49,9 +54,10 @@ from tier_local.job.exchange import (
     is_failure,
 )
 from tier_local.job.idle import evict_idle_models, return_freed_memory
+from tier_local.job.secure_aggregation import PendingResult, require_pinned_peers
 from tier_local.job.site_adapters import AdapterLoader
 from tier_local.job.site_cache import BatchStream, SiteCache
-from tier_local.job.statistics import compute_statistics
+from tier_local.job.statistics import compute_private_statistics, compute_statistics
 from tier_local.job.swarm import SwarmRound, select_aggregator
 from tier_local.job.transfers import FileTransport, publish_adapter, publish_chunks
 from tier_local.kinds import load_kind
@@ -67,12 +73,24 @@ from tier_local.policy.resources import (
     to_memory_refusal,
 )
 from tier_local.policy.schema import read_policy
+from tier_local.privacy.accounting import find_overstatement
+from tier_local.privacy.attacks import compute_roc, score_membership
+from tier_local.privacy.noise import sample_patients
+from tier_local.privacy.votes import release_loss_sums
 from tier_local.report import Progress, Stage
 from tier_local.rules import Rule
 from tier_local.training import model_cache
-from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, Record, count_lines, read_records
+from tier_local.training.records import (
+    HELDOUT_FILE,
+    TRAINING_FILE,
+    Record,
+    count_lines,
+    group_by_unit,
+    names_patients,
+    read_records,
+)
 from tier_local.training.schedule import compute_learning_rates
-from tier_local.training.scoring import LOSS_DECIMALS, StratumSums
+from tier_local.training.scoring import LOSS_DECIMALS, MAX_LOSS_NATS, StratumSums, average_groups, clip_losses
 from tier_local.training.task_kind import AnyExample, AnyKind, EncodedDataset
 from tier_local.workers.agent import WorkerPlan
 from tier_local.workers.group import WorkerGroup
@@ -85,8 +103,9 @@ if TYPE_CHECKING:
 _SECONDS_BETWEEN_PROGRESS = 0.5
 _MAX_LOGGED_REASONS = 3
 _DEVICE_TYPES: Mapping[float | None, DeviceType] = {0: "cpu", 1: "cuda"}
-"""The device by the value of the metric `on_gpu`, which a policy may withhold."""
-_RECORD_DEPENDENT_RULES = (Rule.MIN_RECORDS, Rule.EPOCHS_PER_ROUND, Rule.MEMORY, Rule.GPU)
+"""The device by the value of the metric `on_gpu`, which a private task withholds."""
+_MAX_ATTACKED_RECORDS = 500
+"""Records of each side that `max_attack_auc` tests. Chance then stays within ±0.04."""
 _log = logging.getLogger(__name__)
 
 
@@ -137,7 +156,7 @@ class _SiteJob:
         loaded = AdapterLoader(site, assignment, self._spec, transport, cache.adapters).load(
             enforcer.check_still_permitted
         )
-        self._adapters, self._aliases = loaded.distinct, loaded.aliases
+        self._loaded, self._adapters, self._aliases = loaded, loaded.distinct, loaded.aliases
         cache.advance(site, assignment)
         cache.select_limits(enforcer.resource_limits())
         cache.is_mid_round = assignment.inner_round < assignment.inner_rounds
@@ -158,25 +177,68 @@ class _SiteJob:
         """Train or evaluate, and return the reply that the policy permits."""
         parent = self._adapters[PARENT]
         if self._assignment.kind == "train" and self._spec.training.gradient_averaging:
-            return self._build_reply(self._enforcer.release_result(parent, self._compute_gradient(parent)))
+            return self._build_reply(self._enforcer.release_result(self._compute_gradient(parent)))
         if self._checkpoints is not None and self._assignment.kind == "train":
             self._checkpoints.prepare(parent, self._read_records_version())
         elif self._checkpoints is not None:
             # A round's vote begins when its training is over.
             self._checkpoints.delete()
-        if self._assignment.kind == "train" and self._enforcer.withholds_metrics():
-            result, records = self._train_or_keep_parent(parent)
+        if (privacy := self._spec.privacy) is not None:
+            result, records = self._run_privately(privacy)
         else:
             encoded = self._encode_records()
             records = encoded.records
             self._begin_work(len(records))
             if self._assignment.kind == "train":
                 result = self._train(parent, encoded, len(records))
+                self._check_leakage(result, encoded.examples)
             else:
                 selected = self._enforcer.select_for_vote(records, self._spec.data)
                 result, records = self._evaluate(encoded, selected), [records[index] for index in selected]
         self._enforcer.log_record_use(records, self._assignment.round_number)
-        return self._build_reply(self._enforcer.release_result(parent, result))
+        return self._build_reply(self._enforcer.release_result(result))
+
+    def _run_privately(self, privacy: DifferentialPrivacy) -> tuple[SiteResult, list[Record]]:
+        """Train or vote with differential privacy; return the result and the records used."""
+        # A refusal has no noise, so it must not depend on how many records the task finds usable.
+        self._begin_work(lines := count_lines(_records_file(self._site, self._assignment)))
+        encoded = self._encode_records()
+        is_free = self._enforcer.claim_units([each.get_unit_id(privacy.unit) for each in encoded.records])
+        if not all(is_free):
+            self._enforcer.log_locally(
+                f"left out {is_free.count(False)} records: no {privacy.unit} is both trained and voted on"
+            )
+        encoded = encoded.filter(is_free)
+        if self._assignment.kind == "train":
+            trained = self._train(self._adapters[PARENT], encoded, lines)
+            return SiteResult(adapter=trained.adapter), encoded.records
+        self._enforcer.charge_privacy()
+        return self._evaluate_privately(encoded, privacy), encoded.records
+
+    def _check_leakage(self, result: SiteResult, members: Sequence[AnyExample]) -> None:
+        """Refuse an update that tells training from held-out records better than the policy permits."""
+        if (limit := self._enforcer.max_attack_auc()) is None:
+            return
+        heldout = self._encode_records(self._assignment.model_copy(update={"kind": "evaluate"}))
+        others = heldout.filter(self._enforcer.trainable_mask(heldout.completion_lengths)).examples
+        if not others:
+            raise PolicyRefusalError(Rule.LEAKAGE, "max_attack_auc needs usable held-out records")
+        # Always the same sample, so that retries cannot wait for a lucky one.
+        inside, outside = (
+            random.Random(0).sample(each, min(len(each), _MAX_ATTACKED_RECORDS)) for each in (members, others)
+        )
+        metrics = (self._learner or self._load_learner(None)).evaluate_per_example(
+            {"base": None, "trained": result.adapter},
+            inside + outside,
+            lambda *_: self._enforcer.check_still_permitted(),
+        )
+        is_member_N = np.arange(len(inside + outside)) < len(inside)
+        attacks = score_membership(metrics["base"].losses_nats, metrics["trained"].losses_nats)
+        auc = max(compute_roc(scores_N, is_member_N).auc for scores_N in attacks)
+        outcome = f"membership inference reaches AUC {auc:.3f} on the update; max_attack_auc is {limit:g}"
+        if auc > limit:
+            raise PolicyRefusalError(Rule.LEAKAGE, outcome)
+        self._enforcer.log_locally(outcome)
 
     def _begin_work(self, records: int) -> None:
         """Check the policy for this many records, and charge the steps unless an earlier attempt has."""
@@ -201,12 +263,12 @@ class _SiteJob:
             version += f" {status.st_size} {status.st_mtime_ns}"
         return version
 
-    def _encode_records(self) -> EncodedDataset[AnyExample]:
+    def _encode_records(self, assignment: Assignment | None = None) -> EncodedDataset[AnyExample]:
         # Without a policy the whole network is one machine, and an error is more useful than a skipped line.
         strict = self._site.policy_file is None
         return _encode(
             self._site,
-            self._assignment,
+            assignment or self._assignment,
             self._spec,
             self._kind,
             self._enforcer,
@@ -261,34 +323,6 @@ class _SiteJob:
         assignment, seed = self._assignment, self._spec.training.seed
         return batch_seed(seed, self._site.site, assignment.parent_digest, assignment.round_number)
 
-    def _train_or_keep_parent(self, parent: Tensors) -> tuple[SiteResult, list[Record]]:
-        """Train, turning any failure that a record could cause into a zero update.
-
-        An error or refusal carries no noise, so it would leak information that ε does not cover. Returns the
-        result and the records used.
-        """
-        # Count lines, so that the steps are charged regardless of the records' content.
-        lines = count_lines(_records_file(self._site, self._assignment))
-        self._begin_work(lines)
-        try:
-            encoded = self._encode_records()
-            self._enforcer.check_record_count(len(encoded.records))
-            result = self._train(parent, encoded, lines)
-            assert result.adapter is not None
-            self._spec.manifest.check(result.adapter)
-        except PolicyRefusalError as error:
-            if error.rule not in _RECORD_DEPENDENT_RULES:
-                raise
-            cause = error.detail
-        except (InnerRoundError, ProtocolError) as error:
-            cause = str(error)
-        except Exception as error:  # Libraries can raise anything, and messages may quote a record.
-            cause = str(to_memory_refusal(error) or redact_error("the work", error))
-        else:
-            return result, encoded.records
-        self._enforcer.log_locally(f"training failed, so the update is noise alone: {cause}")
-        return SiteResult(adapter=parent), []
-
     def _train(
         self, parent: Mapping[str, FloatArray], encoded: EncodedDataset[AnyExample], records: int
     ) -> SiteResult:
@@ -310,14 +344,25 @@ class _SiteJob:
             self._enforcer.log_locally(
                 f"resuming after step {steps.start + len(saved.losses_nats)} of {steps.total}"
             )
+        self._enforcer.charge_privacy()
         if self._learner is None:
             # It will hold records. A site empties its temporary folder when it starts, as after a power cut.
             with tempfile.TemporaryDirectory(prefix="trainer-") as folder:
                 adapter = self._train_with_plugin(parent, encoded, seed, steps, progress, Path(folder))
         else:
             save = None if checkpoints is None else checkpoints.save_state
+            privacy = self._spec.privacy
+            patients = None if privacy is None else group_by_unit(encoded.records, privacy.unit)
             trained = self._learner.train(
-                parent, examples, seed, assignment.round_number, progress, steps, resume=saved, save=save
+                parent,
+                examples,
+                seed,
+                assignment.round_number,
+                progress,
+                steps,
+                resume=saved,
+                save=save,
+                patients=patients,
             )
             adapter = trained.tensors
         metrics = self._log_metrics(encoded, trained)
@@ -428,8 +473,42 @@ class _SiteJob:
             }
         )
 
+    def _evaluate_privately(
+        self, encoded: EncodedDataset[AnyExample], privacy: DifferentialPrivacy
+    ) -> SiteResult:
+        assert self._learner is not None
+        patients = sample_patients(
+            group_by_unit(encoded.records, privacy.unit), 1.0, privacy.max_records_per_patient
+        )
+        losses_PA = np.zeros((len(patients), len(self._adapters)))
+        if patients:
+            progress = _ProgressFile(
+                self._site.progress_file, Stage.EVALUATING, "records", self._enforcer, self._on_progress
+            )
+            examples = [encoded.examples[index] for patient in patients for index in patient]
+            # Separately, so that no adapter can make one patient's loss depend on another.
+            metrics = self._learner.evaluate_per_example(self._adapters, examples, progress, separately=True)
+            sizes = list(map(len, patients))
+            for column, name in enumerate(self._adapters):
+                losses_PA[:, column] = average_groups(clip_losses(metrics[name].losses_nats), sizes)
+        count, sums_A = release_loss_sums(losses_PA, MAX_LOSS_NATS, privacy)
+        empty = StratumSums.zeros(len(get_strata(self._spec.data)))
+        sums = {
+            name: replace(empty, pooled_loss_sum=float(total), pooled_records=count).rounded()
+            for name, total in zip(self._adapters, sums_A, strict=True)
+        }
+        return SiteResult(
+            sums={name: empty if alias is None else sums[alias] for name, alias in self._aliases.items()}
+        )
+
     def _build_reply(self, result: SiteResult) -> Reply:
         """Build the reply for a released result, publishing its adapter if it has one."""
+        if self._spec.training.secure_aggregation:
+            pending = PendingResult(
+                self._site, self._spec, self._assignment, self._loaded, result, self._enforcer
+            )
+            self._cache.pending[self._site.site] = pending
+            return pending.reply
         if result.adapter is None:
             return Reply(sums={name: LossSums.from_stratum_sums(sums) for name, sums in result.sums.items()})
         spec, assignment, records = self._spec, self._assignment, int(result.metrics.get("records", 0))
@@ -462,8 +541,18 @@ def _admit_task(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> T
         raise InvalidInputError("the first inner round must start from the parent")
     if assignment.updates and (workflow != "swarm" or assignment.is_precheck or assignment.is_dry_run):
         raise InvalidInputError("updates are relayed only to the aggregator of a swarm")
+    if spec.privacy is not None:
+        # The accountant imports torch. See `_load_kind` for why the learner must come first.
+        import tier_local.training.learner  # noqa: F401
     checkpoints = open_checkpoints(site, spec, assignment, enforcer.log_locally)
     enforcer.admit(spec, paid_steps=0 if checkpoints is None else checkpoints.count_paid_steps())
+    if spec.privacy is not None and assignment.masking is None:
+        if problem := find_overstatement(spec.privacy):
+            raise PolicyRefusalError(Rule.PRIVACY, problem)
+        if spec.privacy.unit == "patient" and not names_patients(_records_file(site, assignment)):
+            raise PolicyRefusalError(Rule.PRIVACY, "register the records with a patient column")
+    if spec.training.secure_aggregation:
+        require_pinned_peers(site, assignment.members, enforcer)
     find_plugin(spec, site.model_cache)
     if workflow == "swarm":
         enforcer.load_keyring(site.site, assignment.members)
@@ -532,6 +621,9 @@ def _encode(
     file = _records_file(site, assignment)
     # Read even if cached, so that an edit or a withdrawal takes effect in the next inner round.
     records = enforcer.drop_withdrawn(read_records(file, spec.data, on_unusable))
+    if not strict and spec.privacy is not None and spec.privacy.unit == "patient":
+        reasons += ["the record names no patient" for record in records if record.patient is None]
+        records = [record for record in records if record.patient is not None]
     if strict and not records:
         # The encoder would misreport an empty list as records that are too long.
         raise PolicyRefusalError(Rule.MIN_RECORDS, "there are 0 usable records: all were withdrawn")
@@ -598,12 +690,25 @@ def _report_statistics(site: SiteFile, assignment: Assignment, enforcer: Enforce
         )
         for use in ("train", "evaluate")
     )
-    enforcer.begin_work(len(records := training.records + heldout.records))
-    statistics = compute_statistics(
-        kind, get_strata(spec.data), training, heldout, enforcer.min_group_records()
-    )
+    records, strata = training.records + heldout.records, get_strata(spec.data)
+    if spec.privacy is None:
+        enforcer.begin_work(len(records))
+        statistics = compute_statistics(kind, strata, training, heldout, enforcer.min_group_records())
+    else:
+        enforcer.begin_work(count_lines(_records_file(site, assignment)))
+        enforcer.charge_privacy()
+        statistics = compute_private_statistics(kind, strata, training, heldout, spec.privacy)
     enforcer.log_record_use(records, assignment.round_number)
-    return Reply(statistics=enforcer.release_result({}, SiteResult(statistics=statistics)).statistics)
+    return Reply(statistics=enforcer.release_result(SiteResult(statistics=statistics)).statistics)
+
+
+def _continue_masking(
+    site: SiteFile, assignment: Assignment, enforcer: Enforcer, transport: FileTransport, cache: SiteCache
+) -> Reply:
+    _admit_task(site, assignment, enforcer)
+    if (pending := cache.pending.get(site.site)) is None:
+        raise JobFailedError("the site has no result to mask; its process may have restarted")
+    return pending.respond(assignment, enforcer, transport)
 
 
 def _aggregate_updates(
@@ -640,8 +745,8 @@ def handle_assignment(
 ) -> Meta:
     """Train, evaluate, count or do a dry run at a site, as the server requests, and return the reply.
 
-    Failures are returned, not raised. The hospital's policy is enforced throughout: it may refuse the work,
-    add noise or redact an error, and what is sent is first written to the egress log. The task spec is also
+    Failures are returned, not raised. The hospital's policy is enforced throughout: it may refuse the work
+    or redact an error, and what is sent is first written to the egress log. The task spec is also
     stored in the site's state folder, for the hospital's staff to review.
 
     Args:
@@ -673,7 +778,7 @@ def handle_assignment(
             cache.free()
     heartbeat = SiteHeartbeat(name=site.site, certificate_expires_unix_s=site.certificate_expires_unix_s)
     # Dry runs are not counted in the summary. It covers the whole log, which is too slow for every step.
-    is_due = assignment.inner_round in (1, assignment.inner_rounds)
+    is_due = assignment.inner_round in (1, assignment.inner_rounds) and assignment.masking is None
     if is_failure(meta) or (is_due and not (assignment.is_precheck or assignment.is_dry_run)):
         # ValueError: a value exceeds the summary's limits. The reply is already charged, so send it without a
         # summary.
@@ -695,6 +800,8 @@ def _run_assignment(
     try:
         if site.state_folder is not None:
             store_offered_task(site.state_folder, TaskSpec.parse(assignment.spec.encode()))
+        if assignment.masking is not None:
+            return encode_reply(_continue_masking(site, assignment, enforcer, transport, cache))
         if assignment.is_dry_run or assignment.is_precheck:
             _dry_run(site, assignment, enforcer)
             return encode_reply(Reply())
@@ -740,7 +847,7 @@ def build_job_context(site: SiteFile, assignment: Assignment) -> JobContext:
         dataset=site.dataset,
         recipient=_describe_recipient(site, assignment),
         destination=assignment.destination,
-        is_aggregation=bool(assignment.updates),
+        is_aggregation=bool(assignment.updates or assignment.masking),
         approved_policy_digest=assignment.approved_policy_digests.get(site.site),
         round_number=assignment.round_number,
         inner_round=assignment.inner_round,

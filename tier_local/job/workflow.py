@@ -21,16 +21,20 @@ from contracts.buffers import split_buffer
 from contracts.digests import digest_chunks, sha256_digest
 from contracts.task import TaskSpec
 from contracts.task.parent import extract_adapter
-from contracts.task.training import StepRange, Training
+from contracts.task.training import MIN_MASKING_SITES, StepRange, Training
 from contracts.traffic import TrafficMeter
 from tier_local.errors import PROCESS_KILLED_MESSAGE, InvalidInputError, JobFailedError, SiteRefusalError
 from tier_local.files import mmap_chunks
+from tier_local.job import masked_sums
 from tier_local.job.exchange import (
     PARENT,
     Assignment,
     JobFile,
+    MaskedPart,
+    MaskRequest,
     Outcome,
     Reply,
+    UnmaskRequest,
     decode_failure,
     decode_refusal_rule,
 )
@@ -39,10 +43,13 @@ from tier_local.job.server_optimizer import ServerAdamW
 from tier_local.job.site_replies import FetchedReply, ReplyKind
 from tier_local.job.swarm import select_aggregator
 from tier_local.job.transfers import FileTransport, publish_adapter, publish_chunks
+from tier_local.privacy.masking import UnmaskedSum
 from tier_local.report import ExclusionReason, SiteLosses, finite_or_none
 from tier_local.rules import Rule
 from tier_local.training.schedule import compute_learning_rates
 from tier_local.training.scoring import StratumSums
+
+_WORK_TIME_SHARE, _MASKING_TIME_SHARE = 0.8, 0.3
 
 
 @dataclass(frozen=True)
@@ -65,6 +72,8 @@ class SiteRequest:
     turn: int = 0
     turns: int = 1
     """In a cycle, this request's position among those of its inner round, and their number."""
+    time_share: float = 1.0
+    """The fraction of its time that it may use. Secure aggregation needs the rest for later requests."""
 
     @property
     def min_replies(self) -> int:
@@ -74,6 +83,8 @@ class SiteRequest:
     @property
     def reply_kind(self) -> ReplyKind:
         """The kind of work requested from the sites."""
+        if (masking := self.assignment.masking) is not None:
+            return masking.part if isinstance(masking, MaskRequest) else "seed"
         return "precheck" if self.assignment.is_precheck else "average" if self.updates else "work"
 
     def publish(self, transport: FileTransport, manifest: Manifest, folder: Path) -> Assignment:
@@ -125,6 +136,12 @@ def run_workflow(
     }
     if job.kind == "train" and spec.training.workflow == "swarm":
         job = job.model_copy(update={"min_sites": len(job.sites)})
+    if spec.training.secure_aggregation and job.kind != "statistics":
+        if len(job.sites) < MIN_MASKING_SITES or job.destination == "site_report":
+            raise InvalidInputError(
+                f"secure aggregation needs at least {MIN_MASKING_SITES} sites, and allows no site report"
+            )
+        job = job.model_copy(update={"min_sites": max(job.min_sites, MIN_MASKING_SITES)})
     sites = _Participants(job, send, {name: data for name, data in files.items() if name not in adapters})
     assignment = Assignment.from_job(job, spec).model_copy(
         update={"adapter_digests": digests, "recipes": job.recipes}
@@ -135,9 +152,12 @@ def run_workflow(
             outcome = _train(sites, assignment, spec, adapters[PARENT], optimizer, result_file)
     elif job.kind == "statistics":
         outcome = _aggregate_statistics(sites.request(assignment, ()).values())
+    elif spec.training.secure_aggregation:
+        total = _SecureSums(sites, assignment, adapters.items()).collect("vote")
+        outcome = _aggregate_losses(spec, [masked_sums.read_vote_sums(spec, job.evaluated_adapters, total)])
     else:
         replies = sites.request(assignment, adapters.items())
-        outcome = _aggregate_losses(spec, list(replies.values()))
+        outcome = _aggregate_losses(spec, [each.sums for each in replies.values()])
         if job.destination == "site_report":
             outcome = outcome.model_copy(update={"site_losses": _list_site_losses(spec, replies, sites)})
     return outcome.model_copy(
@@ -161,15 +181,18 @@ class _Participants:
         self._has_asked = False
 
     def request(
-        self, assignment: Assignment, adapters: Iterable[tuple[str, Tensors]]
+        self, assignment: Assignment, adapters: Iterable[tuple[str, Tensors]], time_share: float = 1.0
     ) -> dict[str, FetchedReply]:
         """Send an assignment to all remaining sites; see `send`."""
-        return self.send(SiteRequest(assignment, self.active, adapters, self._proposals))
+        return self.send(
+            SiteRequest(assignment, self.active, adapters, self._proposals, time_share=time_share)
+        )
 
-    def send(self, request: SiteRequest) -> dict[str, FetchedReply]:
+    def send(self, request: SiteRequest, *, needs_all: bool = False) -> dict[str, FetchedReply]:
         """Return the successful replies in order of site name, or raise if too few sites remain."""
         needs_precheck, self._has_asked = not (self._has_asked or request.assignment.is_precheck), True
-        spare_sites = len(self.active) - self._job.min_sites
+        required = len(self.active) if needs_all else self._job.min_sites
+        spare_sites = len(self.active) - required
         replies = self._send(
             replace(request, meter=self.meter, spare_sites=spare_sites, needs_precheck=needs_precheck)
         )
@@ -181,11 +204,17 @@ class _Participants:
                 if rule := decode_refusal_rule(replies[site].meta):
                     self.refusals[site] = rule
         self.active = [site for site in self.active if site not in self.left_out]
-        if len(self.active) < self._job.min_sites:
-            raise self._explain_shortfall(replies)
+        if len(self.active) < required:
+            raise self._explain_shortfall(replies, required)
         return {site: replies[site] for site in self.active if site in request.sites}
 
-    def _explain_shortfall(self, replies: Mapping[str, FetchedReply]) -> Exception:
+    def restrict_to(self, cohort: Collection[str]) -> None:
+        """Leave out the sites that missed an earlier attempt, if all of its cohort remain and suffice."""
+        if len(set(cohort)) >= self._job.min_sites and set(cohort) <= set(self.active):
+            self.left_out |= {site: "no reply" for site in self.active if site not in cohort}
+            self.active = sorted(set(cohort))
+
+    def _explain_shortfall(self, replies: Mapping[str, FetchedReply], required: int) -> Exception:
         for site in sorted(replies):
             if (failure := decode_failure(replies[site].meta)) is not None:
                 if (rule := decode_refusal_rule(replies[site].meta)) is not None:
@@ -193,13 +222,57 @@ class _Participants:
                 exit_code, message = failure
                 error = InvalidInputError if exit_code is ExitCode.BAD_INPUT else JobFailedError
                 return error(f"site {site}: {message}")
-        deadline_unix_s, required = self._job.reply_deadline_unix_s, self._job.min_sites
+        deadline_unix_s = self._job.reply_deadline_unix_s
         is_time_up = deadline_unix_s is not None and time.time() >= deadline_unix_s
         why = "" if is_time_up else f": {PROCESS_KILLED_MESSAGE}"
         silent = ", ".join(site for site, reason in self.left_out.items() if reason == "no reply")
         return JobFailedError(
             f"{len(self.active)} sites replied, {required} are required; no reply from {silent}{why}"
         )
+
+
+class _SecureSums:
+    """Server side of `secure_aggregation`. The constructor has the sites do the work and send their keys."""
+
+    def __init__(
+        self, sites: _Participants, assignment: Assignment, adapters: Iterable[tuple[str, Tensors]]
+    ) -> None:
+        self.replies = sites.request(assignment, adapters, _WORK_TIME_SHARE)
+        self._sites, self._assignment = sites, assignment.model_copy(update={"recipes": {}})
+        self._is_cohort_fixed = False
+        cohorts = Counter(each.reply.earlier_cohort for each in self.replies.values())
+        sites.restrict_to(next((each for each, count in cohorts.items() if count == len(each)), ()))
+
+    def collect(self, part: MaskedPart, adapters: Sequence[tuple[str, Tensors]] = ()) -> UnmaskedSum:
+        """Have the sites mask their results, again after every drop-out, and unmask the sum."""
+        while True:
+            keys = {site: key for site in self._sites.active if (key := self.replies[site].reply.masking_key)}
+            uploads = self._request(MaskRequest(part=part, keys=keys), adapters)
+            if uploads.keys() == keys.keys():
+                break
+        self._is_cohort_fixed = True
+        signatures = {site: each.reply.cohort_signature or "" for site, each in uploads.items()}
+        seeds = self._request(UnmaskRequest(signatures=signatures), ())
+        return UnmaskedSum(
+            [each.encrypted_update for each in uploads.values() if each.encrypted_update],
+            [each.reply.self_mask_seed for each in seeds.values() if each.reply.self_mask_seed],
+        )
+
+    def average(self, spec: TaskSpec, start: Tensors, folder: Path) -> Tensors:
+        """Return the weighted mean of the sites' adapters or gradients, in a temporary file in `folder`."""
+        result = start
+        for part in masked_sums.list_parts(spec):
+            total = self.collect(part, [(PARENT, result)] if part == "lora_A" else [])
+            slices = masked_sums.apply_update_sum(spec, part, result, total)
+            result = spec.manifest.decode(mmap_chunks(spec.manifest.encode_slices(slices), folder))
+        return result
+
+    def _request(
+        self, step: MaskRequest | UnmaskRequest, adapters: Sequence[tuple[str, Tensors]]
+    ) -> dict[str, FetchedReply]:
+        assignment = self._assignment.model_copy(update={"masking": step})
+        request = SiteRequest(assignment, self._sites.active, adapters, time_share=_MASKING_TIME_SHARE)
+        return self._sites.send(request, needs_all=self._is_cohort_fixed)
 
 
 def _train(
@@ -219,10 +292,14 @@ def _train(
             by_site, trained = run(sites, assignment, spec, start)
             history.append(by_site)
             return spec.manifest.iter_chunks(trained)
-        replies = sites.request(assignment, [(PARENT, start)])
+        if training.secure_aggregation:
+            sums = _SecureSums(sites, assignment, [(PARENT, start)])
+            replies, tensors, weights = sums.replies, [sums.average(spec, start, result_file.parent)], [1]
+        else:
+            replies = sites.request(assignment, [(PARENT, start)])
+            weights = compute_site_weights(training, [each.reply.records for each in replies.values()])
+            tensors = [each.adapter for each in replies.values() if each.adapter is not None]
         history.append({site: each.reply for site, each in replies.items()})
-        weights = compute_site_weights(training, [each.reply.records for each in replies.values()])
-        tensors = [each.adapter for each in replies.values() if each.adapter is not None]
         if optimizer is None:
             return federated_average(tensors, weights, spec, start)
         step = StepRange(len(history) - 1, len(history), _count_inner_rounds(training, history[0]))
@@ -325,20 +402,21 @@ def _list_site_losses(
         site: SiteLosses(left_out=reason, rule=rules.get(site)) for site, reason in sites.left_out.items()
     }
     for site, reply in replies.items():
-        own = _aggregate_losses(spec, [reply])
+        own = _aggregate_losses(spec, [reply.sums])
         rows[site] = SiteLosses(records=own.records, losses_nats=own.losses_nats)
     return dict(sorted(rows.items()))
 
 
-def _aggregate_losses(spec: TaskSpec, replies: Sequence[FetchedReply]) -> Outcome:
-    names = sorted(replies[0].sums)
-    totals = {name: StratumSums.total([response.sums[name] for response in replies]) for name in names}
+def _aggregate_losses(spec: TaskSpec, sums: Sequence[Mapping[str, StratumSums]]) -> Outcome:
+    totals = {name: StratumSums.total([each[name] for each in sums]) for name in sorted(sums[0])}
     min_records = spec.data.min_stratum_records
+    losses = {name: total.loss_nats(min_records, spec.data.stratum_weights) for name, total in totals.items()}
+    if spec.privacy is not None:
+        # Noise can make losses negative. Shifting all of them keeps their differences, which decide a vote.
+        lowest = float(np.nanmin([0.0, *losses.values()]))
+        losses = {name: loss - lowest for name, loss in losses.items()}
     return Outcome(
         records=totals[PARENT].records,
         strata=totals[PARENT].count_strata(min_records),
-        losses_nats={
-            name: finite_or_none(total.loss_nats(min_records, spec.data.stratum_weights))
-            for name, total in totals.items()
-        },
+        losses_nats={name: finite_or_none(loss) for name, loss in losses.items()},
     )

@@ -7,9 +7,11 @@ import torch
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
+from contracts.task.adapter import Lora
 from contracts.task.data import LanguageData
 from tier_local.devices import AttnImplementation
 from tier_local.kinds.features import TOKEN_BINS
+from tier_local.training import public_init
 from tier_local.training.adapters import create_initial_adapter
 from tier_local.training.auto_class import load_config, resolve_auto_class
 from tier_local.training.causal_lm_model import CausalLmModel
@@ -56,6 +58,15 @@ class CausalLm(TaskKind[Example]):
         require_fits_context(draft, self.model_folder)
         base = load_model(self.model_folder, draft.base_model.precision, torch.device("cpu"))
         return create_initial_adapter(draft.adapter, base, draft.training.seed)
+
+    def initialize_from_texts(self, draft: TaskSpec, adapter: Tensors, public_texts: Path) -> Tensors:
+        """Run the public texts through the base model on the CPU, and fit LoRA's A matrices to them."""
+        if not isinstance(draft.adapter, Lora):
+            return super().initialize_from_texts(draft, adapter, public_texts)
+        examples = self.encode(public_init.read_public_texts(public_texts, draft.data)).examples
+        return public_init.initialize_from_texts(
+            self.load_model(draft, torch.device("cpu"), None), adapter, examples
+        )
 
     def export(self, spec: TaskSpec, tensors: Tensors, options: ExportOptions, folder: Path) -> None:
         """Write a PEFT adapter or a merged Transformers model, with the chat template used in training."""

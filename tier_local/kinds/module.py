@@ -276,7 +276,10 @@ class ModuleModel(TaskModel[ArrayExample]):
         with torch.random.fork_rng(devices=[]):
             torch.manual_seed(spec.training.seed)
             self.adapter = kind.attach(kind.build_model().to(device), spec.adapter)
-        self._batch_norms = self.adapter.batch_norms if isinstance(self.adapter, ModuleWeights) else []
+        self._batch_norms: list[nn.Module] = []
+        # Running statistics get no noise, so under differential privacy they keep their initial values.
+        if isinstance(self.adapter, ModuleWeights) and spec.privacy is None:
+            self._batch_norms = self.adapter.batch_norms
         if self._batch_norms and spec.training.gradient_averaging:
             raise InvalidInputError("gradient_averaging cannot update the model's batch normalization")
         self.adapter.module.eval()

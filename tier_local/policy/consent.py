@@ -43,6 +43,7 @@ CREATE TABLE IF NOT EXISTS uses (
     time_unix_s INTEGER, UNIQUE (task_digest, round, parent_digest, use, records)
 );
 CREATE TABLE IF NOT EXISTS vote_groups (min_records INTEGER NOT NULL, hashes BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS private_uses (task TEXT, unit BLOB, use TEXT, PRIMARY KEY (task, unit));
 """
 
 
@@ -180,6 +181,31 @@ class ConsentLedger:
         """
         rows = [(min_records, b"".join(group)) for group in groups]
         self._database.executemany("INSERT INTO vote_groups VALUES (?, ?)", rows)
+
+    def claim_units(self, task_digest: str, use: DataUse, unit_ids: Sequence[bytes]) -> list[bool]:
+        """Reserve patients or records for a private task's training or for its votes, whichever asks first.
+
+        Returns:
+            For each of `unit_ids`, whether it is reserved for `use`.
+        """
+        hashes = list(map(self.keyed_hash, unit_ids))
+        self._add_private_uses((task_digest, each, use) for each in hashes)
+        uses = dict(
+            self._database.execute("SELECT unit, use FROM private_uses WHERE task = ?", [task_digest])
+        )
+        return [uses[each] == use for each in hashes]
+
+    def copy_private_uses(self, folder: Path) -> None:
+        """Add the reservations of `claim_units` from a newer copy of this ledger, if `folder` has one."""
+        if (file := folder.resolve() / LEDGER_FILE).exists():
+            with closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", uri=True)) as other:
+                rows = other.execute("SELECT * FROM private_uses").fetchall()
+            if rows and (folder / KEY_FILE).read_bytes() != self._key:
+                raise PolicyRefusalError(Rule.CONSENT, f"{file} has another key than this site's ledger")
+            self._add_private_uses(rows)
+
+    def _add_private_uses(self, rows: Iterable[tuple[str, bytes, str]]) -> None:
+        self._database.executemany("INSERT OR IGNORE INTO private_uses VALUES (?, ?, ?)", rows)
 
     def keyed_hash(self, content: bytes) -> bytes:
         """Return the truncated HMAC-SHA256 of `content` under the consent database's secret key."""

@@ -2,8 +2,7 @@
 
 from collections.abc import Iterator
 
-from tier_local.policy import privacy
-from tier_local.policy.schema import Policy, PrivacySettings
+from tier_local.policy.schema import Policy
 
 ANY_TASK_WARNING = (
     "any; the network's server can run any task it likes, including one that extracts records verbatim"
@@ -38,6 +37,7 @@ def _describe(policy: Policy) -> Iterator[str]:
     yield f"epochs per round: {_format_limit(work.max_epochs_per_round)}"
     yield f"steps in 24 hours: {_format_limit(work.max_steps_per_day)}"
     yield f"total steps per task: {_format_limit(work.max_steps_per_task)}"
+    yield f"total epochs per task: {_format_limit(work.max_epochs_per_task)}"
     memory = policy.resources.max_memory_bytes
     yield f"memory: {'no limit' if memory is None else f'at most {memory / _GIB:.1f} GiB'}"
     fraction = policy.resources.gpu_memory_fraction
@@ -46,7 +46,7 @@ def _describe(policy: Policy) -> Iterator[str]:
     yield f"records: at least {policy.min_records}"
     yield f"records per reported count or sum: at least {policy.min_group_records}"
     yield f"replies that depend on records, in 24 hours: {_format_limit(policy.max_replies_per_day)}"
-    yield from _describe_privacy(policy.privacy)
+    yield from _describe_privacy(policy)
     yield f"gradients of single batches: {'shared' if policy.share_gradients else 'not shared'}"
     yield f"error messages: {'shared' if policy.share_error_messages else 'not shared'}"
     yield f"egress summary: {'shared with the hub' if policy.share_egress_summary else 'not shared'}"
@@ -62,40 +62,20 @@ def _describe_hours(policy: Policy) -> Iterator[str]:
         yield f"hours: {window.start} to {window.end} ({policy.hours.time_zone}), starting on {days}"
 
 
-def _describe_privacy(settings: PrivacySettings | None) -> Iterator[str]:
-    if settings is None:
-        yield "privacy: updates are sent without noise"
-        return
-    cost = privacy.mu_squared_per_update(settings)
-    epsilon = privacy.compute_epsilon(cost, settings.delta)
-    yield (
-        f"privacy: updates are clipped to {settings.clip_norm:g} and get noise of "
-        f"{settings.noise_multiplier:g} times that; "
-        f"one update is ({epsilon:.2f}, {settings.delta:g})-private for the whole hospital"
-    )
-    updates = max_updates_per_year(settings)
-    yield f"privacy: ε at most {settings.max_epsilon_per_year:g} in 365 days: {updates} updates"
-    exact = "are sent without noise and are not covered by ε"
-    withheld = "are withheld, and evaluations are refused"
-    yield f"privacy: counts and losses {exact if settings.metrics == 'exact' else withheld}"
-
-
-def max_updates_per_year(settings: PrivacySettings) -> int:
-    """Return how many updates a hospital can send in 365 days within its differential privacy budget ε."""
-    cost = privacy.mu_squared_per_update(settings)
-
-    def is_enough_for(updates: int) -> bool:
-        return privacy.compute_epsilon(updates * cost, settings.delta) <= settings.max_epsilon_per_year
-
-    # ε grows with each update: double the count until it exceeds the budget, then bisect.
-    high = 1
-    while is_enough_for(high):
-        high *= 2
-    low = 0
-    while high - low > 1:
-        middle = (low + high) // 2
-        low, high = (middle, high) if is_enough_for(middle) else (low, middle)
-    return low
+def _describe_privacy(policy: Policy) -> Iterator[str]:
+    if (limits := policy.privacy) is None:
+        yield "differential privacy: not required"
+    else:
+        yield (
+            f"differential privacy: required per {limits.unit}, with ε ≤ {limits.max_epsilon_per_task:g} "
+            f"per task and {limits.max_epsilon_per_dataset:g} per data set, and δ ≤ {limits.delta:g}"
+        )
+    if (masking := policy.secure_aggregation) is None:
+        yield "secure aggregation: not set up"
+    else:
+        yield f"secure aggregation: required, in sums of at least {masking.min_sites} hospitals"
+        yield from (f"secure aggregation: {name} with the key {key}" for name, key in masking.peers.items())
+    yield f"AUC of membership inference on an update without noise: {_format_limit(policy.max_attack_auc)}"
 
 
 def _format_names(names: tuple[str, ...] | str) -> str:

@@ -16,12 +16,14 @@ import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import lru_cache
+from operator import not_
 from pathlib import Path
 from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from collegium.system.files import atomic_write, sync_folder, wait_for_lock
+from contracts.api.status import Privacy
 from contracts.audit.hash_chain import (
     MAX_SAFE_INTEGER,
     ChainedRow,
@@ -32,7 +34,9 @@ from contracts.audit.hash_chain import (
 )
 from contracts.digests import Digest
 from contracts.sanitize import describe_validation_error
+from contracts.task.privacy import DifferentialPrivacy
 from tier_local.errors import PolicyRefusalError
+from tier_local.policy.schema import DataUse
 from tier_local.rules import Rule
 
 LOG_FILE = "egress.jsonl"
@@ -52,7 +56,6 @@ PayloadKind = Literal[
     "summary",
 ]
 _Count = Annotated[int, Field(ge=0, le=MAX_SAFE_INTEGER)]
-_Positive = Annotated[float, Field(gt=0, allow_inf_nan=False)]
 
 
 class _Entry(BaseModel):
@@ -75,20 +78,6 @@ class Payload(BaseModel):
     digest: Digest
 
 
-class PrivacyCost(BaseModel):
-    """The differential privacy cost of sending one noised update."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid", strict=True)
-
-    clip_norm: _Positive
-    noise_multiplier: _Positive
-    mu_squared: Annotated[float, Field(ge=0, allow_inf_nan=False)]
-    """Squared parameter of Gaussian differential privacy; these add up. 0 when stored bytes are resent."""
-    delta: _Positive
-    annual_epsilon: Annotated[float, Field(ge=0, allow_inf_nan=False)]
-    """ε spent in the 365 days up to and including this row."""
-
-
 class TrainingEvent(_Entry):
     """Log entry for training that was started."""
 
@@ -103,16 +92,45 @@ class EgressEvent(_Entry):
     kind: Literal["egress"] = "egress"
     recipient: Annotated[str, Field(min_length=1, max_length=200)]
     payloads: Annotated[tuple[Payload, ...], Field(min_length=1, max_length=8, strict=False)]
-    privacy_cost: PrivacyCost | None = None
-    """None if the policy adds no noise, or if no adapter was sent."""
+    privacy_cost: dict[str, float] | None = None
+    """Unused. It stays because the hashes of existing rows cover it."""
+    charge: int | None = Field(None, exclude_if=not_)
+    """The `PrivacyEvent` that pays for this release: 1 for the log's first, and so on."""
     depends_on_records: bool = False
     """Whether the records were opened for this reply; such replies count against the policy's limit."""
+
+
+class PrivacyEvent(_Entry):
+    """Log entry for a charge to the privacy budget. It pays for one release."""
+
+    kind: Literal["privacy"] = "privacy"
+    dataset: str
+    settings: DifferentialPrivacy
+    use: DataUse
+    count: _Count
+    """Training steps, or else jobs."""
+    is_assumed: bool
+    """Whether it stands for work whose own rows may have been lost with the machine."""
+    task_total: Privacy
+    dataset_total: Privacy
+    """Both totals include this charge."""
+
+
+class UnmaskingEvent(_Entry):
+    """Log entry for a sum that the site let the server unmask. `parent_digest` is the starting adapter's."""
+
+    kind: Literal["unmasking"] = "unmasking"
+    use: DataUse
+    cohort: Annotated[tuple[str, ...], Field(strict=False)]
+
+
+Entry = TrainingEvent | EgressEvent | PrivacyEvent | UnmaskingEvent
 
 
 class EgressRow(ChainedRow):
     """A log entry with its position and hashes in the chain."""
 
-    entry: Annotated[TrainingEvent | EgressEvent, Field(discriminator="kind")]
+    entry: Annotated[Entry, Field(discriminator="kind")]
 
 
 class _Head(BaseModel):
@@ -139,7 +157,7 @@ class EgressLog:
         """The newest row's time; 0 in an empty log."""
         return max((row.entry.time_unix_s for row in self._rows), default=0)
 
-    def append(self, entry: TrainingEvent | EgressEvent) -> EgressRow:
+    def append(self, entry: Entry) -> EgressRow:
         """Append an entry to the hash chain, fsync it, update `head.json`, and return the new row.
 
         Raises:

@@ -11,7 +11,7 @@ import hashlib
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -33,24 +33,25 @@ from tier_local.errors import (
     PolicyRefusalError,
 )
 from tier_local.network import SiteName
-from tier_local.policy import budgets, consent, privacy, resources, stored_updates, vote_groups
+from tier_local.policy import budgets, consent, resources, vote_groups
 from tier_local.policy.egress import (
     EgressEvent,
     EgressLog,
     Payload,
     PayloadKind,
-    PrivacyCost,
     TrainingEvent,
+    UnmaskingEvent,
     lock_egress_log,
 )
 from tier_local.policy.egress_summary import summarize_egress
 from tier_local.policy.peers import Keyring, format_public_key, load_peer_key
+from tier_local.policy.privacy_budget import RESTORED_FILE, TaskAccount
 from tier_local.policy.schema import (
     DataUse,
     Destination,
     Policy,
-    PrivacySettings,
     ResourceLimits,
+    SecureAggregation,
     WorkRequest,
     find_refusals,
     read_policy,
@@ -90,7 +91,7 @@ class JobContext:
     """The name of the data set in `data_folder`; None for the site's default one."""
     destination: Destination = "consortium"
     is_aggregation: bool = False
-    """Whether the site only averages a swarm's updates, which reads no record and spends no budget."""
+    """Whether the site only averages or masks updates, which reads no record and spends no budget."""
 
     @property
     def start_digest(self) -> str:
@@ -148,9 +149,6 @@ class Enforcer(Protocol):
     def min_group_records(self) -> int:
         """Return the fewest patient records that a count or loss sum sent to the server may cover."""
 
-    def withholds_metrics(self) -> bool:
-        """Return whether the hospital's policy forbids sending record counts and losses to the server."""
-
     def trainable_mask(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
         """Return for each completion length, in tokens, whether the policy permits training on it."""
 
@@ -160,6 +158,24 @@ class Enforcer(Protocol):
         A training job's steps are counted against the policy's daily and per-task limits, unless an earlier
         attempt at the same work was charged for them (`is_paid`).
         """
+
+    def charge_privacy(self) -> None:
+        """Charge the job to the privacy budget, if the task has one. Call before computing a new result."""
+
+    def claim_units(self, unit_ids: Sequence[bytes]) -> Sequence[bool]:
+        """Return which patients a private job may use: the task never both trains and votes on one."""
+
+    def max_attack_auc(self) -> float | None:
+        """Return the AUC of membership inference above which an update must not be sent, if there is one."""
+
+    def secure_aggregation(self) -> SecureAggregation | None:
+        """Return the peers that the hospital's policy pins for masking, or None if there is no policy."""
+
+    def find_cohort(self, start_digest: str) -> tuple[str, ...]:
+        """Return the sites of the sums that were unmasked for this task, use and adapter; maybe none."""
+
+    def log_unmasking(self, start_digest: str, cohort: tuple[str, ...]) -> None:
+        """Write to the egress log that a sum is being unmasked. Refuses if an earlier one had other sites."""
 
     def select_device(self, setting: DeviceSetting) -> "torch.device":
         """Return the device to work on, within the hospital policy's GPU limits. Imports torch."""
@@ -185,13 +201,8 @@ class Enforcer(Protocol):
         The release of the summary is itself written to the egress log.
         """
 
-    def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
+    def release_result(self, result: SiteResult) -> SiteResult:
         """Apply the policy to a job's result, write it to the egress log, and return what may be sent.
-
-        Args:
-            parent: The adapter that training started from; noise is applied to the difference.
-            result: The raw result. The policy may require differential privacy noise, or removing the
-                metrics.
 
         Raises:
             PolicyRefusalError: The policy forbids sending the result.
@@ -241,16 +252,34 @@ class AllowAllEnforcer:
         """Return 1: without a policy, a reported count or loss sum may cover a single record."""
         return 1
 
-    def withholds_metrics(self) -> bool:
-        """Return False: without a policy, record counts and losses may be sent to the server."""
-        return False
-
     def trainable_mask(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
         """Return True for every record: without a policy, no completion is too long to train on."""
         return [True] * len(completion_lengths)
 
     def begin_work(self, records: int, *, is_paid: bool = False) -> None:
         """Let the job start; a site without a policy has no limits on records or training steps."""
+
+    def charge_privacy(self) -> None:
+        """Do nothing; a site without a policy adds a task's noise, but keeps no budget."""
+
+    def claim_units(self, unit_ids: Sequence[bytes]) -> Sequence[bool]:
+        """Return True for every patient; a site without a policy does not track their use."""
+        return [True] * len(unit_ids)
+
+    def max_attack_auc(self) -> float | None:
+        """Return None; a site without a policy does not test its updates."""
+        return None
+
+    def secure_aggregation(self) -> SecureAggregation | None:
+        """Return None; a site without a policy pins no peers."""
+        return None
+
+    def find_cohort(self, start_digest: str) -> tuple[str, ...]:
+        """Return no sites; a site without a policy remembers no sums."""
+        return ()
+
+    def log_unmasking(self, start_digest: str, cohort: tuple[str, ...]) -> None:
+        """Do nothing; a site without a policy has no egress log."""
 
     def select_device(self, setting: DeviceSetting) -> "torch.device":
         """Resolve a `device` setting, such as `auto`, to a torch device, without limiting GPU memory."""
@@ -270,8 +299,8 @@ class AllowAllEnforcer:
         """Return None; a site without a policy has no egress log to summarize."""
         return None
 
-    def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
-        """Return a job's result unchanged for sending to the server, without noise or logging."""
+    def release_result(self, result: SiteResult) -> SiteResult:
+        """Return a job's result unchanged for sending to the server, without logging."""
         return result
 
     def load_keyring(self, site: str, members: Sequence[str]) -> Keyring:
@@ -296,7 +325,7 @@ class DenyAllEnforcer(AllowAllEnforcer):
         """Raise `PolicyRefusalError` for any task, because this deployed site has no policy."""
         raise PolicyRefusalError(Rule.POLICY_FILE, "no policy is configured for this site")
 
-    def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
+    def release_result(self, result: SiteResult) -> SiteResult:
         """Raise `PolicyRefusalError`, because no result may leave a deployed site that has no policy."""
         raise PolicyRefusalError(Rule.POLICY_FILE, "no policy is configured for this site")
 
@@ -311,7 +340,7 @@ class PolicyEnforcer:
     Args:
         job_context: The job to be checked.
         policy_file: The hospital's policy.
-        state_folder: Holds the egress log, the consent ledger, stored updates and the local log.
+        state_folder: Holds the egress log, the consent ledger and the local log.
         now_unix_s: The clock.
         ignore_hours: Skip the `hours` rule, for checks that the hospital's own staff run.
     """
@@ -331,8 +360,7 @@ class PolicyEnforcer:
         self._records = self._paid_steps = 0
         self._round_steps: int | None = None
         """Fixed by `begin_work`, even if fewer records then prove usable."""
-        self._withdrawn: set[bytes] = set()
-        self._has_read_records = False
+        self._has_read_records = self._is_new_result = False
         self._next_check_s = 0.0
 
     def admit(self, spec: TaskSpec, paid_steps: int = 0) -> None:
@@ -357,19 +385,18 @@ class PolicyEnforcer:
                 spec.training.max_inner_rounds - context.inner_round + 1 if context.use == "train" else 1
             )
             _require_reply_quota(policy, log, now_unix_s, replies)
+            count = 1
             if context.use == "train":
-                self._require_steps(policy, log, now_unix_s)
-                # A retry may resend an update that was already charged. That is known only once the parent
-                # has arrived.
-                if not budgets.has_charged_update(log.rows, spec.digest, context.start_digest):
-                    self._privacy_cost(policy.privacy, log, now_unix_s, updates=replies)
+                steps = self._require_steps(policy, log, now_unix_s)
+                count = max(0, steps.total - steps.start - paid_steps)
+            if spec.privacy is not None:
+                self._open_account(policy, log).require(context.use, count)
         resources.limit_memory(policy.resources)
 
     def drop_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
         """Return the records whose patients have not withdrawn consent, according to the consent database."""
         self._has_read_records = True
         with consent.open_ledger(self._state_folder) as ledger:
-            self._withdrawn = ledger.withdrawn_hashes()
             return ledger.without_withdrawn(records)
 
     def hash_permissions(self) -> str:
@@ -401,7 +428,7 @@ class PolicyEnforcer:
             _require_reply_quota(policy, log, now_unix_s)
             if self._job_context.use == "train":
                 self._require_steps(policy, log, now_unix_s)
-            log.append(self._build_event(policy.digest, now_unix_s, (_json_payload("dry_run", {}),), None))
+            log.append(self._build_event(policy.digest, now_unix_s, (_json_payload("dry_run", {}),)))
 
     def select_for_vote(self, records: Sequence[Record], data: Data) -> Mapping[int, bool]:
         """Choose the held-out records to evaluate, so that no reported loss can single out a patient.
@@ -428,10 +455,6 @@ class PolicyEnforcer:
     def min_group_records(self) -> int:
         """Return the fewest records that the policy lets a count or loss sum sent to the server cover."""
         return self._permitting_policy(self._admitted()).min_group_records
-
-    def withholds_metrics(self) -> bool:
-        """Return whether the hospital's policy forbids sending record counts and losses to the server."""
-        return self._permitting_policy(self._admitted()).withholds_metrics
 
     def trainable_mask(self, completion_lengths: Sequence[int]) -> Sequence[bool]:
         """Return for each completion length, in tokens, whether the hospital's policy permits training on it.
@@ -471,6 +494,60 @@ class PolicyEnforcer:
                     parent_digest=self._job_context.start_digest,
                     policy_digest=policy.digest,
                     steps=0 if is_paid else len(steps),
+                )
+            )
+
+    def charge_privacy(self) -> None:
+        """Charge the job to the privacy budget, if the task has one.
+
+        Raises:
+            PolicyRefusalError: The policy now forbids the job, the budget is spent, or the log is unusable.
+        """
+        if (spec := self._admitted()).privacy is not None:
+            policy, self._is_new_result = self._permitting_policy(spec), True
+            with lock_egress_log(self._state_folder) as log:
+                self._charge(policy, log)
+
+    def claim_units(self, unit_ids: Sequence[bytes]) -> Sequence[bool]:
+        """Reserve patients for this job's use; return False for those that the other use has taken."""
+        with consent.open_ledger(self._state_folder) as ledger:
+            return ledger.claim_units(self._admitted().digest, self._job_context.use, unit_ids)
+
+    def max_attack_auc(self) -> float | None:
+        """Return the policy's limit on the AUC of membership inference, if it has one."""
+        return self._permitting_policy(self._admitted()).max_attack_auc
+
+    def secure_aggregation(self) -> SecureAggregation | None:
+        """Return the policy's peers for masking. It has them whenever it permits a task that needs them."""
+        return self._permitting_policy(self._admitted()).secure_aggregation
+
+    def find_cohort(self, start_digest: str) -> tuple[str, ...]:
+        """Return the sites of the sums that the egress log shows for this task, use and starting adapter."""
+        with lock_egress_log(self._state_folder) as log:
+            return self._find_cohort(log, start_digest)
+
+    def log_unmasking(self, start_digest: str, cohort: tuple[str, ...]) -> None:
+        """Write to the egress log that the site lets the server unmask a sum over `cohort`.
+
+        Raises:
+            PolicyRefusalError: An earlier sum had other sites, so that the difference would expose them.
+        """
+        spec = self._admitted()
+        policy = self._permitting_policy(spec)
+        with lock_egress_log(self._state_folder) as log:
+            if (earlier := self._find_cohort(log, start_digest)) not in ((), cohort):
+                raise PolicyRefusalError(
+                    Rule.SECURE_AGGREGATION,
+                    f"the server has the sum of {', '.join(earlier)}, and wants that of {', '.join(cohort)}",
+                )
+            log.append(
+                UnmaskingEvent(
+                    time_unix_s=self._checked_time(log),
+                    task_digest=spec.digest,
+                    parent_digest=start_digest,
+                    policy_digest=policy.digest,
+                    use=self._job_context.use,
+                    cohort=cohort,
                 )
             )
 
@@ -524,21 +601,15 @@ class PolicyEnforcer:
             raise PolicyRefusalError(Rule.TASKS, "a summary is sent only with a reply about an approved task")
         with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._checked_time(log)
-            summary = summarize_egress(log.rows, policy.privacy, now_unix_s)
+            summary = summarize_egress(log.rows, policy)
             payload = _json_payload("summary", summary.model_dump(mode="json"))
-            log.append(self._build_event(policy.digest, now_unix_s, (payload,), None))
+            log.append(self._build_event(policy.digest, now_unix_s, (payload,)))
         return summary
 
-    def release_result(self, parent: Tensors, result: SiteResult) -> SiteResult:
+    def release_result(self, result: SiteResult) -> SiteResult:
         """Apply the policy to a job's result, write it to the egress log, and return what may be sent.
 
-        If the policy requires differential privacy, the update is clipped, gets Gaussian noise, and counts
-        against the yearly budget. It is also stored, so that a retry resends the same bytes at no further
-        cost. Metrics are removed if the policy withholds them.
-
-        Args:
-            parent: The adapter that training started from; noise is applied to the difference.
-            result: The raw result.
+        The result of a private task uses up one charge, unless it is a stored update that was sent before.
 
         Raises:
             PolicyRefusalError: The policy now forbids the job, a sum covers too few records, the reply limit
@@ -547,24 +618,19 @@ class PolicyEnforcer:
         spec = self._admitted()
         policy = self._permitting_policy(spec)
         self._require_records(policy, self._records)
-        if any(sums.has_group_below(policy.min_group_records) for sums in result.sums.values()):
+        has_small_group = any(sums.has_group_below(policy.min_group_records) for sums in result.sums.values())
+        if has_small_group and spec.privacy is None:
             raise PolicyRefusalError(Rule.MIN_RECORDS, "min_group_records was raised during the vote")
-        if policy.withholds_metrics:
-            result = replace(result, metrics={})
+        payloads, charge = tuple(_build_payloads(spec, result)), None
         with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._checked_time(log)
             _require_reply_quota(policy, log, now_unix_s)
-            privacy_cost = None
-            if policy.privacy is not None and result.adapter is not None:
-                noised, privacy_cost = self._add_noise(
-                    policy.privacy, parent, result.adapter, log, now_unix_s
-                )
-                result = replace(result, adapter=noised)
-            log.append(
-                self._build_event(
-                    policy.digest, now_unix_s, tuple(_build_payloads(spec, result)), privacy_cost
-                )
-            )
+            if spec.privacy is not None:
+                if not self._is_new_result:
+                    charge = self._open_account(policy, log).find_charge(payloads)
+                # Normally this finds the job's own charge, but a concurrent job may have used that.
+                charge = charge or self._charge(policy, log)
+            log.append(self._build_event(policy.digest, now_unix_s, payloads, charge))
         return result
 
     def load_keyring(self, site: str, members: Sequence[str]) -> Keyring:
@@ -594,7 +660,7 @@ class PolicyEnforcer:
         policy, (payload,) = self._permitting_policy(spec), _build_payloads(spec, SiteResult(adapter=average))
         with lock_egress_log(self._state_folder) as log:
             payloads = (payload.model_copy(update={"kind": "average"}),)
-            log.append(self._build_event(policy.digest, self._checked_time(log), payloads, None))
+            log.append(self._build_event(policy.digest, self._checked_time(log), payloads))
 
     def redact_error(self, error: InnerRoundError) -> InnerRoundError:
         """Return a version of an error that is safe to send to the server, and log both versions.
@@ -637,7 +703,7 @@ class PolicyEnforcer:
                     "refusal" if isinstance(redacted, PolicyRefusalError) else "failure", body
                 )
                 policy_digest = ZERO_DIGEST if policy is None else policy.digest
-                log.append(self._build_event(policy_digest, time_unix_s, (payload,), None))
+                log.append(self._build_event(policy_digest, time_unix_s, (payload,)))
         except PolicyRefusalError as refused:
             _append_site_log(self._state_folder, refused.detail)
             return refused
@@ -694,7 +760,7 @@ class PolicyEnforcer:
         records = round_down_count(records, policy.min_group_records)
         max_epochs = policy.work.max_epochs_per_round
         steps = self._round_steps or spec.training.select_steps(records, inner_round=1).total
-        epochs = steps * min(spec.training.batch_size, records) / records
+        epochs = _count_epochs(spec, steps, records)
         if training and max_epochs is not None and epochs > max_epochs:
             raise PolicyRefusalError(
                 Rule.EPOCHS_PER_ROUND,
@@ -706,9 +772,15 @@ class PolicyEnforcer:
         spec = self._admitted()
         records = round_down_count(self._records, policy.min_group_records)
         steps = spec.training.select_steps(records, self._job_context.inner_round)
-        _require_step_budget(
-            policy, spec, max(0, steps.total - steps.start - self._paid_steps), log, now_unix_s
-        )
+        unpaid = max(0, steps.total - steps.start - self._paid_steps)
+        _require_step_budget(policy, spec, unpaid, log, now_unix_s)
+        if records and (limit := policy.work.max_epochs_per_task) is not None:
+            epochs = _count_epochs(spec, budgets.count_task_steps(log.rows, spec.digest) + unpaid, records)
+            if epochs > limit:
+                raise PolicyRefusalError(
+                    Rule.EPOCHS_PER_TASK,
+                    f"the task would reach {epochs:.2f} epochs, but the policy permits {limit:g}",
+                )
         return steps
 
     def _checked_time(self, log: EgressLog) -> int:
@@ -720,50 +792,25 @@ class PolicyEnforcer:
             )
         return max(now_unix_s, log.newest_unix_s)
 
-    def _add_noise(
-        self, settings: PrivacySettings, parent: Tensors, trained: Tensors, log: EgressLog, now_unix_s: int
-    ) -> tuple[Tensors, PrivacyCost | None]:
-        """Return the noised update and its cost, reusing the stored one if this is a retry."""
+    def _open_account(self, policy: Policy, log: EgressLog) -> TaskAccount:
         spec = self._admitted()
-        path = stored_updates.build_update_path(
-            self._state_folder,
-            spec=spec,
-            parent=parent,
-            parent_digest=self._job_context.parent_digest,
-            round_number=self._job_context.round_number,
-            inner_round=self._job_context.inner_round,
-            settings=settings,
-            withdrawn=self._withdrawn,
-        )
-        if (stored := stored_updates.load_update(path, spec.manifest)) is not None:
-            # If the process was killed between storing and logging, the update is not charged yet.
-            is_paid = budgets.was_charged(log.rows, _build_payloads(spec, SiteResult(adapter=stored))[0])
-            return stored, self._privacy_cost(settings, log, now_unix_s, updates=0 if is_paid else 1)
-        privacy_cost = self._privacy_cost(settings, log, now_unix_s, updates=1)
-        noised = privacy.clip_and_add_noise(parent, trained, settings)
-        stored_updates.store_update(path, spec, noised)
-        return noised, privacy_cost
-
-    def _privacy_cost(
-        self, settings: PrivacySettings | None, log: EgressLog, now_unix_s: int, *, updates: int
-    ) -> PrivacyCost | None:
-        """Return the cost of sending this many new updates, raising if it exceeds the budget."""
-        if settings is None:
-            return None
-        cost = updates * privacy.mu_squared_per_update(settings)
-        total = budgets.sum_mu_squared_in_year(log.rows, now_unix_s) + cost
-        epsilon = privacy.compute_epsilon(total, settings.delta)
-        if epsilon > settings.max_epsilon_per_year and updates:
+        assert spec.privacy is not None
+        if (self._state_folder / RESTORED_FILE).exists():
             raise PolicyRefusalError(
-                Rule.PRIVACY_BUDGET,
-                f"annual ε would be {epsilon:.3f}, but the policy permits {settings.max_epsilon_per_year}",
+                Rule.PRIVACY_BUDGET, "the site was restored from a backup; run `collegium privacy recover`"
             )
-        return PrivacyCost(
-            clip_norm=settings.clip_norm,
-            noise_multiplier=settings.noise_multiplier,
-            mu_squared=cost,
-            delta=settings.delta,
-            annual_epsilon=epsilon,
+        return TaskAccount(log, policy, spec.digest, spec.privacy)
+
+    def _charge(self, policy: Policy, log: EgressLog) -> int:
+        context, training = self._job_context, self._admitted().training
+        count = len(training.select_steps(0, context.inner_round)) if context.use == "train" else 1
+        return self._open_account(policy, log).charge(context.use, count, self._checked_time(log))
+
+    def _find_cohort(self, log: EgressLog, start_digest: str) -> tuple[str, ...]:
+        wanted = self._admitted().digest, self._job_context.use, start_digest
+        sums = (row.entry for row in log.rows if isinstance(row.entry, UnmaskingEvent))
+        return next(
+            (each.cohort for each in sums if (each.task_digest, each.use, each.parent_digest) == wanted), ()
         )
 
     def _build_event(
@@ -771,7 +818,7 @@ class PolicyEnforcer:
         policy_digest: str,
         time_unix_s: int,
         payloads: tuple[Payload, ...],
-        privacy_cost: PrivacyCost | None,
+        charge: int | None = None,
     ) -> EgressEvent:
         return EgressEvent(
             time_unix_s=time_unix_s,
@@ -780,7 +827,7 @@ class PolicyEnforcer:
             policy_digest=policy_digest,
             recipient=self._job_context.recipient,
             payloads=payloads,
-            privacy_cost=privacy_cost,
+            charge=charge,
             depends_on_records=self._has_read_records and payloads[0].kind != "summary",
         )
 
@@ -810,6 +857,12 @@ def round_down_count(records: int, min_group_records: int) -> int:
     Anything that the network's server can observe must be derived from the rounded count.
     """
     return records - records % min_group_records
+
+
+def _count_epochs(spec: TaskSpec, steps: int, records: int) -> float:
+    if spec.privacy is not None:
+        return steps * spec.privacy.sample_rate
+    return steps * min(spec.training.batch_size, records) / records
 
 
 def _is_over_quota(policy: Policy, log: EgressLog, now_unix_s: int, replies: int = 1) -> bool:

@@ -1,7 +1,8 @@
 """Schema and loader of a hospital's policy file, and the rules that need no stored state.
 
 The policy is a JSON file at the hospital (`collegium.policy/1`, see `docs/reference/hospital-policy.md`).
-Every limit is required, so an omission can never permit anything: `null` means "no limit".
+Limits are required, and `null` means "no limit". Only three may be omitted, which equals `null`:
+`work.max_epochs_per_task`, `secure_aggregation` and `max_attack_auc`.
 The file is never cached.
 
 `enforcer` applies the policy, and `budgets` counts usage against its limits.
@@ -34,7 +35,8 @@ from contracts.digests import Digest, sha256_digest
 from contracts.sanitize import describe_validation_error
 from contracts.task import TaskSpec
 from contracts.task.base_model import Precision
-from contracts.task.training import PeerWorkflow, TrainerName
+from contracts.task.privacy import DifferentialPrivacy, PrivacyUnit, TargetDelta
+from contracts.task.training import MIN_MASKING_SITES, PeerWorkflow, TrainerName
 from tier_local.errors import PolicyRefusalError
 from tier_local.network import SiteName
 from tier_local.rules import Rule
@@ -102,6 +104,7 @@ class WorkLimits(_PolicyModel):
     max_epochs_per_round: Annotated[float, Field(gt=0, le=1_000_000)] | None
     max_steps_per_day: Steps | None
     max_steps_per_task: Steps | None
+    max_epochs_per_task: Annotated[float, Field(gt=0, le=1_000_000)] | None = Field(None, exclude_if=not_)
 
 
 class ResourceLimits(_PolicyModel):
@@ -137,17 +140,29 @@ class AllowedHours(_PolicyModel):
         return any(_covers(window, local.time(), today, yesterday) for window in self.windows)
 
 
-class PrivacySettings(_PolicyModel):
-    """Differential privacy settings: every update is clipped and gets Gaussian noise at the site."""
+class PrivacyLimits(_PolicyModel):
+    """The differential privacy that every task must have. The task itself sets the noise."""
 
-    clip_norm: Annotated[float, Field(gt=0, le=1e6)]
-    noise_multiplier: Annotated[float, Field(ge=0.01, le=1e6)]
-    """Standard deviation of the noise as a multiple of the clip norm."""
-    delta: Annotated[float, Field(ge=1e-15, le=0.01)]
-    max_epsilon_per_year: Annotated[float, Field(gt=0, le=1000)]
-    """Privacy budget over a sliding window of 365 days."""
-    metrics: Literal["exact", "withheld"]
-    """Counts and losses carry no noise. `withheld` keeps them at the site and refuses all evaluations."""
+    unit: PrivacyUnit
+    """`record` also permits tasks that protect whole patients."""
+    delta: TargetDelta
+    max_epsilon_per_task: Annotated[float, Field(gt=0, le=1000)]
+    max_epsilon_per_dataset: Annotated[float, Field(gt=0, le=1000)]
+    """The budget of all tasks on one data set together. It never renews."""
+
+
+class SecureAggregation(_PolicyModel):
+    """The hospitals with whose updates and votes this one's must be summed."""
+
+    peers: dict[SiteName, PeerKey]
+    """The SHA-256 fingerprint of each hospital's certificate key, including this one's."""
+    min_sites: Annotated[int, Field(ge=MIN_MASKING_SITES)]
+
+    @model_validator(mode="after")
+    def _check_peers(self) -> Self:
+        if not self.min_sites <= len(self.peers) == len(set(self.peers.values())):
+            raise ValueError("peers must list at least min_sites hospitals, each with a key of its own")
+        return self
 
 
 class Policy(_PolicyModel):
@@ -183,7 +198,10 @@ class Policy(_PolicyModel):
     """Minimum number of records that a count or a sum may describe; see ``vote_groups``."""
     max_replies_per_day: Annotated[int, Field(ge=1, le=10**9)] | None
     """Limit on replies that depend on records, in any 24 hours."""
-    privacy: PrivacySettings | None
+    privacy: PrivacyLimits | None
+    secure_aggregation: SecureAggregation | None = Field(None, exclude_if=not_)
+    max_attack_auc: Annotated[float, Field(gt=0.5, lt=1)] | None = Field(None, exclude_if=not_)
+    """Blocks an update without differential privacy on which membership inference does better than this."""
     share_gradients: bool
     """Whether a task may use gradient averaging, which sends the server the gradient of every batch."""
     share_error_messages: bool
@@ -204,14 +222,16 @@ class Policy(_PolicyModel):
 
     @model_validator(mode="after")
     def _check_gradients_and_noise(self) -> Self:
-        if self.share_gradients and self.privacy is not None:
-            raise ValueError(
-                "share_gradients: must be false if privacy is set, because gradients get no noise"
-            )
+        if self.share_gradients and (self.privacy or self.max_attack_auc):
+            raise ValueError("share_gradients: must be false, because gradients get neither noise nor a test")
+        if self.privacy and self.max_attack_auc:
+            raise ValueError("max_attack_auc: omit it if privacy is set, because ε would not cover a refusal")
         return self
 
     @model_validator(mode="after")
     def _check_peers(self) -> Self:
+        if self.secure_aggregation and self.site not in self.secure_aggregation.peers:
+            raise ValueError("secure_aggregation: peers must include this hospital")
         if "swarm" in self.workflows and self.site not in self.peers:
             raise ValueError(
                 "peers: swarm needs every hospital's `collegium hospital peer-key`, also your own"
@@ -223,19 +243,15 @@ class Policy(_PolicyModel):
         """SHA-256 of the policy as canonical JSON (RFC 8785), without approved tasks, data sets and plugins.
 
         A network signs this digest for each task, so it must not change when another task is approved or
-        revoked.
+        revoked. It also omits the peers of secure aggregation, which change with every renewed certificate.
         """
-        fields = self.model_dump(mode="json", by_alias=True, exclude={"task_datasets", "plugins"})
+        omitted: Any = {"task_datasets": True, "plugins": True, "secure_aggregation": {"peers"}}
+        fields = self.model_dump(mode="json", by_alias=True, exclude=omitted)
         return sha256_digest(rfc8785.dumps(fields if self.tasks == "any" else fields | {"tasks": []}))
 
     def approves(self, task_digest: str) -> bool:
         """Return whether the hospital approved the task with this spec digest, or opted in to any task."""
         return self.tasks == "any" or task_digest in self.tasks
-
-    @property
-    def withholds_metrics(self) -> bool:
-        """Whether only noised updates may leave the hospital: no counts, losses or votes."""
-        return self.privacy is not None and self.privacy.metrics == "withheld"
 
 
 @dataclass(frozen=True)
@@ -256,6 +272,8 @@ class WorkRequest:
     """Examples behind each gradient that is sent; None without gradient averaging."""
     plugin: str | None = None
     workflow: str = "fedavg"
+    privacy: DifferentialPrivacy | None = None
+    secure_aggregation: bool = False
     destination: Destination = "consortium"
 
     @classmethod
@@ -283,6 +301,8 @@ class WorkRequest:
             gradient_batch_size=spec.training.batch_size if sends_gradients else None,
             plugin=spec.plugin,
             workflow=spec.training.workflow if trains else "fedavg",
+            privacy=spec.privacy,
+            secure_aggregation=spec.training.secure_aggregation,
             destination=destination,
         )
 
@@ -342,8 +362,7 @@ def find_refusals(policy: Policy, request: WorkRequest, now_unix_s: float) -> It
             Rule.STEPS_PER_ROUND,
             f"the task needs {request.steps} steps per round, but the policy permits {max_steps}",
         )
-    if request.use != "train" and policy.withholds_metrics:
-        yield Refusal(Rule.METRICS, "the job returns metrics, but privacy.metrics withholds them")
+    yield from find_privacy_refusals(policy, request)
     if request.gradient_batch_size is not None:
         yield from _find_gradient_refusals(policy, request.gradient_batch_size, request.steps)
 
@@ -357,6 +376,28 @@ def find_plugin_refusal(policy: Policy, plugin: str | None) -> Refusal | None:
         f"the plugin {plugin} is not approved; get its wheel from your network, and review it with "
         "`collegium hospital plugin approve WHEEL`",
     )
+
+
+def find_privacy_refusals(policy: Policy, request: WorkRequest) -> Iterator[Refusal]:
+    """Yield the ways in which a task's differential privacy or secure aggregation violates the policy."""
+    limits, offered = policy.privacy, request.privacy
+    if limits is not None and offered is None:
+        yield Refusal(Rule.PRIVACY, "the policy requires differential privacy, but the task has none")
+    elif limits is not None and offered is not None:
+        if limits.unit == "patient" and offered.unit != "patient":
+            yield Refusal(Rule.PRIVACY, "the task protects records, but the policy requires patients")
+        if offered.epsilon > limits.max_epsilon_per_task or offered.delta > limits.delta:
+            yield Refusal(
+                Rule.PRIVACY,
+                f"the task has ε = {offered.epsilon:g} and δ = {offered.delta:g}, but the policy permits "
+                f"{limits.max_epsilon_per_task:g} and {limits.delta:g}",
+            )
+    if policy.secure_aggregation is not None and not request.secure_aggregation:
+        yield Refusal(
+            Rule.SECURE_AGGREGATION, "the policy requires secure aggregation, but the task has none"
+        )
+    elif policy.secure_aggregation is None and request.secure_aggregation:
+        yield Refusal(Rule.SECURE_AGGREGATION, "the task needs secure_aggregation.peers in the policy")
 
 
 def _find_gradient_refusals(policy: Policy, batch_size: int, steps: int) -> Iterator[Refusal]:

@@ -22,8 +22,9 @@ from contracts.task.data import (
     get_strata,
     is_builtin_kind,
 )
+from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.training import BUILTIN_TRAINER
-from tier_local.policy.schema import Policy
+from tier_local.policy.schema import Policy, WorkRequest, find_privacy_refusals
 
 MIN_STEPS = 10
 MIN_BATCH_SIZE = 8
@@ -32,6 +33,7 @@ MIN_MAX_TOKENS = 32
 MIN_VOTE_EXAMPLES = 64
 MAX_RANK = 64
 MAX_VIRTUAL_TOKENS = 128
+MAX_EPSILON, MAX_DELTA = 10, 1e-5
 CLIP_NORM_RANGE = (0.01, 100.0)
 LEARNING_RATE_RANGE = (1e-6, 0.05)
 LORA_SCALE_RANGE = (0.1, 32.0)
@@ -94,7 +96,24 @@ def describe_task(spec: TaskSpec) -> list[str]:
         ),
         ("Statistics", "rounded counts by label and feature, for the hub, if your policy lists that use"),
     ]
+    if (privacy := spec.privacy) is not None:
+        rows = list(
+            (dict(rows) | _describe_privacy(privacy, training.steps, f"{sent} of {values:,}")).items()
+        )
+    if training.secure_aggregation:
+        rows.append(("Masking", "your network's server sees updates and votes only as sums over hospitals"))
     return [sanitize_line(f"{label + ':':<13}{text}") for label, text in rows]
+
+
+def _describe_privacy(privacy: DifferentialPrivacy, steps: int, updates: str) -> dict[str, str]:
+    return {
+        "Each round": f"{steps} DP-SGD steps, each on {privacy.sample_rate:.2%} of your {privacy.unit}s",
+        "Sends": f"to your network's server: {updates} numbers per round, and for each vote your summed "
+        "held-out losses; all with noise",
+        "Statistics": "noisy counts by label and feature, for the hub, if your policy lists that use",
+        "Privacy": f"ε = {privacy.epsilon:g} and δ = {privacy.delta:g} per {privacy.unit}, for up to "
+        f"{privacy.max_steps} steps and {privacy.max_votes} votes; your site recomputes and enforces this",
+    }
 
 
 def _describe_texts(data: LanguageData) -> list[tuple[str, str]]:
@@ -130,7 +149,21 @@ def _describe_columns(data: ModuleData) -> list[tuple[str, str]]:
 
 def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:
     """Return a warning for each task or policy setting that could expose a single patient record."""
-    return [*_training_risks(spec), *_adapter_risks(spec), *_data_risks(spec), *_policy_risks(policy)]
+    refusals = find_privacy_refusals(policy, WorkRequest.from_spec(spec, "train", None))
+    risks = [Risk("refused_by_policy", f"Your site will refuse it: {each.detail}.") for each in refusals]
+    if spec.privacy is not None:
+        # Its guarantee holds whatever the other settings are.
+        return [*risks, *_privacy_risks(spec.privacy)]
+    return [*risks, *_training_risks(spec), *_adapter_risks(spec), *_data_risks(spec), *_policy_risks(policy)]
+
+
+def _privacy_risks(privacy: DifferentialPrivacy) -> Iterator[Risk]:
+    if privacy.epsilon > MAX_EPSILON or privacy.delta > MAX_DELTA:
+        yield Risk("weak_privacy", f"An ε above {MAX_EPSILON} or a δ above {MAX_DELTA:g} guarantees little.")
+    if privacy.unit == "record":
+        yield Risk(
+            "record_unit", "ε holds per record. A patient with several records is protected much less."
+        )
 
 
 def _training_risks(spec: TaskSpec) -> Iterator[Risk]:
@@ -275,10 +308,10 @@ def _policy_risks(policy: Policy) -> Iterator[Risk]:
         return
     yield Risk(
         "no_noise",
-        "Your policy adds no noise. Your network's server chooses the adapter that each round starts from, "
+        "The task adds no noise. Your network's server chooses the adapter that each round starts from, "
         "and a dishonest one can learn about single records under any task. Set `privacy` to prevent that.",
     )
-    if policy.work.max_steps_per_task is None:
+    if policy.work.max_steps_per_task is None and policy.work.max_epochs_per_task is None:
         yield Risk(
             "unlimited_steps",
             "Your policy does not limit the total steps of a task, so the server can repeat rounds and "

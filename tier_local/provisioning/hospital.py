@@ -144,8 +144,8 @@ class HospitalSettings(BaseModel):
 def build_default_policy(site: str, data_folder: Path) -> dict[str, object]:
     """Return a new hospital's policy as JSON data: it permits no work until a task is approved.
 
-    Approved tasks may train and evaluate on `data_folder` and no plugin is approved. Updates get no
-    differential privacy noise, and error messages are not shared.
+    Approved tasks may train and evaluate on `data_folder` and no plugin is approved. Differential
+    privacy is not required, and error messages are not shared.
     """
     return {
         "schema": "collegium.policy/1",
@@ -290,7 +290,9 @@ def install_certificate(hospital: HospitalSettings, signed_file: Path) -> None:
 
 def _write_site_file(kit: Kit, site: SiteFile) -> None:
     expires_unix_s = int(kit.certificate().valid_until.timestamp())
-    kit.write_site_file(site.model_copy(update={"certificate_expires_unix_s": expires_unix_s}))
+    kit.write_site_file(
+        site.model_copy(update={"certificate_expires_unix_s": expires_unix_s, "key_file": kit.key_file})
+    )
 
 
 def fetch_base_model(hospital: HospitalSettings, spec: BaseModelSpec, at: Path | None) -> Path | None:

@@ -33,6 +33,7 @@ from tier_local.plugins.store import find_plugin
 from tier_local.policy.network_policy import build_network_policy, pin_approved_policies
 from tier_local.policy.resources import limit_to_free_memory
 from tier_local.policy.schema import Destination
+from tier_local.privacy.accounting import find_overstatement
 from tier_local.report import (
     ADAPTER_FILE,
     NETWORK_POLICY_FILE,
@@ -85,7 +86,9 @@ class JobResult:
     seconds: float
 
 
-def init_adapter(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskSpec:
+def init_adapter(
+    draft_file: Path, model_cache: Path, out_folder: Path, public_texts: Path | None = None
+) -> TaskSpec:
     """Turn a draft into a complete task spec, create its initial adapter, write both, and return the spec.
 
     Loads the base model on the CPU, after limiting this process to the machine's free memory. The spec gains
@@ -95,16 +98,21 @@ def init_adapter(draft_file: Path, model_cache: Path, out_folder: Path) -> TaskS
         draft_file: The draft, in TOML or JSON.
         model_cache: The model cache folder.
         out_folder: Receives `task.json` and `adapter.safetensors`.
+        public_texts: Initializes LoRA's A matrices; see `training.public_init`. Default: at random.
 
     Raises:
         InvalidInputError: The draft is invalid, or the base model is not in the cache or does not fit it.
     """
     draft = read_draft(draft_file)
+    if draft.privacy is not None and (problem := find_overstatement(draft.privacy)):
+        raise InvalidInputError(f"draft {draft_file}: {problem}")
     make_output_folder(out_folder)
     base_model = models.complete(draft.base_model, model_cache)
     kind = load_kind(draft.data, models.find(base_model, model_cache), find_plugin(draft, model_cache))
     limit_to_free_memory()
     tensors = kind.create_initial_adapter(draft)
+    if public_texts is not None:
+        tensors = kind.initialize_from_texts(draft, tensors, public_texts)
     manifest = Manifest.from_tensors(tensors)
     adapter = mmap_chunks(manifest.iter_chunks(tensors), out_folder)
     completed = draft.model_copy(

@@ -102,7 +102,9 @@ class ActivationCache:
     def _lookup(self, group: Sequence[Example]) -> list[Tensor]:
         key = tuple(row.input_ids.tobytes() for row in group)
         if key not in self._states:
-            states = self._run_lower(group)
+            # No gradient reaches these blocks, so they are packed even if DP-SGD needs separate rows above.
+            with self._model.set_packing(True):
+                states = self._run_lower(group)
             if not all(each.isfinite().all() for each in states):
                 # A NaN spreads through attention to all rows of a pack.
                 states = [self._run_lower([row])[0] for row in group]

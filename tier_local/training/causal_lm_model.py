@@ -5,7 +5,9 @@ Shapes: B batch size, T sequence length, H hidden size, N target positions, S la
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack
 from itertools import product
 from pathlib import Path
 
@@ -17,6 +19,7 @@ from torch import Tensor
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
+from contracts.task.adapter import Lora
 from contracts.task.data import require_language_data
 from tier_local.devices import AttnImplementation
 from tier_local.training.activation_cache import ActivationCache, Groups, group_examples
@@ -29,10 +32,13 @@ from tier_local.training.task_kind import PerExampleMetrics, ProgressCallback, T
 
 _EVAL_BATCH_TOKENS = 2048
 """Tokens per evaluation batch. Large batches use a GPU well and give packing more to share."""
+_COLLECTION_BATCH_TOKENS = 512
 _LOGITS_CHUNK_SIZE = 64
 """Positions per call of the LM head. With a vocabulary of 250,000, their logits take 64 MB."""
 _MIN_CACHED_EPOCHS = 1 / 3
 """Training that covers less of its data in a round would cache mostly activations that it never uses."""
+_ROW_WISE_MODEL_TYPES = ("gpt2", "llama", "mistral", "qwen2", "qwen3")
+"""Dense architectures that call each linear layer once per pass, with one row per example."""
 
 
 class CausalLmModel(TaskModel[Example]):
@@ -62,6 +68,11 @@ class CausalLmModel(TaskModel[Example]):
         self._model.enable_packing()
         self._activations = self._create_cache(list(get_blocks(model))[: self.adapter.first_block])
         self._training_groups: Groups | None = None
+        self.per_example_layers = self._find_per_example_layers(model)
+
+    def separate_rows(self) -> AbstractContextManager[None]:
+        """Return a context in which the adapted blocks run without packing."""
+        return self._model.set_packing(False)
 
     def prepare_training(
         self, examples: Sequence[Example], needed: Sequence[int], round_steps: int
@@ -71,6 +82,11 @@ class CausalLmModel(TaskModel[Example]):
         # else.
         self.adapter.module.train(self._spec.training.gradient_checkpointing)
         is_cached = self._should_cache(len(examples), round_steps)
+        if self._spec.privacy is not None and not self.per_example_layers:
+            # Patients share no pass here, so not even rounding depends on another patient.
+            separate = [self._objective.training_row(examples[index]) for index in needed]
+            self._training_groups = {row: [row] for row in separate}
+            return separate
         indices = range(len(examples)) if is_cached else needed
         rows = {index: self._objective.training_row(examples[index]) for index in indices}
         self._training_groups = group_examples(list(rows.values())) if is_cached else None
@@ -145,6 +161,42 @@ class CausalLmModel(TaskModel[Example]):
         return {
             name: accumulator.per_example(rows_per_example, strata) for name, accumulator in metrics.items()
         }
+
+    @torch.no_grad()
+    def collect_inputs(
+        self, layers: Mapping[str, torch.nn.Module], examples: Sequence[Example], max_positions: int
+    ) -> dict[str, Tensor]:
+        """Return the inputs of some layers at about `max_positions` target positions, each `(N, inputs)`."""
+        rows, latest = list(map(self._objective.training_row, examples)), dict[torch.nn.Module, Tensor]()
+        stride = math.ceil(sum(self.count_targets([row]) for row in rows) / max_positions)
+        collected: dict[str, list[Tensor]] = {name: [] for name in layers}
+        with self.separate_rows(), ExitStack() as hooks:
+            for layer in layers.values():
+                hooks.enter_context(
+                    layer.register_forward_pre_hook(lambda each, args: latest.update({each: args[0]}))
+                )
+            for _, batch in batches_by_length(rows, _COLLECTION_BATCH_TOKENS):
+                self._model.hidden_states(self._input_ids(batch))
+                positions = self._objective.target_positions(batch)
+                for name, layer in layers.items():
+                    inputs_BTH = latest.pop(layer).reshape(*batch.input_ids.shape, -1)
+                    collected[name].append(_gather(inputs_BTH, positions)[::stride].clone())
+        return {name: torch.cat(collected.pop(name)) for name in layers}
+
+    def _find_per_example_layers(self, model: transformers.PreTrainedModel) -> list[torch.nn.Module]:
+        adapter, training = self._spec.adapter, self._spec.training
+        is_supported = (
+            isinstance(adapter, Lora)
+            and adapter.method != "dora"
+            and not adapter.trainable_token_indices
+            and model.config.model_type in _ROW_WISE_MODEL_TYPES
+            # In lower precisions, rounding depends too much on the rest of the batch.
+            and self.dtype == torch.float32
+            and not training.gradient_checkpointing
+            and training.micro_batch_size != 1
+        )
+        linear = [each for each in model.modules() if isinstance(each, torch.nn.Linear)]
+        return [each for each in linear if each.weight.requires_grad] if is_supported else []
 
     def _create_cache(self, frozen_blocks: Sequence[torch.nn.Module]) -> ActivationCache | None:
         """Return a cache for the blocks below the adapter; None if there are none or it is inexact."""

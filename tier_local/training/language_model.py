@@ -208,7 +208,7 @@ class LanguageModel:
         self._module = model if module is None else module
         self._decoder = get_decoder(model)
         self._output_type: type[Any] | None = None
-        self._max_packed_tokens = 0
+        self._max_packed_tokens, self._is_packing = 0, True
         self._hidden_size: int = model.config.get_text_config().hidden_size
 
     @property
@@ -227,8 +227,19 @@ class LanguageModel:
         if packing.supports_packing(self._run_decoder, self._model.device, self._model.dtype):
             self._max_packed_tokens = packing.max_pack_length(self._model.config.get_text_config())
 
+    @contextmanager
+    def set_packing(self, is_enabled: bool) -> Iterator[None]:
+        """Suspend or resume packing for the duration of the context. It still needs `enable_packing`."""
+        previous, self._is_packing = self._is_packing, is_enabled
+        try:
+            yield
+        finally:
+            self._is_packing = previous
+
     def pack(self, input_ids_BT: Tensor) -> packing.PackedBatch | None:
         """Return the packed form in which the decoder sees a batch, or None if it sees the padded rows."""
+        if not self._is_packing:
+            return None
         return packing.PackedBatch.build(input_ids_BT, self._hidden_size, self._max_packed_tokens)
 
     def hidden_states(self, input_ids_BT: Tensor) -> Tensor:

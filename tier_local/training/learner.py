@@ -9,9 +9,9 @@ import hashlib
 import os
 import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Any
 
 import numpy as np
@@ -27,6 +27,8 @@ from contracts.task import TaskSpec
 from contracts.task.data import get_strata
 from contracts.task.training import StepRange
 from tier_local.devices import AttnImplementation, select_device
+from tier_local.privacy.noise import Patients, sample_patients
+from tier_local.training import dp_sgd
 from tier_local.training.adapters.attached import to_numpy
 from tier_local.training.loss_scaling import LossScaler
 from tier_local.training.schedule import compute_learning_rates
@@ -116,11 +118,15 @@ class Learner:
         *,
         resume: TrainingState | None = None,
         save: SaveCallback | None = None,
+        patients: Patients | None = None,
     ) -> TrainedAdapter:
         """Train an adapter with AdamW, from fresh optimizer state. Equal arguments give identical weights.
 
         An example whose gradient diverges is dropped and training continues, because a failure would reveal
         that such a record exists.
+
+        A task with differential privacy gets DP-SGD instead. It ignores `seed`, never gives the same weights
+        twice, and reports no losses or tokens.
 
         Args:
             parent: The adapter to start from.
@@ -132,68 +138,25 @@ class Learner:
             resume: A checkpoint from a call with the same other arguments. Its steps are not repeated, and
                 the result is identical.
             save: Called with a checkpoint between steps, so rarely that it takes about 2 % of the time.
+            patients: The indices of each patient's examples. Required by differential privacy.
         """
         training = self._spec.training
         if steps is None:
             total = training.count_steps(len(examples))
             steps = StepRange(0, total, total)
         self._adapter.load(parent)
-        parameters = list(self._adapter.parameters.values())
-        optimizer = torch.optim.AdamW(
-            parameters, lr=training.learning_rate, weight_decay=training.weight_decay
-        )
         rows = self._prepare(examples, range(len(examples)), steps.total)
+        optimize = partial(self._optimize, round_number, steps, progress, resume, save)
+        if self._spec.privacy is not None:
+            if patients is None:
+                raise ValueError("a task with differential privacy needs `patients`")
+            return optimize(lambda _, check: self._backward_privately(rows, patients, check))
         # An inner round continues the batch order of the one before, so an epoch uses each example once.
-        batches = islice(infinite_batches(rows, training.batch_size, seed), steps.start, None)
+        batches = list(islice(infinite_batches(rows, training.batch_size, seed), steps.start, steps.stop))
+        trained = optimize(lambda index, check: self._backward_and_clip(batches[index], check))
         quarter = max(1, len(steps) // 4)
-        first_rows: set[AnyExample] = set()
-        last_rows: set[AnyExample] = set()
-        if resume is not None:
-            restore_optimizer(resume, self._adapter.parameters, optimizer)
-            self._loss_scaler.load_state_dict(resume.loss_scaler)
-        past = resume or TrainingState()
-        losses, trained_tokens, dropped = list(past.losses_nats), past.trained_tokens, past.dropped_examples
-        timer = CheckpointTimer(sum(each.nbytes for each in parameters))
-
-        def capture() -> TrainingState:
-            state = capture_optimizer(self._adapter.parameters, optimizer)
-            state.loss_scaler, state.losses_nats = self._loss_scaler.state_dict(), losses.copy()
-            state.trained_tokens, state.dropped_examples = trained_tokens, dropped
-            return state
-
-        for step, rate in enumerate(compute_learning_rates(training, round_number, steps), steps.start):
-            batch = next(batches)
-            if step < steps.start + quarter:
-                first_rows.update(batch)
-            if step >= steps.stop - quarter:
-                last_rows.update(batch)
-            if step < steps.start + len(past.losses_nats):
-                continue
-            for group in optimizer.param_groups:
-                group["lr"] = rate
-            optimizer.zero_grad(set_to_none=True)
-            loss_nats, tokens, diverged = self._backward(batch, partial(progress, step, steps.total))
-            # A fixed limit would cancel the extra weight of a batch that holds a rare label.
-            torch.nn.utils.clip_grad_norm_(parameters, training.max_grad_norm * self._weigh(batch).mean())
-            optimizer.step()
-            losses.append(loss_nats)
-            dropped += diverged
-            trained_tokens += tokens
-            if save is not None and step + 1 < steps.stop:
-                timer.save_if_due(lambda: save(capture()))
-            progress(step + 1, steps.total)
-        self._adapter.module.eval()
-        # Free the gradients and Adam moments, which are three times the adapter's size.
-        optimizer.zero_grad(set_to_none=True)
-        optimizer.state.clear()
-        return TrainedAdapter(
-            tensors=self._adapter.extract(),
-            first_loss_nats=float(np.mean(losses[:quarter])),
-            last_loss_nats=float(np.mean(losses[-quarter:])),
-            trained_tokens=trained_tokens,
-            records_per_loss=min(len(first_rows), len(last_rows)),
-            dropped_examples=dropped,
-        )
+        distinct = (len(set(chain(*part))) for part in (batches[:quarter], batches[-quarter:]))
+        return replace(trained, records_per_loss=min(distinct))
 
     def compute_gradient(
         self,
@@ -295,6 +258,97 @@ class Learner:
         self._adapter.load(tensors)
         return self._adapter.module
 
+    def _optimize(
+        self,
+        round_number: int,
+        steps: StepRange,
+        progress: ProgressCallback,
+        resume: TrainingState | None,
+        save: SaveCallback | None,
+        backward: Callable[[int, Callable[[], None]], tuple[float, int, int]],
+    ) -> TrainedAdapter:
+        """Run the optimizer. `backward` takes a step's index in `steps`, and works like `_backward`."""
+        training, parameters = self._spec.training, list(self._adapter.parameters.values())
+        # After each restart, momentum would overweight the first steps' noise, which should average out.
+        betas = (0.9 if self._spec.privacy is None else 0.0, 0.999)
+        optimizer = torch.optim.AdamW(
+            parameters, lr=training.learning_rate, betas=betas, weight_decay=training.weight_decay
+        )
+        if resume is not None:
+            restore_optimizer(resume, self._adapter.parameters, optimizer)
+            self._loss_scaler.load_state_dict(resume.loss_scaler)
+        past = resume or TrainingState()
+        losses, trained_tokens, dropped = list(past.losses_nats), past.trained_tokens, past.dropped_examples
+        timer = CheckpointTimer(sum(each.nbytes for each in parameters))
+
+        def capture() -> TrainingState:
+            state = capture_optimizer(self._adapter.parameters, optimizer)
+            state.loss_scaler, state.losses_nats = self._loss_scaler.state_dict(), losses.copy()
+            state.trained_tokens, state.dropped_examples = trained_tokens, dropped
+            return state
+
+        rates = compute_learning_rates(training, round_number, steps)
+        for index in range(len(losses), len(steps)):
+            for group in optimizer.param_groups:
+                group["lr"] = rates[index]
+            step = steps.start + index
+            optimizer.zero_grad(set_to_none=True)
+            loss_nats, tokens, diverged = backward(index, partial(progress, step, steps.total))
+            optimizer.step()
+            losses.append(loss_nats)
+            dropped += diverged
+            trained_tokens += tokens
+            if save is not None and step + 1 < steps.stop:
+                timer.save_if_due(lambda: save(capture()))
+            progress(step + 1, steps.total)
+        self._adapter.module.eval()
+        # Free the gradients and Adam moments, which are three times the adapter's size.
+        optimizer.zero_grad(set_to_none=True)
+        optimizer.state.clear()
+        quarter = max(1, len(steps) // 4)
+        return TrainedAdapter(
+            tensors=self._adapter.extract(),
+            first_loss_nats=float(np.mean(losses[:quarter])),
+            last_loss_nats=float(np.mean(losses[-quarter:])),
+            trained_tokens=trained_tokens,
+            records_per_loss=0,
+            dropped_examples=dropped,
+        )
+
+    def _backward_privately(
+        self,
+        rows: Sequence[AnyExample],
+        patients: Patients,
+        before_pass: Callable[[], None],
+        *,
+        adds_noise: bool = True,
+    ) -> tuple[float, int, int]:
+        """Set the gradients to the noisy sum of a DP-SGD step. Adam needs no division by the batch size."""
+        privacy, training = self._spec.privacy, self._spec.training
+        assert privacy is not None
+        sampled = sample_patients(patients, privacy.sample_rate, privacy.max_records_per_patient)
+        dropped = dp_sgd.sum_clipped_gradients(
+            self.model,
+            [[rows[index] for index in patient] for patient in sampled],
+            training.max_grad_norm,
+            training.micro_batch_size or training.batch_size,
+            before_pass,
+        )
+        if adds_noise:
+            dp_sgd.add_noise(
+                self._adapter.list_trainable(), privacy.noise_multiplier * training.max_grad_norm
+            )
+        return 0.0, 0, dropped
+
+    def _backward_and_clip(
+        self, batch: Sequence[AnyExample], check_cancelled: Callable[[], None]
+    ) -> tuple[float, int, int]:
+        result = self._backward(batch, check_cancelled)
+        # A fixed limit would cancel the extra weight of a batch that holds a rare label.
+        max_norm = self._spec.training.max_grad_norm * self._weigh(batch).mean()
+        torch.nn.utils.clip_grad_norm_(list(self._adapter.parameters.values()), max_norm)
+        return result
+
     def _backward(
         self, batch: Sequence[AnyExample], check_cancelled: Callable[[], None]
     ) -> tuple[float, int, int]:
@@ -360,7 +414,7 @@ class Learner:
         self, examples: Sequence[AnyExample], needed: Sequence[int], round_steps: int
     ) -> list[AnyExample]:
         self._loss_scaler.reset()
-        strata_B = np.array([example.stratum for example in examples])
+        strata_B = np.array([example.stratum for example in examples], dtype=np.int64)
         self._weights_S = compute_training_weights(strata_B, self._spec.data.stratum_weights)
         return self.model.prepare_training(examples, needed, round_steps)
 

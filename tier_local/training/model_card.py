@@ -52,6 +52,10 @@ def _render_front_matter(spec: TaskSpec, library: str, extra: list[str]) -> str:
 
 def _render_summary(spec: TaskSpec, rounds: int | None, rows: dict[str, str]) -> str:
     rows = rows | {"task": f"`{spec.name}`, digest `{spec.digest}`"}
+    if (privacy := spec.privacy) is not None:
+        rows["differential privacy"] = (
+            f"at most ε = {privacy.epsilon:g}, δ = {privacy.delta:g} per {privacy.unit}"
+        )
     if spec.training.gradient_averaging:
         rows["gradient averaging"] = "each network's server saw the gradient of every batch"
     table = "\n".join(f"| {name} | {sanitize_line(value)} |" for name, value in rows.items())

@@ -54,6 +54,19 @@ def select_preset(parameters: int) -> SizePreset:
     return next(preset for preset in _PRESETS if parameters <= preset.parameters)
 
 
+def find_last_linear_layer(folder: Path) -> tuple[int, str, int]:
+    """Return the index of a model's last block, and the name and input size of its last linear layer."""
+    from tier_local.training.adapters.blocks import find_linear_layers, get_blocks
+
+    model = _build_empty_model(folder)
+    block = len(get_blocks(model)) - 1
+    # The MLP's projection back to the hidden size is the layer with the most inputs.
+    layers = {name: model.get_submodule(name) for name in find_linear_layers(model, [block])}
+    inputs = {name: getattr(each, "in_features", None) or each.nx for name, each in layers.items()}
+    name = max(inputs, key=inputs.__getitem__)
+    return block, name.partition(f".{block}.")[2], inputs[name]
+
+
 def suggest_micro_batch_size(max_tokens: int) -> int:
     """Return a micro-batch size, from 1 to 4, for sequences of up to `max_tokens` tokens."""
     return max(1, min(4, _MICRO_BATCH_TOKENS // max_tokens))

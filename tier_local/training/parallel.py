@@ -26,6 +26,7 @@ from torch.distributed.fsdp import fully_shard
 
 from contracts.adapter.manifest import Tensors
 from tier_local.devices import AttnImplementation
+from tier_local.privacy.noise import Patients
 from tier_local.training.adapters import AttachedAdapter
 from tier_local.training.adapters.blocks import get_blocks
 from tier_local.training.causal_lm_model import CausalLmModel
@@ -88,6 +89,30 @@ class ReplicatedLearner(Learner):
         self._sum_gradients()
         return self._sum_over_ranks(losses_B)
 
+    def _backward_privately(
+        self,
+        rows: Sequence[AnyExample],
+        patients: Patients,
+        before_pass: Callable[[], None],
+        *,
+        adds_noise: bool = True,
+    ) -> tuple[float, int, int]:
+        # Each rank samples and clips its own patients, so the ranks share no secret. Noise is added once.
+        rank, ranks = distributed.get_rank(), distributed.get_world_size()
+        with self._uneven_backward_passes(rows[:1], before_pass) as announce:
+            loss_nats, tokens, dropped = super()._backward_privately(
+                rows, patients[rank::ranks], announce, adds_noise=adds_noise and rank == 0
+            )
+        self._sum_gradients()
+        return loss_nats, tokens, int(self._sum_over_ranks(np.array([float(dropped)]))[0])
+
+    @contextmanager
+    def _uneven_backward_passes(
+        self, filler: Sequence[AnyExample], before_pass: Callable[[], None]
+    ) -> Iterator[Callable[[], None]]:
+        """Let the ranks run different numbers of training passes; yield the function to call before each."""
+        yield before_pass
+
     def _count_padding_passes(self, own: int, total: int) -> int:
         """Return how many micro-batches of weight zero this rank must add to keep in step with the others."""
         return 0
@@ -144,6 +169,23 @@ class ShardedLearner(ReplicatedLearner):
     def _count_padding_passes(self, own: int, total: int) -> int:
         size = self._spec.training.micro_batch_size or total
         return ceil(ceil(total / distributed.get_world_size()) / size) - ceil(own / size)
+
+    @contextmanager
+    def _uneven_backward_passes(
+        self, filler: Sequence[AnyExample], before_pass: Callable[[], None]
+    ) -> Iterator[Callable[[], None]]:
+        def announce() -> None:
+            before_pass()
+            self._sum_over_ranks(np.ones(1))
+
+        yield announce
+        # Set the gradients aside: even at weight zero, the filler could turn them into NaN.
+        gradients = {each: each.grad for each in self._adapter.list_trainable()}
+        self._adapter.module.zero_grad(set_to_none=True)
+        while self._sum_over_ranks(np.zeros(1)).any():
+            self.model.backward(filler, np.zeros(1))
+        for parameter, gradient in gradients.items():
+            parameter.grad = gradient
 
     @contextmanager
     def _uneven_forward_passes(self) -> Iterator[None]:

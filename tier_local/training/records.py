@@ -11,7 +11,8 @@ Errors name the file, the line and the problem. They never quote a record, becau
 import codecs
 import json
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,6 +22,7 @@ from pydantic import BaseModel, ConfigDict, Field, StrictStr, ValidationError
 
 from contracts.sanitize import sanitize_line
 from contracts.task.data import Data, ModuleData, get_strata
+from contracts.task.privacy import PrivacyUnit
 from tier_local.errors import InvalidInputError
 
 TRAINING_FILE = "train.jsonl"
@@ -67,6 +69,18 @@ class Record:
             return json.dumps([_normalize(self.fields), (self.patient or b"").hex()], sort_keys=True)
         # Ignore label and whitespace, so that correcting them does not change a record's identity.
         return json.dumps([(message.role, message.content.split()) for message in self.messages])
+
+    def get_unit_id(self, unit: PrivacyUnit) -> bytes:
+        """Return the bytes that all records of one unit of privacy share.
+
+        Raises:
+            InvalidInputError: The unit is the patient, and the record names none.
+        """
+        if unit == "record":
+            return self.identity.encode()
+        if self.patient is None:
+            raise InvalidInputError("the task protects patients: register the records with a patient column")
+        return self.patient
 
 
 class _Line(_Part):
@@ -185,6 +199,19 @@ def parse_record(line: bytes) -> Record:
     kind = "chat" if _has_key(line, b"messages") else "choices" if _has_key(line, b"label") else "text"
     parsed = _parse_line(_LINE_TYPES[kind], line)
     return parsed.to_record(parsed.messages)
+
+
+def names_patients(path: Path) -> bool:
+    """Return whether any line of a file names its patient. Raises `InvalidInputError` if it is unreadable."""
+    return any(_read(path, lambda line: bool(re.search(rb'"patient"\s*:\s*"[0-9a-f]{32}"', line))).values())
+
+
+def group_by_unit(records: Iterable[Record], unit: PrivacyUnit) -> list[list[int]]:
+    """Return the indices of each patient's records, or of each record's copies. See `Record.get_unit_id`."""
+    groups = defaultdict(list)
+    for index, record in enumerate(records):
+        groups[record.get_unit_id(unit)].append(index)
+    return list(groups.values())
 
 
 def normalize_patient_id(identifier: str) -> str:

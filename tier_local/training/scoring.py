@@ -29,6 +29,11 @@ def clip_losses(losses_B: NDArray[np.float64]) -> NDArray[np.float64]:
     return np.where(np.isfinite(losses_B), np.clip(losses_B, 0.0, MAX_LOSS_NATS), MAX_LOSS_NATS)
 
 
+def average_groups(losses_B: NDArray[np.float64], sizes: Sequence[int]) -> NDArray[np.float64]:
+    """Return the mean of each group of consecutive losses, such as a patient's, given the groups' sizes."""
+    return np.bincount(np.repeat(range(len(sizes)), sizes), losses_B) / np.array(sizes, dtype=np.float64)
+
+
 def compute_training_weights(strata_B: NDArray[np.int64], weights: StratumWeights) -> NDArray[np.float64]:
     """Return the loss weight of an example of each stratum, `(S,)`, so that training lowers a vote's loss.
 

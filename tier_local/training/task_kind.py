@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
@@ -19,6 +20,7 @@ from numpy.typing import NDArray
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from tier_local.devices import AttnImplementation
+from tier_local.errors import InvalidInputError
 from tier_local.training.records import Record
 
 if TYPE_CHECKING:
@@ -107,10 +109,17 @@ class TaskModel(ABC, Generic[ExampleT]):
     Attributes:
         adapter: The weights that the task trains.
         dtype: The dtype of the activations.
+        per_example_layers: Linear layers that hold all trainable weights, and from which DP-SGD may take
+            per-example gradients in a shared pass. Empty unless the model is known never to mix its rows.
     """
 
     adapter: AttachedAdapter
     dtype: torch.dtype
+    per_example_layers: Sequence[torch.nn.Module] = ()
+
+    def separate_rows(self) -> AbstractContextManager[None]:
+        """Return a context in which `per_example_layers` get one row for each example."""
+        return nullcontext()
 
     def prepare_training(
         self, examples: Sequence[ExampleT], needed: Sequence[int], round_steps: int
@@ -189,6 +198,10 @@ class TaskKind(ABC, Generic[ExampleT]):
     @abstractmethod
     def export(self, spec: TaskSpec, tensors: Tensors, options: ExportOptions, folder: Path) -> None:
         """Write a trained model and its model card into an existing folder. Raises `InvalidInputError`."""
+
+    def initialize_from_texts(self, draft: TaskSpec, adapter: Tensors, public_texts: Path) -> Tensors:
+        """Fit an initial adapter's LoRA A matrices to a file of public texts. Raises `InvalidInputError`."""
+        raise InvalidInputError("public texts can initialize only LoRA on a causal language model")
 
     def list_bins(self) -> Mapping[str, Sequence[str]]:
         """Return the names of each feature's histogram bins, for statistics. They depend on no record."""

@@ -190,6 +190,12 @@ class Worker:
             examples=self._examples["evaluate"], progress=self._report_progress, **arguments
         )
 
+    def evaluate_per_example(self, **arguments: Any) -> object:
+        """Run `Learner.evaluate_per_example`, and return each example's loss."""
+        return self._learner.evaluate_per_example(
+            examples=self._examples["evaluate_per_example"], progress=self._report_progress, **arguments
+        )
+
     def _save_checkpoint(self, state: TrainingState) -> None:
         wire.send(self._site, ["checkpoint", state])
         # Wait for the site's disk: the time that saving takes decides how often it happens.

@@ -8,9 +8,10 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
 from tier_local.devices import AttnImplementation
+from tier_local.privacy.noise import Patients
 from tier_local.training.learner import TrainedAdapter
 from tier_local.training.scoring import StratumSums
-from tier_local.training.task_kind import AnyExample, ProgressCallback
+from tier_local.training.task_kind import AnyExample, PerExampleMetrics, ProgressCallback
 from tier_local.training.training_state import SaveCallback, TrainingState
 from tier_local.workers.group import WorkerGroup
 from tier_local.workers.settings import Strategy
@@ -65,6 +66,7 @@ class RemoteLearner:
         *,
         resume: TrainingState | None = None,
         save: SaveCallback | None = None,
+        patients: Patients | None = None,
     ) -> TrainedAdapter:
         """Train an adapter like `Learner.train`, with each batch divided among the workers.
 
@@ -85,6 +87,7 @@ class RemoteLearner:
             "round_number": round_number,
             "steps": steps,
             "resume": resume,
+            "patients": patients,
             "wants_checkpoints": save is not None,
         }
         return TrainedAdapter(
@@ -113,6 +116,19 @@ class RemoteLearner:
         arguments = {"adapters": adapters, "is_pooled": is_pooled}
         sums = self._call("evaluate", examples, arguments, progress, (0, len(examples)))
         return {name: StratumSums(**fields) for name, fields in sums.items()}
+
+    def evaluate_per_example(
+        self,
+        adapters: Mapping[str, Tensors | None],
+        examples: Sequence[AnyExample],
+        progress: ProgressCallback,
+        *,
+        separately: bool = False,
+    ) -> dict[str, PerExampleMetrics]:
+        """Return each example's loss like `Learner.evaluate_per_example`, divided among the workers."""
+        arguments = {"adapters": adapters, "separately": separately}
+        metrics = self._call("evaluate_per_example", examples, arguments, progress, (0, len(examples)))
+        return {name: PerExampleMetrics(**fields) for name, fields in metrics.items()}
 
     def _call(
         self,

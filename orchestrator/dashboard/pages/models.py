@@ -10,7 +10,6 @@ from orchestrator.artifacts.service import ArtifactService
 from orchestrator.dashboard.context import PageContextDep
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.tasks import load_first_and_last_accuracy
-from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.governance.members.withdrawals import list_related_withdrawals
 from orchestrator.models.routes import ModelInPath
 from orchestrator.models.service import build_model_card, compare_models, list_newest_models, load_models
@@ -63,7 +62,6 @@ def show_model(digest: ModelInPath, ctx: PageContextDep) -> Response:
             consortium=consortium,
             card=card,
             task=consortium.task(card.model.task),
-            privacy=load_privacy_spent(consortium.unit, card.model.task),
             withdrawals=list_related_withdrawals(consortium.unit, digest=digest),
         )
 

@@ -128,7 +128,7 @@ def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str
     inherited = {"template", "max_tokens", "min_stratum_records", "max_vote_examples"}
     of_model = template.data.model_dump(include=inherited, exclude_none=True)
     # The weights were chosen for the template's strata.
-    if (draft.labels or draft.strata) == get_strata(template.data):
+    if (draft.labels or draft.strata) == get_strata(template.data) or template.privacy is not None:
         of_model |= template.data.model_dump(include={"stratum_weights"}, exclude_unset=True)
     if draft.kind != "template" and not isinstance(template.data, ModuleData):
         document["data"] = of_model | _given(draft, _DATA_FIELDS)
@@ -266,12 +266,19 @@ def _can_average_updates(template: TaskSpec) -> bool:
         validate_lora_shapes({tensor.name: tensor.shape for tensor in template.manifest.tensors})
     except ValueError:
         return False
-    is_product = template.adapter.method in ("lora", "rslora")
+    adapter = template.adapter
+    is_product = isinstance(adapter, Lora) and adapter.method != "dora" and not adapter.freeze_a
     return is_product and isinstance(template.outer_optimiser, NoOuterOptimiser)
 
 
 def _find_data_problems(draft: TaskDraft, template: TaskSpec) -> Iterator[InvalidDraftError]:
     """Find the errors that hospitals would report, as far as that is possible without a tokenizer."""
+    if template.privacy is not None:
+        for field in ("epochs", "gradient_averaging"):
+            if getattr(draft, field):
+                yield InvalidDraftError(field, "unused", "differential privacy does not cover it")
+        if draft.batch_size not in (None, template.training.batch_size):
+            yield InvalidDraftError("batch_size", "unused", "the template's sample rate sets the batches")
     if draft.kind == "template":
         for field in draft.model_dump(include=_DATA_FIELDS - {"kind"}, exclude_defaults=True):
             yield InvalidDraftError(field, "unused", "the task template defines the records")
@@ -305,6 +312,9 @@ def _find_terms_problems(
     draft: TaskDraft, spec: TaskSpec, deployment: Deployment, now_unix_s: int
 ) -> Iterator[InvalidDraftError]:
     minimum, min_s = spec.aggregation.min_contributions, deployment.min_phase_s
+    if spec.max_rounds is not None and draft.rounds > spec.max_rounds:
+        detail = f"the task's privacy budget covers {spec.max_rounds} rounds"
+        yield InvalidDraftError("rounds", "too_large", detail, spec.max_rounds)
     for field in ("proposers", "min_seats"):
         if getattr(draft, field) < minimum:
             yield InvalidDraftError(

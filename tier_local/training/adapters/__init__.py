@@ -105,5 +105,5 @@ def _check_backward_pass(attached: AttachedAdapter, model: PreTrainedModel) -> N
     input_ids_BT = torch.ones((1, 2), dtype=torch.long, device=model.device)
     hidden_BTH = LanguageModel(model, attached.module).hidden_states(input_ids_BT)
     # The lowest parameter's gradient passes through all blocks; all gradients would double the memory.
-    lowest = next(iter(attached.parameters.values()))
+    lowest = attached.list_trainable()[0]
     torch.autograd.grad(hidden_BTH.sum(), lowest, allow_unused=True)

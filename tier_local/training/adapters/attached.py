@@ -28,7 +28,7 @@ class AttachedAdapter(ABC):
 
     Attributes:
         module: The module to call with input ids: the PEFT wrapper, or the model itself.
-        parameters: The trainable parameters, by their names in an adapter file.
+        parameters: The adapter's parameters, by their names in an adapter file.
         first_block: Index of the lowest adapted transformer block.
     """
 
@@ -50,6 +50,10 @@ class AttachedAdapter(ABC):
     @abstractmethod
     def extract(self) -> dict[str, FloatArray]:
         """Return a copy of the adapter's weights as float32 arrays, which may be read-only."""
+
+    def list_trainable(self) -> list[nn.Parameter]:
+        """Return the parameters that get a gradient: neither frozen matrices nor running statistics."""
+        return [each for each in self.parameters.values() if each.requires_grad]
 
     def _require_matching_shapes(self, tensors: Tensors) -> None:
         """Check the tensors against the model itself, because a task's manifest is untrusted."""
@@ -86,6 +90,18 @@ class PeftAdapter(AttachedAdapter):
         self.first_block = first_block
         self.parameters = self._name_parameters()
         self._disabled = ExitStack()
+        self._frozen: list[nn.Parameter] = []
+
+    def freeze(self, suffix: str) -> None:
+        """Stop training the parameters whose names end in `suffix`. They stay in the adapter's file."""
+        self._frozen = [each for name, each in self.parameters.items() if name.endswith(suffix)]
+        self._enable()
+
+    def _enable(self) -> None:
+        self._disabled.close()
+        # PEFT makes all of an adapter trainable when it enables it.
+        for parameter in self._frozen:
+            parameter.requires_grad_(False)
 
     def _name_parameters(self) -> dict[str, nn.Parameter]:
         parameters = {
@@ -107,7 +123,7 @@ class PeftAdapter(AttachedAdapter):
         Raises:
             InvalidInputError: The tensors' names or shapes differ from the adapter's parameters.
         """
-        self._disabled.close()
+        self._enable()
         if tensors is None:
             self._disabled.enter_context(self._wrapped.disable_adapter())
             return

@@ -49,7 +49,10 @@ def attach(
         use_rslora=spec.method == "rslora",
         use_dora=spec.method == "dora",
     )
-    return PeftAdapter(model, config, first_block=0 if spec.trainable_token_indices else min(selected))
+    attached = PeftAdapter(model, config, first_block=0 if spec.trainable_token_indices else min(selected))
+    if spec.freeze_a:
+        attached.freeze(_LORA_A)
+    return attached
 
 
 def initialize(attached: AttachedAdapter, random: np.random.RandomState) -> None:

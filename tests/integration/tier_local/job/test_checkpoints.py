@@ -15,7 +15,6 @@ import pytest
 
 from contracts.digests import sha256_digest
 from tests.integration.tier_local.job.test_inner_rounds import build_network, with_training
-from tests.support.local_policies import FLOOR
 from tests.support.local_world import LocalWorld, draft, make_world, start, write_records
 from tests.support.training_site import TrainingSite
 from tests.support.waiting import until
@@ -132,13 +131,8 @@ def test_killed_command_resumes_in_its_output_folder(world: LocalWorld, steps: S
     assert (out / "adapter.safetensors").read_bytes() == world.spec.manifest.encode(network.train(parent, 1))
 
 
-@pytest.mark.parametrize("fails", [False, True])
-def test_free_retries_are_limited_and_do_not_reveal_a_failure(
-    site: TrainingSite, monkeypatch: pytest.MonkeyPatch, fails: bool
-) -> None:
-    site.permit(work={"max_steps_per_task": 6}, privacy=FLOOR)
-    if fails:
-        monkeypatch.setattr(Learner, "train", lambda *_, **__: [][0])
+def test_free_retries_are_limited(site: TrainingSite) -> None:
+    site.permit(work={"max_steps_per_task": 6})
     adapters = {site.train()[0] for _ in range(1 + MAX_FREE_RETRIES)}
     assert len(adapters) == 1
     assert decode_refusal_rule(site.request()) is Rule.STEPS_PER_TASK

@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 
 from tests.support.kind_data import make_table
-from tests.support.local_policies import FLOOR
-from tests.support.simulated_network import SimulatedNetwork
+from tests.support.local_policies import PRIVACY_LIMITS, with_privacy
+from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tier_local.errors import InnerRoundError, SiteRefusalError
 from tier_local.job.workflow import SiteRequest
 from tier_local.policy.peers import Keyring, format_public_key, load_peer_key
@@ -21,8 +21,8 @@ from tier_local.runners.in_process import _LocalSites
 ROWS = [make_table(count, seed=count) for count in (40, 60, 90)]
 
 
-def create(folder: Path, workflow: str, **policy: Any) -> SimulatedNetwork:
-    network = SimulatedNetwork(folder, ROWS, workflow=workflow, inner_rounds=2)
+def create(folder: Path, workflow: str, draft: dict[str, Any] = TABLE, **policy: Any) -> SimulatedNetwork:
+    network = SimulatedNetwork(folder, ROWS, draft, workflow=workflow, inner_rounds=2)
     peers = {name: format_public_key(load_peer_key(each.state)) for name, each in network.hospitals.items()}
     network.permit(workflows=["cyclic", "swarm"], peers=peers, **policy)
     return network
@@ -89,8 +89,9 @@ def test_a_swarm_computes_fedavg_without_showing_the_server_an_update(
 
 
 def test_a_swarm_works_with_noise_and_without_policies(tmp_path: Path) -> None:
-    network = create(tmp_path, "swarm", privacy=FLOOR)
+    network = create(tmp_path, "swarm", with_privacy(TABLE), privacy=PRIVACY_LIMITS)
     network.train()
+    network = create(tmp_path / "plain", "swarm")
     network.configure(
         sites=[
             {"name": name, "data_folder": each.folder / "records"} for name, each in network.hospitals.items()

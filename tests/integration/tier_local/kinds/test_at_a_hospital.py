@@ -7,6 +7,7 @@ import pytest
 from contracts.api.statistics import DatasetStatistics
 from tests.support.kind_data import make_series, make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site, run
+from tests.support.local_policies import PRIVACY_LIMITS
 from tier_local.job.exchange import PARENT, decode_refusal_rule, decode_reply, is_failure
 from tier_local.policy.egress import lock_egress_log
 from tier_local.rules import Rule
@@ -73,9 +74,8 @@ def test_statistics_hide_small_groups_of_patients(site: Site, table: DraftedTask
 def test_statistics_need_the_hospitals_consent(site: Site, table: DraftedTask) -> None:
     assert decode_refusal_rule(site.request(table, "statistics")) is Rule.TASKS
     site.join(table, "stays")
-    noise = {"clip_norm": 1, "noise_multiplier": 5, "delta": 1e-6, "max_epsilon_per_year": 9}
-    site.hospital.change_policy({"privacy": noise | {"metrics": "withheld"}}, None)
-    assert decode_refusal_rule(site.request(table, "statistics")) is Rule.METRICS
+    site.hospital.change_policy({"privacy": PRIVACY_LIMITS}, None)
+    assert decode_refusal_rule(site.request(table, "statistics")) is Rule.PRIVACY
     datasets = [{"folder": str(site.home / "records"), "uses": ["train", "evaluate"]}]
     site.hospital.change_policy({"privacy": None, "datasets": datasets}, None)
     assert decode_refusal_rule(site.request(table, "statistics")) is Rule.DATASETS

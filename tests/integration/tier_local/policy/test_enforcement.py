@@ -8,11 +8,10 @@ from typing import Any
 import pytest
 
 from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE
-from contracts.digests import sha256_digest
 from contracts.protocol.network_policy import NetworkPolicy
-from tests.support.local_policies import FLOOR, policy_fields
+from tests.support.local_policies import policy_fields
 from tests.support.local_world import LocalWorld, make_world, run
-from tier_local.policy.egress import EgressEvent, TrainingEvent, read_rows, verify_log
+from tier_local.policy.egress import EgressEvent, TrainingEvent, read_rows
 from tier_local.policy.schema import read_policy
 
 
@@ -72,30 +71,3 @@ def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_p
     ]
     assert news.summary is not None
     assert (news.problem, news.summary.tasks[0].count("refusal")) == ("policy_refused", 1)
-
-
-def test_privacy_floor_adds_noise_and_a_repeat_costs_no_budget(world: LocalWorld, tmp_path: Path) -> None:
-    memory = {"max_memory_bytes": 6 << 30, "gpu_memory_fraction": None}
-    for number in (1, 2):
-        give_policy(world, number, privacy=FLOOR, resources=memory)
-    folders = [world.folder / "sites" / f"hospital-{number}" for number in (1, 2)]
-    for name in ("one", "two"):
-        job = world.job("train", tmp_path / name, "--policy-digest", approved_digest(folders))
-        done = run(*job)
-        assert (done.returncode, done.stderr) == (0, "")
-    one, two = ((tmp_path / name / "adapter.safetensors").read_bytes() for name in ("one", "two"))
-    assert one == two, "a job that is run again gives the same bytes"
-    report = json.loads((tmp_path / "one" / "report.json").read_bytes())
-    assert (report["records"], report["first_loss_nats"]) == (0, None), "metrics were withheld"
-    assert report["adapter_digest"] == sha256_digest(one)
-    for folder in folders:
-        rows = read_rows(folder / "state")
-        assert verify_log(folder / "state", rows) == ()
-        # The log may begin with a refusal or an egress event from the previous test.
-        entries = [row.entry for row in rows if not is_dry_run(row.entry)][-4:]
-        assert [type(entry) for entry in entries] == [TrainingEvent, EgressEvent, TrainingEvent, EgressEvent]
-        releases = [entry.privacy_cost for entry in entries if isinstance(entry, EgressEvent)]
-        assert [release.mu_squared for release in releases if release is not None] == [1.0, 0.0]
-        assert {entry.recipient for entry in entries if isinstance(entry, EgressEvent)} == {
-            "the server of aurora"
-        }

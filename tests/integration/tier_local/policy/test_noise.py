@@ -9,7 +9,7 @@ from safetensors.numpy import load_file
 
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
-from tests.support.local_policies import FLOOR, policy_fields
+from tests.support.local_policies import PRIVACY_LIMITS, make_private, policy_fields
 from tests.support.one_hospital import make_site, make_task
 from tests.support.task_specs import changed
 from tests.support.transport_double import TransportDouble
@@ -63,8 +63,9 @@ def test_a_parent_that_overflows_on_one_token_reveals_nothing_by_equal_replies(
         training={"steps": 1, "batch_size": 8, "learning_rate": 0.01, "seed": 1}
         | {"schedule": {"warmup_steps": 10}},
     )
+    spec = make_private(spec)
     (tmp_path / "policy.json").write_text(
-        json.dumps(policy_fields(tmp_path, tasks=[spec.digest], privacy=FLOOR))
+        json.dumps(policy_fields(tmp_path, tasks=[spec.digest], privacy=PRIVACY_LIMITS))
     )
     parent = build_trap(spec, model_folder, text)
 
@@ -83,8 +84,7 @@ def test_a_parent_that_overflows_on_one_token_reveals_nothing_by_equal_replies(
         assert offered is not None
         return spec.manifest.encode(fetch_adapter(transport, spec.manifest, offered, tmp_path))
 
-    first, second, retry = train(1), train(2), train(1)
+    first, retry, second = train(1), train(1), train(2)
     assert (first == second, first == retry) == (False, True)
     entries = [row.entry for row in read_rows(tmp_path / "state")]
-    releases = [each.privacy_cost for each in entries if isinstance(each, EgressEvent) and each.privacy_cost]
-    assert [release.mu_squared for release in releases] == [1.0, 1.0, 0.0]
+    assert [each.charge for each in entries if isinstance(each, EgressEvent)] == [1, 1, 2]

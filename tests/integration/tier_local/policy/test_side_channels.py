@@ -2,7 +2,7 @@
 
 import json
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -15,9 +15,8 @@ from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
-from tests.support.local_policies import FLOOR, policy_fields
+from tests.support.local_policies import policy_fields
 from tests.support.local_world import draft, write_records
-from tests.support.plugins import make_wheel
 from tests.support.task_specs import changed
 from tests.support.transport_double import TransportDouble
 from tier_local.job import trainer
@@ -32,9 +31,8 @@ from tier_local.job.exchange import (
 )
 from tier_local.job.transfers import publish_adapter
 from tier_local.kinds import load_kind
-from tier_local.plugins.store import install_plugin
 from tier_local.policy import consent
-from tier_local.policy.egress import EgressEvent, TrainingEvent, read_rows
+from tier_local.policy.egress import EgressEvent, read_rows
 from tier_local.rules import Rule
 from tier_local.runners import commands
 from tier_local.training import model_cache
@@ -238,48 +236,3 @@ def test_a_hospital_too_small_for_a_group_does_not_stop_its_networks_vote(task: 
     )
     sums = decode_reply(send_request(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT]
     assert (sums.records, sums.pooled_records, sums.loss_sums_nats) == ((0, 0), 0, (0.0, 0.0))
-
-
-def assert_indistinguishable(sites: Sequence[SiteFile], spec: TaskSpec, parent: Tensors) -> None:
-    """Check that both sites send an update and are charged alike, though only the first one trained."""
-    one, other = (send_request(site, spec, parent, "train") for site in sites)
-    assert one == other
-    assert decode_reply(one).adapter is not None
-    for site, has_trained in zip(sites, (True, False), strict=True):
-        assert site.state_folder is not None
-        work, egress_event = (row.entry for row in read_rows(site.state_folder))
-        assert isinstance(work, TrainingEvent)
-        assert isinstance(egress_event, EgressEvent)
-        assert egress_event.privacy_cost is not None
-        assert egress_event.privacy_cost.mu_squared == 1.0
-        assert ("noise alone" not in (site.state_folder / "site.log").read_text()) == has_trained
-
-
-def test_under_noise_no_threshold_tells_whether_a_record_fits_the_task(task: Task, tmp_path: Path) -> None:
-    sites = [
-        make_site(tmp_path / label, task, line("mnopx", label), min_records=21, privacy=FLOOR)
-        for label in ("a", "rare")
-    ]
-    assert_indistinguishable(sites, task.spec, task.initial_adapter)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("failure", ["[][0]", "bytearray(1 << 60)", "float('nan')"])
-def test_under_noise_a_trainer_that_fails_on_a_record_gives_an_update_too(
-    task: Task, tmp_path: Path, failure: str
-) -> None:
-    wheel = make_wheel(f"""
-        def train(context):
-            factor = {failure} if any({TRIGGER!r} in each["text"] for each in context.records) else 1
-            return {{name: each * factor for name, each in context.parent.items()}}
-    """)
-    digest = install_plugin(wheel, task.model_folder.parent).wheel.digest
-    training = task.spec.training.model_dump(mode="json") | {"trainer": "own"}
-    sites = [
-        make_site(tmp_path / end, task, line(f"mnop{end}"), privacy=FLOOR, plugins=[digest])
-        for end in ("x", TRIGGER)
-    ]
-    assert_indistinguishable(
-        sites, changed(task.spec, training=training, plugin=digest), task.initial_adapter
-    )
-    assert ["noise alone" in (each.state_folder / "site.log").read_text() for each in sites] == [False, True]

@@ -9,13 +9,11 @@ from typer.testing import CliRunner, Result
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.network_policy import NetworkPolicy
 from tests.support.job_commands import run_job_command
-from tests.support.local_policies import FLOOR, PARENT_DIGEST, Hospital, make_tensors
+from tests.support.local_policies import PARENT_DIGEST, PRIVACY_LIMITS, Hospital, make_private, make_tensors
 from tier_local.cli.main import app
-from tier_local.policy.description import max_updates_per_year
 from tier_local.policy.egress import LOG_FILE
 from tier_local.policy.enforcer import SiteResult
-from tier_local.policy.privacy import compute_epsilon, mu_squared_per_update
-from tier_local.policy.schema import PrivacySettings, read_policy
+from tier_local.policy.schema import read_policy
 
 
 def run(*arguments: object) -> Result:
@@ -33,11 +31,11 @@ def hospital(tmp_path: Path) -> Hospital:
 @pytest.fixture
 def trained_hospital(hospital: Hospital) -> Hospital:
     """A hospital that has trained once with differential privacy."""
-    hospital.permit(privacy=FLOOR)
+    hospital.permit(privacy=PRIVACY_LIMITS).spec = make_private(hospital.spec)
     enforcer = hospital.enforcer()
     enforcer.admit(hospital.spec)
     enforcer.begin_work(24)
-    enforcer.release_result(make_tensors(1), SiteResult(adapter=make_tensors(2)))
+    enforcer.release_result(SiteResult(adapter=make_tensors(2)))
     return hospital
 
 
@@ -81,21 +79,12 @@ def test_explain_describes_every_limit(hospital: Hospital) -> None:
     assert "no limit" in open_output
     assert "without noise" in open_output
     window = {"days": ["monday"], "start": "20:00", "end": "06:00"}
-    hospital.permit(privacy=FLOOR, hours={"time_zone": "Europe/Berlin", "windows": [window]}, min_records=77)
+    hospital.permit(
+        privacy=PRIVACY_LIMITS, hours={"time_zone": "Europe/Berlin", "windows": [window]}, min_records=77
+    )
     output = run("policy", "explain", hospital.policy_file).stdout
-    for expected in ("20:00 to 06:00 (Europe/Berlin)", "at least 77", "(4.89, 1e-06)-private", "10 updates"):
+    for expected in ("20:00 to 06:00 (Europe/Berlin)", "at least 77", "per record", "12 per data set"):
         assert expected in output
-
-
-def test_max_updates_per_year_is_the_most_that_the_budget_allows() -> None:
-    for noise_multiplier in (0.5, 2.0, 30.0):
-        floor = PrivacySettings.model_validate(FLOOR | {"noise_multiplier": noise_multiplier})
-        max_updates = max_updates_per_year(floor)
-        spent = [
-            compute_epsilon((max_updates + more) * mu_squared_per_update(floor), floor.delta)
-            for more in (0, 1)
-        ]
-        assert spent[0] <= floor.max_epsilon_per_year < spent[1]
 
 
 # egress
@@ -104,7 +93,7 @@ def test_max_updates_per_year_is_the_most_that_the_budget_allows() -> None:
 def test_egress_events_are_listed_and_verified(trained_hospital: Hospital) -> None:
     shown = run("egress", "show", trained_hospital.state)
     assert shown.exit_code == 0
-    for expected in ("10 training steps", "to the server of aurora: adapter of", "ε 4.89", "2 rows"):
+    for expected in ("10 training steps", "to the server of aurora: adapter of", "ε 4.", "3 rows"):
         assert expected in shown.stdout
     rows = json.loads(run("egress", "show", trained_hospital.state, "--json").stdout)["data"]
     assert [row["number"] for row in rows["rows"]] == [1, 2]

@@ -20,8 +20,6 @@ from tier_local.policy import egress
 from tier_local.policy.budgets import (
     count_steps_in_day,
     count_task_steps,
-    sum_mu_squared_in_year,
-    was_charged,
 )
 from tier_local.policy.egress import (
     HEAD_FILE,
@@ -29,7 +27,6 @@ from tier_local.policy.egress import (
     EgressEvent,
     EgressRow,
     Payload,
-    PrivacyCost,
     TrainingEvent,
     lock_egress_log,
     read_rows,
@@ -54,7 +51,7 @@ def make_payload(number: int = 0) -> Payload:
     return Payload(kind="adapter", size_bytes=100, digest="0x" + f"{number:064x}")
 
 
-def egress_event(number: int = 0, time_unix_s: int = 1000, mu_squared: float = 0.25) -> EgressEvent:
+def egress_event(number: int = 0, time_unix_s: int = 1000) -> EgressEvent:
     return EgressEvent(
         time_unix_s=time_unix_s,
         task_digest=TASK,
@@ -62,9 +59,8 @@ def egress_event(number: int = 0, time_unix_s: int = 1000, mu_squared: float = 0
         policy_digest=PARENT_DIGEST,
         recipient="the server of aurora",
         payloads=(make_payload(number),),
-        privacy_cost=PrivacyCost(
-            clip_norm=1.0, noise_multiplier=4.0, mu_squared=mu_squared, delta=1e-6, annual_epsilon=1.5
-        ),
+        # As earlier versions wrote it.
+        privacy_cost={"clip_norm": 1.0, "mu_squared": 0.25},
     )
 
 
@@ -143,7 +139,7 @@ def test_edited_row_is_detected(folder: Path) -> None:
 
 def test_edited_row_with_a_recomputed_hash_is_detected(folder: Path) -> None:
     rows = list(read_rows(folder))
-    forged = rows[3].model_copy(update={"entry": egress_event(9, mu_squared=0.0)})
+    forged = rows[3].model_copy(update={"entry": egress_event(9)})
     rows[3] = forged.model_copy(update={"hash": forged.computed_hash()})
     write_lines(folder, [row.line() + "\n" for row in rows])
     assert verify_findings(folder) == [("replaced", 4, 4)]
@@ -179,7 +175,7 @@ def test_inserted_copy_of_a_row_is_detected(folder: Path) -> None:
 
 def test_rewritten_tail_is_detected_by_the_head_file(folder: Path) -> None:
     rows = list(read_rows(folder))
-    forged = rows[5].model_copy(update={"entry": egress_event(9, mu_squared=0.0)})
+    forged = rows[5].model_copy(update={"entry": egress_event(9)})
     rows[5] = forged.model_copy(update={"hash": forged.computed_hash()})
     write_lines(folder, [row.line() + "\n" for row in rows])
     assert verify_findings(folder) == [("replaced", 6, 6)]
@@ -286,7 +282,7 @@ def test_crash_at_any_write_never_undercounts(
 
     with lock_egress_log(tmp_path) as log:
         assert len(log.rows) in (rows_before + left, rows_before + 1)
-        assert sum_mu_squared_in_year(log.rows, 1000) >= 0.25 * (rows_before + left)
+        assert len(log.rows) >= rows_before + left
         log.append(training_event())
     assert verify_findings(tmp_path) == []
     assert [row.number for row in read_rows(tmp_path)] == list(range(1, len(read_rows(tmp_path)) + 1))
@@ -374,20 +370,6 @@ def test_steps_are_counted_per_rolling_day_and_per_task() -> None:
         11,
     ]
     assert [count_task_steps(rows, task) for task in (TASK, PARENT_DIGEST)] == [12, 11]
-
-
-def test_privacy_cost_is_counted_per_rolling_year() -> None:
-    year = 365 * 86_400
-    new_year = 1_767_225_600
-    rows = make_rows(egress_event(1, new_year - 1), egress_event(2, new_year), training_event(new_year))
-    assert sum_mu_squared_in_year(rows, new_year) == 0.5, "a New Year forgives nothing"
-    assert sum_mu_squared_in_year(rows, new_year - 1 + year) == 0.25
-    assert sum_mu_squared_in_year(rows, new_year + year) == 0.0
-
-
-def test_only_identical_bytes_count_as_already_released() -> None:
-    rows = make_rows(egress_event(1), egress_event(2).model_copy(update={"privacy_cost": None}))
-    assert [was_charged(rows, make_payload(number)) for number in (1, 2, 3)] == [True, False, False]
 
 
 def test_a_line_is_canonical_json(folder: Path) -> None:

@@ -8,12 +8,19 @@ import rfc8785
 
 from contracts.api.status import SiteHeartbeat
 from contracts.digests import sha256_digest
-from tests.support.local_policies import FLOOR, MANIFEST, NOON_UNIX_S, Hospital, make_tensors
+from tests.support.local_policies import (
+    MANIFEST,
+    NOON_UNIX_S,
+    PRIVACY_LIMITS,
+    Hospital,
+    make_private,
+    make_tensors,
+)
 from tier_local.errors import InnerRoundError, InvalidInputError, ModelNotFoundError, PolicyRefusalError
 from tier_local.job.exchange import decode_heartbeat, encode_failure, encode_heartbeat
 from tier_local.policy.egress import EgressEvent, read_rows
 from tier_local.policy.enforcer import SiteResult, strip_error_details
-from tier_local.policy.privacy import compute_epsilon
+from tier_local.privacy.accounting import Usage, compute_epsilon
 from tier_local.rules import Rule
 
 
@@ -21,7 +28,7 @@ def train(hospital: Hospital, seed: int) -> None:
     enforcer = hospital.enforcer(round_number=seed)
     enforcer.admit(hospital.spec)
     enforcer.begin_work(10)
-    enforcer.release_result(make_tensors(0), SiteResult(adapter=make_tensors(seed)))
+    enforcer.release_result(SiteResult(adapter=make_tensors(seed)))
 
 
 def test_summary_needs_policy_permission_and_no_kill_switch(tmp_path: Path) -> None:
@@ -37,7 +44,8 @@ def test_summary_needs_policy_permission_and_no_kill_switch(tmp_path: Path) -> N
 
 
 def test_summary_counts_egress_and_is_itself_an_egress_event(tmp_path: Path) -> None:
-    hospital = Hospital(tmp_path).permit(share_egress_summary=True, privacy=FLOOR)
+    hospital = Hospital(tmp_path).permit(share_egress_summary=True, privacy=PRIVACY_LIMITS)
+    hospital.spec = make_private(hospital.spec)
     train(hospital, 1)
     hospital.now_unix_s += 60
     train(hospital, 2)
@@ -49,16 +57,14 @@ def test_summary_counts_egress_and_is_itself_an_egress_event(tmp_path: Path) -> 
     ]
     assert task.privacy is not None
     assert budget is not None
-    assert (task.privacy.epsilon, budget.max_epsilon) == (compute_epsilon(2.0, 1e-6), 20.0)
+    assert (task.privacy.epsilon, budget.max_epsilon) == (
+        compute_epsilon(hospital.spec.privacy, Usage(20)),
+        12,
+    )
     logged = read_rows(hospital.state)[-1].entry
     assert isinstance(logged, EgressEvent)
     digest = sha256_digest(rfc8785.dumps(summary.model_dump(mode="json")))
     assert [(part.kind, part.digest) for part in logged.payloads] == [("summary", digest)]
-
-    train(hospital.permit(share_egress_summary=True), 3)
-    summary = hospital.enforcer().export_summary()
-    assert summary is not None
-    assert summary.tasks[0].privacy is None, "one update without noise, and no ε holds"
 
 
 @pytest.mark.parametrize(

@@ -16,9 +16,9 @@ from contracts.digests import sha256_digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.task import TaskSpec
 from tests.support.local_policies import (
-    FLOOR,
     MANIFEST,
     NOON_UNIX_S,
+    PRIVACY_LIMITS,
     Hospital,
     make_spec,
     make_tensors,
@@ -74,14 +74,14 @@ def train(hospital: Hospital, seed: int = 2, records: int = 24, round_number: in
     enforcer.admit(hospital.spec)
     enforcer.begin_work(records)
     enforcer.check_still_permitted()
-    return enforcer.release_result(PARENT, training_result(seed))
+    return enforcer.release_result(training_result(seed))
 
 
 def evaluate(hospital: Hospital) -> SiteResult:
     enforcer = hospital.enforcer("evaluate")
     enforcer.admit(hospital.spec)
     enforcer.begin_work(8)
-    return enforcer.release_result(PARENT, evaluation_result())
+    return enforcer.release_result(evaluation_result())
 
 
 def refused_rule(call: Any, *arguments: Any) -> Rule:
@@ -111,7 +111,7 @@ def test_without_privacy_settings_the_adapter_is_released_unchanged_and_logged(h
     data = MANIFEST.encode(make_tensors(2))
     assert egress.payloads[0] == Payload(kind="adapter", size_bytes=len(data), digest=sha256_digest(data))
     assert egress.payloads[1].kind == "metrics"
-    assert (egress.recipient, egress.privacy_cost) == ("the server of aurora", None)
+    assert (egress.recipient, egress.charge) == ("the server of aurora", None)
 
 
 def test_evaluation_is_logged(hospital: Hospital) -> None:
@@ -174,7 +174,7 @@ def work_limits(**limits: Any) -> dict[str, Any]:
             },
             Rule.HOURS,
         ),
-        ({"privacy": FLOOR | {"max_epsilon_per_year": 1.0}}, Rule.PRIVACY_BUDGET),
+        ({"privacy": PRIVACY_LIMITS}, Rule.PRIVACY),
         ({"unheard_of": 1}, Rule.POLICY_FILE),
     ],
 )
@@ -239,7 +239,7 @@ def test_the_kill_switch_works_at_every_moment(hospital: Hospital, moment: str) 
         "admit": lambda: enforcer.admit(hospital.spec),
         "begin_work": lambda: enforcer.begin_work(24),
         "check_still_permitted": enforcer.check_still_permitted,
-        "release_result": lambda: enforcer.release_result(PARENT, training_result()),
+        "release_result": lambda: enforcer.release_result(training_result()),
     }
     for name, step in steps.items():
         if name == moment:
@@ -323,113 +323,6 @@ def test_a_clock_that_goes_back_stops_the_work(hospital: Hospital) -> None:
 
 
 # Privacy
-
-
-def test_clipping_and_noise_are_applied_before_release(hospital: Hospital) -> None:
-    hospital.permit(privacy=FLOOR)
-    left = train(hospital)
-    assert left.metrics == {}
-    assert left.adapter is not None
-    assert all((left.adapter[name] != training_result().adapter[name]).any() for name in PARENT)  # type: ignore[index]
-    MANIFEST.check(dict(left.adapter))
-    egress = egress_rows(hospital)[-1].entry
-    assert isinstance(egress, EgressEvent)
-    assert [part.kind for part in egress.payloads] == ["adapter"]
-    assert egress.payloads[0].digest == sha256_digest(MANIFEST.encode(left.adapter)), "of what leaves"
-    assert egress.privacy_cost is not None
-    assert egress.privacy_cost.mu_squared == 1.0
-    assert egress.privacy_cost.annual_epsilon == pytest.approx(4.89, abs=0.01)
-
-
-def test_exact_metrics_are_released_unchanged(hospital: Hospital) -> None:
-    hospital.permit(privacy=FLOOR | {"metrics": "exact"})
-    assert train(hospital).metrics == training_result().metrics
-    assert evaluate(hospital).sums
-
-
-def test_evaluation_is_refused_if_metrics_are_withheld(hospital: Hospital) -> None:
-    hospital.permit(privacy=FLOOR)
-    assert refused_rule(hospital.enforcer("evaluate").admit, hospital.spec) is Rule.METRICS
-
-
-def test_yearly_privacy_budget_runs_out(hospital: Hospital) -> None:
-    hospital.permit(privacy=FLOOR)  # ε of 10 released updates is 19.4
-    for seed in range(10):
-        train(hospital, seed, round_number=seed + 1)
-    next_round = "0x" + "33" * 32
-    for moment in (
-        hospital.now_unix_s,
-        unix_s("2027-01-01 00:00"),
-    ):  # a new calendar year does not reset the budget
-        hospital.now_unix_s = moment
-        enforcer = hospital.enforcer(parent_digest=next_round)
-        assert refused_rule(enforcer.admit, hospital.spec) is Rule.PRIVACY_BUDGET
-    train(hospital, 9, round_number=10)  # a retry
-    enforcer = hospital.enforcer(round_number=11)
-    enforcer.admit(hospital.spec)
-    enforcer.begin_work(24)
-    assert refused_rule(enforcer.release_result, PARENT, training_result(10)) is Rule.PRIVACY_BUDGET
-    hospital.now_unix_s = NOON_UNIX_S + 365 * DAY_S
-    train(hospital, 11)
-
-
-def test_the_same_bytes_again_cost_nothing(hospital: Hospital) -> None:
-    hospital.permit(privacy=FLOOR | {"max_epsilon_per_year": 10.0})
-    first = train(hospital)
-    again = train(hospital)
-    assert all(np.array_equal(first.adapter[n], again.adapter[n]) for n in PARENT)  # type: ignore[index]
-    spent = [
-        row.entry.privacy_cost.mu_squared
-        for row in egress_rows(hospital)
-        if isinstance(row.entry, EgressEvent)
-    ]  # type: ignore[union-attr]
-    assert spent == [1.0, 0.0]
-
-
-def test_crash_during_release_is_charged_exactly_once(
-    hospital: Hospital, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    class Killed(BaseException):
-        pass
-
-    hospital.permit(privacy=FLOOR)
-    enforcer = hospital.enforcer()
-    enforcer.admit(hospital.spec)
-    enforcer.begin_work(24)
-
-    def dies(*_: object) -> None:
-        raise Killed
-
-    monkeypatch.setattr("tier_local.policy.egress.atomic_write", dies)
-    with pytest.raises(Killed):
-        enforcer.release_result(PARENT, training_result())
-    monkeypatch.undo()
-    train(hospital)
-    spent = [
-        row.entry.privacy_cost.mu_squared
-        for row in egress_rows(hospital)
-        if isinstance(row.entry, EgressEvent)
-    ]  # type: ignore[union-attr]
-    assert spent == [1.0, 0.0]
-
-
-def test_budget_tightened_during_training_blocks_the_release(hospital: Hospital) -> None:
-    hospital.permit(privacy=FLOOR)
-    enforcer = hospital.enforcer()
-    enforcer.admit(hospital.spec)
-    enforcer.begin_work(24)
-    hospital.permit(privacy=FLOOR | {"max_epsilon_per_year": 4.0})
-    assert refused_rule(enforcer.release_result, PARENT, training_result()) is Rule.PRIVACY_BUDGET
-
-
-def test_privacy_settings_added_during_training_are_applied(hospital: Hospital) -> None:
-    enforcer = hospital.enforcer()
-    enforcer.admit(hospital.spec)
-    enforcer.begin_work(24)
-    hospital.permit(privacy=FLOOR)
-    left = enforcer.release_result(PARENT, training_result())
-    assert left.metrics == {}
-    assert (left.adapter["layer.a"] != training_result().adapter["layer.a"]).any()  # type: ignore[index]
 
 
 # Error redaction

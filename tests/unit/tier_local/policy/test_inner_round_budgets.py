@@ -6,15 +6,14 @@ from typing import Any
 import pytest
 
 from tests.support.local_policies import (
-    FLOOR,
     PARENT_DIGEST,
+    PRIVACY_LIMITS,
     Hospital,
     make_spec,
     make_tensors,
     policy_fields,
 )
 from tier_local.errors import PolicyRefusalError
-from tier_local.policy import budgets
 from tier_local.policy.egress import TrainingEvent, read_rows
 from tier_local.policy.enforcer import SiteResult
 from tier_local.policy.schema import read_policy
@@ -39,7 +38,7 @@ def run_round(hospital: Hospital, records: int = 100) -> None:
         )
         enforcer.admit(hospital.spec)
         enforcer.begin_work(records)
-        enforcer.release_result(make_tensors(0), SiteResult(adapter=make_tensors(number)))
+        enforcer.release_result(SiteResult(adapter=make_tensors(number)))
 
 
 @pytest.mark.parametrize("records", [100, 109])
@@ -56,7 +55,6 @@ def test_steps_follow_the_rounded_record_count(hospital: Hospital, records: int)
     [
         ({"work": NO_WORK_LIMITS | {"max_steps_per_day": 24}}, Rule.STEPS_PER_DAY),
         ({"max_replies_per_day": 4}, Rule.REPLIES_PER_DAY),
-        ({"privacy": FLOOR | {"max_epsilon_per_year": 8.0}}, Rule.PRIVACY_BUDGET),
     ],
 )
 def test_round_that_cannot_finish_spends_nothing(
@@ -75,13 +73,6 @@ def test_epoch_limit_holds_when_few_of_the_counted_lines_are_usable(hospital: Ho
     with pytest.raises(PolicyRefusalError) as caught:
         enforcer.check_record_count(100)
     assert caught.value.rule is Rule.EPOCHS_PER_ROUND
-
-
-def test_each_noised_update_is_charged_once_even_if_the_round_is_retried(hospital: Hospital) -> None:
-    hospital.permit(privacy=FLOOR)
-    for _ in range(2):
-        run_round(hospital)
-        assert budgets.sum_mu_squared_in_year(read_rows(hospital.state), int(hospital.now_unix_s)) == 5
 
 
 @pytest.mark.parametrize(
@@ -107,5 +98,5 @@ def test_review_warns_about_gradient_averaging(hospital: Hospital) -> None:
 
 def test_policy_with_noise_cannot_share_gradients(hospital: Hospital) -> None:
     with pytest.raises(PolicyRefusalError) as caught:
-        read_policy(hospital.permit(share_gradients=True, privacy=FLOOR).policy_file)
+        read_policy(hospital.permit(share_gradients=True, privacy=PRIVACY_LIMITS).policy_file)
     assert caught.value.rule is Rule.POLICY_FILE

@@ -5,7 +5,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from tests.support.local_policies import Hospital, make_tensors
+from tests.support.local_policies import Hospital
 from tier_local.errors import InvalidInputError, JobFailedError, ModelNotFoundError, PolicyRefusalError
 from tier_local.job.exchange import encode_failure
 from tier_local.policy.budgets import DAY_S
@@ -25,7 +25,7 @@ def open_enforcer(hospital: Hospital) -> PolicyEnforcer:
 
 def vote(enforcer: PolicyEnforcer, records: int = 24, pooled: int = 0) -> None:
     sums = StratumSums(np.array([1.5, 0.0]), np.array([records, 0]), 0.0, pooled)
-    enforcer.release_result(make_tensors(1), SiteResult(sums={"parent": sums}))
+    enforcer.release_result(SiteResult(sums={"parent": sums}))
 
 
 def counted_kinds(hospital: Hospital) -> list[str]:

@@ -11,7 +11,7 @@ import pytest
 
 from collegium.cli.exit_codes import ExitCode
 from contracts.digests import ZERO_DIGEST
-from tests.support.local_policies import policy_fields
+from tests.support.local_policies import PRIVACY_LIMITS, policy_fields
 from tests.support.paths import REPOSITORY
 from tier_local.errors import PolicyRefusalError
 from tier_local.policy.schema import (
@@ -139,15 +139,8 @@ def test_schema_violation_permits_nothing(tmp_path: Path, changes: dict[str, Any
 
 @pytest.mark.parametrize("number", ["NaN", "Infinity", "-Infinity", "1e400", "0", "-1", "1" + "0" * 5000])
 def test_invalid_numbers_in_privacy_settings_are_rejected(tmp_path: Path, number: str) -> None:
-    for name in ("clip_norm", "noise_multiplier", "delta", "max_epsilon_per_year"):
-        floor = {
-            "clip_norm": 1,
-            "noise_multiplier": 1,
-            "delta": 1e-6,
-            "max_epsilon_per_year": 1,
-            "metrics": "exact",
-        }
-        text = json.dumps(policy_fields(tmp_path, privacy=floor | {name: "NUMBER"}))
+    for name in PRIVACY_LIMITS:
+        text = json.dumps(policy_fields(tmp_path, privacy=PRIVACY_LIMITS | {name: "NUMBER"}))
         policy_error(write(tmp_path / "policy.json", text.replace('"NUMBER"', number)))
 
 
@@ -277,19 +270,6 @@ def test_symlink_to_an_unlisted_folder_is_refused(tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(tmp_path / "secret")
     policy = make_policy(tmp_path)
     assert violated_rules(policy, make_request(data_folder=tmp_path / "link")) == [Rule.DATASETS]
-
-
-def test_evaluation_is_refused_if_metrics_are_withheld(tmp_path: Path) -> None:
-    floor = {"clip_norm": 1.0, "noise_multiplier": 1.0, "delta": 1e-6, "max_epsilon_per_year": 1.0}
-    assert violated_rules(
-        make_policy(tmp_path, privacy=floor | {"metrics": "withheld"}), make_request(use="evaluate")
-    ) == [Rule.METRICS]
-    assert (
-        violated_rules(
-            make_policy(tmp_path, privacy=floor | {"metrics": "exact"}), make_request(use="evaluate")
-        )
-        == []
-    )
 
 
 # Hours

@@ -1,0 +1,48 @@
+"""The ``privacy`` section: a task's differential privacy guarantee, and the noise that achieves it."""
+
+from typing import Annotated, Literal
+
+from pydantic import Field
+
+from contracts.spec_model import SpecModel
+
+PrivacyUnit = Literal["patient", "record"]
+"""Neighboring data sets differ by all records of one patient, or by one record and its copies."""
+TargetEpsilon = Annotated[float, Field(ge=0.1, le=50)]
+TargetDelta = Annotated[float, Field(ge=1e-10, le=1e-3)]
+NoiseMultiplier = Annotated[float, Field(ge=0.3, le=1e5)]
+
+
+class DifferentialPrivacy(SpecModel):
+    """DP-SGD (arXiv:1607.00133) for training, and the Gaussian mechanism for votes and statistics.
+
+    The clip norm is ``training.max_grad_norm``. Each hospital recomputes ε from these settings, and refuses a
+    task that would exceed ``epsilon``. A noise multiplier is a standard deviation divided by the sensitivity.
+
+    Attributes:
+        unit: The unit of privacy.
+        epsilon: The ε of the whole task, at each hospital.
+        delta: Its δ.
+        sample_rate: The probability with which a step includes each patient.
+        noise_multiplier: The noise of a step.
+        max_steps: The steps that a hospital takes in all rounds together.
+        max_records_per_patient: Records that a step or vote samples of a patient. It affects time, not ε.
+        vote_noise_multiplier: The noise of an evaluation job.
+        max_votes: The evaluation jobs that a hospital takes part in. A round usually needs one or two.
+        vote_clip_nats: Limit on the root mean square of a patient's loss differences to the parent.
+        statistics_noise_multiplier: The noise of a statistics job.
+        max_statistics: The statistics jobs that a hospital takes part in.
+    """
+
+    unit: PrivacyUnit
+    epsilon: TargetEpsilon
+    delta: TargetDelta
+    sample_rate: Annotated[float, Field(ge=1e-5, le=1)]
+    noise_multiplier: NoiseMultiplier
+    max_steps: Annotated[int, Field(ge=1, le=100_000)]
+    max_records_per_patient: Annotated[int, Field(ge=1, le=4096)] = 8
+    vote_noise_multiplier: NoiseMultiplier
+    max_votes: Annotated[int, Field(ge=1, le=10_000)]
+    vote_clip_nats: Annotated[float, Field(ge=0.001, le=8)] = 1.0
+    statistics_noise_multiplier: NoiseMultiplier
+    max_statistics: Annotated[int, Field(ge=0, le=100)]

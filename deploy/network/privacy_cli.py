@@ -1,0 +1,130 @@
+"""``collegium privacy``: a hospital's leakage audit, privacy budget and key for secure aggregation."""
+
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from collegium.cli.output import JsonOption, print_result, print_status
+from deploy.network.hospital_cli import ConfigOption, TaskOption, open_hospital, read_task_option
+from deploy.network.token_cli import audit_command
+from tier_local.cli.model import DEFAULT_CACHE
+
+if TYPE_CHECKING:
+    from tier_local.policy.privacy_budget import BudgetReport
+
+app = typer.Typer(help="Audit what a task leaks, and show the privacy budget.", no_args_is_help=True)
+
+
+@app.command()
+def audit(
+    out: Annotated[Path, typer.Option(help="The HTML report to write.")],
+    task: TaskOption = None,
+    initial_adapter: Annotated[
+        Path | None, typer.Option(help="Default: adapter.safetensors beside --task, or else recomputed.")
+    ] = None,
+    rounds: Annotated[int | None, typer.Option(min=1, help="Rounds to train. Default: the task's.")] = None,
+    data: Annotated[
+        Path | None, typer.Option(help="Without a site: a folder with train.jsonl. Needs --task.")
+    ] = None,
+    model_cache: Annotated[Path, typer.Option(help="Folder of base models, for --data.")] = DEFAULT_CACHE,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Train a throwaway copy of a task's model on your records, attack it, and write a report.
+
+    The attacks are membership inference and the extraction of planted secrets. Nothing is sent, and no
+    privacy budget is spent. The result is evidence, not a guarantee.
+    """
+    from deploy.network.machine import MachineCommandError, exit_on_error
+    from tier_local.evaluation.leakage_audit import LeakageAudit
+    from tier_local.evaluation.leakage_report import render_report, summarize_report
+    from tier_local.files import mmap_copy
+    from tier_local.report import ADAPTER_FILE
+    from tier_local.training.records import TRAINING_FILE, read_records
+
+    spec = read_task_option(task, as_json)
+    if initial_adapter is None and task is not None and task.with_name(ADAPTER_FILE).exists():
+        initial_adapter = task.with_name(ADAPTER_FILE)
+    # Open the caller's files before root switches to the site's user. A failure keeps an earlier report.
+    with exit_on_error(as_json), out.open("a", encoding="utf-8") as report, ExitStack() as site:
+        initial = None if initial_adapter is None else mmap_copy(initial_adapter)
+        if data is None:
+            hospital = site.enter_context(open_hospital(config, as_json))
+            spec = spec or next(iter(hospital.list_offers()), None)
+        if spec is None:
+            raise MachineCommandError("there is no task to audit: give one with --task")
+        if data is None:
+            trial = hospital.prepare_audit(spec)
+        else:
+            records = read_records(data / TRAINING_FILE, spec.data)
+            trial = LeakageAudit(spec, model_cache, records, len(os.sched_getaffinity(0)))
+        result = trial.run(initial, rounds, print_status)
+        report.truncate(0)
+        report.write(render_report(spec, result))
+    print_result(result.model_dump(mode="json"), f"{summarize_report(result)}\nwrote {out}", as_json)
+
+
+@app.command()
+def budget(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Show the ε that each task and each data set has spent."""
+    with open_hospital(config, as_json) as hospital:
+        report = hospital.read_privacy_budget()
+    print_result(report.model_dump(), "\n".join(_describe_budget(report)), as_json)
+
+
+@app.command()
+def recover(
+    old_state: Annotated[
+        Path | None, typer.Option(help="A copy of the replaced machine's state folder, if it survived.")
+    ] = None,
+    assume_spent: Annotated[
+        bool, typer.Option("--assume-spent", help="Otherwise: count all approved private tasks as finished.")
+    ] = False,
+    task: Annotated[
+        list[Path] | None,
+        typer.Option(help="With --assume-spent: a task.json that began after the backup. Repeatable."),
+    ] = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Bring the privacy budget up to date after a restore, so that private tasks can run again."""
+    from deploy.network.machine import MachineCommandError
+
+    specs = [spec for file in task or () if (spec := read_task_option(file, as_json))]
+    with open_hospital(config, as_json) as hospital:
+        if assume_spent == (old_state is not None) or (specs and old_state):
+            raise MachineCommandError("pass either --old-state, or --assume-spent with any --task")
+        hospital.recover_privacy_budget(old_state, specs)
+        audit_command(hospital.file, "recover the privacy budget")
+        report = hospital.read_privacy_budget()
+    print_result(report.model_dump(), "\n".join(_describe_budget(report)), as_json)
+
+
+@app.command()
+def fingerprint(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Print this hospital's entry for `secure_aggregation.peers` in the policies. It is not secret."""
+    with open_hospital(config, as_json) as hospital:
+        name = hospital.settings.name
+        key = hospital.read_status().key_fingerprint or hospital.read_request_fingerprint()
+    print_result({"name": name, "fingerprint": key}, f'"{name}": "{key}"', as_json)
+
+
+def _describe_budget(report: "BudgetReport") -> Iterator[str]:
+    if report.needs_recovery:
+        yield "These figures are from a backup. Run `collegium privacy recover`."
+    if not report.tasks:
+        yield "No privacy budget has been spent."
+    for task in report.tasks:
+        yield (
+            f"task {task.digest}: ε {task.epsilon:.2f} of {task.max_epsilon:g} per {task.unit} "
+            f"(δ {task.delta:g}); {task.steps_left} steps and {task.votes_left} votes left"
+        )
+    for each in report.datasets:
+        limit = "" if each.max_epsilon is None else f" of {each.max_epsilon:g}"
+        yield f"data set {each.name}: ε {each.epsilon:.2f}{limit} per {each.unit} (δ {each.delta:g})"
+    if report.unprotected_releases:
+        yield f"No ε covers the {report.unprotected_releases} results that other tasks sent without noise."

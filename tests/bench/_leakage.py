@@ -1,0 +1,67 @@
+"""The task on which leakage is measured: ICD-10 codes with their descriptions, and planted secrets."""
+
+import json
+import random
+import tomllib
+from dataclasses import replace
+from functools import cache
+from typing import Any
+
+from deploy.demo import icd10
+from tests.bench._size import TINY
+from tests.bench._tasks import PROFILE, add_model, initialize_task, make_scratch_folder
+from tier_local.data.drafts import build_draft
+from tier_local.data.layouts import detect_layouts
+from tier_local.data.private_drafts import PrivacyTarget, add_privacy
+from tier_local.data.task_files import read_draft
+from tier_local.evaluation.leakage_audit import AuditResult, LeakageAudit
+from tier_local.training import model_cache
+from tier_local.training.encoding import load_tokenizer
+from tier_local.training.records import parse_record
+
+TARGETS = 60 if TINY else 840
+"""A coin puts about half of them into training."""
+CANARY_COPIES = (1, 4) if TINY else (1,) * 62 + (4,) * 12
+_MODEL = str(read_draft(PROFILE.draft).base_model.source) if TINY else "hub:distilbert/distilgpt2"
+
+
+@cache
+def list_lines(seed: int) -> list[str]:
+    """Return a seed's conversations. No two seeds share one; settings were chosen with seed 0."""
+    codes = [code for pool in icd10.list_codes().values() for code in pool]
+    random.Random(0).shuffle(codes)
+    turns = (
+        [{"role": "user", "content": f"Code {each.code}?"}, {"role": "assistant", "content": each.text}]
+        for each in codes[seed * TARGETS :][:TARGETS]
+    )
+    return [json.dumps({"messages": each}) for each in turns]
+
+
+def draft_task(epsilon: float | None) -> dict[str, Any]:
+    """Return the unchanged draft for a hospital of the audit's size."""
+    sample = make_scratch_folder() / "sample.jsonl"
+    sample.write_text("\n".join(list_lines(0)[: TARGETS // 2 + sum(CANARY_COPIES)]))
+    source, folder = model_cache.obtain(_MODEL, add_model())
+    draft = build_draft(source, folder, load_tokenizer(folder), detect_layouts([sample], ()))
+    if epsilon is not None:
+        draft = add_privacy(
+            draft, PrivacyTarget.parse(epsilon, None), "patient", TARGETS // 2 + len(CANARY_COPIES)
+        )
+    return tomllib.loads(draft)
+
+
+def audit(draft: dict[str, Any], seed: int, *, every_round: bool = False) -> list[AuditResult]:
+    """Train all of a draft's default rounds, without early stopping, and attack the last or every one."""
+    # Larger passes are faster, and differ only by rounding.
+    task = initialize_task(draft | {"training": draft["training"] | {"micro_batch_size": 32}}, seed, {})
+    records = [
+        replace(parse_record(line.encode()), patient=number.to_bytes(16))
+        for number, line in enumerate(list_lines(seed))
+    ]
+    trial = LeakageAudit(task.spec, task.model_cache, records, 1, seed=seed, canary_copies=CANARY_COPIES)
+    adapter, results, rounds = task.read_initial_adapter().adapter, [], 1 if TINY else task.terms.rounds
+    for number in range(1, rounds + 1):
+        adapter = trial.train_round(adapter, number)
+        if every_round or number == rounds:
+            results.append(trial.attack(adapter, number))
+    return results

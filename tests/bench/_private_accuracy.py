@@ -1,0 +1,65 @@
+"""The demo's task under differential privacy, trained by the sites' and the server's own code."""
+
+import json
+import random
+from functools import cache
+from pathlib import Path
+
+from contracts.digests import sha256_digest
+from contracts.task.parent import read_parent
+from deploy.demo import icd10
+from tests.bench._size import TINY
+from tests.bench._tasks import PROFILE, Task, initialize_task, make_scratch_folder
+from tier_local.job.site_cache import SiteCache
+from tier_local.privacy.accounting import calibrate
+from tier_local.runners.in_process import InProcessNetwork
+from tier_local.training.records import TRAINING_FILE
+
+ROUNDS = 1 if TINY else 5
+_SIZES = {"test": 684, "validation": 600, "train": 2800, "public": 596}
+
+
+def measure_accuracy(epsilon: float, hospitals: int, learning_rate: float, split: str = "test") -> float:
+    """Train on 2,800 records at some hospitals, with fresh sampling and noise; return a split's accuracy."""
+    task = _build_task().with_training(
+        learning_rate=learning_rate,
+        secure_aggregation=hospitals > 1,
+        batch_size=round(0.4 * _SIZES["train"] / hospitals),
+        micro_batch_size=32,
+        schedule={"shape": "cosine", "rounds": ROUNDS},
+    )
+    wanted = {"epsilon": epsilon, "max_steps": ROUNDS * task.spec.training.steps}
+    task = task.with_spec(privacy=calibrate(task.spec.privacy.model_copy(update=wanted)).model_dump())
+    spec, learner, codes = task.spec, _build_task().load_learner().with_spec(task.spec), _split_codes()
+    folders = {f"hospital-{at}": _write(codes["train"][at::hospitals]).parent for at in range(hospitals)}
+    network = InProcessNetwork(spec, folders, task.model_cache, 1, SiteCache(spec.digest, learner=learner))
+    parent = task.read_initial_adapter()
+    for number in range(1, ROUNDS + 1):
+        data = spec.manifest.encode(network.train(parent, number))
+        parent = read_parent(spec, sha256_digest(data), data)
+    examples = task.read_examples(_write(codes[split]))
+    metrics = learner.evaluate_per_example({"model": parent.adapter}, examples, lambda *_: None)
+    return float(metrics["model"].is_correct.mean())
+
+
+@cache
+def _split_codes() -> dict[str, list[icd10.Code]]:
+    generator, pools = random.Random(0), icd10.list_codes().values()
+    codes = [code for pool in pools for code in generator.sample(pool, len(pool))[: icd10.CODES_PER_LETTER]]
+    generator.shuffle(codes)
+    remaining = iter(codes)
+    return {name: [next(remaining) for _ in range(14 if TINY else size)] for name, size in _SIZES.items()}
+
+
+@cache
+def _build_task() -> Task:
+    draft, public = json.loads(PROFILE.with_privacy().draft.read_bytes()), make_scratch_folder() / "texts.txt"
+    draft["data"] |= {"labels": list(icd10.LETTERS), "max_tokens": 64}
+    del draft["example"]
+    public.write_text("\n".join(code.text for code in _split_codes()["public"]))
+    return initialize_task(draft, 1, {}, public)
+
+
+def _write(codes: list[icd10.Code]) -> Path:
+    icd10.write_records(file := make_scratch_folder() / TRAINING_FILE, codes)
+    return file

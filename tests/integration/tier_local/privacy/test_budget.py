@@ -1,0 +1,177 @@
+"""A hospital's privacy budget: what is charged, what is refused, and what survives kills and restores."""
+
+import copy
+import shutil
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from deploy.network.hospital_operations import Hospital
+from tests.integration.deploy.network.test_backup import back_up, restore
+from tests.support.kind_data import make_table, write_rows
+from tests.support.kind_tasks import DraftedTask, Site, run
+from tests.support.local_policies import PRIVACY_LIMITS
+from tests.support.task_specs import changed
+from tier_local.job.checkpoints import delete_checkpoints
+from tier_local.job.exchange import JobKind, Reply, decode_refusal_rule, decode_reply
+from tier_local.policy.egress import EgressEvent, read_rows
+from tier_local.rules import Rule
+from tier_local.training.learner import Learner
+
+pytestmark = pytest.mark.usefixtures("no_memory_limit")
+LIMITS = PRIVACY_LIMITS | {"unit": "patient"}
+
+
+@pytest.fixture(scope="module")
+def task(tmp_path_factory: pytest.TempPathFactory) -> DraftedTask:
+    """A task whose budget covers two rounds and three votes."""
+    folder, rows = tmp_path_factory.mktemp("task"), make_table(100)
+    return DraftedTask(
+        folder, "tabular-classification", rows, ["--epsilon=8"], privacy={"max_steps": 20, "max_votes": 3}
+    )
+
+
+@pytest.fixture
+def site(task: DraftedTask, tmp_path: Path) -> Site:
+    site = Site(tmp_path / "hospital")
+    site.join(task)
+    site.hospital.change_policy({"privacy": LIMITS}, None)
+    return site
+
+
+def approve_variant(site: Site, task: DraftedTask, **sections: Any) -> DraftedTask:
+    variant = copy.copy(task)
+    if sections.get("privacy"):
+        sections["privacy"] = task.spec.privacy.model_dump() | sections["privacy"]
+    variant.spec = changed(task.spec, **sections)
+    site.hospital.approve_task(variant.spec.digest)
+    return variant
+
+
+def work_anew(site: Site, task: DraftedTask, kind: JobKind = "train") -> Rule | None:
+    """Request a new result, and return the rule that refuses it."""
+    delete_checkpoints(site.home / "state")
+    meta = site.request(task, kind)
+    if (rule := decode_refusal_rule(meta)) is None:
+        decode_reply(meta)
+    return rule
+
+
+@pytest.mark.parametrize(("kind", "releases"), [("train", 2), ("evaluate", 3), ("statistics", 2)])
+def test_a_hospital_stops_when_the_budget_is_spent(
+    site: Site, task: DraftedTask, kind: JobKind, releases: int
+) -> None:
+    spent = [0.0]
+    for _ in range(releases):
+        assert work_anew(site, task, kind) is None
+        report = run("privacy", "budget", "--config", site.home)
+        assert spent[-1] < report["tasks"][0]["epsilon"] <= report["datasets"][0]["epsilon"] < 8
+        spent.append(report["tasks"][0]["epsilon"])
+    assert (report["tasks"][0]["unit"], report["unprotected_releases"]) == ("patient", 0)
+    assert work_anew(site, task, kind) is Rule.PRIVACY_BUDGET
+
+
+def test_a_retry_is_free_even_in_the_last_round_and_has_no_metrics(site: Site, task: DraftedTask) -> None:
+    assert [work_anew(site, task), work_anew(site, task)] == [None, None]
+    assert decode_reply(site.request(task, "train")).model_copy(update={"adapter": None}) == Reply()
+    sent = [row.entry for row in read_rows(site.home / "state") if isinstance(row.entry, EgressEvent)]
+    assert sent[0].payloads != sent[1].payloads == sent[2].payloads
+
+
+def test_the_charge_comes_first_and_outlasts_a_failure(
+    site: Site, task: DraftedTask, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(Learner, "train", lambda *_, **__: [][0])
+        assert "failure" in site.request(task, "train")
+    assert site.hospital.read_privacy_budget().tasks[0].steps_left == 10
+    assert [work_anew(site, task) for _ in range(3)] == [None, None, Rule.PRIVACY_BUDGET]
+
+
+def test_concurrent_jobs_cannot_share_a_charge(
+    site: Site, task: DraftedTask, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def train_after_two_other_jobs(*arguments: Any, **options: Any) -> Any:
+        patch.undo()
+        assert [work_anew(site, task), work_anew(site, task)] == [None, None]
+        return Learner.train(*arguments, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Learner, "train", train_after_two_other_jobs)
+        assert work_anew(site, task) is Rule.PRIVACY_BUDGET
+
+
+def test_tasks_share_the_budget_of_their_data_set(site: Site, task: DraftedTask) -> None:
+    site.hospital.change_policy({"privacy": LIMITS | {"max_epsilon_per_dataset": 7}}, None)
+    other = approve_variant(site, task, name="other")
+    assert [work_anew(site, each) for each in (task, task, other)] == [None, None, Rule.PRIVACY_BUDGET]
+    shutil.copytree(site.home / "records", site.home / "copy").rename(site.home / "records/second")
+    site.hospital.approve_task(other.spec.digest, "second")
+    assert work_anew(site, other) is None
+
+
+@pytest.mark.parametrize(
+    "privacy",
+    [
+        None,
+        {"unit": "record"},
+        {"epsilon": 9},
+        {"delta": 1e-4},
+        {"noise_multiplier": 1.25},
+        {"max_votes": 99},
+    ],
+)
+def test_a_weaker_or_overstated_guarantee_is_refused(site: Site, task: DraftedTask, privacy: Any) -> None:
+    weaker = approve_variant(site, task, privacy=privacy)
+    assert {work_anew(site, weaker, kind) for kind in ("train", "evaluate", "statistics")} == {Rule.PRIVACY}
+
+
+def test_records_without_patients_are_refused(site: Site, task: DraftedTask) -> None:
+    write_rows(site.home / "records/train.jsonl", ({"fields": row} for row in make_table(20)))
+    assert work_anew(site, task) is Rule.PRIVACY
+
+
+def test_no_reply_shows_that_no_record_fits_the_task(site: Site, task: DraftedTask) -> None:
+    probe = approve_variant(site, task, data=task.spec.data.model_dump() | {"labels": ["rare", "rarer"]})
+    assert {work_anew(site, probe, kind) for kind in ("train", "evaluate", "statistics")} == {None}
+
+
+def test_votes_leave_out_patients_who_were_trained_on(site: Site, task: DraftedTask) -> None:
+    assert work_anew(site, task) is None
+    (site.home / "records/train.jsonl").replace(site.home / "records/heldout.jsonl")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.delattr(Learner, "evaluate_per_example")
+        assert work_anew(site, task, "evaluate") is None
+
+
+def test_statistics_count_patients_with_noise(site: Site, task: DraftedTask) -> None:
+    file = site.home / "records/train.jsonl"
+    file.write_text(file.read_text() * 10)
+    first, second = (decode_reply(site.request(task, "statistics")).statistics for _ in range(2))
+    assert first.features != second.features
+    assert first.records == first.patients < 170
+
+
+@pytest.mark.parametrize("has_old_state", [True, False])
+def test_a_restore_does_not_bring_spent_budget_back(
+    site: Site, task: DraftedTask, has_old_state: bool
+) -> None:
+    assert work_anew(site, task, "evaluate") is None
+    backup, old = back_up(site.home), site.home
+    assert work_anew(site, task) is None
+    site.home = restore(backup)
+    site.hospital = Hospital.load(site.home / "hospital.toml")
+    shutil.copytree(old / "records", site.home / "records", dirs_exist_ok=True)
+    site.run("resume")
+    assert work_anew(site, task) is Rule.PRIVACY_BUDGET
+    run("privacy", "recover", "--config", site.home, "--old-state", site.home / "state", exit_code=2)
+    run(
+        "privacy",
+        "recover",
+        "--config",
+        site.home,
+        f"--old-state={old / 'state'}" if has_old_state else "--assume-spent",
+    )
+    assert [work_anew(site, task), work_anew(site, task)].count(None) == has_old_state
+    assert work_anew(site, approve_variant(site, task, name="next")) is None

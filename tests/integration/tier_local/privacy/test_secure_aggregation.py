@@ -1,0 +1,233 @@
+"""Secure aggregation gives the plain results, survives drop-outs, and refuses a malicious server."""
+
+import random
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.task.parent import read_parent
+from tests.support.kind_data import make_table
+from tests.support.local_world import make_world, write_records
+from tests.support.simulated_network import TABLE, SimulatedNetwork
+from tests.support.task_specs import changed
+from tests.support.workers import assert_close
+from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError
+from tier_local.job.exchange import (
+    PARENT,
+    Assignment,
+    MaskRequest,
+    Meta,
+    SiteFile,
+    UnmaskRequest,
+    decode_assignment,
+    encode_assignment,
+    encode_failure,
+)
+from tier_local.job.site_cache import SiteCache
+from tier_local.job.trainer import handle_assignment
+from tier_local.job.transfers import publish_adapter
+from tier_local.policy.egress import UnmaskingEvent, read_rows
+from tier_local.privacy.masking import Identity
+from tier_local.rules import Rule
+from tier_local.runners import commands, in_process
+
+pytestmark = pytest.mark.usefixtures("no_memory_limit")
+ROWS = [make_table(20 * size, size) for size in (1, 2, 3, 5)]
+SITES = VICTIM, SECOND, THIRD, LAST = [f"hospital-{number}" for number in (1, 2, 3, 4)]
+PINS = {"peers": {name: Identity.for_simulation(name).fingerprint for name in SITES}, "min_sites": 3}
+Change = Callable[[str, Assignment, Any], dict[str, Any] | None]
+"""Takes a site, its assignment and the transport; returns changes to the assignment, or None to drop out."""
+
+
+def create(
+    folder: Path, *, is_masked: bool = True, draft: dict[str, Any] = TABLE, **training: Any
+) -> SimulatedNetwork:
+    network = SimulatedNetwork(folder, ROWS, draft, secure_aggregation=is_masked, **training)
+    network.permit(secure_aggregation=PINS if is_masked else None, share_gradients=True)
+    network.configure(min_sites=3, reply_timeout_seconds=600)
+    return network
+
+
+@pytest.fixture
+def network(tmp_path: Path) -> SimulatedNetwork:
+    return create(tmp_path / "masked")
+
+
+@pytest.fixture
+def intercept(monkeypatch: pytest.MonkeyPatch) -> Callable[[Change], None]:
+    def install(change: Change) -> None:
+        def deliver(site: SiteFile, task: Meta, transport: Any, *rest: Any) -> Meta:
+            assignment = decode_assignment(task)
+            if (update := {} if assignment.is_precheck else change(site.site, assignment, transport)) is None:
+                return encode_failure(JobFailedError("killed"))
+            return handle_assignment(
+                site, encode_assignment(assignment.model_copy(update=update)), transport, *rest
+            )
+
+        monkeypatch.setattr(in_process, "handle_assignment", deliver)
+
+    return install
+
+
+def assert_refused(network: SimulatedNetwork, earlier_sums: int = 0, names: tuple[str, ...] = ()) -> None:
+    network.configure(names)
+    with pytest.raises(SiteRefusalError) as refused:
+        network.train()
+    assert (refused.value.site, refused.value.rule) == (VICTIM, Rule.SECURE_AGGREGATION)
+    rows = read_rows(network.hospitals[VICTIM].state)
+    assert sum(isinstance(row.entry, UnmaskingEvent) for row in rows) == earlier_sums
+
+
+@pytest.mark.parametrize("training", [{"inner_rounds": 2}, {"gradient_averaging": True, "steps": 2}])
+def test_weighted_updates_and_votes_match_plain_ones(tmp_path: Path, training: dict[str, Any]) -> None:
+    masked, plain = (create(tmp_path / str(each), is_masked=each, **training) for each in (True, False))
+    assert_close(masked.train(), plain.train(), None, 1e-5)
+    assert masked.measure_loss_ratio() == pytest.approx(plain.measure_loss_ratio(), abs=1e-3)
+
+
+def test_the_refit_matches_the_plain_one(tmp_path: Path) -> None:
+    world, results = make_world(tmp_path), []
+    write_records(world.hospital(3) / "train.jsonl", 60, random.Random(1))
+    folders = {name: world.hospital(number) for number, name in enumerate(SITES[:3], 1)}
+    for is_masked in (True, False):
+        spec = changed(
+            world.spec,
+            training=world.spec.training.model_dump() | {"secure_aggregation": is_masked, "inner_rounds": 2},
+        )
+        parent = read_parent(spec, spec.initial_adapter_digest, world.initial_adapter_file.read_bytes())
+        results.append(
+            in_process.InProcessNetwork(spec, folders, world.model_cache, 1, SiteCache()).train(parent, 1)
+        )
+    assert_close(*results, parent.adapter)
+
+
+@pytest.mark.parametrize("step", [type(None), MaskRequest])
+def test_a_drop_out_leaves_the_sum_of_the_others(
+    network: SimulatedNetwork, intercept: Any, tmp_path: Path, step: type
+) -> None:
+    plain = create(tmp_path / "plain", is_masked=False)
+    plain.configure(SITES[:3])
+    intercept(
+        lambda site, assignment, _: None if site == LAST and isinstance(assignment.masking, step) else {}
+    )
+    assert_close(network.train(), plain.train(), None, 1e-5)
+    assert network.measure_loss_ratio() == pytest.approx(plain.measure_loss_ratio(), abs=1e-3)
+    # In a retry, the site must stay out, or the difference would be its update.
+    intercept(lambda *_: {})
+    network.train()
+    assert list(network.report.sites_left_out) == [LAST]
+
+
+def test_a_drop_out_during_unmasking_needs_a_retry_with_that_site(
+    network: SimulatedNetwork, intercept: Any
+) -> None:
+    intercept(
+        lambda site, assignment, _: (
+            None if site == LAST and isinstance(assignment.masking, UnmaskRequest) else {}
+        )
+    )
+    with pytest.raises(JobFailedError):
+        network.train()
+    intercept(lambda *_: {})
+    network.train()
+    assert network.report.sites == 4
+
+
+def test_two_sites_and_reports_by_site_are_rejected(network: SimulatedNetwork) -> None:
+    with pytest.raises(InvalidInputError):
+        commands.cross_evaluate(network.options(), {"initial": network.initial})
+    network.configure(SITES[:2])
+    with pytest.raises(InvalidInputError):
+        network.train()
+
+
+def test_a_task_without_masking_is_refused(tmp_path: Path) -> None:
+    network = create(tmp_path, is_masked=False)
+    network.permit(secure_aggregation=PINS)
+    assert_refused(network)
+
+
+def change_keys(edit: Callable[[dict[str, Any]], dict[str, Any]]) -> Change:
+    def change(site: str, assignment: Assignment, _: Any) -> dict[str, Any]:
+        if site != VICTIM or not isinstance(step := assignment.masking, MaskRequest):
+            return {}
+        return {"masking": MaskRequest(part=step.part, keys=edit(step.keys))}
+
+    return change
+
+
+@pytest.mark.parametrize("forged", [{"public_key": "09" * 32}, {"records": 1}])
+def test_a_swapped_key_or_weight_is_refused(
+    network: SimulatedNetwork, intercept: Any, forged: dict[str, Any]
+) -> None:
+    intercept(change_keys(lambda keys: keys | {SECOND: keys[SECOND].model_copy(update=forged)}))
+    assert_refused(network)
+
+
+@pytest.mark.parametrize("is_pinned_name", [True, False])
+def test_an_invented_peer_is_refused(network: SimulatedNetwork, is_pinned_name: bool) -> None:
+    # To the victim, the last site is the server's: it follows the protocol, but its key is not pinned.
+    peers = {name: PINS["peers"][name] for name in SITES[:3]} | ({LAST: "00" * 32} if is_pinned_name else {})
+    network.permit(VICTIM, secure_aggregation=PINS | {"peers": peers})
+    assert_refused(network)
+
+
+def test_a_cohort_of_two_is_refused(network: SimulatedNetwork, intercept: Any) -> None:
+    intercept(change_keys(lambda keys: {name: keys[name] for name in SITES[:2]}))
+    assert_refused(network)
+
+
+def test_different_parents_are_refused(tmp_path: Path, intercept: Any) -> None:
+    # With an outer optimizer, the parent's digest does not fix the adapter that a site receives.
+    network = create(
+        tmp_path,
+        draft=TABLE
+        | {
+            "outer_optimiser": {
+                "name": "nesterov",
+                "learning_rate_millionths": 700_000,
+                "momentum_millionths": 900_000,
+            }
+        },
+    )
+    manifest = network.spec.manifest
+
+    def change(site: str, _: Assignment, transport: Any) -> dict[str, Any]:
+        parent = {
+            name: each + (site == VICTIM)
+            for name, each in manifest.decode(network.initial.read_bytes()).items()
+        }
+        return {
+            "parent_digest": "0x" + "11" * 32,
+            "adapters": {PARENT: publish_adapter(transport, manifest, parent, tmp_path)},
+        }
+
+    intercept(change)
+    assert_refused(network)
+
+
+@pytest.mark.parametrize("from_the_start", [True, False])
+def test_a_split_survivor_list_is_refused(
+    network: SimulatedNetwork, intercept: Any, from_the_start: bool
+) -> None:
+    def omit_last(values: dict[str, Any]) -> dict[str, Any]:
+        return {name: values[name] for name in SITES[:3]}
+
+    def change(site: str, assignment: Assignment, transport: Any) -> dict[str, Any] | None:
+        if site == VICTIM and isinstance(step := assignment.masking, UnmaskRequest):
+            return {"masking": UnmaskRequest(signatures=omit_last(step.signatures))}
+        return change_keys(omit_last)(site, assignment, transport) if from_the_start else {}
+
+    intercept(change)
+    assert_refused(network)
+
+
+@pytest.mark.parametrize("round_number", [1, 2])
+def test_a_retry_without_one_site_is_refused(network: SimulatedNetwork, round_number: int) -> None:
+    network.train(round_number)
+    network.measure_loss_ratio()
+    assert_refused(network, earlier_sums=2, names=tuple(SITES[:3]))
+    with pytest.raises(SiteRefusalError):
+        commands.evaluate(network.options(), {})

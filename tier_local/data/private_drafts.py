@@ -1,0 +1,128 @@
+"""Differential privacy for a task draft: from a target ε to the sample rate, the steps and the noise."""
+
+import math
+import re
+from pathlib import Path
+from typing import Any
+
+import tomlkit
+from pydantic import ValidationError
+
+from contracts.sanitize import describe_validation_error
+from contracts.spec_model import SpecModel
+from contracts.task.data import LANGUAGE_KINDS
+from contracts.task.privacy import DifferentialPrivacy, PrivacyUnit, TargetDelta, TargetEpsilon
+from tier_local.data.task_files import parse_draft
+from tier_local.errors import InvalidInputError
+from tier_local.privacy.accounting import calibrate
+from tier_local.training.model_size import find_last_linear_layer
+
+DEFAULT_DELTA = 1e-5
+_ROUNDS, _MIN_STEPS, _MAX_BATCH_SIZE = 5, 10, 4096
+_SAMPLE_RATE = 0.4
+"""Noise matters less in large batches. Even larger ones cost more time, and barely improve the result."""
+_LANGUAGE_MODEL_SAMPLE_RATE = 0.1
+"""One epoch per round, as without privacy, because a pass through all blocks is expensive."""
+_CLIP_NORM = 0.1
+_VOTES_PER_ROUND = 3
+"""The vote, a second one without a poisoned proposal, and the attestation."""
+_STATISTICS_JOBS = 2
+_SCRATCH_RATE_FACTOR = 3
+"""A model without pretraining has far fewer steps under differential privacy, so they must be longer."""
+_COMMENTS = {
+    "unit": "The guarantee of the whole task. After any edit, run `collegium task calibrate`.",
+    "sample_rate": "Each step includes a patient with this probability. `max_steps` covers all rounds.",
+    "vote_noise_multiplier": "Votes use other patients than training does, so they have an ε of their own.",
+}
+
+
+class PrivacyTarget(SpecModel):
+    """The guarantee that a task should have."""
+
+    epsilon: TargetEpsilon
+    delta: TargetDelta
+
+    @classmethod
+    def parse(cls, epsilon: float, delta: float | None) -> "PrivacyTarget":
+        """Validate a user's values. Raises `InvalidInputError`."""
+        try:
+            return cls(epsilon=epsilon, delta=DEFAULT_DELTA if delta is None else delta)
+        except ValidationError as error:
+            raise InvalidInputError(describe_validation_error(error)) from None
+
+
+def add_privacy(draft: str, target: PrivacyTarget, unit: PrivacyUnit, units: int) -> str:
+    """Return a TOML draft with differential privacy, and without the settings that it cannot cover.
+
+    Args:
+        draft: A draft from `collegium task draft`.
+        target: The guarantee.
+        unit: The unit of privacy.
+        units: The number of patients, or records, at a typical hospital.
+
+    Raises:
+        InvalidInputError: The draft cannot be private, or δ is too large for that many patients.
+    """
+    if target.delta * units >= 1:
+        raise InvalidInputError(f"with {units} {unit}s, δ must be well below {1 / units:.0e}; pass --delta")
+    document: Any = tomlkit.parse(_drop_settings(draft, "epochs", "max_vote_examples", "gradient_averaging"))
+    is_cheap = document["adapter"].get("freeze_a") or document["data"]["kind"] not in LANGUAGE_KINDS
+    rate = min(_SAMPLE_RATE if is_cheap else _LANGUAGE_MODEL_SAMPLE_RATE, _MAX_BATCH_SIZE / units)
+    steps = max(_MIN_STEPS, math.ceil(1 / rate))
+    document.pop("early_stopping", None)
+    document["data"]["stratum_weights"] = "examples"
+    training = document["training"]
+    training.update(steps=steps, inner_rounds=1, batch_size=max(1, round(rate * units)), site_weights="equal")
+    training["max_grad_norm"] = tomlkit.item(_CLIP_NORM).comment("each patient's gradient is clipped to this")
+    training["schedule"] = {"shape": "cosine", "rounds": _ROUNDS}
+    if document["base_model"]["source"]["kind"] == "none":
+        training["learning_rate"] = round(_SCRATCH_RATE_FACTOR * training["learning_rate"], 6)
+    settings = DifferentialPrivacy(
+        unit=unit,
+        **dict(target),
+        sample_rate=round(rate, 5),
+        noise_multiplier=1,
+        max_steps=steps * _ROUNDS,
+        vote_noise_multiplier=1,
+        max_votes=_VOTES_PER_ROUND * _ROUNDS,
+        statistics_noise_multiplier=1,
+        max_statistics=_STATISTICS_JOBS,
+    )
+    section = tomlkit.table()
+    for name, value in settings:
+        if name in _COMMENTS:
+            section.add(tomlkit.comment(_COMMENTS[name]))
+        section.add(name, value)
+    document["privacy"] = section
+    return recalibrate(tomlkit.dumps(document))
+
+
+def recalibrate(draft: str) -> str:
+    """Return a TOML draft with the least noise that achieves its ε. Raises `InvalidInputError`."""
+    document: Any = tomlkit.parse(draft)
+    if (settings := parse_draft(document.unwrap(), "the draft").privacy) is None:
+        raise InvalidInputError(
+            "the draft has no [privacy]; create one with `collegium task draft --epsilon`"
+        )
+    document["privacy"].update(calibrate(settings).model_dump())
+    return tomlkit.dumps(document)
+
+
+def freeze_lora_a(draft: str, model_folder: Path | None) -> str:
+    """Return a TOML draft that trains only B, of the model's last layer. Raises `InvalidInputError`."""
+    document: Any = tomlkit.parse(draft)
+    if model_folder is None or document["data"]["kind"] not in LANGUAGE_KINDS:
+        raise InvalidInputError("--freeze-a is for causal language models")
+    block, name, inputs = find_last_linear_layer(model_folder)
+    rank = min(256, inputs // 2)
+    document["adapter"].update(
+        rank=rank, alpha=2 * rank, target_modules=[name], layers_to_transform=[block], freeze_a=True
+    )
+    document["training"]["learning_rate"] = tomlkit.item(0.01).comment("for `init-adapter --public-texts`")
+    document["aggregation"]["space"] = "factors"
+    return tomlkit.dumps(document)
+
+
+def _drop_settings(draft: str, *names: str) -> str:
+    """Remove some keys, each with the comment above it."""
+    return re.sub(rf"^(#.*\n)*({'|'.join(names)}) = .*\n", "", draft, flags=re.MULTILINE)

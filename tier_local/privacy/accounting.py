@@ -1,0 +1,144 @@
+"""Privacy accounting with Opacus.
+
+A task's noise is fixed in advance, so it gets the tight PRV accountant (arXiv:2106.02848). Tasks are chosen
+one after the other, so their total needs Rényi differential privacy (arXiv:2008.11193), which is looser.
+
+Within a task, a patient is either trained on or voted on, never both. The task costs the more expensive of
+the two, plus the statistics, which count everyone.
+
+Opacus imports torch, so it is imported only when needed.
+"""
+
+import math
+import warnings
+from collections.abc import Callable, Iterable
+from functools import lru_cache
+from typing import Any, NamedTuple, Self
+
+import numpy as np
+
+from contracts.task.privacy import DifferentialPrivacy
+
+_History = tuple[tuple[float, float, int], ...]
+"""As in Opacus: the noise multiplier, sample rate and repetitions of each mechanism."""
+
+_ORDERS = [1.25, 1.5, 2, 2.5, 3, 4, 6, 8, 12, 24, 64, 256]
+_MAX_PRV_EPSILON = 100
+"""The PRV accountant's memory grows with ε. Beyond this, the Rényi bound is reported."""
+_MIN_NOISE, _MAX_NOISE = 0.3, 1e5
+_STATISTICS_SHARE = 0.04
+
+
+class Usage(NamedTuple):
+    """The numbers of training steps, evaluation jobs and statistics jobs that a task has run."""
+
+    train: int = 0
+    evaluate: int = 0
+    statistics: int = 0
+
+    @classmethod
+    def from_limits(cls, settings: DifferentialPrivacy) -> Self:
+        """Return the usage of a task that has spent its whole budget."""
+        return cls(settings.max_steps, settings.max_votes, settings.max_statistics)
+
+
+def compute_epsilon(settings: DifferentialPrivacy, usage: Usage | None = None) -> float:
+    """Return an upper bound on a task's ε at its own δ, after `usage` or else after all that it permits."""
+    histories = _list_histories(settings, usage or Usage.from_limits(settings))
+    return max(_compute_prv_epsilon(history, settings.delta) for history in histories)
+
+
+def find_overstatement(settings: DifferentialPrivacy) -> str | None:
+    """Return an explanation if a task's noise does not achieve the ε that it states."""
+    if (epsilon := compute_epsilon(settings)) <= settings.epsilon:
+        return None
+    return (
+        f"privacy.epsilon is {settings.epsilon:g}, but the task's noise gives {epsilon:.2f}; "
+        "run `collegium task calibrate` on the draft"
+    )
+
+
+def compose_tasks(tasks: Iterable[tuple[DifferentialPrivacy, Usage]], delta: float) -> float:
+    """Return the total ε of tasks on the same patients, even if each was chosen after seeing the others."""
+    rdp = sum(np.maximum(*map(_compute_rdp, _list_histories(*task))) for task in tasks)
+    # The best order depends on those choices, so a union bound covers all of them.
+    return _convert_rdp(rdp, delta / len(_ORDERS)) if np.any(rdp) else 0.0
+
+
+def calibrate(settings: DifferentialPrivacy) -> DifferentialPrivacy:
+    """Return a task's settings with the smallest noise multipliers that achieve its ε and δ."""
+    epsilon, delta, jobs = settings.epsilon, settings.delta, settings.max_statistics
+    # Without sampling, n releases cost as much as one with 1/√n of their noise (arXiv:1905.02383).
+    single = _find_noise(lambda noise: ((noise, 1.0, 1),), epsilon, delta)
+    statistics = _round_up(single * math.sqrt(max(1, jobs) / _STATISTICS_SHARE))
+    shared = ((statistics, 1.0, jobs),) if jobs else ()
+
+    def find_noise(rate: float, count: int) -> float:
+        return _find_noise(lambda noise: ((noise, rate, count), *shared), epsilon, delta)
+
+    noise = {
+        "noise_multiplier": find_noise(settings.sample_rate, settings.max_steps),
+        "vote_noise_multiplier": find_noise(1.0, settings.max_votes),
+        "statistics_noise_multiplier": statistics,
+    }
+    return settings.model_copy(update=noise)
+
+
+def _list_histories(settings: DifferentialPrivacy, usage: Usage) -> list[_History]:
+    """Return the mechanisms that a training patient, and a held-out patient, have been through."""
+    training = (settings.noise_multiplier, settings.sample_rate, usage.train)
+    votes = (settings.vote_noise_multiplier, 1.0, usage.evaluate)
+    statistics = (settings.statistics_noise_multiplier, 1.0, usage.statistics)
+    return [tuple(each for each in (own, statistics) if each[2]) for own in (training, votes)]
+
+
+@lru_cache(maxsize=1024)
+def _compute_prv_epsilon(history: _History, delta: float) -> float:
+    from opacus.accountants import PRVAccountant
+
+    if not history:
+        return 0.0
+    if (loose := _convert_rdp(_compute_rdp(history), delta)) > _MAX_PRV_EPSILON:
+        return loose
+    accountant = PRVAccountant()
+    accountant.history = list(history)
+    # Opacus warns about its own range of orders, and about log(1 - rate) at the rate 1.
+    with warnings.catch_warnings(action="ignore"):
+        try:
+            tight = float(accountant.get_epsilon(delta, eps_error=max(0.002, loose / 500)))
+        except (RuntimeError, ValueError):
+            # Its discretization fails for extreme settings. The Rényi bound holds for those too.
+            return loose
+    return max(0.0, min(loose, tight))
+
+
+@lru_cache(maxsize=1024)
+def _compute_rdp(history: _History) -> Any:
+    from opacus.accountants.analysis.rdp import compute_rdp
+
+    costs = (
+        compute_rdp(q=rate, noise_multiplier=noise, steps=count, orders=_ORDERS)
+        for noise, rate, count in history
+    )
+    return sum(costs, np.zeros(len(_ORDERS)))
+
+
+def _convert_rdp(rdp: Any, delta: float) -> float:
+    from opacus.accountants.analysis.rdp import get_privacy_spent
+
+    with warnings.catch_warnings(action="ignore", category=UserWarning):
+        return max(0.0, float(get_privacy_spent(orders=_ORDERS, rdp=rdp, delta=delta)[0]))
+
+
+def _find_noise(build_history: Callable[[float], _History], epsilon: float, delta: float) -> float:
+    low, high = _MIN_NOISE, _MAX_NOISE
+    while high > 1.005 * low:
+        middle = _round_up(math.sqrt(low * high))
+        # The margin allows for another machine's rounding when a hospital recomputes ε.
+        is_enough = _compute_prv_epsilon(build_history(middle), delta) <= 0.999 * epsilon
+        low, high = (low, middle) if is_enough else (middle, high)
+    return high
+
+
+def _round_up(noise: float) -> float:
+    return math.ceil(noise * 10_000) / 10_000

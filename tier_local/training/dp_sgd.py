@@ -1,0 +1,138 @@
+"""The gradient of a DP-SGD step (arXiv:1607.00133), with the patient as the unit (arXiv:2407.07737).
+
+A patient's contribution must depend on no other patient. By default each one therefore gets passes of their
+own, which is correct for every model, adapter and precision. Where a model has `per_example_layers`, patients
+with one example of the same length share a pass, without packing or padding.
+
+Shapes: B patients in a pass.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
+from functools import partial
+from typing import Any
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+from torch import Tensor, nn
+
+from tier_local.privacy.noise import sample_gaussian
+from tier_local.training.loss_scaling import LossScaler
+from tier_local.training.task_kind import AnyExample, TaskModel
+
+_MAX_PER_EXAMPLE_BYTES = 256 << 20
+_NOISE_BLOCK_SIZE = 1 << 16
+
+
+def sum_clipped_gradients(
+    model: TaskModel[Any],
+    patients: Sequence[Sequence[AnyExample]],
+    clip_norm: float,
+    micro_batch_size: int,
+    before_pass: Callable[[], None],
+) -> int:
+    """Set the model's gradients to the sum of the patients' clipped gradients.
+
+    A patient's loss is the mean over their target tokens or examples. A gradient that is not finite counts as
+    zero. Every trainable parameter gets a gradient, even an unused one, which would otherwise show.
+
+    Args:
+        model: The model, after `prepare_training`.
+        patients: The examples of each sampled patient. There may be none.
+        clip_norm: The limit on the L2 norm of a patient's gradient, over all parameters together.
+        micro_batch_size: The most examples in one pass.
+        before_pass: Called before each forward and backward pass. May raise.
+
+    Returns:
+        The number of patients whose gradient was not finite.
+    """
+    parameters = model.adapter.list_trainable()
+    totals, dropped = [torch.zeros_like(each) for each in parameters], 0
+    for group in _group_patients(model, patients, micro_batch_size):
+        if len(group) == 1:
+            gradients = _compute_alone(model, group[0], micro_batch_size, before_pass)
+        else:
+            before_pass()
+            gradients = _compute_together(model, [example for (example,) in group])
+        norms_B = torch.stack([each.flatten(1).square().sum(dim=1) for each in gradients]).sum(dim=0).sqrt()
+        if diverged := int((~norms_B.isfinite()).sum()):
+            gradients = [each.nan_to_num_(0, 0, 0) for each in gradients]
+        factors_B = (clip_norm / norms_B).clamp(max=1).nan_to_num(0)
+        for total, gradient in zip(totals, gradients, strict=True):
+            total.add_(torch.tensordot(factors_B, gradient, dims=1))
+        dropped += diverged
+    for parameter, total in zip(parameters, totals, strict=True):
+        parameter.grad = total
+    return dropped
+
+
+def add_noise(parameters: Sequence[Tensor], std: float) -> None:
+    """Add fresh Gaussian noise to every value of the parameters' gradients."""
+    for parameter in parameters:
+        assert parameter.grad is not None
+        parameter.grad = parameter.grad.contiguous()
+        for block in torch.split(parameter.grad.view(-1), _NOISE_BLOCK_SIZE):
+            # Rounding a float64 sum discards the low bits that can betray its terms (Mironov 2012).
+            block.copy_(block.double() + torch.from_numpy(sample_gaussian(len(block), std)).to(block.device))
+
+
+def _group_patients(
+    model: TaskModel[Any], patients: Sequence[Sequence[AnyExample]], micro_batch_size: int
+) -> Iterator[Sequence[Sequence[AnyExample]]]:
+    # With padding, an adapter that overflows on the padding token would let one long record silence others.
+    by_length = defaultdict(list)
+    for patient in patients:
+        if len(patient) == 1 and model.per_example_layers:
+            by_length[patient[0].length].append(patient)
+        else:
+            yield [patient]
+    gradient_bytes = sum(each.nbytes for each in model.adapter.list_trainable())
+    size = max(1, min(micro_batch_size, _MAX_PER_EXAMPLE_BYTES // gradient_bytes))
+    for similar in by_length.values():
+        yield from (similar[start : start + size] for start in range(0, len(similar), size))
+
+
+def _compute_alone(
+    model: TaskModel[Any],
+    examples: Sequence[AnyExample],
+    micro_batch_size: int,
+    before_pass: Callable[[], None],
+) -> list[Tensor]:
+    """Return one patient's gradient for each trainable parameter, `(1, ...)`."""
+    parameters, targets = model.adapter.list_trainable(), model.count_targets(examples)
+
+    def backward(loss_scale: float) -> NDArray[np.float64]:
+        losses = []
+        for start in range(0, len(examples), micro_batch_size):
+            before_pass()
+            rows = examples[start : start + micro_batch_size]
+            losses.append(model.backward(rows, np.full(len(rows), loss_scale / targets)))
+        return np.concatenate(losses)
+
+    # A new scaler, so that one patient's overflow does not change the precision for the next.
+    LossScaler(parameters, model.dtype).compute_gradients(backward)
+    return [(torch.zeros_like(each) if each.grad is None else each.grad)[None] for each in parameters]
+
+
+def _compute_together(model: TaskModel[Any], examples: Sequence[AnyExample]) -> list[Tensor]:
+    """Return each example's gradient for each trainable parameter, `(B, ...)`, from one pass."""
+    from opacus.grad_sample import compute_linear_grad_sample
+
+    gradients: dict[Tensor, Tensor] = {}
+
+    def on_backward(layer: nn.Module, inputs: Tensor, backprops: Tensor) -> None:
+        gradients.update(compute_linear_grad_sample(layer, [inputs], backprops))
+
+    def on_forward(layer: nn.Module, args: tuple[Tensor], output: Tensor) -> None:
+        if args[0].shape[:-1] != (len(examples), examples[0].length):
+            raise RuntimeError("a layer did not get one row per example, so patients cannot be clipped")
+        output.register_hook(partial(on_backward, layer, args[0].detach()))  # type: ignore[no-untyped-call]
+
+    with ExitStack() as stack:
+        stack.enter_context(model.separate_rows())
+        for layer in model.per_example_layers:
+            stack.enter_context(layer.register_forward_hook(on_forward))
+        model.backward(examples, 1 / np.array([model.count_targets([each]) for each in examples]))
+    return [gradients[each] for each in model.adapter.list_trainable()]
