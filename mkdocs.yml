@@ -53,6 +53,7 @@ nav:
       - tutorials/demo.md
       - tutorials/train.md
       - tutorials/risk-model.md
+      - tutorials/private-model.md
   - How-to guides:
       - Deploy:
           - how-to/deploy-hub.md
@@ -79,6 +80,7 @@ nav:
           - how-to/compliance-reports.md
       - Train and verify:
           - how-to/hospital-data.md
+          - how-to/privacy.md
           - how-to/feasibility.md
           - how-to/simulate.md
           - how-to/workflows.md
@@ -114,6 +116,7 @@ nav:
       - explanation/inner-tier.md
       - explanation/communication.md
       - security.md
+      - explanation/privacy.md
       - explanation/threat-model.md
       - explanation/node-trust.md
       - explanation/sandboxing.md

@@ -66,6 +66,7 @@ def simulate(
         ),
     ] = None,
     threads: Annotated[int | None, typer.Option(min=1, help="CPU threads. Default: all cores.")] = None,
+    public_texts: Annotated[Path | None, typer.Option(help="As for `collegium task init-adapter`.")] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Run a task for several networks of hospitals in this process, without a chain or daemons.
@@ -94,7 +95,7 @@ def simulate(
         if spec.max_rounds is not None and terms.rounds > spec.max_rounds:
             raise InvalidInputError(f"the task's privacy budget covers only {spec.max_rounds} rounds")
         check_records(folders, spec.data)
-        spec = init_adapter(draft, model_cache, out / "task")
+        spec = init_adapter(draft, model_cache, out / "task", public_texts)
         report, lines = _run(spec, terms, folders, model_cache, threads or len(os.sched_getaffinity(0)), out)
     print_result(report, "\n".join(lines), as_json)
 

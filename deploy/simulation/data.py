@@ -9,7 +9,7 @@ from pathlib import Path
 from contracts.task.data import Data
 from tier_local.errors import InvalidInputError
 from tier_local.network import SITE_NAME_PATTERN
-from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, read_lines, read_records
+from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, group_by_unit, read_lines, read_records
 
 
 def find_hospitals(folder: Path) -> dict[str, dict[str, Path]]:
@@ -77,8 +77,12 @@ def partition_records(
         InvalidInputError: A record is invalid, or there are fewer records than hospitals.
     """
     for name in (TRAINING_FILE, HELDOUT_FILE):
-        records = read_records(source / name, data)
-        lines = read_lines(source / name)
+        records, lines = read_records(source / name, data), read_lines(source / name)
+        if all(record.patient for record in records):
+            # A patient belongs to one hospital, and is placed by their first record.
+            patients = group_by_unit(records, "patient")
+            lines = [b"".join(lines[index] for index in each) for each in patients]
+            records = tuple(records[each[0]] for each in patients)
         if len(records) < networks * hospitals:
             raise InvalidInputError(
                 f"{source / name} has {len(records)} records, too few for {networks * hospitals} hospitals"

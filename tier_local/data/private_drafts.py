@@ -8,6 +8,7 @@ from typing import Any
 import tomlkit
 from pydantic import ValidationError
 
+from contracts.protocol.terms import DEFAULT_TERMS
 from contracts.sanitize import describe_validation_error
 from contracts.spec_model import SpecModel
 from contracts.task.data import LANGUAGE_KINDS
@@ -26,6 +27,8 @@ _LANGUAGE_MODEL_SAMPLE_RATE = 0.1
 _CLIP_NORM = 0.1
 _VOTES_PER_ROUND = 3
 """The vote, a second one without a poisoned proposal, and the attestation."""
+_SCORE_NOISE = 20
+"""A score's standard deviation in nats, per noise multiplier and times the patients of one hospital."""
 _STATISTICS_JOBS = 2
 _SCRATCH_RATE_FACTOR = 3
 """A model without pretraining has far fewer steps under differential privacy, so they must be longer."""
@@ -88,13 +91,19 @@ def add_privacy(draft: str, target: PrivacyTarget, unit: PrivacyUnit, units: int
         statistics_noise_multiplier=1,
         max_statistics=_STATISTICS_JOBS,
     )
-    section = tomlkit.table()
+    settings, section = calibrate(settings), tomlkit.table()
+    # Two standard deviations of a score, in a network of three such hospitals, so that noise rarely refuses.
+    noise_micronats = round(2e6 * _SCORE_NOISE * settings.vote_noise_multiplier / units)
+    tolerance = document.get("tolerance_micronats", DEFAULT_TERMS["tolerance_micronats"])
+    document["tolerance_micronats"] = tomlkit.item(min(tolerance + noise_micronats, 2_000_000)).comment(
+        "widened by the noise of the votes"
+    )
     for name, value in settings:
         if name in _COMMENTS:
             section.add(tomlkit.comment(_COMMENTS[name]))
         section.add(name, value)
     document["privacy"] = section
-    return recalibrate(tomlkit.dumps(document))
+    return tomlkit.dumps(document)
 
 
 def recalibrate(draft: str) -> str:
@@ -118,7 +127,7 @@ def freeze_lora_a(draft: str, model_folder: Path | None) -> str:
     document["adapter"].update(
         rank=rank, alpha=2 * rank, target_modules=[name], layers_to_transform=[block], freeze_a=True
     )
-    document["training"]["learning_rate"] = tomlkit.item(0.01).comment("for `init-adapter --public-texts`")
+    document["training"]["learning_rate"] = tomlkit.item(0.008).comment("for `init-adapter --public-texts`")
     document["aggregation"]["space"] = "factors"
     return tomlkit.dumps(document)
 

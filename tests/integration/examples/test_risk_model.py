@@ -2,6 +2,7 @@
 
 import os
 import re
+import runpy
 import shutil
 import subprocess
 import sys
@@ -11,6 +12,7 @@ import numpy as np
 import onnxruntime
 import pytest
 
+from tests.support.kind_tasks import run
 from tests.support.paths import REPOSITORY
 
 
@@ -25,3 +27,14 @@ def test_the_exported_model_has_learnt_the_risk(tmp_path: Path) -> None:
     inputs = np.array([[90, 2, 0], [40, np.nan, 2]], dtype=np.float32)
     (logits,) = onnxruntime.InferenceSession(tmp_path / "model/model.onnx").run(None, {"inputs": inputs})
     assert logits.argmax(axis=1).tolist() == [1, 0]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("no_memory_limit")
+def test_the_private_tutorial_learns(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    runpy.run_path(str(REPOSITORY / "examples/risk-model/make_data.py"))
+    page = (REPOSITORY / "docs/tutorials/private-model.md").read_text().replace("\\\n", "")
+    *_, audit, _, report = (run(*line.split()) for line in re.findall(r"(?m)^collegium (.*)", page))
+    assert audit["auc"] < 0.62
+    assert report["models"]["private"]["auroc"]["value"] > 0.65
