@@ -132,6 +132,7 @@ class TaskSpec(SpecModel):
         data, training = self.data, self.training
         uncovered = {
             "a plugin, whose code could mix patients": self.plugin is not None,
+            "a max_grad_norm below 1e-6, where gradient norms underflow": training.max_grad_norm < 1e-6,
             "training.gradient_averaging": training.gradient_averaging,
             "training.epochs, which makes the steps depend on the data": training.epochs is not None,
             'weights by size: set training.site_weights = "equal"': training.site_weights != "equal",

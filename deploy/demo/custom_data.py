@@ -36,7 +36,7 @@ from tier_local.errors import InnerRoundError, InvalidInputError
 from tier_local.files import make_output_folder
 from tier_local.training import model_cache as models
 from tier_local.training.encoding import Encoder, load_tokenizer
-from tier_local.training.model_size import count_parameters
+from tier_local.training.model_size import count_parameters, select_preset
 
 if TYPE_CHECKING:
     from transformers import PreTrainedTokenizerFast
@@ -167,7 +167,10 @@ def _apply_workload(document: dict[str, Any], workload: Workload, model: Path) -
     adapted = min(blocks, max(_MIN_BLOCKS, blocks // 3))
     training = {name: value for name, value in document["training"].items() if name != "schedule"}
     # Scale the learning rate with the square root of the batch size, as is usual for Adam (arXiv:2205.10287).
-    rate = training["learning_rate"] * math.sqrt(workload.batch_size / MAX_BATCH_SIZE)
+    # A draft's lower rate for free text would learn nothing in so few steps.
+    rate = select_preset(count_parameters(model)).learning_rate * math.sqrt(
+        workload.batch_size / MAX_BATCH_SIZE
+    )
     return document | {
         "name": "trial",
         "adapter": document["adapter"] | {"layers_to_transform": list(range(blocks - adapted, blocks))},

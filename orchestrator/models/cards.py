@@ -43,7 +43,7 @@ def render_markdown(card: ModelCardResponse) -> str:
         (
             each.node_name or each.node,
             reported.sites,
-            reported.records,
+            reported.records or "not reported",
             _number(reported.first_loss_nats),
             _number(reported.last_loss_nats),
         )

@@ -22,6 +22,7 @@ from tier_local.training.records import parse_record
 TARGETS = 60 if TINY else 840
 """A coin puts about half of them into training."""
 CANARY_COPIES = (1, 4) if TINY else (1,) * 62 + (4,) * 12
+BEST_TRAINING = {"learning_rate": 2e-3}
 _MODEL = str(read_draft(PROFILE.draft).base_model.source) if TINY else "hub:distilbert/distilgpt2"
 
 
@@ -50,18 +51,18 @@ def draft_task(epsilon: float | None) -> dict[str, Any]:
     return tomllib.loads(draft)
 
 
-def audit(draft: dict[str, Any], seed: int, *, every_round: bool = False) -> list[AuditResult]:
-    """Train all of a draft's default rounds, without early stopping, and attack the last or every one."""
+def audit(draft: dict[str, Any], seed: int, rounds: int | None = None) -> AuditResult:
+    """Train a draft, by default for all of its rounds without early stopping, and attack the result."""
+    public = None
+    if draft["adapter"].get("freeze_a"):
+        (public := make_scratch_folder() / "public.jsonl").write_text("\n".join(list_lines(-1)[:300]))
     # Larger passes are faster, and differ only by rounding.
-    task = initialize_task(draft | {"training": draft["training"] | {"micro_batch_size": 32}}, seed, {})
+    task = initialize_task(
+        draft | {"training": draft["training"] | {"micro_batch_size": 32}}, seed, {}, public
+    )
     records = [
         replace(parse_record(line.encode()), patient=number.to_bytes(16))
         for number, line in enumerate(list_lines(seed))
     ]
     trial = LeakageAudit(task.spec, task.model_cache, records, 1, seed=seed, canary_copies=CANARY_COPIES)
-    adapter, results, rounds = task.read_initial_adapter().adapter, [], 1 if TINY else task.terms.rounds
-    for number in range(1, rounds + 1):
-        adapter = trial.train_round(adapter, number)
-        if every_round or number == rounds:
-            results.append(trial.attack(adapter, number))
-    return results
+    return trial.run(task.read_initial_adapter().data, 1 if TINY else rounds, lambda _: None)

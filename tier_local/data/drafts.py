@@ -58,6 +58,8 @@ _MIN_BATCH_SIZE, _MAX_BATCH_SIZE = 10, 16
 _MIN_INNER_STEPS = 10
 _MAX_INNER_ROUNDS = 10
 _MAX_STEPS = 1000
+_MAX_FREE_TEXT_RATE = 2e-4
+"""Ten times this made a model repeat secrets from its records, for a slightly lower validation loss."""
 _MIN_VOTE_EXAMPLES, _MAX_VOTE_EXAMPLES = 64, 1024
 
 STRATUM_WEIGHTS_COMMENT = """\
@@ -284,6 +286,9 @@ def render_draft(
     inner_rounds = int(np.clip(epoch_steps // _MIN_INNER_STEPS, 1, _MAX_INNER_ROUNDS))
     # Training on an example costs three forward passes, and a vote about a dozen per proposer.
     vote_examples = int(np.clip(records // 5, _MIN_VOTE_EXAMPLES, _MAX_VOTE_EXAMPLES))
+    rate, rate_comment = preset.learning_rate, "larger models need lower rates"
+    if not isinstance(data, ChoicesData):
+        rate, rate_comment = min(rate, _MAX_FREE_TEXT_RATE), "higher rates memorize more of the records"
     completion = data.labels[0] if isinstance(data, ChoicesData) else "Its completion."
     return f"""\
 # A draft task spec. Edit it as needed; the task spec reference describes every key.
@@ -327,8 +332,8 @@ min_stratum_records = 2
 max_vote_examples = {vote_examples}
 
 [training]
-# A typical value for {parameters:,} parameters; larger models need lower rates.
-learning_rate = {preset.learning_rate}
+# A typical value for {parameters:,} parameters; {rate_comment}.
+learning_rate = {rate}
 # Each round, a hospital makes `epochs` passes over its examples, in at most `steps` optimizer steps.
 # Delete `epochs` to make every hospital take exactly `steps`.
 epochs = 1.0

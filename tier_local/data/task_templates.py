@@ -10,7 +10,7 @@ from tier_local.data.drafts import render_draft
 from tier_local.errors import InvalidInputError
 from tier_local.training import model_cache as models
 from tier_local.training.encoding import Encoder, load_tokenizer
-from tier_local.training.model_size import count_parameters, get_context_length
+from tier_local.training.model_size import count_parameters, get_context_length, select_preset
 from tier_local.training.records import Message, Record
 
 _DEFAULT_TOKENS = 1024
@@ -46,6 +46,8 @@ def build_template_draft(model: str, model_cache: Path, rank: int, max_tokens: i
             source, data, count_parameters(folder), max(max_tokens, 1), fitting=1.0, records=_DEFAULT_RECORDS
         )
     )
+    # A template also serves classification, for which the rate of free text is too low.
+    draft["training"]["learning_rate"] = select_preset(count_parameters(folder)).learning_rate
     draft["name"] = "template"
     draft["adapter"] |= {"rank": rank, "alpha": 2 * rank}
     return json.dumps(draft).encode()

@@ -16,19 +16,19 @@ from contracts.aggregation.blocks import Float64Array
 from contracts.digests import digest_chunks
 from contracts.task import TaskSpec
 from contracts.task.training import MIN_MASKING_SITES
-from tier_local.errors import InvalidInputError, PolicyRefusalError
+from tier_local.errors import PolicyRefusalError
 from tier_local.job import masked_sums
 from tier_local.job.exchange import PARENT, Assignment, MaskRequest, Reply, SiteFile, UnmaskRequest
 from tier_local.job.fedavg import compute_site_weights
 from tier_local.job.site_adapters import SiteAdapters
 from tier_local.job.transfers import FileTransport, fetch_adapter, publish_chunks
 from tier_local.policy.enforcer import Enforcer, SiteResult
-from tier_local.privacy.masking import Identity, MaskingSession
+from tier_local.privacy.masking import Identity, MaskingSession, dither
 from tier_local.rules import Rule
 
 
 class PendingResult:
-    """A result that the policy has released, and that waits in memory to be masked.
+    """A finished result that waits in memory to be masked. This class has the policy release it.
 
     Attributes:
         reply: The site's first message, with its key.
@@ -43,6 +43,13 @@ class PendingResult:
         result: SiteResult,
         enforcer: Enforcer,
     ) -> None:
+        # A private result uses up its charge only when it is unmasked, so that failed attempts are free.
+        self._deferred_enforcer = None if spec.privacy is None else enforcer
+        if spec.privacy is None:
+            enforcer.release_result(result)
+        else:
+            enforcer.log_dry_run()
+        self._remaining_parts = ["vote"] if result.adapter is None else [*masked_sums.list_parts(spec)]
         self._site, self._spec, self._result, self._start = site, spec, result, adapters.distinct[PARENT]
         self._work, self._permissions = _describe_work(assignment), enforcer.hash_permissions()
         # Hashed as received. A server that gave all sites but one an adapter that training does not change
@@ -71,7 +78,11 @@ class PendingResult:
             raise PolicyRefusalError(Rule.CONSENT, "the policy or the withdrawals changed during the job")
         if isinstance(assignment.masking, UnmaskRequest):
             seed = self._session.reveal(assignment.masking.signatures)
+            if self._deferred_enforcer is not None:
+                self._deferred_enforcer.release_result(self._result)
+                self._deferred_enforcer = None
             enforcer.log_unmasking(self._start_digest, self._session.cohort)
+            del self._remaining_parts[:1]
             return Reply(self_mask_seed=seed)
         assert assignment.masking is not None
         return self._mask(assignment.masking, assignment, enforcer, transport)
@@ -80,8 +91,14 @@ class PendingResult:
         self, request: MaskRequest, assignment: Assignment, enforcer: Enforcer, transport: FileTransport
     ) -> Reply:
         spec, trained, folder = self._spec, self._result.adapter, self._site.progress_file.parent
-        if request.part not in (("vote",) if trained is None else masked_sums.list_parts(spec)):
-            raise InvalidInputError(f"the job has no sum {request.part}")
+        # Each sum is made once. The server chooses the B of `lora_A`, and could otherwise probe with many.
+        if request.part not in self._remaining_parts[:1]:
+            raise PolicyRefusalError(Rule.SECURE_AGGREGATION, f"{request.part} is not the job's next sum")
+        # Refuse before signing, or the peers would commit themselves to a cohort that can never finish.
+        if (earlier := enforcer.find_cohort(self._start_digest)) not in ((), tuple(sorted(request.keys))):
+            raise PolicyRefusalError(
+                Rule.SECURE_AGGREGATION, f"only {', '.join(earlier)} may be summed again"
+            )
         label, fitted = str(request.part), self._start
         if request.part == "lora_A":
             fitted = fetch_adapter(transport, spec.manifest, assignment.adapters[PARENT], folder)
@@ -94,9 +111,11 @@ class PendingResult:
             weights = compute_site_weights(spec.training, [key.records for key in request.keys.values()])
             share = weights[list(request.keys).index(self._site.site)] / sum(weights)
             terms = masked_sums.iter_update_terms(spec, request.part, trained, self._start, fitted)
-            chunks = self._session.mask(
-                (share * each for each in _clip(terms, enforcer)), masked_sums.UPDATE_UNIT
-            )
+            weighted: Iterator[Float64Array] = (share * each for each in _log_overflow(terms, enforcer))
+            if request.part == "lora_A":
+                secret = digest_chunks(spec.manifest.iter_chunks(trained))
+                weighted = dither(weighted, masked_sums.UPDATE_UNIT, secret + label)
+            chunks = self._session.mask(weighted, masked_sums.UPDATE_UNIT)
         return Reply(adapter=publish_chunks(transport, chunks, folder), cohort_signature=signature)
 
 
@@ -134,11 +153,13 @@ def _describe_work(assignment: Assignment) -> str:
     return assignment.model_dump_json(include=fields)
 
 
-def _clip(terms: Iterable[Float64Array], enforcer: Enforcer) -> Iterator[Float64Array]:
-    """Limit the terms to the fixed-point range. Refusing would tell the server about one site's update."""
-    clipped, limit = 0, masked_sums.MAX_CHANGE
+def _log_overflow(terms: Iterable[Float64Array], enforcer: Enforcer) -> Iterator[Float64Array]:
+    """Pass the terms on. Clipping or refusing large ones would tell the server about a single site."""
+    count = 0
     for term in terms:
-        clipped += int((~(np.abs(term) <= limit)).sum())
-        yield np.nan_to_num(term).clip(-limit, limit)
-    if clipped:
-        enforcer.log_locally(f"secure aggregation clipped {clipped} values of the update to ±{limit:g}")
+        count += int((~(np.abs(term) <= masked_sums.MAX_CHANGE)).sum())
+        yield term
+    if count:
+        enforcer.log_locally(
+            f"{count} values exceed ±{masked_sums.MAX_CHANGE:g}, so the masked sum may be corrupt"
+        )

@@ -44,6 +44,7 @@ from tier_local.job.exchange import (
     PARENT,
     Assignment,
     LossSums,
+    MaskRequest,
     Meta,
     Reply,
     SiteFile,
@@ -177,7 +178,7 @@ class _SiteJob:
         """Train or evaluate, and return the reply that the policy permits."""
         parent = self._adapters[PARENT]
         if self._assignment.kind == "train" and self._spec.training.gradient_averaging:
-            return self._build_reply(self._enforcer.release_result(self._compute_gradient(parent)))
+            return self._release(self._compute_gradient(parent))
         if self._checkpoints is not None and self._assignment.kind == "train":
             self._checkpoints.prepare(parent, self._read_records_version())
         elif self._checkpoints is not None:
@@ -196,7 +197,7 @@ class _SiteJob:
                 selected = self._enforcer.select_for_vote(records, self._spec.data)
                 result, records = self._evaluate(encoded, selected), [records[index] for index in selected]
         self._enforcer.log_record_use(records, self._assignment.round_number)
-        return self._build_reply(self._enforcer.release_result(result))
+        return self._release(result)
 
     def _run_privately(self, privacy: DifferentialPrivacy) -> tuple[SiteResult, list[Record]]:
         """Train or vote with differential privacy; return the result and the records used."""
@@ -501,14 +502,15 @@ class _SiteJob:
             sums={name: empty if alias is None else sums[alias] for name, alias in self._aliases.items()}
         )
 
-    def _build_reply(self, result: SiteResult) -> Reply:
-        """Build the reply for a released result, publishing its adapter if it has one."""
+    def _release(self, result: SiteResult) -> Reply:
+        """Have the policy release a result, publish its adapter if it has one, and return the reply."""
         if self._spec.training.secure_aggregation:
             pending = PendingResult(
                 self._site, self._spec, self._assignment, self._loaded, result, self._enforcer
             )
             self._cache.pending[self._site.site] = pending
             return pending.reply
+        result = self._enforcer.release_result(result)
         if result.adapter is None:
             return Reply(sums={name: LossSums.from_stratum_sums(sums) for name, sums in result.sums.items()})
         spec, assignment, records = self._spec, self._assignment, int(result.metrics.get("records", 0))
@@ -778,8 +780,11 @@ def handle_assignment(
             cache.free()
     heartbeat = SiteHeartbeat(name=site.site, certificate_expires_unix_s=site.certificate_expires_unix_s)
     # Dry runs are not counted in the summary. It covers the whole log, which is too slow for every step.
-    is_due = assignment.inner_round in (1, assignment.inner_rounds) and assignment.masking is None
-    if is_failure(meta) or (is_due and not (assignment.is_precheck or assignment.is_dry_run)):
+    is_due = assignment.inner_round in (1, assignment.inner_rounds)
+    is_preliminary = (
+        assignment.is_precheck or assignment.is_dry_run or isinstance(assignment.masking, MaskRequest)
+    )
+    if is_failure(meta) or (is_due and not is_preliminary):
         # ValueError: a value exceeds the summary's limits. The reply is already charged, so send it without a
         # summary.
         with suppress(PolicyRefusalError, ValueError):

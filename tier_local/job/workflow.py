@@ -240,8 +240,8 @@ class _SecureSums:
         self.replies = sites.request(assignment, adapters, _WORK_TIME_SHARE)
         self._sites, self._assignment = sites, assignment.model_copy(update={"recipes": {}})
         self._is_cohort_fixed = False
-        cohorts = Counter(each.reply.earlier_cohort for each in self.replies.values())
-        sites.restrict_to(next((each for each, count in cohorts.items() if count == len(each)), ()))
+        for each in self.replies.values():
+            sites.restrict_to(each.reply.earlier_cohort)
 
     def collect(self, part: MaskedPart, adapters: Sequence[tuple[str, Tensors]] = ()) -> UnmaskedSum:
         """Have the sites mask their results, again after every drop-out, and unmask the sum."""

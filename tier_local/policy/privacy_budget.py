@@ -211,6 +211,10 @@ def recover_from_state(state_folder: Path, newer_folder: Path) -> None:
         hashes = [ZERO_DIGEST, *(row.hash for row in newer)]
         if (newer_folder / RESTORED_FILE).exists() or backed_up not in hashes:
             raise InvalidInputError(f"the egress log in {newer_folder} does not continue the backup's")
+        if _list_charges(newer) and not (newer_folder / consent.LEDGER_FILE).exists():
+            raise InvalidInputError(
+                f"{newer_folder} lacks {consent.LEDGER_FILE}: copy the whole state folder"
+            )
         with consent.open_ledger(state_folder) as ledger:
             ledger.copy_private_uses(newer_folder)
         # An interrupted recovery has appended some of them already.

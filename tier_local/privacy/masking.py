@@ -149,7 +149,8 @@ class MaskingSession:
         added = [_Mask(self._self_seed), *(self._derive_mask(site) for site in self.cohort if site > own)]
         subtracted = [self._derive_mask(site) for site in self.cohort if site < own]
         for block in blocks:
-            values = np.rint(block.ravel() / unit).astype(np.int64).astype("<u4")
+            # Large values wrap around, which keeps the sum linear. Saturated ones could be told apart.
+            values = np.nan_to_num(np.rint(block.ravel() / unit) % 2**32).astype("<u4")
             for mask in added:
                 values += mask.read(len(values))
             for mask in subtracted:
@@ -188,6 +189,18 @@ class UnmaskedSum:
             total += np.frombuffer(upload, "<u4", count, self._position) - mask.read(count)
         self._position += count * VALUE_BYTES
         return total.view(np.int32).astype(np.float64) * unit
+
+
+def dither(blocks: Iterable[NDArray[np.float64]], unit: float, secret: str) -> Iterator[NDArray[np.float64]]:
+    """Add triangular noise of up to one `unit`, which is the same for the same `secret`.
+
+    The mean and variance of the rounding error then do not depend on the values. Without it, a server that
+    chooses their scale could use rounding as a threshold on each site's term.
+    """
+    stream = _Mask(hashlib.sha256(secret.encode()).digest())
+    for block in blocks:
+        first, second = stream.read(2 * block.size).reshape(2, *block.shape) / 2**32
+        yield block + unit * (first - second)
 
 
 class _Mask:

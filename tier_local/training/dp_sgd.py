@@ -56,7 +56,9 @@ def sum_clipped_gradients(
         else:
             before_pass()
             gradients = _compute_together(model, [example for (example,) in group])
-        norms_B = torch.stack([each.flatten(1).square().sum(dim=1) for each in gradients]).sum(dim=0).sqrt()
+        # Row by row, because a float32 norm over millions of values comes out too small.
+        row_norms = [torch.linalg.vector_norm(each, dim=-1).reshape(len(group), -1) for each in gradients]
+        norms_B = torch.cat(row_norms, dim=1).square().sum(dim=1).sqrt()
         if diverged := int((~norms_B.isfinite()).sum()):
             gradients = [each.nan_to_num_(0, 0, 0) for each in gradients]
         factors_B = (clip_norm / norms_B).clamp(max=1).nan_to_num(0)

@@ -1250,6 +1250,7 @@ summary-round-proposals = { $n } von { $total } Vorschlägen wurden angenommen.
 view-model = Modell ansehen
 proposal-effects = Effekt der Vorschläge
 bars-legend = Median der Loss-Reduktion in Nats; links der gestrichelten Linie abgelehnt
+training-report-sites = Kliniken: { $sites }
 training-report = Laut Selbstauskunft: { $sites ->
         [one] 1 Klinik
        *[other] { $sites } Kliniken

@@ -1253,6 +1253,7 @@ summary-round-proposals = { $n } of { $total } proposals were accepted.
 view-model = View model
 proposal-effects = Effect of each proposal
 bars-legend = median loss reduction in nats; refused if left of the dashed line
+training-report-sites = Hospitals: { $sites }
 training-report = Self-reported: { $sites ->
         [one] 1 hospital
        *[other] { $sites } hospitals

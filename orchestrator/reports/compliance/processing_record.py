@@ -83,7 +83,8 @@ def build_processing_record(
                 is_approved=node in state.approved,
                 policy_digest=None if approval.policy_digest == ZERO_DIGEST else approval.policy_digest,
                 sites=report.sites if (report := reports.get(node)) else None,
-                records=report.records if report else None,
+                # With differential privacy, hospitals send no counts.
+                records=(report.records or None) if report else None,
                 sent={kind: counts[node] for kind, counts in sent.items()},
             )
             for node, approval in projection.approvals(task).items()

@@ -9,11 +9,13 @@ import pytest
 
 from contracts.task.parent import read_parent
 from tests.support.kind_data import make_table
+from tests.support.local_policies import with_privacy
 from tests.support.local_world import make_world, write_records
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.task_specs import changed
 from tests.support.workers import assert_close
 from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError
+from tier_local.job import workflow
 from tier_local.job.exchange import (
     PARENT,
     Assignment,
@@ -133,6 +135,40 @@ def test_a_drop_out_during_unmasking_needs_a_retry_with_that_site(
     intercept(lambda *_: {})
     network.train()
     assert network.report.sites == 4
+
+
+def test_a_retry_finds_a_cohort_that_only_some_sites_logged(
+    network: SimulatedNetwork, intercept: Any
+) -> None:
+    def drop(site: str, assignment: Assignment, _: Any) -> dict[str, Any] | None:
+        return (
+            None if site == LAST or (site == THIRD and isinstance(assignment.masking, UnmaskRequest)) else {}
+        )
+
+    intercept(drop)
+    with pytest.raises(JobFailedError):
+        network.train()
+    intercept(lambda *_: {})
+    network.train()
+    assert network.report.sites == 3
+
+
+def test_only_unmasked_votes_use_up_the_privacy_budget(tmp_path: Path) -> None:
+    network, rules = create(tmp_path, draft=with_privacy(TABLE, max_votes=2)), []
+    for sites in (4, 3, 3, 4, 4):
+        network.configure(SITES[:sites])
+        try:
+            commands.evaluate(network.options(), {})
+        except SiteRefusalError as refused:
+            rules.append(refused.rule)
+    assert rules == [Rule.SECURE_AGGREGATION, Rule.SECURE_AGGREGATION, Rule.PRIVACY_BUDGET]
+
+
+def test_a_result_is_summed_only_once(network: SimulatedNetwork, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(
+        workflow._SecureSums, "average", lambda sums, *_: [sums.collect("update") for _ in "12"]
+    )
+    assert_refused(network, earlier_sums=1)
 
 
 def test_two_sites_and_reports_by_site_are_rejected(network: SimulatedNetwork) -> None:

@@ -17,7 +17,7 @@ from tier_local.data.identifiers import count_identifiers, load_detector
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.privacy import attacks, votes
 from tier_local.privacy.accounting import Usage, calibrate, compose_tasks, compute_epsilon
-from tier_local.privacy.masking import Identity, MaskingSession, UnmaskedSum
+from tier_local.privacy.masking import Identity, MaskingSession, UnmaskedSum, dither
 from tier_local.privacy.noise import sample_gaussian, sample_patients
 
 SETTINGS = DifferentialPrivacy(**PRIVACY)
@@ -57,6 +57,7 @@ def test_calibration_spends_the_target_on_training_and_on_votes(epsilon: float) 
     [
         {"training": {"gradient_averaging": True}},
         {"training": {"epochs": 1}},
+        {"training": {"max_grad_norm": 1e-32}},
         {"training": {"site_weights": "examples"}},
         {"training": {"steps": 31}},
         {"training": {"trainer": "own"}, "plugin": "0x" + "11" * 32},
@@ -96,7 +97,9 @@ def test_masks_cancel_only_in_the_whole_sum() -> None:
     )
     signatures = {name: each.join(keys, "sum", pins, 3) for name, each in sessions.items()}
     values = np.arange(-5000.0, 5000)
-    uploads = [memoryview(b"".join(each.mask(np.split(values, [7]), 1))) for each in sessions.values()]
+    uploads = [
+        memoryview(b"".join(each.mask(np.split(values + 2**40, [7]), 1))) for each in sessions.values()
+    ]
     seeds = [each.reveal(signatures) for each in sessions.values()]
     np.testing.assert_equal(UnmaskedSum(uploads, seeds).read(10_000, 1), 3 * values)
     for part in ((uploads[:1], seeds[:1]), (uploads[:2], seeds[:2]), (uploads, [*seeds[:2], "00" * 32])):
@@ -104,6 +107,12 @@ def test_masks_cancel_only_in_the_whole_sum() -> None:
     invented = MaskingSession(Identity.for_simulation("d"), "work", 1).signed_key
     with pytest.raises(PolicyRefusalError):
         sessions["a"].join(keys | {"d": invented}, "sum", pins, 3)
+
+
+@pytest.mark.parametrize("value", [0, 0.49, 0.51])
+def test_dithered_rounding_has_no_threshold(value: float) -> None:
+    (dithered,) = dither([np.full(50_000, value)], 1, "secret")
+    assert (dithered.round().mean(), dithered.round().var()) == pytest.approx((value, 0.25), abs=0.01)
 
 
 def test_auc_counts_ties_like_mann_whitney() -> None:
