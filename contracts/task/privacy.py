@@ -6,11 +6,14 @@ from pydantic import Field
 
 from contracts.spec_model import SpecModel
 
+DEFAULT_DELTA = 1e-5
+MIN_NOISE, MAX_NOISE = 0.3, 1e5
+
 PrivacyUnit = Literal["patient", "record"]
 """Neighboring data sets differ by all records of one patient, or by one record and its copies."""
 TargetEpsilon = Annotated[float, Field(ge=0.1, le=50)]
 TargetDelta = Annotated[float, Field(ge=1e-10, le=1e-3)]
-NoiseMultiplier = Annotated[float, Field(ge=0.3, le=1e5)]
+NoiseMultiplier = Annotated[float, Field(ge=MIN_NOISE, le=MAX_NOISE)]
 
 
 class DifferentialPrivacy(SpecModel):

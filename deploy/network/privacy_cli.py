@@ -2,9 +2,9 @@
 
 import os
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, TextIO
 
 import typer
 
@@ -28,9 +28,10 @@ def audit(
     ] = None,
     rounds: Annotated[int | None, typer.Option(min=1, help="Rounds to train. Default: the task's.")] = None,
     data: Annotated[
-        Path | None, typer.Option(help="Without a site: a folder with train.jsonl. Needs --task.")
+        Path | None, typer.Option(help="Without a site: a folder from `local data check --out`.")
     ] = None,
     model_cache: Annotated[Path, typer.Option(help="Folder of base models, for --data.")] = DEFAULT_CACHE,
+    threads: Annotated[int | None, typer.Option(min=1, help="CPU threads, for --data. Default: all.")] = None,
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -49,8 +50,8 @@ def audit(
     spec = read_task_option(task, as_json)
     if initial_adapter is None and task is not None and task.with_name(ADAPTER_FILE).exists():
         initial_adapter = task.with_name(ADAPTER_FILE)
-    # Open the caller's files before root switches to the site's user. A failure keeps an earlier report.
-    with exit_on_error(as_json), out.open("a", encoding="utf-8") as report, ExitStack() as site:
+    # Open the caller's files before root switches to the site's user.
+    with exit_on_error(as_json), _open_report(out) as report, ExitStack() as site:
         initial = None if initial_adapter is None else mmap_copy(initial_adapter)
         if data is None:
             hospital = site.enter_context(open_hospital(config, as_json))
@@ -59,12 +60,13 @@ def audit(
             raise MachineCommandError("there is no task to audit: give one with --task")
         if data is None:
             trial = hospital.prepare_audit(spec)
+            source = f"{hospital.settings.name}, data set {hospital.review_task(spec).dataset}"
         else:
-            records = read_records(data / TRAINING_FILE, spec.data)
-            trial = LeakageAudit(spec, model_cache, records, len(os.sched_getaffinity(0)))
+            records, source = read_records(data / TRAINING_FILE, spec.data), str(data)
+            trial = LeakageAudit(spec, model_cache, records, threads or len(os.sched_getaffinity(0)))
         result = trial.run(initial, rounds, print_status)
         report.truncate(0)
-        report.write(render_report(spec, result))
+        report.write(render_report(spec, result, source))
     print_result(result.model_dump(mode="json"), f"{summarize_report(result)}\nwrote {out}", as_json)
 
 
@@ -82,7 +84,7 @@ def recover(
         Path | None, typer.Option(help="A copy of the replaced machine's state folder, if it survived.")
     ] = None,
     assume_spent: Annotated[
-        bool, typer.Option("--assume-spent", help="Otherwise: count all approved private tasks as finished.")
+        bool, typer.Option("--assume-spent", help="Otherwise: charge each approved task its whole budget.")
     ] = False,
     task: Annotated[
         list[Path] | None,
@@ -113,9 +115,22 @@ def fingerprint(config: ConfigOption = None, as_json: JsonOption = False) -> Non
     print_result({"name": name, "fingerprint": key}, f'"{name}": "{key}"', as_json)
 
 
+@contextmanager
+def _open_report(path: Path) -> Iterator[TextIO]:
+    """Open a file so that a failure keeps an earlier report, and leaves no empty one."""
+    with path.open("a", encoding="utf-8") as file:
+        try:
+            yield file
+        finally:
+            if not file.tell():
+                # The site's user may not be allowed to delete what root created.
+                with suppress(PermissionError):
+                    path.unlink()
+
+
 def _describe_budget(report: "BudgetReport") -> Iterator[str]:
     if report.needs_recovery:
-        yield "These figures are from a backup. Run `collegium privacy recover`."
+        yield "These values are from a backup. Run `collegium privacy recover`."
     if not report.tasks:
         yield "No privacy budget has been spent."
     for task in report.tasks:

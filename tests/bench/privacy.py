@@ -130,7 +130,7 @@ def _count_masking_bytes(seed: int) -> float:
     for part in masked_sums.list_parts(task.spec):
         signatures = {site: each.join(keys, part, pins, 8) for site, each in sessions.items()}
         terms = masked_sums.iter_update_terms(task.spec, part, adapter, adapter, adapter)
-        size_bytes += sum(map(len, own.mask(terms, masked_sums.UPDATE_UNIT)))
+        size_bytes += sum(map(len, own.mask(terms, masked_sums.UPDATE_RESOLUTION)))
         messages += [
             MaskRequest(part=part, keys=keys),
             Reply(cohort_signature=signatures["hospital-0"]),

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from collegium.cli.output import JsonOption, print_result
+from collegium.cli.output import JsonOption, print_result, print_status
 from tier_local.cli.common import handle_errors
 from tier_local.cli.model import DEFAULT_CACHE, CacheOption
 from tier_local.errors import InvalidInputError
@@ -62,7 +62,7 @@ def check(
     from tier_local.plugins.store import find_kind_plugin
 
     with handle_errors(as_json):
-        detector = load_detector(presidio)
+        detector = load_detector(presidio, print_status)
         spec, folder = read_task(task, model_cache)
         if show is not None and (len(files) > 1 or spec.data.kind not in LANGUAGE_KINDS):
             raise InvalidInputError("--show works with only one data file, and a causal language model")

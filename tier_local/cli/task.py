@@ -71,8 +71,10 @@ def draft(
                 "pass --plugin if, and only if, --kind or --trainer is not built in; "
                 "see `collegium local kinds`"
             )
-        if (epsilon is None and delta is not None) or (epsilon is not None and plugin):
-            raise InvalidInputError("--delta needs --epsilon, which does not cover a --plugin")
+        if epsilon is None and delta is not None:
+            raise InvalidInputError("--delta needs --epsilon")
+        if epsilon is not None and plugin:
+            raise InvalidInputError("differential privacy does not cover a --plugin")
         target = None if epsilon is None else PrivacyTarget.parse(epsilon, delta)
         installed = install_plugin(read_wheel(plugin), model_cache, print_status) if plugin else None
         if kind is not None and kind not in LANGUAGE_KINDS:
@@ -97,7 +99,10 @@ def draft(
         if freeze_a:
             text = freeze_lora_a(text, folder)
         if secure_aggregation:
-            text = text.replace("\n[training]\n", "\n[training]\nsecure_aggregation = true\n")
+            text = text.replace(
+                "\n[training]\n",
+                "\n[training]\nsecure_aggregation = true # needs three hospitals per network\n",
+            )
         if target is not None:
             text = _add_privacy(text, target, folder, files, column or [])
         atomic_write(out, text.encode())
@@ -124,7 +129,7 @@ def calibrate(
         read_draft(draft)
         if draft.suffix != ".toml":
             raise InvalidInputError(f"{draft}: only a .toml draft can be calibrated")
-        atomic_write(draft, recalibrate(read_user_text(draft, "the draft")).encode())
+        atomic_write(draft, recalibrate(read_user_text(draft, "the draft"), print_status).encode())
         settings = read_draft(draft).privacy
     assert settings is not None
     text = f"{draft}: the noise multiplier for ε = {settings.epsilon:g} is {settings.noise_multiplier:g}"

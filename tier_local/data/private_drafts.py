@@ -2,6 +2,8 @@
 
 import math
 import re
+import tomllib
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -12,13 +14,12 @@ from contracts.protocol.terms import DEFAULT_TERMS
 from contracts.sanitize import describe_validation_error
 from contracts.spec_model import SpecModel
 from contracts.task.data import LANGUAGE_KINDS
-from contracts.task.privacy import DifferentialPrivacy, PrivacyUnit, TargetDelta, TargetEpsilon
+from contracts.task.privacy import DEFAULT_DELTA, DifferentialPrivacy, PrivacyUnit, TargetDelta, TargetEpsilon
 from tier_local.data.task_files import parse_draft
 from tier_local.errors import InvalidInputError
 from tier_local.privacy.accounting import calibrate
 from tier_local.training.model_size import find_last_linear_layer
 
-DEFAULT_DELTA = 1e-5
 _ROUNDS, _MIN_STEPS, _MAX_BATCH_SIZE = 5, 10, 4096
 _SAMPLE_RATE = 0.4
 """Noise matters less in large batches. Even larger ones cost more time, and barely improve the result."""
@@ -28,14 +29,15 @@ _CLIP_NORM = 0.1
 _VOTES_PER_ROUND = 3
 """The vote, a second one without a poisoned proposal, and the attestation."""
 _SCORE_NOISE = 20
-"""A score's standard deviation in nats, per noise multiplier and times the patients of one hospital."""
+"""With three hospitals, a score's standard deviation is 20 · noise multiplier / patients, in nats."""
+_MAX_TOLERANCE_MICRONATS = 2_000_000
 _STATISTICS_JOBS = 2
 _SCRATCH_RATE_FACTOR = 3
 """A model without pretraining has far fewer steps under differential privacy, so they must be longer."""
 _COMMENTS = {
     "unit": "The guarantee of the whole task. After any edit, run `collegium task calibrate`.",
     "sample_rate": "Each step includes a patient with this probability. `max_steps` covers all rounds.",
-    "vote_noise_multiplier": "Votes use other patients than training does, so they have an ε of their own.",
+    "vote_noise_multiplier": "No patient is both trained and voted on, so each stays within ε.",
 }
 
 
@@ -68,14 +70,18 @@ def add_privacy(draft: str, target: PrivacyTarget, unit: PrivacyUnit, units: int
     """
     if target.delta * units >= 1:
         raise InvalidInputError(f"with {units} {unit}s, δ must be well below {1 / units:.0e}; pass --delta")
-    document: Any = tomlkit.parse(_drop_settings(draft, "epochs", "max_vote_examples", "gradient_averaging"))
+    tolerance = tomllib.loads(draft).get("tolerance_micronats", DEFAULT_TERMS["tolerance_micronats"])
+    replaced = "epochs", "max_vote_examples", "gradient_averaging", "stratum_weights", "tolerance_micronats"
+    document: Any = tomlkit.parse(_drop_settings(draft, *replaced))
     is_cheap = document["adapter"].get("freeze_a") or document["data"]["kind"] not in LANGUAGE_KINDS
     rate = min(_SAMPLE_RATE if is_cheap else _LANGUAGE_MODEL_SAMPLE_RATE, _MAX_BATCH_SIZE / units)
     steps = max(_MIN_STEPS, math.ceil(1 / rate))
     document.pop("early_stopping", None)
-    document["data"]["stratum_weights"] = "examples"
+    document["data"]["stratum_weights"] = tomlkit.item("examples").comment("required by [privacy]")
     training = document["training"]
     training.update(steps=steps, inner_rounds=1, batch_size=max(1, round(rate * units)), site_weights="equal")
+    training["batch_size"].comment("the expected size; privacy.sample_rate decides")
+    training["site_weights"].comment("required by [privacy]")
     training["max_grad_norm"] = tomlkit.item(_CLIP_NORM).comment("each patient's gradient is clipped to this")
     training["schedule"] = {"shape": "cosine", "rounds": _ROUNDS}
     if document["base_model"]["source"]["kind"] == "none":
@@ -92,11 +98,9 @@ def add_privacy(draft: str, target: PrivacyTarget, unit: PrivacyUnit, units: int
         max_statistics=_STATISTICS_JOBS,
     )
     settings, section = calibrate(settings), tomlkit.table()
-    # Two standard deviations of a score, in a network of three such hospitals, so that noise rarely refuses.
-    noise_micronats = round(2e6 * _SCORE_NOISE * settings.vote_noise_multiplier / units)
-    tolerance = document.get("tolerance_micronats", DEFAULT_TERMS["tolerance_micronats"])
-    document["tolerance_micronats"] = tomlkit.item(min(tolerance + noise_micronats, 2_000_000)).comment(
-        "widened by the noise of the votes"
+    widened = min(tolerance + _estimate_score_margin(settings, units), _MAX_TOLERANCE_MICRONATS)
+    document["tolerance_micronats"] = tomlkit.item(widened).comment(
+        f"the loss increase that voters accept: {tolerance}, plus the votes' noise"
     )
     for name, value in settings:
         if name in _COMMENTS:
@@ -106,19 +110,31 @@ def add_privacy(draft: str, target: PrivacyTarget, unit: PrivacyUnit, units: int
     return tomlkit.dumps(document)
 
 
-def recalibrate(draft: str) -> str:
-    """Return a TOML draft with the least noise that achieves its ε. Raises `InvalidInputError`."""
+def recalibrate(draft: str, warn: Callable[[str], None]) -> str:
+    """Return a TOML draft with the least noise that achieves its ε; `warn` gets settings that no longer fit.
+
+    Raises:
+        InvalidInputError: The draft is invalid, or not private.
+    """
     document: Any = tomlkit.parse(draft)
-    if (settings := parse_draft(document.unwrap(), "the draft").privacy) is None:
+    spec = parse_draft(document.unwrap(), "the draft")
+    if spec.privacy is None or spec.max_rounds is None:
         raise InvalidInputError(
             "the draft has no [privacy]; create one with `collegium task draft --epsilon`"
         )
-    document["privacy"].update(calibrate(settings).model_dump())
+    settings, rounds = calibrate(spec.privacy), spec.max_rounds
+    if settings.max_votes < 2 * rounds:
+        warn(f"the votes may run out in {rounds} rounds; set max_votes = {_VOTES_PER_ROUND * rounds}")
+    if spec.training.schedule.rounds not in (None, rounds):
+        warn(f"the budget covers {rounds} rounds, which differs from training.schedule.rounds")
+    if (growth := settings.vote_noise_multiplier / spec.privacy.vote_noise_multiplier) > 1.1:
+        warn(f"votes are now {growth:.1f} times as noisy; raise tolerance_micronats to match")
+    document["privacy"].update(settings.model_dump())
     return tomlkit.dumps(document)
 
 
 def freeze_lora_a(draft: str, model_folder: Path | None) -> str:
-    """Return a TOML draft that trains only B, of the model's last layer. Raises `InvalidInputError`."""
+    """Return a TOML draft that trains only B, of the last linear layer. Raises `InvalidInputError`."""
     document: Any = tomlkit.parse(draft)
     if model_folder is None or document["data"]["kind"] not in LANGUAGE_KINDS:
         raise InvalidInputError("--freeze-a is for causal language models")
@@ -130,6 +146,11 @@ def freeze_lora_a(draft: str, model_folder: Path | None) -> str:
     document["training"]["learning_rate"] = tomlkit.item(0.008).comment("for `init-adapter --public-texts`")
     document["aggregation"]["space"] = "factors"
     return tomlkit.dumps(document)
+
+
+def _estimate_score_margin(settings: DifferentialPrivacy, units: int) -> int:
+    """Return two standard deviations of a score in micronats, so that noise rarely refuses a proposal."""
+    return round(2e6 * _SCORE_NOISE * settings.vote_noise_multiplier / units)
 
 
 def _drop_settings(draft: str, *names: str) -> str:

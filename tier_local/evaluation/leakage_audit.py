@@ -25,14 +25,14 @@ from contracts.digests import digest_chunks
 from contracts.protocol.terms import DEFAULT_ROUNDS
 from contracts.task import TaskSpec
 from contracts.task.data import ChatData, TextData
-from contracts.task.privacy import PrivacyUnit
+from contracts.task.privacy import DEFAULT_DELTA, PrivacyUnit
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.kinds import load_kind
 from tier_local.kinds.causal_lm import CausalLm
 from tier_local.plugins.store import find_kind_plugin
 from tier_local.privacy import attacks
-from tier_local.privacy.accounting import find_overstatement
+from tier_local.privacy.accounting import find_epsilon_violation
 from tier_local.training import generation, model_cache
 from tier_local.training.learner import Learner
 from tier_local.training.records import Message, Record, group_by_unit
@@ -40,10 +40,8 @@ from tier_local.training.scoring import average_groups
 
 MIN_TARGETS, MAX_TARGETS = 40, 1000
 DEFAULT_CANARY_COPIES = (1,) * 24 + (4,) * 8
-"""For each canary, the number of records that contain its secret."""
 _MAX_RECORDS_PER_TARGET = 8
 _MAX_SECRET_TOKENS = 16
-_DEFAULT_DELTA = 1e-5
 
 
 class AuditResult(BaseModel):
@@ -98,7 +96,7 @@ class LeakageAudit:
         threads: CPU threads for PyTorch.
         device: Default: the first GPU if there is one.
         seed: Chooses the targets, the coins and the secrets. DP-SGD's randomness is always fresh.
-        canary_copies: See `DEFAULT_CANARY_COPIES`.
+        canary_copies: For each canary, the number of records that contain its secret.
 
     Raises:
         InvalidInputError: There are too few patients, or the task has a plugin's trainer or a wrong ε.
@@ -119,7 +117,7 @@ class LeakageAudit:
             raise InvalidInputError(
                 "an audit cannot run a plugin's trainer; set max_attack_auc in the policy"
             )
-        if spec.privacy is not None and (problem := find_overstatement(spec.privacy)):
+        if spec.privacy is not None and (problem := find_epsilon_violation(spec.privacy)):
             raise InvalidInputError(problem)
         self._spec, self._random = spec, random.Random(seed)
         self._kind = load_kind(
@@ -194,7 +192,7 @@ class LeakageAudit:
         scores = attacks.score_membership(self._base_losses, losses_N)
         roc = max((attacks.compute_roc(each, is_member_N) for each in scores), key=lambda each: each.auc)
         members, non_members = int(is_member_N.sum()), int((~is_member_N).sum())
-        delta = _DEFAULT_DELTA if self._spec.privacy is None else self._spec.privacy.delta
+        delta = DEFAULT_DELTA if self._spec.privacy is None else self._spec.privacy.delta
         return AuditResult(
             unit=self._unit,
             rounds=rounds,

@@ -20,9 +20,9 @@ from tier_local.job.exchange import JobFile, MaskedPart
 from tier_local.privacy.masking import VALUE_BYTES, UnmaskedSum
 from tier_local.training.scoring import LOSS_DECIMALS, StratumSums
 
-UPDATE_UNIT, VOTE_UNIT = 2.0**-24, 10.0**-LOSS_DECIMALS
+UPDATE_RESOLUTION, VOTE_RESOLUTION = 2.0**-24, 10.0**-LOSS_DECIMALS
 MAX_CHANGE = 127.0
-"""A weighted mean of such values fits into int32, in units of `UPDATE_UNIT`."""
+"""A weighted mean of such values fits into int32, in units of `UPDATE_RESOLUTION`."""
 _BLOCK_SIZE = 1 << 18
 
 
@@ -72,7 +72,7 @@ def apply_update_sum(
     """Yield, slice by slice, `start` plus a sum of `iter_update_terms`; or the mean gradient."""
     for name, old in iter_named_slices(start):
         if _is_in(name, part):
-            change = total.read(old.size, UPDATE_UNIT).reshape(old.shape)
+            change = total.read(old.size, UPDATE_RESOLUTION).reshape(old.shape)
             yield name, (change if spec.training.gradient_averaging else old + change).astype(old.dtype)
         else:
             yield name, old
@@ -88,7 +88,7 @@ def read_vote_sums(spec: TaskSpec, names: Iterable[str], total: UnmaskedSum) -> 
     """Return the network's loss sums for each named adapter, from a sum of `iter_vote_terms`."""
     sums = {}
     for name in sorted(names):
-        losses, records = total.read(_count_vote_values(spec), VOTE_UNIT).reshape(2, -1)
+        losses, records = total.read(_count_vote_values(spec), VOTE_RESOLUTION).reshape(2, -1)
         counts = np.rint(records).astype(np.int64).clip(min=0)
         sums[name] = StratumSums(losses[:-1], counts[:-1], float(losses[-1]), int(counts[-1]))
     return sums

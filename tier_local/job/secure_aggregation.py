@@ -28,7 +28,9 @@ from tier_local.rules import Rule
 
 
 class PendingResult:
-    """A finished result that waits in memory to be masked. This class has the policy release it.
+    """A finished result that waits in memory to be masked.
+
+    The constructor logs its release. With differential privacy, the first unmasking does.
 
     Attributes:
         reply: The site's first message, with its key.
@@ -105,7 +107,9 @@ class PendingResult:
             label += digest_chunks(spec.manifest.iter_chunks(fitted))
         signature = self._session.join(request.keys, label, *_read_pins(enforcer, request.keys))
         if trained is None:
-            chunks = self._session.mask(masked_sums.iter_vote_terms(self._result.sums), masked_sums.VOTE_UNIT)
+            chunks = self._session.mask(
+                masked_sums.iter_vote_terms(self._result.sums), masked_sums.VOTE_RESOLUTION
+            )
         else:
             # From signed counts: a server that chose the weights could give all to one site.
             weights = compute_site_weights(spec.training, [key.records for key in request.keys.values()])
@@ -114,8 +118,8 @@ class PendingResult:
             weighted: Iterator[Float64Array] = (share * each for each in _log_overflow(terms, enforcer))
             if request.part == "lora_A":
                 secret = digest_chunks(spec.manifest.iter_chunks(trained))
-                weighted = dither(weighted, masked_sums.UPDATE_UNIT, secret + label)
-            chunks = self._session.mask(weighted, masked_sums.UPDATE_UNIT)
+                weighted = dither(weighted, masked_sums.UPDATE_RESOLUTION, secret + label)
+            chunks = self._session.mask(weighted, masked_sums.UPDATE_RESOLUTION)
         return Reply(adapter=publish_chunks(transport, chunks, folder), cohort_signature=signature)
 
 

@@ -74,7 +74,7 @@ from tier_local.policy.resources import (
     to_memory_refusal,
 )
 from tier_local.policy.schema import read_policy
-from tier_local.privacy.accounting import find_overstatement
+from tier_local.privacy.accounting import find_epsilon_violation
 from tier_local.privacy.attacks import compute_roc, score_membership
 from tier_local.privacy.noise import sample_patients
 from tier_local.privacy.votes import release_loss_sums
@@ -549,7 +549,7 @@ def _admit_task(site: SiteFile, assignment: Assignment, enforcer: Enforcer) -> T
     checkpoints = open_checkpoints(site, spec, assignment, enforcer.log_locally)
     enforcer.admit(spec, paid_steps=0 if checkpoints is None else checkpoints.count_paid_steps())
     if spec.privacy is not None and assignment.masking is None:
-        if problem := find_overstatement(spec.privacy):
+        if problem := find_epsilon_violation(spec.privacy):
             raise PolicyRefusalError(Rule.PRIVACY, problem)
         if spec.privacy.unit == "patient" and not names_patients(_records_file(site, assignment)):
             raise PolicyRefusalError(Rule.PRIVACY, "register the records with a patient column")

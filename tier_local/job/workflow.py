@@ -240,8 +240,10 @@ class _SecureSums:
         self.replies = sites.request(assignment, adapters, _WORK_TIME_SHARE)
         self._sites, self._assignment = sites, assignment.model_copy(update={"recipes": {}})
         self._is_cohort_fixed = False
-        for each in self.replies.values():
-            sites.restrict_to(each.reply.earlier_cohort)
+        earlier = {site: each.reply.earlier_cohort for site, each in self.replies.items()}
+        for cohort in earlier.values():
+            if all(earlier.get(site) in ((), cohort) for site in cohort):
+                sites.restrict_to(cohort)
 
     def collect(self, part: MaskedPart, adapters: Sequence[tuple[str, Tensors]] = ()) -> UnmaskedSum:
         """Have the sites mask their results, again after every drop-out, and unmask the sum."""

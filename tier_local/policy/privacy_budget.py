@@ -53,7 +53,7 @@ class BudgetReport(BaseModel):
     """A hospital's privacy budget.
 
     No ε covers the `unprotected_releases`: results sent for tasks without differential privacy. While
-    `needs_recovery` is true, the figures are those of a backup, and private tasks are refused.
+    `needs_recovery` is true, the values are those of a backup, and private tasks are refused.
     """
 
     tasks: list[TaskBudget]

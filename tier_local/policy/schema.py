@@ -201,7 +201,7 @@ class Policy(_PolicyModel):
     privacy: PrivacyLimits | None
     secure_aggregation: SecureAggregation | None = Field(None, exclude_if=not_)
     max_attack_auc: Annotated[float, Field(gt=0.5, lt=1)] | None = Field(None, exclude_if=not_)
-    """Blocks an update without differential privacy on which membership inference does better than this."""
+    """Blocks an update on which membership inference does better than this."""
     share_gradients: bool
     """Whether a task may use gradient averaging, which sends the server the gradient of every batch."""
     share_error_messages: bool
@@ -392,6 +392,8 @@ def find_privacy_refusals(policy: Policy, request: WorkRequest) -> Iterator[Refu
                 f"the task has ε = {offered.epsilon:g} and δ = {offered.delta:g}, but the policy permits "
                 f"{limits.max_epsilon_per_task:g} and {limits.delta:g}",
             )
+    if offered is not None and policy.max_attack_auc is not None:
+        yield Refusal(Rule.LEAKAGE, "max_attack_auc cannot test a private task; replace it with privacy")
     if policy.secure_aggregation is not None and not request.secure_aggregation:
         yield Refusal(
             Rule.SECURE_AGGREGATION, "the policy requires secure aggregation, but the task has none"

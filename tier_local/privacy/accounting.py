@@ -17,7 +17,7 @@ from typing import Any, NamedTuple, Self
 
 import numpy as np
 
-from contracts.task.privacy import DifferentialPrivacy
+from contracts.task.privacy import MAX_NOISE, MIN_NOISE, DifferentialPrivacy
 
 _History = tuple[tuple[float, float, int], ...]
 """As in Opacus: the noise multiplier, sample rate and repetitions of each mechanism."""
@@ -25,7 +25,6 @@ _History = tuple[tuple[float, float, int], ...]
 _ORDERS = [1.25, 1.5, 2, 2.5, 3, 4, 6, 8, 12, 24, 64, 256]
 _MAX_PRV_EPSILON = 100
 """The PRV accountant's memory grows with ε. Beyond this, the Rényi bound is reported."""
-_MIN_NOISE, _MAX_NOISE = 0.3, 1e5
 _STATISTICS_SHARE = 0.04
 
 
@@ -48,7 +47,7 @@ def compute_epsilon(settings: DifferentialPrivacy, usage: Usage | None = None) -
     return max(_compute_prv_epsilon(history, settings.delta) for history in histories)
 
 
-def find_overstatement(settings: DifferentialPrivacy) -> str | None:
+def find_epsilon_violation(settings: DifferentialPrivacy) -> str | None:
     """Return an explanation if a task's noise does not achieve the ε that it states."""
     if (epsilon := compute_epsilon(settings)) <= settings.epsilon:
         return None
@@ -131,7 +130,7 @@ def _convert_rdp(rdp: Any, delta: float) -> float:
 
 
 def _find_noise(build_history: Callable[[float], _History], epsilon: float, delta: float) -> float:
-    low, high = _MIN_NOISE, _MAX_NOISE
+    low, high = MIN_NOISE, MAX_NOISE
     while high > 1.005 * low:
         middle = _round_up(math.sqrt(low * high))
         # The margin allows for another machine's rounding when a hospital recomputes ε.

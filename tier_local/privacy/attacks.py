@@ -1,6 +1,6 @@
 """The statistics of a membership inference attack that gives members higher scores.
 
-Shapes: N targets, K points of a ROC curve.
+Shapes: N targets, A attacks, K points of a ROC curve.
 """
 
 import math

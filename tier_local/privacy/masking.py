@@ -143,14 +143,13 @@ class MaskingSession:
         self._transcript = hashlib.sha256(_serialize(self._context, label, members)).digest()
         return self._identity.sign("cohort", self._transcript.hex())
 
-    def mask(self, blocks: Iterable[NDArray[np.float64]], unit: float) -> Iterator[bytes]:
-        """Yield the blocks, rounded to multiples of `unit` and masked. Their sums must fit into int32."""
+    def mask(self, blocks: Iterable[NDArray[np.float64]], resolution: float) -> Iterator[bytes]:
+        """Yield the blocks, rounded to multiples of `resolution` and masked. Their sums must fit into int32."""
         own = self._identity.site
         added = [_Mask(self._self_seed), *(self._derive_mask(site) for site in self.cohort if site > own)]
         subtracted = [self._derive_mask(site) for site in self.cohort if site < own]
         for block in blocks:
-            # Large values wrap around, which keeps the sum linear. Saturated ones could be told apart.
-            values = np.nan_to_num(np.rint(block.ravel() / unit) % 2**32).astype("<u4")
+            values = _wrap(np.rint(block.ravel() / resolution))
             for mask in added:
                 values += mask.read(len(values))
             for mask in subtracted:
@@ -182,17 +181,19 @@ class UnmaskedSum:
         self._uploads, self._position = uploads, 0
         self._masks = [_Mask(bytes.fromhex(seed)) for seed in seeds]
 
-    def read(self, count: int, unit: float) -> NDArray[np.float64]:
+    def read(self, count: int, resolution: float) -> NDArray[np.float64]:
         """Return the next `count` sums."""
         total = np.zeros(count, dtype=np.uint32)
         for upload, mask in zip(self._uploads, self._masks, strict=True):
             total += np.frombuffer(upload, "<u4", count, self._position) - mask.read(count)
         self._position += count * VALUE_BYTES
-        return total.view(np.int32).astype(np.float64) * unit
+        return total.view(np.int32).astype(np.float64) * resolution
 
 
-def dither(blocks: Iterable[NDArray[np.float64]], unit: float, secret: str) -> Iterator[NDArray[np.float64]]:
-    """Add triangular noise of up to one `unit`, which is the same for the same `secret`.
+def dither(
+    blocks: Iterable[NDArray[np.float64]], resolution: float, secret: str
+) -> Iterator[NDArray[np.float64]]:
+    """Add triangular noise of up to one `resolution`, which is the same for the same `secret`.
 
     The mean and variance of the rounding error then do not depend on the values. Without it, a server that
     chooses their scale could use rounding as a threshold on each site's term.
@@ -200,7 +201,7 @@ def dither(blocks: Iterable[NDArray[np.float64]], unit: float, secret: str) -> I
     stream = _Mask(hashlib.sha256(secret.encode()).digest())
     for block in blocks:
         first, second = stream.read(2 * block.size).reshape(2, *block.shape) / 2**32
-        yield block + unit * (first - second)
+        yield block + resolution * (first - second)
 
 
 class _Mask:
@@ -210,6 +211,15 @@ class _Mask:
 
     def read(self, count: int) -> NDArray[np.uint32]:
         return np.frombuffer(self._stream.update(bytes(count * VALUE_BYTES)), "<u4")
+
+
+def _wrap(integers: NDArray[np.float64]) -> NDArray[np.uint32]:
+    """Reduce modulo 2³², which keeps a sum linear. Saturated values could be told apart in it."""
+    # Huge floats end in zero bits, which would show their magnitude. They corrupt the sum in any case.
+    is_huge = ~(np.abs(integers) < 2.0**44)
+    values = np.where(is_huge, 0, integers).astype(np.int64).astype("<u4")
+    values[is_huge] = np.frombuffer(os.urandom(VALUE_BYTES * int(is_huge.sum())), "<u4")
+    return values
 
 
 def _serialize(*fields: object) -> bytes:

@@ -33,7 +33,7 @@ from tier_local.plugins.store import find_plugin
 from tier_local.policy.network_policy import build_network_policy, pin_approved_policies
 from tier_local.policy.resources import limit_to_free_memory
 from tier_local.policy.schema import Destination
-from tier_local.privacy.accounting import find_overstatement
+from tier_local.privacy.accounting import find_epsilon_violation
 from tier_local.report import (
     ADAPTER_FILE,
     NETWORK_POLICY_FILE,
@@ -104,7 +104,7 @@ def init_adapter(
         InvalidInputError: The draft is invalid, or the base model is not in the cache or does not fit it.
     """
     draft = read_draft(draft_file)
-    if draft.privacy is not None and (problem := find_overstatement(draft.privacy)):
+    if draft.privacy is not None and (problem := find_epsilon_violation(draft.privacy)):
         raise InvalidInputError(f"draft {draft_file}: {problem}")
     make_output_folder(out_folder)
     base_model = models.complete(draft.base_model, model_cache)

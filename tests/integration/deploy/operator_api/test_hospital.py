@@ -8,7 +8,9 @@ from typing import Any
 import pytest
 from fastapi.testclient import TestClient
 
+from contracts.task.privacy import DifferentialPrivacy
 from deploy.operator_api.hospital import API
+from tests.support.local_policies import PRIVACY
 from tests.support.node_settings import set_settings
 from tests.support.operator_api import open_client
 from tests.support.plugins import make_wheel
@@ -16,6 +18,8 @@ from tests.support.task_specs import task_spec
 from tests.support.waiting import until
 from tier_local.policy.approval import store_offered_task
 from tier_local.policy.consent import open_ledger
+from tier_local.policy.egress import lock_egress_log
+from tier_local.policy.privacy_budget import TaskAccount
 from tier_local.policy.schema import read_policy
 from tier_local.provisioning.hospital import build_default_policy, write_policy
 
@@ -115,6 +119,15 @@ def test_planted_symlink_is_not_followed(client: TestClient, home: Path, name: s
     response = client.get(url)
     assert response.is_error
     assert "Zyxwvut" not in response.text
+
+
+def test_privacy_budget_shows_epsilon_and_unit(client: TestClient, home: Path) -> None:
+    settings, policy = DifferentialPrivacy(**PRIVACY), read_policy(home / "policy/policy.json")
+    with lock_egress_log(home / "state") as log:
+        TaskAccount(log, policy, policy.digest, settings).charge("train", 10, 1)
+    (task,) = client.get("/v1/privacy").json()["tasks"]
+    assert (round(task["epsilon"]), task["unit"], task["steps_left"]) == (4, "record", 20)
+    assert client.get("/v1/egress").json()["items"][0]["entry"]["kind"] == "privacy"
 
 
 def test_records_outside_the_sites_folder_are_never_replaced(client: TestClient) -> None:

@@ -127,7 +127,15 @@ def test_a_private_draft_with_a_from_public_texts_learns(tmp_path: Path) -> None
     run("local", "data", "check", data, "--task", file, cache, "--out", tmp_path / "records")
     run(*initialize, tmp_path / "records/train.jsonl", exit_code=2)
     run(*initialize, texts)
-    options = "--task", tmp_path / "task.json", "--data", tmp_path / "records", cache, "--rounds=1"
+    options = (
+        "--task",
+        tmp_path / "task.json",
+        "--data",
+        tmp_path / "records",
+        cache,
+        "--rounds=1",
+        "--threads=1",
+    )
     result = run("privacy", "audit", *options, "--out", tmp_path / "audit.html")
     assert result["heldout_loss_nats"] < result["base_loss_nats"]
     assert read_spec(tmp_path / "task.json").training.secure_aggregation

@@ -153,6 +153,20 @@ def test_a_retry_finds_a_cohort_that_only_some_sites_logged(
     assert network.report.sites == 3
 
 
+def test_a_retry_skips_a_cohort_that_the_others_have_left(network: SimulatedNetwork, intercept: Any) -> None:
+    network.configure(SITES[:3])
+    intercept(
+        lambda site, each, _: None if site != VICTIM and isinstance(each.masking, UnmaskRequest) else {}
+    )
+    with pytest.raises(JobFailedError):
+        network.train()
+    intercept(lambda *_: {})
+    for names in (SITES[1:], SITES):
+        network.configure(names, min_sites=3, reply_timeout_seconds=600)
+        network.train()
+    assert list(network.report.sites_left_out) == [VICTIM]
+
+
 def test_only_unmasked_votes_use_up_the_privacy_budget(tmp_path: Path) -> None:
     network, rules = create(tmp_path, draft=with_privacy(TABLE, max_votes=2)), []
     for sites in (4, 3, 3, 4, 4):

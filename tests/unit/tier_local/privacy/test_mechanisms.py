@@ -104,6 +104,8 @@ def test_masks_cancel_only_in_the_whole_sum() -> None:
     np.testing.assert_equal(UnmaskedSum(uploads, seeds).read(10_000, 1), 3 * values)
     for part in ((uploads[:1], seeds[:1]), (uploads[:2], seeds[:2]), (uploads, [*seeds[:2], "00" * 32])):
         assert stats.kstest(UnmaskedSum(*part).read(10_000, 2**-32) + 0.5, "uniform").pvalue > 1e-7
+    huge = [memoryview(b"".join(each.mask([values * 1e30], 1))) for each in sessions.values()]
+    assert (UnmaskedSum(huge, seeds).read(10_000, 1) % 2).mean() == pytest.approx(0.5, abs=0.05)
     invented = MaskingSession(Identity.for_simulation("d"), "work", 1).signed_key
     with pytest.raises(PolicyRefusalError):
         sessions["a"].join(keys | {"d": invented}, "sum", pins, 3)
