@@ -46,20 +46,15 @@ def draft_task(epsilon: float | None) -> dict[str, Any]:
     draft = build_draft(source, folder, load_tokenizer(folder), detect_layouts([sample], ()))
     if epsilon is not None:
         draft = add_privacy(
-            draft, PrivacyTarget.parse(epsilon, None), "patient", TARGETS // 2 + len(CANARY_COPIES)
+            draft, PrivacyTarget.parse(epsilon, None), "patient", TARGETS // 2 + len(CANARY_COPIES), folder
         )
     return tomllib.loads(draft)
 
 
 def audit(draft: dict[str, Any], seed: int, rounds: int | None = None) -> AuditResult:
     """Train a draft, by default for all of its rounds without early stopping, and attack the result."""
-    public = None
-    if draft["adapter"].get("freeze_a"):
-        (public := make_scratch_folder() / "public.jsonl").write_text("\n".join(list_lines(-1)[:300]))
     # Larger passes are faster, and differ only by rounding.
-    task = initialize_task(
-        draft | {"training": draft["training"] | {"micro_batch_size": 32}}, seed, {}, public
-    )
+    task = initialize_task(draft | {"training": draft["training"] | {"micro_batch_size": 32}}, seed, {})
     records = [
         replace(parse_record(line.encode()), patient=number.to_bytes(16))
         for number, line in enumerate(list_lines(seed))

@@ -151,11 +151,11 @@ def _add_privacy(
         parse_draft(tomllib.loads(draft), "the draft"), model, files, roles, lambda _: None
     ).result
     if checked.patients:
-        return add_privacy(draft, target, "patient", len(set(checked.patients)))
+        return add_privacy(draft, target, "patient", len(set(checked.patients)), model)
     print_status(
         'the data has no patient column, so ε holds per record; to change that, set unit = "patient"'
     )
-    return add_privacy(draft, target, "record", len(checked.lines))
+    return add_privacy(draft, target, "record", len(checked.lines), model)
 
 
 def _select_trainer(draft: str, plugin: str, trainer: str, model_cache: Path) -> str:

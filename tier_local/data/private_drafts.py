@@ -18,13 +18,13 @@ from contracts.task.privacy import DEFAULT_DELTA, DifferentialPrivacy, PrivacyUn
 from tier_local.data.task_files import parse_draft
 from tier_local.errors import InvalidInputError
 from tier_local.privacy.accounting import calibrate
-from tier_local.training.model_size import find_last_linear_layer
+from tier_local.training.model_size import count_parameters, find_last_linear_layer, select_preset
 
 _ROUNDS, _MIN_STEPS, _MAX_BATCH_SIZE = 5, 10, 4096
 _SAMPLE_RATE = 0.4
 """Noise matters less in large batches. Even larger ones cost more time, and barely improve the result."""
-_LANGUAGE_MODEL_SAMPLE_RATE = 0.1
-"""One epoch per round, as without privacy, because a pass through all blocks is expensive."""
+_LANGUAGE_MODEL_STEPS = 6
+"""Fewer, because a pass through all blocks is expensive."""
 _CLIP_NORM = 0.1
 _VOTES_PER_ROUND = 3
 """The vote, a second one without a poisoned proposal, and the attestation."""
@@ -32,8 +32,8 @@ _SCORE_NOISE = 20
 """With three hospitals, a score's standard deviation is 20 · noise multiplier / patients, in nats."""
 _MAX_TOLERANCE_MICRONATS = 2_000_000
 _STATISTICS_JOBS = 2
-_SCRATCH_RATE_FACTOR = 3
-"""A model without pretraining has far fewer steps under differential privacy, so they must be longer."""
+_RATE_FACTOR = 4.5
+"""Adam scales a step by its noise, and there are few steps, so the learning rate must be higher."""
 _COMMENTS = {
     "unit": "The guarantee of the whole task. After any edit, run `collegium task calibrate`.",
     "sample_rate": "Each step includes a patient with this probability. `max_steps` covers all rounds.",
@@ -56,7 +56,9 @@ class PrivacyTarget(SpecModel):
             raise InvalidInputError(describe_validation_error(error)) from None
 
 
-def add_privacy(draft: str, target: PrivacyTarget, unit: PrivacyUnit, units: int) -> str:
+def add_privacy(
+    draft: str, target: PrivacyTarget, unit: PrivacyUnit, units: int, model_folder: Path | None
+) -> str:
     """Return a TOML draft with differential privacy, and without the settings that it cannot cover.
 
     Args:
@@ -64,6 +66,7 @@ def add_privacy(draft: str, target: PrivacyTarget, unit: PrivacyUnit, units: int
         target: The guarantee.
         unit: The unit of privacy.
         units: The number of patients, or records, at a typical hospital.
+        model_folder: The base model, if the task has one.
 
     Raises:
         InvalidInputError: The draft cannot be private, or δ is too large for that many patients.
@@ -73,19 +76,20 @@ def add_privacy(draft: str, target: PrivacyTarget, unit: PrivacyUnit, units: int
     tolerance = tomllib.loads(draft).get("tolerance_micronats", DEFAULT_TERMS["tolerance_micronats"])
     replaced = "epochs", "max_vote_examples", "gradient_averaging", "stratum_weights", "tolerance_micronats"
     document: Any = tomlkit.parse(_drop_settings(draft, *replaced))
-    is_cheap = document["adapter"].get("freeze_a") or document["data"]["kind"] not in LANGUAGE_KINDS
-    rate = min(_SAMPLE_RATE if is_cheap else _LANGUAGE_MODEL_SAMPLE_RATE, _MAX_BATCH_SIZE / units)
-    steps = max(_MIN_STEPS, math.ceil(1 / rate))
+    training, rate, steps = document["training"], min(_SAMPLE_RATE, _MAX_BATCH_SIZE / units), _MIN_STEPS
+    if document["data"]["kind"] not in LANGUAGE_KINDS:
+        training["learning_rate"] = round(_RATE_FACTOR * training["learning_rate"], 6)
+    elif model_folder is not None and not document["adapter"].get("freeze_a"):
+        preset, steps = select_preset(count_parameters(model_folder)), _LANGUAGE_MODEL_STEPS
+        training["learning_rate"] = round(_RATE_FACTOR * preset.learning_rate, 6)
+    steps = max(steps, math.ceil(1 / rate))
     document.pop("early_stopping", None)
     document["data"]["stratum_weights"] = tomlkit.item("examples").comment("required by [privacy]")
-    training = document["training"]
     training.update(steps=steps, inner_rounds=1, batch_size=max(1, round(rate * units)), site_weights="equal")
     training["batch_size"].comment("the expected size; privacy.sample_rate decides")
     training["site_weights"].comment("required by [privacy]")
     training["max_grad_norm"] = tomlkit.item(_CLIP_NORM).comment("each patient's gradient is clipped to this")
     training["schedule"] = {"shape": "cosine", "rounds": _ROUNDS}
-    if document["base_model"]["source"]["kind"] == "none":
-        training["learning_rate"] = round(_SCRATCH_RATE_FACTOR * training["learning_rate"], 6)
     settings = DifferentialPrivacy(
         unit=unit,
         **dict(target),

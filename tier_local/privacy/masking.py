@@ -144,7 +144,7 @@ class MaskingSession:
         return self._identity.sign("cohort", self._transcript.hex())
 
     def mask(self, blocks: Iterable[NDArray[np.float64]], resolution: float) -> Iterator[bytes]:
-        """Yield the blocks, rounded to multiples of `resolution` and masked. Their sums must fit into int32."""
+        """Yield the blocks, rounded to multiples of `resolution` and masked. Sums must fit into int32."""
         own = self._identity.site
         added = [_Mask(self._self_seed), *(self._derive_mask(site) for site in self.cohort if site > own)]
         subtracted = [self._derive_mask(site) for site in self.cohort if site < own]
