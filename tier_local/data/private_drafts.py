@@ -84,6 +84,8 @@ def add_privacy(
         training["learning_rate"] = round(_RATE_FACTOR * preset.learning_rate, 6)
     steps = max(steps, math.ceil(1 / rate))
     document.pop("early_stopping", None)
+    # One bit per value would be spent mostly on the noise.
+    document.pop("compression", None)
     document["data"]["stratum_weights"] = tomlkit.item("examples").comment("required by [privacy]")
     training.update(steps=steps, inner_rounds=1, batch_size=max(1, round(rate * units)), site_weights="equal")
     training["batch_size"].comment("the expected size; privacy.sample_rate decides")
