@@ -81,7 +81,10 @@ def budget(config: ConfigOption = None, as_json: JsonOption = False) -> None:
 @app.command()
 def recover(
     old_state: Annotated[
-        Path | None, typer.Option(help="A copy of the replaced machine's state folder, if it survived.")
+        Path | None,
+        typer.Option(
+            readable=False, help="The replaced machine's state folder, readable by the site's user."
+        ),
     ] = None,
     assume_spent: Annotated[
         bool, typer.Option("--assume-spent", help="Otherwise: charge each approved task its whole budget.")

@@ -211,9 +211,7 @@ def _apply_step(hospital: Hospital, what: str, seed: int, left: list[bytes]) -> 
         if what == "dies before the door":
             return
         adapter = None if what == "evaluates" else make_tensors(0 if what == "leaves again" else seed + 1)
-        result = enforcer.release_result(
-            make_tensors(99), SiteResult(adapter=adapter, metrics={"records": 24})
-        )
+        result = enforcer.release_result(SiteResult(adapter=adapter, metrics={"records": 24}))
         if result.adapter is not None:
             left.append(hospital.spec.manifest.encode(result.adapter))
     except PolicyRefusalError:

@@ -237,7 +237,7 @@ def _summary(scenario: Scenario) -> EgressSummary:
         {"kind": "update", "count": 2, "size_bytes": 13_107_400, "with_noise": 2, **last},
         {"kind": "scores", "count": 3, "size_bytes": 2_900, "with_noise": 0, **last},
     ]
-    spent = {"epsilon": 2.6, "delta": 1e-6}
+    spent = {"epsilon": 2.6, "delta": 1e-6, "unit": "patient"}
     task = {"spec_digest": SPEC.digest, "totals": totals, "privacy": spent}
     return EgressSummary.model_validate({"tasks": [task], "budget": {**spent, "max_epsilon": 20.0}})
 

@@ -57,7 +57,7 @@ def summary(epsilon: float | None, spec_digest: str = task_spec().digest) -> dic
         "last_unix_s": 5,
         "with_noise": 2 if epsilon else 0,
     }
-    privacy = epsilon and {"epsilon": epsilon, "delta": 1e-6}
+    privacy = epsilon and {"epsilon": epsilon, "delta": 1e-6, "unit": "patient"}
     return {"tasks": [{"spec_digest": spec_digest, "totals": [left], "privacy": privacy}], "budget": None}
 
 

@@ -144,7 +144,7 @@ def test_many_rounds_cost_few_statements_and_one_report_of_each_network(
     monkeypatch.setattr(rig.artifacts, "read", counted)
     for limit, page in (
         (4, lambda unit: list_newest_models(unit, None, (1, 20), 50)),
-        (9, lambda unit: build_model_card(unit, rig.artifacts, model)),
+        (11, lambda unit: build_model_card(unit, rig.artifacts, model)),
         (6, lambda unit: build_processing_record(unit, rig.artifacts, AppOptions(), 1)),
     ):
         files.clear()

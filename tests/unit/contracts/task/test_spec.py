@@ -14,6 +14,7 @@ from contracts.task.adapter import Ia3, Lora, PTuning
 from contracts.task.base_model import BaseModelSpec
 from contracts.task.compression import NoCompression, QuantizedDelta
 from contracts.task.data import ChatData, ChoicesData
+from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.training import Schedule, Training
 from tests.support.task_specs import document
 
@@ -85,7 +86,7 @@ def test_defaults_are_frozen() -> None:
     parts = (BaseModelSpec, ChatData, ChoicesData, Ia3, Lora, QuantizedDelta, Schedule, TaskSpec, Training)
     defaults = {
         f"{part.__name__}.{name}": field.get_default()
-        for part in (*parts, PTuning, *RULES)
+        for part in (*parts, DifferentialPrivacy, PTuning, *RULES)
         for name, field in part.model_fields.items()
         if not field.is_required()
     }
@@ -112,7 +113,10 @@ def test_defaults_are_frozen() -> None:
         "ChoicesData.template": "model",
         "ChoicesData.too_long": "skip",
         "GeometricMedian.weights": "equal",
+        "DifferentialPrivacy.max_records_per_patient": 8,
+        "DifferentialPrivacy.vote_clip_nats": 1.0,
         "Ia3.layers_to_transform": "all",
+        "Lora.freeze_a": False,
         "Lora.layers_to_transform": "all",
         "Lora.target_modules": "all_linear",
         "Lora.trainable_token_indices": (),
@@ -127,6 +131,7 @@ def test_defaults_are_frozen() -> None:
         "TaskSpec.example": None,
         "TaskSpec.early_stopping": None,
         "TaskSpec.outer_optimiser": NoOuterOptimiser(),
+        "TaskSpec.privacy": None,
         "TaskSpec.purpose": None,
         "TaskSpec.tolerance_micronats": None,
         "Training.gradient_checkpointing": False,
@@ -138,6 +143,7 @@ def test_defaults_are_frozen() -> None:
         "Training.workflow": "fedavg",
         "TaskSpec.plugin": None,
         "PTuning.encoder_hidden_size": 128,
+        "Training.secure_aggregation": False,
         "Training.site_weights": "examples",
         "Training.max_site_weight": 10_000,
         "Training.max_grad_norm": 1.0,

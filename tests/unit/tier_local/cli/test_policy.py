@@ -77,7 +77,7 @@ def test_invalid_spec_is_bad_input(hospital: Hospital) -> None:
 def test_explain_describes_every_limit(hospital: Hospital) -> None:
     open_output = run("policy", "explain", hospital.policy_file).stdout
     assert "no limit" in open_output
-    assert "without noise" in open_output
+    assert "not required" in open_output
     window = {"days": ["monday"], "start": "20:00", "end": "06:00"}
     hospital.permit(
         privacy=PRIVACY_LIMITS, hours={"time_zone": "Europe/Berlin", "windows": [window]}, min_records=77
@@ -96,9 +96,9 @@ def test_egress_events_are_listed_and_verified(trained_hospital: Hospital) -> No
     for expected in ("10 training steps", "to the server of aurora: adapter of", "ε 4.", "3 rows"):
         assert expected in shown.stdout
     rows = json.loads(run("egress", "show", trained_hospital.state, "--json").stdout)["data"]
-    assert [row["number"] for row in rows["rows"]] == [1, 2]
+    assert [row["number"] for row in rows["rows"]] == [1, 2, 3]
     verified = json.loads(run("egress", "verify", trained_hospital.state, "--json").stdout)
-    assert verified == {"ok": True, "data": {"rows": 2, "head": rows["head"]}}
+    assert verified == {"ok": True, "data": {"rows": 3, "head": rows["head"]}}
 
 
 def test_an_edited_row_is_found(trained_hospital: Hospital) -> None:
@@ -106,7 +106,7 @@ def test_an_edited_row_is_found(trained_hospital: Hospital) -> None:
     log.write_text(log.read_text().replace("aurora", "nobody"))
     done = run("egress", "verify", trained_hospital.state, "--json")
     assert done.exit_code == 1
-    assert json.loads(done.stdout)["error"]["tampering"] == [{"kind": "edited", "first": 2, "last": 2}]
+    assert json.loads(done.stdout)["error"]["tampering"] == [{"kind": "edited", "first": 3, "last": 3}]
 
 
 def test_a_dropped_row_and_a_broken_line_are_found(trained_hospital: Hospital) -> None:

@@ -1,5 +1,6 @@
 """The train/held-out split is stable, keeps near-duplicates together, and covers every stratum."""
 
+import json
 import random
 from datetime import date, timedelta
 
@@ -124,7 +125,9 @@ def test_report_warns_if_the_shared_prefix_may_be_a_repeated_document(
     shared: int, own: int, is_reported: bool
 ) -> None:
     records = [" ".join([*WORDS[:shared], text]) for text in make_texts(200, words=own)]
-    checked = CheckResult(lines=[record.encode() for record in records], strata=[0] * len(records))
+    checked = CheckResult(
+        lines=[json.dumps({"text": each}).encode() for each in records], strata=[0] * len(records)
+    )
     parted = split_records(records, np.array(checked.strata))
     assert parted.possible_leaks == (parted.is_held_out.sum() if is_reported else 0)
     assert (

@@ -126,7 +126,7 @@ def test_egress_is_logged_before_the_release(hospital: Hospital, monkeypatch: py
     enforcer.admit(hospital.spec)
     enforcer.begin_work(24)
     (hospital.state / LOG_FILE).unlink()
-    assert refused_rule(enforcer.release_result, PARENT, training_result()) is Rule.EGRESS_LOG
+    assert refused_rule(enforcer.release_result, training_result()) is Rule.EGRESS_LOG
 
 
 def test_enforcer_is_used_only_if_the_site_has_a_policy(hospital: Hospital) -> None:
@@ -142,7 +142,7 @@ def test_enforcer_is_used_only_if_the_site_has_a_policy(hospital: Hospital) -> N
 def test_a_deployed_site_without_a_policy_refuses_everything(hospital: Hospital) -> None:
     enforcer = create_enforcer(hospital.job_context(), None, None, is_simulated=False)
     assert refused_rule(enforcer.admit, hospital.spec) is Rule.POLICY_FILE
-    assert refused_rule(enforcer.release_result, PARENT, training_result()) is Rule.POLICY_FILE
+    assert refused_rule(enforcer.release_result, training_result()) is Rule.POLICY_FILE
     assert "/srv" not in str(enforcer.redact_error(InvalidInputError("/srv/records line 7")))
     hospital.policy_file.unlink()
     assert refused_rule(hospital.enforcer().admit, hospital.spec) is Rule.POLICY_FILE
@@ -228,7 +228,7 @@ def test_policy_tightened_during_a_job_blocks_the_result(hospital: Hospital, cha
     enforcer.admit(hospital.spec)
     enforcer.begin_work(24)
     hospital.permit(**changes)
-    refused_rule(enforcer.release_result, PARENT, training_result())
+    refused_rule(enforcer.release_result, training_result())
     assert [row.entry.kind for row in egress_rows(hospital)] == ["training"], "nothing has left"
 
 
@@ -258,7 +258,7 @@ def test_work_stops_when_the_permitted_hours_end(hospital: Hospital) -> None:
     enforcer.begin_work(24)
     hospital.now_unix_s = unix_s("2026-06-01 10:00")
     assert refused_rule(enforcer.check_still_permitted) is Rule.HOURS
-    assert refused_rule(enforcer.release_result, PARENT, training_result()) is Rule.HOURS
+    assert refused_rule(enforcer.release_result, training_result()) is Rule.HOURS
 
 
 def test_a_policy_that_is_not_the_approved_one_is_refused(hospital: Hospital) -> None:
@@ -397,7 +397,7 @@ def test_job_cannot_select_another_policy(hospital: Hospital) -> None:
 def test_spec_swapped_after_admission_is_refused(hospital: Hospital) -> None:
     enforcer = hospital.enforcer()
     assert refused_rule(enforcer.begin_work, 24) is Rule.TASKS
-    assert refused_rule(enforcer.release_result, PARENT, training_result()) is Rule.TASKS
+    assert refused_rule(enforcer.release_result, training_result()) is Rule.TASKS
 
 
 # Memory
