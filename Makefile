@@ -93,10 +93,19 @@ TESTS := $(addprefix tests/,e2e/test_tabular_task.py integration faults chain br
 test-python: setup ## run the Python tests in four processes, except those marked `slow` or `fault`
 	$(BIN)/pytest -m 'not slow and not fault' --numprocesses 4 $(BY_FILE) $(TESTS) $(PYTEST_ARGS)
 
+# These would take CI too close to its time limit.
+LONG_TESTS := tests/e2e/test_operator_guide.py $(addprefix tests/integration/,orchestrator/test_schemathesis.py \
+  tier_local/test_train_document.py tier_local/workers/test_slurm.py)
+
 # Two processes only: most of these tests start many of their own.
 .PHONY: test-slow
-test-slow: setup ## run the tests marked `slow`: a whole consortium, deployed NVFlare federations, the tutorial, API fuzzing
-	$(BIN)/pytest -m 'slow and not fault' --numprocesses 2 $(BY_FILE) $(addprefix tests/,e2e integration chain) $(PYTEST_ARGS)
+test-slow: setup ## run most tests marked `slow`: a whole consortium, with and without privacy, and deployed NVFlare federations
+	$(BIN)/pytest -m 'slow and not fault' --numprocesses 2 $(BY_FILE) $(addprefix tests/,e2e integration chain) \
+	  $(addprefix --ignore=,$(LONG_TESTS)) $(PYTEST_ARGS)
+
+.PHONY: test-long
+test-long: setup ## run the other slow tests, which CI leaves out: the operator guide, API fuzzing, the training tutorial, Slurm
+	$(BIN)/pytest --numprocesses 2 $(BY_FILE) $(LONG_TESTS) $(PYTEST_ARGS)
 
 .PHONY: test-dashboard
 test-dashboard: setup ## run user workflows in Chromium against real contracts; check every page with axe-core, by keyboard and at 390 px

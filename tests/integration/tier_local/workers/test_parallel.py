@@ -62,6 +62,34 @@ def test_ranks_stay_in_step_when_examples_diverge(
 
 
 @both_strategies
+@pytest.mark.parametrize("options", [{}, {"precision": "float16", "gradient_checkpointing": True}])
+def test_ranks_clip_each_patient_once_and_add_noise_once(
+    group: WorkerGroup, context: ChatTask, strategy: Strategy, options: dict[str, Any]
+) -> None:
+    adapter = {"method": "lora", "rank": 2, "alpha": 2, "target_modules": ["q_proj", "v_proj"]}
+    both = Comparison(
+        group, context, strategy, adapter, steps=2, learning_rate=1e-9, max_grad_norm=1e-4, **options
+    )
+    spec = make_private(both.spec, sample_rate=1, noise_multiplier=0.3)
+    workers = RemoteLearner(group, context.model_folder, spec, strategy, None, ignore)
+    patients, saved = [[0]] * 20 + [[0, 1, 2, 3, 4, 5]], list[TrainingState]()
+    workers.train(both.parent, both.examples, "", 1, ignore, save=saved.append, patients=patients)
+    # Without momentum, Adam's first moment is the noisy sum itself.
+    noisy = np.concatenate([saved[0].tensors[1][name].ravel() for name in both.parent]) / 1e-4
+    both.alone.with_adapter(both.parent)
+    exact = (
+        sum_gradients(both.alone, [[both.examples[at] for at in each] for each in patients]).numpy() / 1e-4
+    )
+    assert (noisy - exact).std() == pytest.approx(0.3, rel=0.15)
+    assert noisy @ exact / (exact @ exact) == pytest.approx(1, abs=0.1)
+    ours, theirs = (
+        each.evaluate_per_example({"a": both.parent}, both.examples[:3], ignore, separately=True)["a"]
+        for each in (both.alone, workers)
+    )
+    np.testing.assert_allclose(theirs.losses_nats, ours.losses_nats, rtol=1e-3)
+
+
+@both_strategies
 def test_training_resumes_on_any_number_of_ranks(
     group: WorkerGroup, context: ChatTask, strategy: Strategy
 ) -> None:
@@ -98,31 +126,3 @@ def test_dead_rank_fails_the_call_and_leaves_no_process(group: WorkerGroup, cont
         both.workers.train(both.parent, both.examples, "seed", 1, kill_a_rank)
     assert not group.is_usable()
     assert find_workers(context.model_folder.parent) == []
-
-
-@both_strategies
-@pytest.mark.parametrize("options", [{}, {"precision": "float16", "gradient_checkpointing": True}])
-def test_ranks_clip_each_patient_once_and_add_noise_once(
-    group: WorkerGroup, context: ChatTask, strategy: Strategy, options: dict[str, Any]
-) -> None:
-    adapter = {"method": "lora", "rank": 2, "alpha": 2, "target_modules": ["q_proj", "v_proj"]}
-    both = Comparison(
-        group, context, strategy, adapter, steps=2, learning_rate=1e-9, max_grad_norm=1e-4, **options
-    )
-    spec = make_private(both.spec, sample_rate=1, noise_multiplier=0.3)
-    workers = RemoteLearner(group, context.model_folder, spec, strategy, None, ignore)
-    patients, saved = [[0]] * 20 + [[0, 1, 2, 3, 4, 5]], list[TrainingState]()
-    workers.train(both.parent, both.examples, "", 1, ignore, save=saved.append, patients=patients)
-    # Without momentum, Adam's first moment is the noisy sum itself.
-    noisy = np.concatenate([saved[0].tensors[1][name].ravel() for name in both.parent]) / 1e-4
-    both.alone.with_adapter(both.parent)
-    exact = (
-        sum_gradients(both.alone, [[both.examples[at] for at in each] for each in patients]).numpy() / 1e-4
-    )
-    assert (noisy - exact).std() == pytest.approx(0.3, rel=0.15)
-    assert noisy @ exact / (exact @ exact) == pytest.approx(1, abs=0.1)
-    ours, theirs = (
-        each.evaluate_per_example({"a": both.parent}, both.examples[:3], ignore, separately=True)["a"]
-        for each in (both.alone, workers)
-    )
-    np.testing.assert_allclose(theirs.losses_nats, ours.losses_nats, rtol=1e-3)
