@@ -59,8 +59,8 @@ def summarize_egress(rows: Sequence[EgressRow], policy: Policy) -> EgressSummary
         if digest in kept
     )
     if policy.privacy is not None and report.datasets:
-        most_used = max(report.datasets, key=lambda each: each.epsilon)
-        budget = PrivacyBudget(**most_used.model_dump(exclude={"name"}))
+        highest = max(report.datasets, key=lambda each: each.epsilon)
+        budget = PrivacyBudget(**highest.model_dump(exclude={"name"}))
     return EgressSummary(tasks=tasks, budget=budget)
 
 
