@@ -8,7 +8,7 @@ from deploy.demo.commands import CommandRunner
 from deploy.demo.hospitals import THREADS_PER_HOSPITAL, list_hospitals, policy_file
 from deploy.demo.hosts import Hosts
 from deploy.demo.layout import RunLayout
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from deploy.demo.profile import InnerMode
 from deploy.demo.services import BIN, READY_TIMEOUT_S, HubAddresses
 from deploy.network.node_setup import NodeOptions
@@ -50,15 +50,14 @@ def build_node_options(
         inner: Where the inner rounds run.
         inner_backends: Classes that replace the inner tier of misbehaving networks, by name.
     """
-    ports = iter(free_ports(2 * len(names)))
     return {
         name: NodeOptions(
             rpc_url=hub.rpc_url,
             network=_network(layout, name, model_cache, inner),
-            server=(hosts.network(name).address, next(ports)) if inner is InnerMode.DEPLOYED else None,
+            server=(hosts.network(name).address, reserve_port()) if inner is InnerMode.DEPLOYED else None,
             extra_settings={
                 "superlink_url": hub.superlink_url,
-                "supernode_port": next(ports),
+                "supernode_port": reserve_port(),
                 "inner_backend": inner_backends.get(name),
             },
         )

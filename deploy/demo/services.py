@@ -15,7 +15,7 @@ from collegium.client.api import Client
 from collegium.client.errors import HubError
 from deploy.demo.hosts import LOOPBACK_ADDRESS, THIS_MACHINE, Host, Hosts
 from deploy.demo.layout import ANVIL, RunLayout, write_json, write_secret
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from deploy.demo.supervisor import DemoError, Supervisor
 from tier_global.node.config import NodeConfig
 
@@ -47,7 +47,7 @@ class HubAddresses:
     @classmethod
     def allocate(cls, host: Host = THIS_MACHINE, *, proxy: bool = False) -> "HubAddresses":
         """Choose currently free ports for the demo's chain, API, Flower SuperLink and proxy."""
-        chain_port, api_port, superlink_port, proxy_port = free_ports(4)
+        chain_port, api_port, superlink_port, proxy_port = (reserve_port() for _ in range(4))
         return cls(host, chain_port, api_port, superlink_port, proxy_port, has_proxy=proxy)
 
     @classmethod

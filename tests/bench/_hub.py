@@ -12,7 +12,7 @@ from pathlib import Path
 
 import httpx
 
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import connect_database
 from orchestrator.identity.tokens import TokenService
@@ -72,7 +72,7 @@ def served_hub(folder: Path, **settings: str) -> Iterator[ServedHub]:
     token = TokenService(database, SystemClock()).issue("admin", "benchmark")
     database.close()
     (folder / "deployment.json").write_bytes(DEPLOYMENT.to_json())
-    port = free_ports(1)[0]
+    port = reserve_port()
     environment = {
         "COLLEGIUM_MODE": "development",
         "COLLEGIUM_RATE_LIMIT": "100000000/minute",

@@ -10,7 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from tests.bench import _empty_app
 from tests.bench._http_load import LoadResult, generate_load
 from tests.bench._hub import process, served_hub, wait_until_ready
@@ -38,7 +38,7 @@ def _measure(folder: Path) -> list[Row]:
     rig.start_task()
     rig.play_round()
     rig.close()
-    port = free_ports(1)[0]
+    port = reserve_port()
     empty = [sys.executable, _empty_app.__file__, str(port)]
     with served_hub(folder, COLLEGIUM_RATE_LIMIT=NO_LIMIT) as hub, process(empty, folder) as running:
         wait_until_ready(f"http://127.0.0.1:{port}/empty", running)

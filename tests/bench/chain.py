@@ -34,7 +34,7 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from orchestrator.chain.deploy import deploy
 from orchestrator.chain.factory import open_reader
 from orchestrator.common.clock import SystemClock
@@ -219,7 +219,7 @@ def set_up(stack: ExitStack, folder: Path, nodes: int, **settings: str) -> Conso
     database = connect_database(database_url)
     token = TokenService(database, SystemClock()).issue("admin", "benchmark")
     database.close()
-    port = free_ports(1)[0]
+    port = reserve_port()
     environment = os.environ | {
         "COLLEGIUM_MODE": "development",
         "COLLEGIUM_RATE_LIMIT": "100000000/minute",

@@ -10,7 +10,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from tests.bench._hub import process, wait_until_ready
 from tests.bench._rows import Row
 from tests.bench._size import TINY
@@ -43,7 +43,7 @@ def run() -> list[Row]:
 
 def _start(folder: Path) -> float:
     (folder / "deployment.json").write_bytes(DEPLOYMENT.to_json())
-    port = free_ports(1)[0]
+    port = reserve_port()
     environment = {
         "COLLEGIUM_MODE": "development",
         "COLLEGIUM_DATABASE_URL": f"sqlite:///{folder}/hub.sqlite3",

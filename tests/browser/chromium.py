@@ -12,7 +12,7 @@ from typing import Any
 from fastapi import FastAPI
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from orchestrator.dashboard.assets import MODULES_FOLDER
 from tests.support import dashboard_showcase
 from tests.support.dashboard_scenario import BIRS, Scenario, create_test_app, open_session
@@ -91,7 +91,7 @@ class Showcase:
 @contextmanager
 def showcase(folder: Path) -> Iterator[Showcase]:
     """Serve the showcase on a free port."""
-    scenario, (port,) = Scenario(folder), free_ports(1)
+    scenario, port = Scenario(folder), reserve_port()
     app = create_test_app(scenario, public_url=f"http://localhost:{port}")
     action = dashboard_showcase.populate_showcase(scenario, app)
     cookies = {"admin": open_session(scenario, "admin"), "auditor": open_session(scenario, "auditor")}

@@ -7,7 +7,7 @@ from fastapi import FastAPI
 from playwright.sync_api import Page, expect
 from sqlalchemy import delete
 
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from orchestrator.identity.tables import SessionRecord
 from tests.browser.chromium import Tabs, served
 from tests.support.dashboard_scenario import (
@@ -33,7 +33,7 @@ class Hub:
 
 @pytest.fixture
 def hub(scenario: Scenario) -> Hub:
-    return Hub(create_test_app(scenario), free_ports(1)[0])
+    return Hub(create_test_app(scenario), reserve_port())
 
 
 def go_live(page: Page, path: str) -> None:

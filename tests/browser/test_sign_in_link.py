@@ -4,7 +4,7 @@ from pathlib import Path
 
 from playwright.sync_api import expect
 
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from orchestrator.options import AppOptions
 from tests.browser.actions import expect_text, press
 from tests.browser.chromium import Tabs, served, violations
@@ -16,7 +16,7 @@ from tests.support.orchestrator_rig import NETWORKS
 def test_a_confirmed_link_gives_a_passkey_that_ends_with_the_links_creator(
     tabs: Tabs, tmp_path: Path
 ) -> None:
-    (port,) = free_ports(1)
+    port = reserve_port()
     url = f"http://localhost:{port}"
     rig = Rig(tmp_path, options=AppOptions(limits=NO_LIMITS, public_url=url))
     rig.admit_networks()

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from playwright.sync_api import Page
 
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from tests.browser.actions import expect_text, follow, press
 from tests.browser.chromium import Tabs, served
 from tests.oidc.provider import ROLES, provider_at, running_provider
@@ -23,7 +23,7 @@ def sign_in(page: Page, name: str) -> None:
 
 
 def test_the_groups_of_a_person_say_what_they_may(tabs: Tabs, tmp_path: Path) -> None:
-    scenario, (port,) = Scenario(tmp_path), free_ports(1)
+    scenario, port = Scenario(tmp_path), reserve_port()
     # Another site than the provider's 127.0.0.1, as in real life.
     url = f"http://localhost:{port}"
     with running_provider(url) as issuer:

@@ -7,7 +7,7 @@ from playwright.sync_api import Page, expect
 
 from contracts.api.statistics import DatasetStatistics
 from contracts.digests import sha256_digest
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from orchestrator.governance.drafts.service import DraftService
 from tests.browser.chromium import Tabs, served, violations
 from tests.support import dashboard_scenario
@@ -37,7 +37,7 @@ def test_a_tabular_task_in_the_dashboard(tabs: Tabs, tmp_path: Path, monkeypatch
     monkeypatch.setattr(
         dashboard_scenario, "TERMS", dashboard_scenario.TERMS.model_copy(update={"spec_digest": spec.digest})
     )
-    scenario, (port,) = Scenario(tmp_path), free_ports(1)
+    scenario, port = Scenario(tmp_path), reserve_port()
     app = create_test_app(scenario, public_url=(url := f"http://localhost:{port}"))
     scenario.set_up_task()
     scenario.train(1)

@@ -23,7 +23,7 @@ from contracts.protocol.invite import Invite
 from contracts.protocol.messages import Enrolment
 from contracts.protocol.signatures import derive_address
 from contracts.task import TaskSpec
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.chain.ports import BookRound
 from orchestrator.dashboard.translator import get_translator
@@ -112,7 +112,7 @@ class Consortium:
 
 @pytest.fixture(scope="module")
 def consortium(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Consortium]:
-    folder, (port,), tabs = tmp_path_factory.mktemp("jobs"), free_ports(1), Tabs(browser)
+    folder, port, tabs = tmp_path_factory.mktemp("jobs"), reserve_port(), Tabs(browser)
     with running_anvil(folder / "anvil.log") as anvil:
         world = World.build(anvil, folder, groups=(1, 2, 3), collateral=1000 * 10**18)
         hub = Hub(world, folder, f"http://localhost:{port}")

@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 from collegium.cli.main import app
 from collegium.system.settings_file import read_values
 from contracts.protocol.signatures import derive_address, new_private_key
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from orchestrator.settings import Settings, build_settings
 from tests.chain.anvil import Anvil
 from tests.chain.world import MEMBERS, write_key
@@ -37,7 +37,7 @@ class HubFolder:
 
     def options(self) -> list[str]:
         """Return the ``hub init`` options, except those that concern the contracts."""
-        proxy, api, superlink = free_ports(3)
+        proxy, api, superlink = (reserve_port() for _ in range(3))
         settings = {"port": api, "superlink_port": superlink, "proxy_host": "127.0.0.1", "confirmations": 0}
         others = (f"--set={name}={value}" for name, value in settings.items())
         return [f"--public-url=https://localhost:{proxy}", f"--rpc-url={self.anvil.rpc_url}", *others]

@@ -7,9 +7,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from deploy.demo.ports import reserve_port
 from tests.chain.anvil import Anvil
 from tests.faults.chain import Chain
-from tests.support.flower_rig import free_port, until
+from tests.support.flower_rig import until
 
 FOLDER = Path(__file__).with_name("hardhat")
 START_TIMEOUT_S = 300.0
@@ -44,7 +45,7 @@ class _HardhatChain(Chain):
 @contextmanager
 def hardhat_chain(folder: Path) -> Iterator[Chain]:
     """Start Hardhat's node, wait until it listens, and stop it on exit."""
-    port, log = free_port(), folder / "hardhat.log"
+    port, log = reserve_port(), folder / "hardhat.log"
     command = [FOLDER / "node_modules/.bin/hardhat", "node", "--hostname", "127.0.0.1", "--port", str(port)]
     # Keep Hardhat's files in the test's folder. CI=true disables its prompts and telemetry.
     own = dict.fromkeys(("XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_CACHE_HOME"), str(folder)) | {"CI": "true"}

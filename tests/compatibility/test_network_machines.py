@@ -24,13 +24,14 @@ import pytest
 from contracts.api.council import GovernanceActionResponse
 from contracts.protocol.invite import Invite
 from deploy.demo import random_llama
+from deploy.demo.ports import reserve_port
 from deploy.hub.superlink_client import register_node
 from orchestrator.identity.node_sign_in import NodeSignInService
 from tests.chain.anvil import running_anvil
 from tests.chain.hub_on_anvil import Hub, hub_on
 from tests.chain.world import COUNCIL_KEYS, MEMBERS, World
 from tests.support.certificates import self_signed
-from tests.support.flower_rig import BINARIES, FlowerRig, free_port, until
+from tests.support.flower_rig import BINARIES, FlowerRig, until
 from tests.support.local_world import COMMAND, draft, write_records
 from tests.support.orchestrator_server import serving
 from tier_local.training.model_cache import resolve_source
@@ -198,7 +199,14 @@ def test_invite_to_round_works_after_moving_the_folders(
     made_at, carried = tmp_path / "first place", tmp_path / "Klinikverbund Süd's #2"
     invite = consortium.invite("Aurora Nord-1", tmp_path / "invite")
     init = ("node", "init", "--invite", invite, "--folder", made_at / "node", "--site", "nord")
-    init += ("--server-host", "localhost", "--server-port", free_port(), "--supernode-port", free_port())
+    init += (
+        "--server-host",
+        "localhost",
+        "--server-port",
+        reserve_port(),
+        "--supernode-port",
+        reserve_port(),
+    )
     assert "--rpc-url is missing" in terminal.collegium(*init, exit_code=2)
     init += ("--rpc-url", consortium.hub.world.anvil.rpc_url)
     killed = terminal.start(*init)
@@ -340,7 +348,7 @@ def test_init_as_root_gives_each_component_its_own_user(
     node = machine.data(
         *("node", "init", "--invite", consortium.invite("boreas", tmp_path / "invite"), "--site", "nord"),
         *("--rpc-url", consortium.hub.world.anvil.rpc_url, "--server-host", "localhost"),
-        *("--server-port", free_port(), "--supernode-port", free_port()),
+        *("--server-port", reserve_port(), "--supernode-port", reserve_port()),
     )
     records = "/var/lib/records"
     site_request = machine.data(

@@ -22,6 +22,7 @@ from fastapi.testclient import TestClient
 from contracts.aggregation import Contribution, aggregate
 from contracts.digests import sha256_digest
 from contracts.protocol.terms import Terms
+from deploy.demo.ports import reserve_port
 from orchestrator.app import create_app_from_environment
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import Block
@@ -32,7 +33,6 @@ from orchestrator.settings import Settings, load_settings
 from orchestrator.web.idempotency.service import CLAIM_TIMEOUT_S
 from tests.faults.chain import Chain
 from tests.faults.killable import KillPoint, run_worker, serve_api
-from tests.support.flower_rig import free_port
 from tests.support.orchestrator_rig import BY_ADDRESS, MANIFEST, NETWORKS, Network, task_spec
 from tests.support.views import Views
 
@@ -191,7 +191,7 @@ class Hub:
     def start_api(self, kill_point: KillPoint | None = None) -> None:
         """Start the API as a subprocess, optionally with a kill point, and wait until it responds."""
         if self._api is None:
-            port = free_port()
+            port = reserve_port()
             client = httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=CASE_DEADLINE_S)
             self._use_api(self._open.enter_context(client))
         assert self._api is not None

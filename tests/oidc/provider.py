@@ -10,7 +10,7 @@ from pathlib import Path
 
 import httpx
 
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from orchestrator.identity.oidc import OidcProvider
 from orchestrator.identity.single_sign_on import RoleMap
 
@@ -29,7 +29,7 @@ def provider_at(issuer: str) -> OidcProvider:
 @contextmanager
 def running_provider(hub_url: str) -> Iterator[str]:
     """Run the provider with a redirect to ``hub_url``, and yield its issuer URL."""
-    port = free_ports(1)[0]
+    port = reserve_port()
     process = subprocess.Popen(
         ["node", str(PROVIDER), str(port), f"{hub_url}/login/sso/done", CLIENT_SECRET],
         env=os.environ | {"GROUPS": json.dumps(GROUPS)},

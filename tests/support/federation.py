@@ -16,7 +16,7 @@ from typing import Any
 import psutil
 from nvflare.fuel.flare_api.flare_api import new_secure_session
 
-from tests.support.flower_rig import free_port
+from deploy.demo.ports import reserve_port
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import COMMAND, REPOSITORY, LocalWorld
 from tier_local.job.exchange import SiteFile
@@ -199,7 +199,7 @@ def provision(
 ) -> Federation:
     """Provision all kits locally, and write each hospital's site file."""
     folder = world.folder / "federation"
-    provision_locally(folder, NETWORK, server_host, free_port(), sites)
+    provision_locally(folder, NETWORK, server_host, reserve_port(), sites)
     kits = {name: Kit.load(folder / name) for name in ("server", *sites, "admin")}
     for site in sites:
         hospital = HospitalSettings(

@@ -14,6 +14,7 @@ from pathlib import Path
 import httpx
 import psutil
 
+from deploy.demo.ports import reserve_port
 from deploy.hub.proxy import ProxySettings
 from deploy.hub.superlink_client import CONNECTION, SuperLinkRuns
 from tests.support.node_settings import set_settings
@@ -37,14 +38,6 @@ def until(condition: Callable[[], object], timeout_s: float, what: str) -> None:
         time.sleep(0.1)
 
 
-def free_port() -> int:
-    """A port that was free a moment ago."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-    return port
-
-
 @dataclass
 class FlowerRig:
     """One SuperLink, and SuperNodes by name."""
@@ -56,9 +49,9 @@ class FlowerRig:
     """The hub's certificate and key. If set, nodes must be registered and connect through the proxy."""
     plain_superlink: bool = False
     """Whether to start Flower's own SuperLink, which runs any app."""
-    port: int = field(default_factory=free_port)
-    proxy_port: int = field(default_factory=free_port)
-    api_port: int = field(default_factory=free_port)
+    port: int = field(default_factory=reserve_port)
+    proxy_port: int = field(default_factory=reserve_port)
+    api_port: int = field(default_factory=reserve_port)
     """The proxy's upstream port for the API. Nothing listens there unless a test starts it."""
     daemons: dict[str, subprocess.Popen[bytes]] = field(default_factory=dict)
 
@@ -138,7 +131,7 @@ class FlowerRig:
         """Start a node through its CLI. ``urls`` override the hub and SuperLink URLs."""
         link = f"{'http' if self.tls is None else 'https'}://127.0.0.1:{self._dialled_port}"
         urls = {"hub_url": self.coordinator_environment["COLLEGIUM_URL"], "superlink_url": link} | urls
-        set_settings(config, **urls, supernode_port=free_port())
+        set_settings(config, **urls, supernode_port=reserve_port())
         self._start(name, [sys.executable, "-m", "tier_global.cli", "start", "--config", config], {})
 
     def has_ended(self, name: str) -> bool:
@@ -163,7 +156,7 @@ class FlowerRig:
             name,
             [
                 *("flower-supernode", "--insecure", "--superlink", f"127.0.0.1:{self.port}"),
-                *("--host", "127.0.0.1", "--port", str(free_port())),
+                *("--host", "127.0.0.1", "--port", str(reserve_port())),
             ],
             {},
         )

@@ -15,7 +15,7 @@ import botocore.session
 import httpx
 
 from collegium.system.retry import call_with_retry
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from orchestrator.artifacts.bucket import BucketArtifactStore
 from orchestrator.artifacts.space import Space
 from tests.support.paths import REPOSITORY
@@ -57,7 +57,7 @@ class S3Server:
 def running_s3(folder: Path, host: str = "127.0.0.1") -> Iterator[S3Server]:
     """Run a server until the block ends."""
     assert PROGRAM is not None, "`make s3-server` installs it"
-    address = f"{host}:{free_ports(1)[0]}"
+    address = f"{host}:{reserve_port()}"
     server = S3Server(f"http://{address}", folder / "credentials")
     server.credentials_file.write_text(
         f"[default]\naws_access_key_id = {KEY}\naws_secret_access_key = {SECRET}\n"

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from tests.support.programs import require_program
 from tests.support.waiting import until
 
@@ -17,7 +17,7 @@ CREDENTIALS = "hospital:correct-horse"
 def running_tinyproxy(folder: Path, allowed_port: int) -> Iterator[str]:
     """Run Tinyproxy on loopback, and yield its URL with the credentials."""
     require_program("tinyproxy")
-    (port,), config = free_ports(1), folder / "tinyproxy.conf"
+    port, config = reserve_port(), folder / "tinyproxy.conf"
     config.write_text(
         f"Listen 127.0.0.1\nPort {port}\nConnectPort {allowed_port}\n"
         f"BasicAuth {CREDENTIALS.replace(':', ' ')}\n"

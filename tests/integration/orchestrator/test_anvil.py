@@ -22,7 +22,7 @@ from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.terms import Terms
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.wallets import HOSTILE, deploy_wallet
 from tests.chain.world import COUNCIL_KEYS, MEMBERS, THRESHOLD
@@ -145,7 +145,7 @@ def write_key(path: Path, chain: Anvil) -> str:
 @pytest.fixture
 def hub(tmp_path: Path) -> Iterator[Hub]:
     with running_anvil(tmp_path / "anvil.log", "--block-time", "0.25") as chain:
-        port = free_ports(1)[0]
+        port = reserve_port()
         environment = os.environ | {"COLLEGIUM_CONFIG": str(tmp_path / "hub.toml")}
         settings = {"mode": "development", "port": port, "relayer_key_file": "relayer"}
         write_key(tmp_path / "relayer", chain)

@@ -14,7 +14,7 @@ import torch
 from fastapi.testclient import TestClient
 
 from collegium.system.processes import ProcessTree
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from deploy.demo.services import BIN
 from deploy.experiments.payments import generate_payment
 from deploy.hub.ports import is_port_in_use
@@ -74,7 +74,7 @@ def test_a_network_and_the_sdk_train_together(tmp_path: Path) -> None:
     )
     network.permit(destinations=["flock"])
     (dataset := tmp_path / "dataset.json").write_text(json.dumps(rows))
-    ports = sdk, ours = free_ports(2)
+    ports = sdk, ours = reserve_port(), reserve_port()
     options = ["--spec", network.spec_file, "--network", network.file, "--initial-adapter", network.initial]
     with ProcessTree.create() as tree:
         tree.start(

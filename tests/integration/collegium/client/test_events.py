@@ -16,7 +16,7 @@ from collegium.client.api import Client
 from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.client.events import Event, EventStream
 from contracts.api.identity import Role
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import connect_database
 from orchestrator.events.queries import StreamRepository
@@ -43,7 +43,7 @@ class Hub:
         self.database_url = new_database(folder)
         self.database = connect_database(self.database_url)
         self.tokens = TokenService(self.database, SystemClock())
-        self.url = f"http://127.0.0.1:{free_ports(1)[0]}"
+        self.url = f"http://127.0.0.1:{reserve_port()}"
         (folder / "deployment.json").write_bytes(DEPLOYMENT.to_json())
         self._log = folder / "serve.log"
         self._environment = os.environ | {

@@ -14,10 +14,10 @@ from deploy.demo.federations import start_hospitals
 from deploy.demo.hospitals import HOSPITALS, write_policies
 from deploy.demo.hosts import Hosts
 from deploy.demo.layout import RunLayout
+from deploy.demo.ports import reserve_port
 from deploy.demo.services import common_environment
 from deploy.demo.supervisor import DaemonExitedError, Supervisor
 from deploy.network.node_setup import CA_FOLDER, SERVER_KIT
-from tests.support.flower_rig import free_port
 from tests.support.local_world import COMMAND
 from tests.support.node_settings import set_settings
 from tests.unit.tier_global.node.test_node_files import CONFIG
@@ -59,7 +59,7 @@ def find_processes(kit: Path) -> list[psutil.Process]:
 def test_a_federation_is_connected_and_the_death_of_a_hospital_is_noticed(
     layout: RunLayout, supervisor: Supervisor
 ) -> None:
-    provision_locally(layout.federation(NETWORK), NETWORK, "127.0.0.1", free_port(), [])
+    provision_locally(layout.federation(NETWORK), NETWORK, "127.0.0.1", reserve_port(), [])
     network = {"name": NETWORK, "environment": "production", "admin_kit": "admin"}
     sites = [{"name": name} for name in HOSPITALS]
     set_settings(

@@ -32,9 +32,10 @@ from flwr.supernode.fleet_http_client import FleetHttpClient
 from flwr.supernode.node_auth_http_interceptor import NodeAuthHttpInterceptor
 
 from collegium.cli.output import CommandError
+from deploy.demo.ports import reserve_port
 from deploy.hub.superlink_client import CONNECTION
 from tests.support.certificates import self_signed
-from tests.support.flower_rig import BINARIES, FlowerRig, free_port, until
+from tests.support.flower_rig import BINARIES, FlowerRig, until
 from tier_global.flower.bundle import APP_FOLDER
 
 NODE_CALLS = frozenset(
@@ -318,7 +319,7 @@ def test_unauthenticated_clients_do_not_block_a_member_at_the_same_address(
 
 
 def test_idle_connections_are_evicted_when_the_limit_is_reached(rig: FlowerRig, tmp_path: Path) -> None:
-    port, limit = free_port(), 64
+    port, limit = reserve_port(), 64
     settings = replace(rig.proxy_settings, proxy_folder=tmp_path, proxy_listen=f"127.0.0.1:{port}")
     settings.write()
     file = tmp_path / "nginx.conf"

@@ -8,7 +8,7 @@ from pathlib import Path
 import httpx
 
 from collegium.system.api_settings import build_api_command
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from deploy.network.api_store import Scope
 from tests.support.certificates import self_signed
 from tests.support.flower_rig import until
@@ -17,7 +17,7 @@ from tests.support.operator_api import authorize
 
 
 def test_api_serves_tls_and_cannot_read_outside_its_folder(tmp_path: Path) -> None:
-    home, (port,) = tmp_path / "site", free_ports(1)
+    home, port = tmp_path / "site", reserve_port()
     for folder in (home / "state", tmp_path / "other"):
         folder.mkdir(parents=True)
         (folder / "site.log").write_text("a line")

@@ -12,7 +12,7 @@ from threading import Event
 import pytest
 
 from contracts.digests import sha256_digest
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from orchestrator.artifacts.bucket import BucketArtifactStore
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import (
@@ -413,7 +413,7 @@ def test_artifact_set_aside_for_removal_is_restored(
 def test_bucket_failure_is_not_reported_as_a_missing_artifact(
     s3: S3Server, tmp_path: Path, fault: str, remedy: str
 ) -> None:
-    urls = {"bucket": f"{s3.url}/no-such", "server": f"http://127.0.0.1:{free_ports(1)[0]}/any"}
+    urls = {"bucket": f"{s3.url}/no-such", "server": f"http://127.0.0.1:{reserve_port()}/any"}
     key_file = s3.credentials_file
     if fault == "key":
         (key_file := tmp_path / "key").write_text(s3.credentials_file.read_text().replace(SECRET, "another"))

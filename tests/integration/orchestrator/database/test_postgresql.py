@@ -15,7 +15,7 @@ from sqlalchemy import Engine, text
 
 from collegium.system.retry import call_with_retry
 from contracts.audit.integrity import check_log
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database import SqlDatabase, connect_database
@@ -89,7 +89,7 @@ def pooled_url(postgresql: PostgresqlServer) -> Iterator[str]:
     """An empty database behind PgBouncer, with two connections in transaction pooling mode."""
     if not PGBOUNCER.exists():
         pytest.skip("PgBouncer is not installed")
-    name, port, settings = postgresql.create_database(), free_ports(1)[0], postgresql.folder / "pgbouncer.ini"
+    name, port, settings = postgresql.create_database(), reserve_port(), postgresql.folder / "pgbouncer.ini"
     settings.write_text(
         f"[databases]\n{name} = host={postgresql.folder} user={SUPERUSER}\n"
         f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"

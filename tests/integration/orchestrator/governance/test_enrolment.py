@@ -20,7 +20,7 @@ from collegium.cli.main import app as hub_app
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import Domain, Enrolment
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from deploy.network.node_cli import app as node_app
 from orchestrator.governance.enrolment.service import invite_digest
 from tests.support.databases import Databases, all_rows
@@ -266,7 +266,7 @@ def test_concurrent_use_of_an_invite_admits_only_one(rig: Rig) -> None:
 @pytest.fixture
 def hub_url(rig: Rig) -> Iterator[str]:
     """The URL of the rig's API, served on a real socket."""
-    (port,) = free_ports(1)
+    port = reserve_port()
     server = uvicorn.Server(uvicorn.Config(rig.app, host="127.0.0.1", port=port, log_level="error"))
     thread = threading.Thread(target=server.run)
     thread.start()

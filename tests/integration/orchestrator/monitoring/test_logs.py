@@ -15,7 +15,7 @@ import httpx
 import pytest
 
 from contracts.api.ledger import IntentStatus
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import RequestRound
 from orchestrator.common.correlation import correlation_id, set_correlation_id
@@ -139,7 +139,7 @@ class Process:
 
 
 def test_processes_log_json_without_secrets(tmp_path: Path) -> None:
-    port = free_ports(1)[0]
+    port = reserve_port()
     (tmp_path / "relayer").touch(mode=0o600)
     (tmp_path / "relayer").write_text(KEY)
     (tmp_path / "deployment.json").write_bytes(DEPLOYMENT.to_json())

@@ -15,7 +15,7 @@ import httpx
 import pytest
 
 from contracts.digests import sha256_digest
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from orchestrator.artifacts.uploads import MAX_PER_PRINCIPAL
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import connect_database
@@ -64,7 +64,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     token = TokenService(database, SystemClock()).issue("coordinator", "coordinator")
     database.close()
     (folder / "deployment.json").write_bytes(DEPLOYMENT.to_json())
-    port = free_ports(1)[0]
+    port = reserve_port()
     environment = os.environ | {
         "COLLEGIUM_MODE": "development",
         "COLLEGIUM_DATABASE_URL": database_url,

@@ -15,6 +15,7 @@ import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from contracts.digests import ZERO_DIGEST
+from deploy.demo.ports import reserve_port
 from tests.support.task_specs import task_spec
 from tier_local.job import tracking
 from tier_local.network import Network, Site
@@ -75,16 +76,10 @@ EVALUATED = EvaluateReport(
 )
 
 
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        port: int = listener.getsockname()[1]
-        return port
-
-
 @pytest.fixture(scope="module")
 def mlflow(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """The address of an MLflow tracking server with a database of its own."""
-    folder, port = tmp_path_factory.mktemp("mlflow"), free_port()
+    folder, port = tmp_path_factory.mktemp("mlflow"), reserve_port()
     environment = {
         "MLFLOW_DISABLE_TELEMETRY": "true",
         "_MLFLOW_SERVER_FILE_STORE": f"sqlite:///{folder / 'mlflow.sqlite3'}",
@@ -165,7 +160,7 @@ def test_relative_folder_is_resolved_against_the_network_file(tmp_path: Path) ->
 
 def test_tracker_outage_is_only_logged(caplog: pytest.LogCaptureFixture) -> None:
     tracking.log_round_metrics(
-        network(f"mlflow:http://user:secret@127.0.0.1:{free_port()}"), SPEC, 1, EVALUATED
+        network(f"mlflow:http://user:secret@127.0.0.1:{reserve_port()}"), SPEC, 1, EVALUATED
     )
     (message,) = caplog.messages
     assert message.endswith("mlflow: ConnectError")

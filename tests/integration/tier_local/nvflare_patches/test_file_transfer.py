@@ -20,7 +20,7 @@ from nvflare.fuel.f3.streaming.download_service import Downloadable, ProduceRC
 from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 
 from contracts.traffic import TrafficMeter
-from deploy.demo.ports import free_ports
+from deploy.demo.ports import reserve_port
 from tests.support.transport_double import TransportDouble
 from tier_local.errors import JobFailedError
 from tier_local.job.exchange import FileReference
@@ -49,7 +49,7 @@ class Cells:
 
 @pytest.fixture(scope="module")
 def cells() -> Iterator[Cells]:
-    url = f"tcp://127.0.0.1:{free_ports(1)[0]}"
+    url = f"tcp://127.0.0.1:{reserve_port()}"
     with ExitStack() as to_stop:
         made = []
         for name in ("server", "site-1"):

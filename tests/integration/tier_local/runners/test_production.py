@@ -21,6 +21,7 @@ from nvflare.fuel.flare_api.api_spec import InternalError, JobNotRunning
 from safetensors.numpy import load_file
 
 from contracts.protocol.network_policy import NetworkPolicy
+from deploy.demo.ports import reserve_port
 from deploy.demo.services import BIN
 from tests.support.federation import (
     SITES,
@@ -31,7 +32,6 @@ from tests.support.federation import (
     provision,
     with_code,
 )
-from tests.support.flower_rig import free_port
 from tests.support.hostile_participant import ATTACKS, FORGED
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, run, start
 from tests.support.plugins import make_script_wheel
@@ -476,7 +476,7 @@ def test_status_lists_the_connected_sites(federation: Federation) -> None:
 def test_unreachable_server_gives_a_one_line_error(world: LocalWorld, tmp_path: Path) -> None:
     """Uses the admin kit of a federation whose server was never started."""
     folder = tmp_path / "other"
-    provision_locally(folder, "boreas", "localhost", free_port(), [])
+    provision_locally(folder, "boreas", "localhost", reserve_port(), [])
     network = tmp_path / "network.json"
     fields = {"name": "boreas", "environment": "production", "sites": [{"name": "hospital-1"}]}
     network.write_text(json.dumps(fields | {"admin_kit": str(folder / "admin")}))
