@@ -36,6 +36,7 @@ from tier_global.flower_patches.long_polling import (
     patch_uvicorn,
     set_wait,
 )
+from tier_global.flower_patches.node_state import patch_node_state
 
 _MIN_POLL_INTERVAL_S = 0.25
 """Limits the request rate if the hub does not hold empty polls."""
@@ -51,6 +52,7 @@ def run_patched_supernode() -> NoReturn:
         ca_file = ca_bundle_path() or ssl.get_default_verify_paths().cafile
         sys.argv += ["--root-certificates", ca_file] if ca_file else []
     _enable_long_polling()
+    patch_node_state()
     flower_supernode()
     os._exit(1)
 
