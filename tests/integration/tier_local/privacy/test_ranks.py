@@ -1,0 +1,83 @@
+"""DP-SGD's sensitivity on two Gloo ranks. They are not a site's workers, whose noise cannot be turned off."""
+
+import os
+from datetime import timedelta
+from itertools import product
+from pathlib import Path
+
+import pytest
+import torch
+from accelerate import PartialState
+
+from contracts.task import TaskSpec
+from tests.integration.tier_local.privacy.test_dp_sgd import (
+    CLIP_NORM,
+    CONFIGURATIONS,
+    METHODS,
+    make_examples,
+    read_gradient,
+)
+from tests.support.chat_task import build_chat_task
+from tests.support.local_policies import make_private
+from tests.support.paths import REPOSITORY
+from tests.support.task_specs import changed
+from tests.support.workers import ignore
+from tier_local.kinds import load_kind
+from tier_local.training.learner import Learner
+from tier_local.training.parallel import ReplicatedLearner, ShardedLearner
+
+RANKS = 2
+
+
+def measure_sensitivity(learner: Learner) -> list[float]:
+    """Return how far a patient with one record, and one with three, move the sum over all ranks."""
+    examples, sums = make_examples(), []
+    learner.with_adapter(learner.model.adapter.extract())
+    rows = learner.model.prepare_training(examples, range(len(examples)), 100)
+    # The new patient comes first, which moves each of the others to another rank.
+    for added in ([], [[2]], [[3, 4, 5]]):
+        learner._backward_privately(rows, [*added, [0], [1]], ignore, adds_noise=False)
+        sums.append(read_gradient(learner))
+    return [float((each - sums[0]).norm()) for each in sums[1:]]
+
+
+def run_rank(rank: int, task: bytes, model_folder: Path, store: Path) -> None:
+    os.environ.update(
+        RANK=str(rank),
+        LOCAL_RANK=str(rank),
+        WORLD_SIZE=str(RANKS),
+        LOCAL_WORLD_SIZE=str(RANKS),
+        GLOO_SOCKET_IFNAME="lo",
+    )
+    PartialState(cpu=True, backend="gloo", init_method=store.as_uri(), timeout=timedelta(minutes=5))
+    assert torch.distributed.get_world_size() == RANKS
+    plain = TaskSpec.parse(task)
+    for case in product((ReplicatedLearner, ShardedLearner), CONFIGURATIONS):
+        learner_type, (method, precision, checkpointing) = case
+        # Sites refuse these with FSDP.
+        if learner_type is ShardedLearner and (method == "full" or precision == "nf4"):
+            continue
+        training = {
+            "gradient_checkpointing": checkpointing,
+            "max_grad_norm": CLIP_NORM,
+            "micro_batch_size": 2,
+        }
+        spec = changed(
+            plain,
+            adapter=METHODS[method],
+            base_model=plain.base_model.model_dump(mode="json") | {"precision": precision},
+            training=plain.training.model_dump() | training,
+        )
+        torch.manual_seed(1)
+        learner = learner_type(load_kind(spec.data, model_folder), make_private(spec, sample_rate=1), 1)
+        assert measure_sensitivity(learner) == pytest.approx([CLIP_NORM] * 2, rel=1e-4), case
+    torch.distributed.destroy_process_group()
+
+
+@pytest.mark.slow
+def test_sensitivity_with_ddp_and_fsdp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # The ranks import this module.
+    monkeypatch.syspath_prepend(REPOSITORY)
+    chat = build_chat_task(tmp_path)
+    arguments = chat.spec.canonical_bytes(), chat.model_folder, tmp_path / "store"
+    torch.multiprocessing.spawn(run_rank, arguments, RANKS, daemon=True)
