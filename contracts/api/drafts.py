@@ -74,6 +74,9 @@ class TaskDraft(BaseModel):
     The kind `template` keeps the template's whole data section. Any model other than a causal language model
     needs it. `tolerance_micronats` and `min_improvement_micronats` default to the template's, if it has them.
     An `early_stopping_rounds` of 0 turns early stopping off.
+
+    A `chat` task with LoRA and without differential privacy defaults to a `learning_rate` of at most 0.0002,
+    because higher rates memorize records.
     """
 
     model_config = ConfigDict(frozen=True, extra="forbid")

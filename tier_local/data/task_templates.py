@@ -46,7 +46,7 @@ def build_template_draft(model: str, model_cache: Path, rank: int, max_tokens: i
             source, data, count_parameters(folder), max(max_tokens, 1), fitting=1.0, records=_DEFAULT_RECORDS
         )
     )
-    # A template also serves classification, for which the rate of free text is too low.
+    # The rate for classification. The hub lowers it when it drafts a chat task.
     draft["training"]["learning_rate"] = select_preset(count_parameters(folder)).learning_rate
     draft["name"] = "template"
     draft["adapter"] |= {"rank": rank, "alpha": 2 * rank}

@@ -1047,6 +1047,7 @@ gradient-averaging-hint = Mittelt bei jedem Schritt; lassen Sie die inneren Rund
 gradient-averaging-value = Die Kliniken senden den Gradienten jedes Batches an den Server ihres Verbunds, was Datensätze offenlegen kann. Die Richtlinie jeder Klinik muss dies erlauben.
 draft-batch_size = Batch-Größe
 draft-learning_rate = Lernrate
+learning-rate-hint = Für den Standardwert leer lassen. Bei Freitext lernt das Modell mit höheren Raten mehr Datensätze auswendig.
 draft-rule = Aggregationsregel
 draft-rounds = Runden
 draft-early_stopping_rounds = Early Stopping nach

@@ -1050,6 +1050,7 @@ gradient-averaging-hint = Averages at every step, so leave the inner rounds empt
 gradient-averaging-value = Hospitals send the gradient of every batch to their network's server, which can reveal records. Each hospital's policy must allow this.
 draft-batch_size = Batch size
 draft-learning_rate = Learning rate
+learning-rate-hint = Leave empty for the default. With free text, higher rates memorize more of the records.
 draft-rule = Aggregation rule
 draft-rounds = Rounds
 draft-early_stopping_rounds = Early stopping after

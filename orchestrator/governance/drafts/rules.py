@@ -25,6 +25,7 @@ from contracts.sanitize import sanitize_excerpt
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Lora
 from contracts.task.data import ModuleData, get_strata, is_builtin_kind
+from contracts.task.training import FREE_TEXT_LEARNING_RATE
 
 _FIELDS = tuple(TaskDraft.model_fields)
 _DATA_FIELDS = {"kind", "system", "prompt", "labels", "label_words", "strata", "max_tokens", "too_long"}
@@ -134,6 +135,8 @@ def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str
         document["data"] = of_model | _given(draft, _DATA_FIELDS)
     if template.training.inner_rounds > 1:
         document["training"]["inner_rounds"] = _fit_inner_rounds(draft, template)
+    if draft.kind == "chat" and isinstance(template.adapter, Lora) and template.privacy is None:
+        document["training"]["learning_rate"] = min(template.training.learning_rate, FREE_TEXT_LEARNING_RATE)
     document["training"] |= _given(draft, _TRAINING_FIELDS)
     if template.training.schedule.rounds is not None:
         # Clamp here: `build_terms` reports an invalid number of rounds.

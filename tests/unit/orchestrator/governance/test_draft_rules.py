@@ -17,6 +17,7 @@ from orchestrator.governance.drafts.rules import (
     parse_draft_form,
     resolve_requested_nodes,
 )
+from tests.support.local_policies import make_private
 from tests.support.orchestrator_rig import DEPLOYMENT, FIRST_BLOCK_UNIX_S, tensors
 from tests.support.task_specs import changed, task_spec
 from tier_global.cli.membership import TaskReview
@@ -84,6 +85,23 @@ def test_early_stopping_is_on_by_default_and_can_be_turned_off() -> None:
     without, terms = build_task(make_draft(early_stopping_rounds=0), spec)
     assert without.early_stopping is None
     assert build_draft(without, terms, taken=()).early_stopping_rounds == 0
+
+
+@pytest.mark.parametrize(
+    ("fields", "template", "rate"),
+    [
+        ({}, TEMPLATE, 2e-4),
+        ({"learning_rate": "0.01"}, TEMPLATE, 0.01),
+        (CHOICES, TEMPLATE, 0.1),
+        ({"kind": "template"}, TEMPLATE, 0.1),
+        ({"rounds": 1}, make_private(TEMPLATE), 0.1),
+    ],
+)
+def test_unprotected_free_text_defaults_to_a_low_learning_rate(
+    fields: dict[str, Any], template: TaskSpec, rate: float
+) -> None:
+    spec, _ = build_task(make_draft(**fields), template)
+    assert spec.training.learning_rate == rate
 
 
 def test_form_strings_are_parsed() -> None:
