@@ -213,7 +213,7 @@ def provision(
             kit=folder / site,
             threads=threads,
         )
-        kits[site].write_site_file(hospital.site_file())
+        kits[site].write_site_file(hospital.site_file().model_copy(update={"key_file": kits[site].key_file}))
     return Federation(world, kits, {}, sites)
 
 

@@ -1,0 +1,74 @@
+"""Secure aggregation in a provisioned NVFlare federation whose fourth site is killed or frozen."""
+
+import json
+import os
+import random
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from safetensors.numpy import load_file
+
+from contracts.task.parent import read_parent
+from tests.support.federation import Federation, provision
+from tests.support.local_world import make_world, start, write_records
+from tests.support.task_specs import changed
+from tests.support.workers import assert_close, wait_until
+from tier_local.job.site_cache import SiteCache
+from tier_local.runners.in_process import InProcessNetwork
+
+pytestmark = [pytest.mark.slow, pytest.mark.fault, pytest.mark.usefixtures("no_memory_limit")]
+SITES = *SURVIVORS, VICTIM = tuple(f"hospital-{number}" for number in (1, 2, 3, 4))
+
+
+@pytest.fixture
+def federation(tmp_path: Path) -> Iterator[Federation]:
+    world = make_world(tmp_path)
+    for number in (3, 4):
+        for name in ("train.jsonl", "heldout.jsonl"):
+            write_records(world.hospital(number) / name, 20 * number, random.Random(f"{number} {name}"))
+    training = world.spec.training.model_dump() | {"secure_aggregation": True, "inner_rounds": 2}
+    world.spec_file.write_bytes(changed(world.spec, training=training).canonical_bytes())
+    federation = provision(world, SITES)
+    peers = {site: federation.kits[site].certificate().key_fingerprint for site in SITES}
+    for site in SITES:
+        federation.change_policy(site, secure_aggregation={"peers": peers, "min_sites": 3})
+    try:
+        for name in ("server", *SITES):
+            federation.start(name)
+        wait_until(federation.all_sites_connected)
+        yield federation
+    finally:
+        federation.stop()
+
+
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
+def test_a_site_that_drops_out_after_training_is_left_out(
+    federation: Federation, tmp_path: Path, fault: signal.Signals
+) -> None:
+    world, out = federation.world, tmp_path / "out"
+    network = federation.network_file("deployed.json", min_sites=3, reply_timeout_seconds=400)
+    job = start(world.job("train", out, "--network", str(network)))
+    # Hold one survivor back, so that the masking cannot begin before the fault.
+    wait_until(federation.site_file(SURVIVORS[0]).progress_file.exists)
+    os.kill(held := federation.find_job_process(SURVIVORS[0]), signal.SIGSTOP)
+    try:
+        # The server has the victim's key now, so the survivors will have to mask twice.
+        wait_until(lambda: json.loads((out / "progress.json").read_bytes()).get("done") == len(SITES) - 1)
+        os.kill(federation.find_job_process(VICTIM), fault)
+        os.kill(held, signal.SIGCONT)
+        _, errors = job.communicate(timeout=500)
+    finally:
+        job.kill()
+        for site in SITES:
+            federation.freeze(site, signal.SIGCONT)
+
+    assert job.returncode == 0, errors
+    assert json.loads((out / "report.json").read_bytes())["sites_left_out"] == {VICTIM: "no reply"}
+    folders = {name: world.hospital(number) for number, name in enumerate(SURVIVORS, 1)}
+    parent = read_parent(
+        world.spec, world.spec.initial_adapter_digest, world.initial_adapter_file.read_bytes()
+    )
+    expected = InProcessNetwork(world.spec, folders, world.model_cache, 1, SiteCache()).train(parent, 1)
+    assert_close(load_file(out / "adapter.safetensors"), expected, parent.adapter)
