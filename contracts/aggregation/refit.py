@@ -28,6 +28,8 @@ DAMPING = 2.0**-24
 
 A row's component outside the span of the other rows has an effect once it exceeds 2^-12 of its length.
 """
+_MIN_TERM_DAMPING = 2.0**-32
+"""Limits the gain of `fit_a` to 2^15. It has little effect unless B's columns are shorter than 1e-4."""
 MAX_PARALLEL_MODULES = 2
 """Worker threads. Each holds one module's factors of all contributions in float64."""
 
@@ -102,6 +104,8 @@ def fit_a(
     b_RO = fitted_b_OR.T.astype(np.float64)
     gram_RR = b_RO @ b_RO.T
     damping_RR = _damping_with_ridge(gram_RR, ridge_millionths / MILLION)
+    # The server chooses B. A tiny one could blow one site's term up until it shows in the masked sum.
+    damping_RR += _MIN_TERM_DAMPING * np.eye(len(gram_RR))
     coefficients_RS = _solve(gram_RR + damping_RR, np.hstack([damping_RR, b_RO @ b_OR]))
     fitted_RI: Float64Array = coefficients_RS @ np.vstack([_initial_a(parent_a_RI), a_RI])
     return fitted_RI

@@ -9,6 +9,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from scipy import stats
 
+from contracts.aggregation.refit import fit_a
 from contracts.errors import InvalidTaskSpecError
 from contracts.task import TaskSpec
 from contracts.task.privacy import DifferentialPrivacy
@@ -115,6 +116,14 @@ def test_masks_cancel_only_in_the_whole_sum() -> None:
 def test_dithered_rounding_has_no_threshold(value: float) -> None:
     (dithered,) = dither([np.full(50_000, value)], 1, "secret")
     assert (dithered.round().mean(), dithered.round().var()) == pytest.approx((value, 0.25), abs=0.01)
+
+
+@pytest.mark.parametrize("ridge_millionths", [0, 10_000])
+def test_a_tiny_b_cannot_push_a_term_out_of_the_linear_range(ridge_millionths: int) -> None:
+    a, b = np.random.default_rng(1).uniform(-1, 1, (2, 8, 8)).astype(np.float32)
+    for scale in np.geomspace(1e-30, 1, 61, dtype=np.float32):
+        term = fit_a(a, b, a, scale * np.eye(8, dtype=np.float32), ridge_millionths)
+        assert np.abs(term).max() < 2**20
 
 
 def test_auc_counts_ties_like_mann_whitney() -> None:
