@@ -16,7 +16,7 @@ import json
 import logging
 import shutil
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain
 from pathlib import Path
@@ -44,7 +44,7 @@ MAX_AGE_S = 7 * 86_400
 _RESERVED_BYTES, _RESERVED_ADAPTERS = 256 << 20, 4
 """Disk space that a checkpoint leaves free, for the egress log and for adapters in transit."""
 _ALIGNMENT_BYTES, _DIGEST_BYTES = 8, 32
-_FORMAT = "collegium.checkpoint/1"
+_FORMAT = "collegium.checkpoint/2"
 _log = logging.getLogger(__name__)
 
 
@@ -142,9 +142,10 @@ class RoundCheckpoints:
         fields = {name: value for name, value in vars(state).items() if name != "tensors"}
         self._write({"state": fields}, state.tensors)
 
-    def save_result(self, adapter: Tensors, metrics: Mapping[str, float]) -> None:
+    def save_result(self, result: SiteResult) -> None:
         """Replace the inner round's checkpoint with its trained adapter and metrics."""
-        self._write({"metrics": metrics}, [adapter])
+        assert result.adapter is not None
+        self._write({"metrics": result.metrics, "result_id": result.result_id}, [result.adapter])
 
     def delete(self) -> None:
         """Delete the checkpoints of this round, and the expired ones of any task."""
@@ -198,7 +199,7 @@ class RoundCheckpoints:
         ]
         if "state" in header:
             return TrainingState(tensors, **header["state"])
-        return SiteResult(adapter=tensors[0], metrics=header["metrics"])
+        return SiteResult(adapter=tensors[0], metrics=header["metrics"], result_id=header["result_id"])
 
     def _write(self, header: dict[str, Any], tensors: Sequence[Tensors]) -> None:
         line = json.dumps(header | {"key": self._key}).encode()

@@ -212,7 +212,7 @@ class _SiteJob:
         encoded = encoded.filter(is_free)
         if self._assignment.kind == "train":
             trained = self._train(self._adapters[PARENT], encoded, lines)
-            return SiteResult(adapter=trained.adapter), encoded.records
+            return SiteResult(adapter=trained.adapter, result_id=trained.result_id), encoded.records
         self._enforcer.charge_privacy()
         return self._evaluate_privately(encoded, privacy), encoded.records
 
@@ -366,10 +366,10 @@ class _SiteJob:
                 patients=patients,
             )
             adapter = trained.tensors
-        metrics = self._log_metrics(encoded, trained)
+        result = SiteResult(adapter=adapter, metrics=self._log_metrics(encoded, trained))
         if checkpoints is not None:
-            checkpoints.save_result(adapter, metrics)
-        return SiteResult(adapter=adapter, metrics=metrics)
+            checkpoints.save_result(result)
+        return result
 
     def _log_metrics(
         self, encoded: EncodedDataset[AnyExample], trained: "TrainedAdapter | None"

@@ -96,6 +96,8 @@ class EgressEvent(_Entry):
     """Unused. It stays because the hashes of existing rows cover it."""
     charge: int | None = Field(None, exclude_if=not_)
     """The `PrivacyEvent` that pays for this release: 1 for the log's first, and so on."""
+    result_id: str | None = Field(None, exclude_if=not_)
+    """Identifies the computation behind a charged release, so that resending it is free."""
     depends_on_records: bool = False
     """Whether the records were opened for this reply; such replies count against the policy's limit."""
 

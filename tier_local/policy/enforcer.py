@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
+from uuid import uuid4
 
 import rfc8785
 
@@ -107,6 +108,8 @@ class SiteResult:
     metrics: Mapping[str, float] = field(default_factory=dict)
     sums: Mapping[str, StratumSums] = field(default_factory=dict)
     statistics: DatasetStatistics | None = None
+    result_id: str = field(default_factory=lambda: uuid4().hex, compare=False)
+    """Identifies the computation. It is kept in a checkpoint, and never sent."""
 
 
 class Enforcer(Protocol):
@@ -360,7 +363,7 @@ class PolicyEnforcer:
         self._records = self._paid_steps = 0
         self._round_steps: int | None = None
         """Fixed by `begin_work`, even if fewer records then prove usable."""
-        self._has_read_records = self._is_new_result = False
+        self._has_read_records = False
         self._next_check_s = 0.0
 
     def admit(self, spec: TaskSpec, paid_steps: int = 0) -> None:
@@ -384,6 +387,9 @@ class PolicyEnforcer:
             replies = (
                 spec.training.max_inner_rounds - context.inner_round + 1 if context.use == "train" else 1
             )
+            if spec.privacy is not None and spec.training.secure_aggregation and context.use != "statistics":
+                # The masking key and the unmasking are logged separately.
+                replies *= 2
             _require_reply_quota(policy, log, now_unix_s, replies)
             count = 1
             if context.use == "train":
@@ -504,7 +510,7 @@ class PolicyEnforcer:
             PolicyRefusalError: The policy now forbids the job, the budget is spent, or the log is unusable.
         """
         if (spec := self._admitted()).privacy is not None:
-            policy, self._is_new_result = self._permitting_policy(spec), True
+            policy = self._permitting_policy(spec)
             with lock_egress_log(self._state_folder) as log:
                 self._charge(policy, log)
 
@@ -621,16 +627,17 @@ class PolicyEnforcer:
         has_small_group = any(sums.has_group_below(policy.min_group_records) for sums in result.sums.values())
         if has_small_group and spec.privacy is None:
             raise PolicyRefusalError(Rule.MIN_RECORDS, "min_group_records was raised during the vote")
-        payloads, charge = tuple(_build_payloads(spec, result)), None
+        payloads = tuple(_build_payloads(spec, result))
         with lock_egress_log(self._state_folder) as log:
             now_unix_s = self._checked_time(log)
             _require_reply_quota(policy, log, now_unix_s)
+            event = self._build_event(policy.digest, now_unix_s, payloads)
             if spec.privacy is not None:
-                if not self._is_new_result:
-                    charge = self._open_account(policy, log).find_charge(payloads)
+                earlier_charge = self._open_account(policy, log).find_charge(result.result_id)
                 # Normally this finds the job's own charge, but a concurrent job may have used that.
-                charge = charge or self._charge(policy, log)
-            log.append(self._build_event(policy.digest, now_unix_s, payloads, charge))
+                charge = earlier_charge or self._charge(policy, log)
+                event = event.model_copy(update={"charge": charge, "result_id": result.result_id})
+            log.append(event)
         return result
 
     def load_keyring(self, site: str, members: Sequence[str]) -> Keyring:
@@ -814,11 +821,7 @@ class PolicyEnforcer:
         )
 
     def _build_event(
-        self,
-        policy_digest: str,
-        time_unix_s: int,
-        payloads: tuple[Payload, ...],
-        charge: int | None = None,
+        self, policy_digest: str, time_unix_s: int, payloads: tuple[Payload, ...]
     ) -> EgressEvent:
         return EgressEvent(
             time_unix_s=time_unix_s,
@@ -827,7 +830,6 @@ class PolicyEnforcer:
             policy_digest=policy_digest,
             recipient=self._job_context.recipient,
             payloads=payloads,
-            charge=charge,
             depends_on_records=self._has_read_records and payloads[0].kind != "summary",
         )
 

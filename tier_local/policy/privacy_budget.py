@@ -22,7 +22,7 @@ from contracts.task.privacy import DifferentialPrivacy
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.policy import consent, egress
 from tier_local.policy.approval import DEFAULT_DATASET
-from tier_local.policy.egress import EgressEvent, EgressLog, EgressRow, Payload, PrivacyEvent
+from tier_local.policy.egress import EgressEvent, EgressLog, EgressRow, PrivacyEvent
 from tier_local.policy.schema import DataUse, Policy
 from tier_local.privacy.accounting import Usage, compose_tasks, compute_epsilon
 from tier_local.rules import Rule
@@ -94,11 +94,13 @@ class TaskAccount:
         self._check_dataset(self._add(_sum_usage(self._charges.values()), use, count))
         return self._append(use, count, now_unix_s)
 
-    def find_charge(self, payloads: Sequence[Payload]) -> int | None:
-        """Return the charge under which exactly these bytes were sent before, if they were."""
+    def find_charge(self, result_id: str) -> int | None:
+        """Return the charge under which this result was sent before, if it was.
+
+        Equal bytes would not prove that: a crafted parent can leave training only a few possible outcomes.
+        """
         sent = (row.entry for row in self.log.rows if isinstance(row.entry, EgressEvent))
-        wanted = self.task_digest, tuple(payloads)
-        return next((each.charge for each in sent if (each.task_digest, each.payloads) == wanted), None)
+        return next((each.charge for each in sent if each.result_id == result_id), None)
 
     def exhaust(self, now_unix_s: int) -> None:
         """Charge the rest of the task's budget, even beyond the data set's, and leave no charge unused."""

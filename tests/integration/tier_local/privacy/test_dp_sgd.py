@@ -136,6 +136,7 @@ def test_both_paths_match_opacus(chat: ChatTask, model_type: str, clip_norm: flo
     config = transformers.AutoConfig.for_model(
         model_type, vocab_size=300, hidden_size=16, intermediate_size=32, num_hidden_layers=2, **heads
     )
+    torch.manual_seed(1)
     transformers.AutoModelForCausalLM.from_config(config).save_pretrained(tmp_path)
     learner, examples = load_learner(chat, "lora", folder=tmp_path), make_examples()[:3]
     assert learner.model.per_example_layers

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 
 from contracts.task.parent import read_parent
@@ -176,6 +177,40 @@ def test_only_unmasked_votes_use_up_the_privacy_budget(tmp_path: Path) -> None:
         except SiteRefusalError as refused:
             rules.append(refused.rule)
     assert rules == [Rule.SECURE_AGGREGATION, Rule.SECURE_AGGREGATION, Rule.PRIVACY_BUDGET]
+
+
+def test_a_stored_result_is_charged_even_if_it_equals_an_earlier_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    network = create(tmp_path, draft=with_privacy(TABLE, max_steps=2), steps=1)
+    # A step rounds away in such weights, so independent results have the same bytes.
+    parent = {each.name: np.full(each.shape, 2.0**30, np.float32) for each in network.spec.manifest.tensors}
+    network.initial.write_bytes(network.spec.manifest.encode(parent))
+    request_work = workflow._SecureSums
+
+    def request_twice(*arguments: Any) -> workflow._SecureSums:
+        request_work(*arguments)
+        return request_work(*arguments)
+
+    monkeypatch.setattr(workflow, "_SecureSums", request_twice)
+    for round_number in (2, 2, 3):
+        network.train(round_number)
+    sent = network.list_egress(VICTIM, "adapter")
+    assert sent[0].payloads == sent[2].payloads
+    assert [each.charge for each in sent] == [1, 1, 2]
+    with pytest.raises(SiteRefusalError) as refused:
+        network.train(4)
+    assert refused.value.rule is Rule.PRIVACY_BUDGET
+
+
+def test_a_private_round_that_would_exceed_the_reply_limit_spends_nothing(tmp_path: Path) -> None:
+    network = create(tmp_path, draft=with_privacy(TABLE), inner_rounds=3)
+    network.permit(secure_aggregation=PINS, max_replies_per_day=5)
+    with pytest.raises(SiteRefusalError):
+        network.train()
+    assert all(row.entry.kind != "privacy" for row in read_rows(network.hospitals[VICTIM].state))
+    network.permit(secure_aggregation=PINS, max_replies_per_day=7)
+    network.train()
 
 
 def test_a_result_is_summed_only_once(network: SimulatedNetwork, monkeypatch: pytest.MonkeyPatch) -> None:
