@@ -103,8 +103,9 @@ def fit_a(
     """Return one adapter's term of the A that ``refit`` finds, given the weighted mean of ``fit_b``."""
     b_RO = fitted_b_OR.T.astype(np.float64)
     gram_RR = b_RO @ b_RO.T
-    damping_RR = _damping_with_ridge(gram_RR, ridge_millionths / MILLION)
-    # The server chooses B. A tiny one could blow one site's term up until it shows in the masked sum.
+    # The server chooses B. Without these two minimums, an ill-conditioned or tiny one could blow a site's
+    # term up until it shows in the masked sum.
+    damping_RR = _damping_with_ridge(gram_RR, max(ridge_millionths, 1) / MILLION)
     damping_RR += _MIN_TERM_DAMPING * np.eye(len(gram_RR))
     coefficients_RS = _solve(gram_RR + damping_RR, np.hstack([damping_RR, b_RO @ b_OR]))
     fitted_RI: Float64Array = coefficients_RS @ np.vstack([_initial_a(parent_a_RI), a_RI])

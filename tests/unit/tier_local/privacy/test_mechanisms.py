@@ -119,11 +119,13 @@ def test_dithered_rounding_has_no_threshold(value: float) -> None:
 
 
 @pytest.mark.parametrize("ridge_millionths", [0, 10_000])
-def test_a_tiny_b_cannot_push_a_term_out_of_the_linear_range(ridge_millionths: int) -> None:
+def test_a_crafted_b_cannot_push_a_term_out_of_the_linear_range(ridge_millionths: int) -> None:
     a, b = np.random.default_rng(1).uniform(-1, 1, (2, 8, 8)).astype(np.float32)
-    for scale in np.geomspace(1e-30, 1, 61, dtype=np.float32):
-        term = fit_a(a, b, a, scale * np.eye(8, dtype=np.float32), ridge_millionths)
-        assert np.abs(term).max() < 2**20
+    for scale in np.geomspace(1e-30, 1e30, 121, dtype=np.float32):
+        parallel_columns = np.zeros_like(b)
+        parallel_columns[0, :2] = 1, scale
+        for crafted in (scale * np.eye(8, dtype=np.float32), parallel_columns):
+            assert np.abs(fit_a(a, b, a, crafted, ridge_millionths)).max() < 2**20
 
 
 def test_auc_counts_ties_like_mann_whitney() -> None:
