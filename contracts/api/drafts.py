@@ -75,7 +75,7 @@ class TaskDraft(BaseModel):
     needs it. `tolerance_micronats` and `min_improvement_micronats` default to the template's, if it has them.
     An `early_stopping_rounds` of 0 turns early stopping off.
 
-    A `chat` task with LoRA and without differential privacy defaults to a `learning_rate` of at most 0.0002,
+    LoRA on free text without differential privacy defaults to a `learning_rate` of at most 0.0002,
     because higher rates memorize records.
     """
 

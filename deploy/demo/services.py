@@ -46,7 +46,7 @@ class HubAddresses:
 
     @classmethod
     def allocate(cls, host: Host = THIS_MACHINE, *, proxy: bool = False) -> "HubAddresses":
-        """Choose currently free ports for the demo's chain, API, Flower SuperLink and proxy."""
+        """Reserve ports for the demo's chain, API, Flower SuperLink and proxy."""
         chain_port, api_port, superlink_port, proxy_port = (reserve_port() for _ in range(4))
         return cls(host, chain_port, api_port, superlink_port, proxy_port, has_proxy=proxy)
 

@@ -21,7 +21,7 @@ import numpy as np
 from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.task.base_model import Source
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData
-from contracts.task.training import FREE_TEXT_LEARNING_RATE
+from contracts.task.training import MAX_FREE_TEXT_RATE
 from tier_local.data.check import UNLIMITED_TOKENS, DataChecker
 from tier_local.data.layouts import Conversation, Layout, normalize_label
 from tier_local.data.row_files import RowFile
@@ -287,7 +287,7 @@ def render_draft(
     vote_examples = int(np.clip(records // 5, _MIN_VOTE_EXAMPLES, _MAX_VOTE_EXAMPLES))
     rate, rate_comment = preset.learning_rate, "larger models need lower rates"
     if not isinstance(data, ChoicesData):
-        rate, rate_comment = min(rate, FREE_TEXT_LEARNING_RATE), "higher rates memorize more of the records"
+        rate, rate_comment = min(rate, MAX_FREE_TEXT_RATE), "higher rates memorize more of the records"
     completion = data.labels[0] if isinstance(data, ChoicesData) else "Its completion."
     return f"""\
 # A draft task spec. Edit it as needed; the task spec reference describes every key.

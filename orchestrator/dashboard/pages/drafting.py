@@ -130,6 +130,9 @@ def _merge_step(ctx: PageContext, step: str) -> dict[str, Any]:
     if step == "model" and values.get("task_template") != ctx.form.get("task_template"):
         # These were calibrated for the other template's loss.
         values |= {"tolerance_micronats": None, "min_improvement_micronats": None}
+    if step == "records" and values.get("kind") != ctx.form.get("kind"):
+        # A rate for classification would memorize free text.
+        values["learning_rate"] = None
     for name in fields:
         text = ctx.form.get(name, "").replace("\r\n", "\n").strip()
         lines = [line.strip() for line in text.split("\n") if line.strip()]

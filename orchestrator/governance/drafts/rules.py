@@ -24,8 +24,8 @@ from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS, MAX_START_DELAY_
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Lora
-from contracts.task.data import ModuleData, get_strata, is_builtin_kind
-from contracts.task.training import FREE_TEXT_LEARNING_RATE
+from contracts.task.data import LANGUAGE_KINDS, ModuleData, get_strata, is_builtin_kind
+from contracts.task.training import MAX_FREE_TEXT_RATE
 
 _FIELDS = tuple(TaskDraft.model_fields)
 _DATA_FIELDS = {"kind", "system", "prompt", "labels", "label_words", "strata", "max_tokens", "too_long"}
@@ -135,8 +135,9 @@ def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str
         document["data"] = of_model | _given(draft, _DATA_FIELDS)
     if template.training.inner_rounds > 1:
         document["training"]["inner_rounds"] = _fit_inner_rounds(draft, template)
-    if draft.kind == "chat" and isinstance(template.adapter, Lora) and template.privacy is None:
-        document["training"]["learning_rate"] = min(template.training.learning_rate, FREE_TEXT_LEARNING_RATE)
+    is_free_text = document["data"]["kind"] in set(LANGUAGE_KINDS) - {"choices"}
+    if is_free_text and isinstance(template.adapter, Lora) and template.privacy is None:
+        document["training"]["learning_rate"] = min(template.training.learning_rate, MAX_FREE_TEXT_RATE)
     document["training"] |= _given(draft, _TRAINING_FIELDS)
     if template.training.schedule.rounds is not None:
         # Clamp here: `build_terms` reports an invalid number of rounds.
