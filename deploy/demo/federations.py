@@ -14,10 +14,10 @@ from deploy.demo.services import BIN, READY_TIMEOUT_S
 from deploy.demo.supervisor import DemoError, Supervisor
 from deploy.network.machine import MachineCommandError, translate_errors
 from deploy.network.node_setup import CA_FOLDER, SERVER_KIT, certify
-from tier_local.policy.schema import read_policy
 from tier_local.provisioning import provision
 from tier_local.provisioning.hospital import init_hospital, prepare_kit, render_settings
 from tier_local.provisioning.kit import Kit
+from tier_local.site.policy.schema import read_policy
 
 _CONNECTED_LOG_LINE = "New client {}@"
 """What NVFlare's server logs when a site has connected."""

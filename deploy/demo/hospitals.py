@@ -6,10 +6,10 @@ from pathlib import Path
 from contracts.task.privacy import DifferentialPrivacy
 from deploy.demo.layout import RunLayout
 from deploy.demo.profile import DEMO
-from tier_local.policy.approval import approve_task
-from tier_local.policy.schema import read_policy
 from tier_local.privacy.masking import Identity
 from tier_local.provisioning.hospital import build_default_policy, write_policy
+from tier_local.site.policy.approval import approve_task
+from tier_local.site.policy.schema import read_policy
 
 HOSPITALS = DEMO.hospitals
 THREADS_PER_HOSPITAL = 1

@@ -12,7 +12,7 @@ from deploy.demo.ports import reserve_port
 from deploy.demo.profile import InnerMode
 from deploy.demo.services import BIN, READY_TIMEOUT_S, HubAddresses
 from deploy.network.node_setup import NodeOptions
-from tier_local.policy.schema import read_policy
+from tier_local.site.policy.schema import read_policy
 
 POISONING_BACKEND = "deploy.demo.poison:PoisoningBackend"
 BREAKING_BACKEND = "deploy.demo.poison:BreakingBackend"

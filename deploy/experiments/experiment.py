@@ -34,7 +34,6 @@ from tier_local.data.task_files import parse_draft
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.modules import predict, resample_patients, summarize_resamples
 from tier_local.files import mmap_copy
-from tier_local.job.site_cache import SiteCache
 from tier_local.kinds import load_kind
 from tier_local.kinds.module import ModuleKind, ModuleModel, collate
 from tier_local.plugins.authoring import build_wheel
@@ -42,6 +41,7 @@ from tier_local.plugins.store import install_plugin
 from tier_local.report import ADAPTER_FILE
 from tier_local.runners.commands import init_adapter
 from tier_local.runners.in_process import InProcessNetwork
+from tier_local.site.cache import SiteCache
 from tier_local.training import model_cache
 from tier_local.training.learner import Learner
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, read_records

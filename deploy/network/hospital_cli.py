@@ -331,7 +331,7 @@ def refuse(digest: DigestArgument, config: ConfigOption = None, as_json: JsonOpt
 @app.command()
 def tasks(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """List the tasks that the network offered, newest first, and those that you approved."""
-    from tier_local.policy.description import ANY_TASK_WARNING
+    from tier_local.site.policy.description import ANY_TASK_WARNING
 
     with open_hospital(config, as_json) as hospital:
         rows, is_any = hospital.list_tasks(), hospital.read_policy().tasks == "any"
@@ -547,7 +547,7 @@ def _confirm(action: str, option: str) -> None:
 
 
 def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
-    from tier_local.job.exchange import JOB_KIND_LABELS
+    from tier_local.messages import JOB_KIND_LABELS
 
     outcome = (
         "this site no longer trains or votes on them" if withdrawal.is_withdrawn else "nothing was changed"

@@ -9,15 +9,15 @@ from deploy.network.api_store import API_FOLDER, DATABASE_FILE
 from deploy.network.backup_archive import open_backup
 from deploy.network.machine import REFUSALS_FOLDER, ConflictError, run_as_owner
 from deploy.network.units import render_hospital_units
-from tier_local.policy import consent, egress
-from tier_local.policy.approval import OFFERED_TASKS_FOLDER, replace_policy
-from tier_local.policy.enforcer import SITE_LOG_FILE
-from tier_local.policy.peers import PEER_KEY_FILE
-from tier_local.policy.privacy_budget import RESTORED_FILE
-from tier_local.policy.schema import read_policy
 from tier_local.provisioning.hospital import HospitalSettings, init_hospital
 from tier_local.provisioning.kit import CONFIG_FOLDERS, Kit
 from tier_local.runners.participant import get_running_pid
+from tier_local.site.policy import consent, egress
+from tier_local.site.policy.approval import OFFERED_TASKS_FOLDER, replace_policy
+from tier_local.site.policy.enforcer import SITE_LOG_FILE
+from tier_local.site.policy.peers import PEER_KEY_FILE
+from tier_local.site.policy.privacy_budget import RESTORED_FILE
+from tier_local.site.policy.schema import read_policy
 
 RESTORE_NOTICE = (
     "The site is paused. The backup lacks the withdrawals, revoked approvals, policy changes and privacy "

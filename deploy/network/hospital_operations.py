@@ -22,22 +22,7 @@ from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
 from deploy.network.machine import REFUSALS_FOLDER, ConflictError, MachineCommandError, NotFoundError
 from tier_local.errors import InvalidInputError, PolicyRefusalError
-from tier_local.job.checkpoints import delete_checkpoints
 from tier_local.plugins import store as plugins
-from tier_local.policy import approval, consent, privacy_budget
-from tier_local.policy.approval import DEFAULT_DATASET
-from tier_local.policy.egress import lock_egress_log
-from tier_local.policy.enforcer import SITE_LOG_FILE
-from tier_local.policy.peers import format_public_key, load_peer_key
-from tier_local.policy.schema import (
-    DataUse,
-    Policy,
-    find_plugin_refusal,
-    parse_policy,
-    read_policy,
-    require_kill_switch_off,
-)
-from tier_local.policy.task_review import Risk, describe_task, find_risks
 from tier_local.provisioning import hospital as provisioning
 from tier_local.provisioning.connection import CONNECTION_FILE, ConnectionState
 from tier_local.provisioning.kit import Kit
@@ -46,6 +31,21 @@ from tier_local.report import Progress
 from tier_local.rules import Rule
 from tier_local.runners.hospital_checks import hospital_checks
 from tier_local.runners.participant import get_running_pid, has_changed_since_start
+from tier_local.site.checkpoints import delete_checkpoints
+from tier_local.site.policy import approval, consent, privacy_budget
+from tier_local.site.policy.approval import DEFAULT_DATASET
+from tier_local.site.policy.egress import lock_egress_log
+from tier_local.site.policy.enforcer import SITE_LOG_FILE
+from tier_local.site.policy.peers import format_public_key, load_peer_key
+from tier_local.site.policy.schema import (
+    DataUse,
+    Policy,
+    find_plugin_refusal,
+    parse_policy,
+    read_policy,
+    require_kill_switch_off,
+)
+from tier_local.site.policy.task_review import Risk, describe_task, find_risks
 from tier_local.training.records import (
     HELDOUT_FILE,
     TRAINING_FILE,
@@ -378,7 +378,7 @@ class Hospital:
     def prepare_audit(self, spec: TaskSpec) -> "LeakageAudit":
         """Set up a leakage audit of a task on its data set, without the withdrawn records."""
         from tier_local.evaluation.leakage_audit import LeakageAudit
-        from tier_local.policy.resources import select_permitted_device
+        from tier_local.site.policy.resources import select_permitted_device
 
         policy, site = self.read_policy(), self.settings.site_file()
         if refusal := find_plugin_refusal(policy, spec.plugin):

@@ -15,10 +15,10 @@ from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTime
 from tier_global.node.inner import EvaluationResult, InnerJob
 from tier_local.errors import DeadlineExceededError, InnerRoundError, PolicyRefusalError, SiteRefusalError
 from tier_local.network import Network
-from tier_local.policy.network_policy import build_network_policy
 from tier_local.runners import commands
 from tier_local.runners.network_checks import network_checks
 from tier_local.runners.network_status import get_network_status
+from tier_local.site.policy.network_policy import build_network_policy
 
 
 class LocalTierBackend:
@@ -33,7 +33,7 @@ class LocalTierBackend:
 
     def preload(self) -> None:
         """Import NVFlare's admin API, so that no job has to."""
-        from tier_local.nvflare_patches.admin_client import preload_admin_api
+        from tier_local.nvflare.patches.admin_client import preload_admin_api
 
         preload_admin_api()
 

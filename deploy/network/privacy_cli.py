@@ -14,7 +14,7 @@ from deploy.network.token_cli import audit_command
 from tier_local.cli.model import DEFAULT_CACHE
 
 if TYPE_CHECKING:
-    from tier_local.policy.privacy_budget import BudgetReport
+    from tier_local.site.policy.privacy_budget import BudgetReport
 
 app = typer.Typer(help="Audit what a task leaks, and show the privacy budget.", no_args_is_help=True)
 

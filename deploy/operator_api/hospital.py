@@ -54,11 +54,11 @@ from orchestrator.web.preconditions import ExpectedVersions, entity_tag
 from tier_local.plugins.environment import list_pip_paths
 from tier_local.plugins.review import PluginReview, review_plugin
 from tier_local.plugins.store import parse_wheel, read_wheel
-from tier_local.policy.approval import DEFAULT_DATASET
-from tier_local.policy.egress import EgressRow, lock_egress_log
-from tier_local.policy.privacy_budget import BudgetReport
-from tier_local.policy.schema import MAX_POLICY_BYTES, DatasetName, Policy
 from tier_local.runners.sandbox_profiles import build_site_profile
+from tier_local.site.policy.approval import DEFAULT_DATASET
+from tier_local.site.policy.egress import EgressRow, lock_egress_log
+from tier_local.site.policy.privacy_budget import BudgetReport
+from tier_local.site.policy.schema import MAX_POLICY_BYTES, DatasetName, Policy
 from tier_local.training.records import InvalidRecordError, parse_record
 
 IMPORT_FOLDER = "import"

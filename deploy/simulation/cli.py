@@ -25,11 +25,11 @@ from tier_local.cli.model import DEFAULT_CACHE, CacheOption
 from tier_local.data.task_files import read_draft
 from tier_local.errors import InvalidInputError
 from tier_local.files import mmap_copy
-from tier_local.job.exchange import JOB_KIND_LABELS, JobKind
-from tier_local.job.site_cache import SiteCache
+from tier_local.messages import JOB_KIND_LABELS, JobKind
 from tier_local.report import ADAPTER_FILE, REPORT_FILE
 from tier_local.runners.commands import init_adapter
 from tier_local.runners.in_process import InProcessNetwork
+from tier_local.site.cache import SiteCache
 from tier_local.training.records import TRAINING_FILE
 
 _SIMULATED_TERMS = ("rounds", "proposers", "voters", "tolerance_micronats")

@@ -9,10 +9,10 @@ from contracts.task.recipe import Recipe
 from deploy.demo.poison import CLAIMED_HARM_NATS, poison_adapter
 from deploy.simulation.consortium import draw_networks, simulate_rounds
 from tests.bench._tasks import Task
-from tier_local.job.exchange import PARENT
-from tier_local.job.site_cache import SiteCache
+from tier_local.messages import PARENT
 from tier_local.report import Loss
 from tier_local.runners.in_process import InProcessNetwork
+from tier_local.site.cache import SiteCache
 from tier_local.training.learner import batch_seed
 from tier_local.training.records import TRAINING_FILE, count_lines
 

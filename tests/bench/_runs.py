@@ -30,7 +30,7 @@ _SOURCES = (
     "deploy/simulation/consortium.py",
     *(f"tests/bench/{module}.py" for module in ("_flower", "_methods", "_runs", "_tasks")),
     "tier_global/rounds/scoring.py",
-    "tier_local/job/*.py",
+    *(f"tier_local/{package}/*.py" for package in ("aggregation", "server", "site")),
     "tier_local/training/**/*.py",
 )
 """The code that can affect a run's arithmetic."""

@@ -28,9 +28,9 @@ from tier_local.data.layouts import Layout
 from tier_local.data.split import split_records
 from tier_local.data.task_files import read_draft
 from tier_local.kinds.causal_lm import CausalLm
-from tier_local.policy.resources import restore_memory_limit
 from tier_local.report import ADAPTER_FILE
 from tier_local.runners.commands import init_adapter
+from tier_local.site.policy.resources import restore_memory_limit
 from tier_local.training import model_cache
 from tier_local.training.activation_cache import ActivationCache
 from tier_local.training.causal_lm_model import CausalLmModel

@@ -18,10 +18,10 @@ from tests.bench._rows import Row
 from tests.bench._size import TINY
 from tests.bench._tasks import build_demo_task
 from tests.support.local_policies import make_private
+from tier_local.aggregation import masked_sums
 from tier_local.evaluation.leakage_audit import AuditResult
-from tier_local.job import masked_sums
-from tier_local.job.exchange import MaskRequest, Reply, UnmaskRequest
 from tier_local.kinds import load_kind
+from tier_local.messages import MaskRequest, Reply, UnmaskRequest
 from tier_local.privacy.masking import Identity, MaskingSession
 from tier_local.training.learner import Learner
 from tier_local.training.records import TRAINING_FILE

@@ -20,8 +20,8 @@ from tier_global.node.config import NodeConfig
 from tier_local.data.task_files import read_draft
 from tier_local.errors import InnerRoundError, InvalidInputError, PolicyRefusalError
 from tier_local.network import Network
-from tier_local.policy.schema import read_policy
 from tier_local.provisioning.hospital import HospitalSettings, build_default_policy, render_settings
+from tier_local.site.policy.schema import read_policy
 from tier_local.training import model_cache
 from tier_local.training.model_files import compute_model_digest
 

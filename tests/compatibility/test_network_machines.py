@@ -306,7 +306,7 @@ def test_invite_to_round_works_after_moving_the_folders(
             lambda old=old, word=word: set(find_children(running, word)) - {old}, TIMEOUT_S, f"a new {word}"
         )
     until(
-        lambda: find_children(running, "tier_local.nvflare_patches.filtered_process"), TIMEOUT_S, "the server"
+        lambda: find_children(running, "tier_local.nvflare.patches.filtered_process"), TIMEOUT_S, "the server"
     )
     everything = running.children(recursive=True)
     running.kill()
@@ -393,7 +393,7 @@ def test_init_as_root_gives_each_component_its_own_user(
     output = machine.collegium("node", "doctor")
     assert "ok     node: running" in output
     assert re.search("ok +hospitals: all .*nord", output)
-    nvflare = "tier_local.nvflare_patches.filtered_process"
+    nvflare = "tier_local.nvflare.patches.filtered_process"
     parts = (
         *find_children(running, "signer"),
         *find_children(running, nvflare),

@@ -10,7 +10,7 @@ from collegium.system.processes import MARK_VARIABLE, ProcessTree
 from deploy.demo.layout import RunLayout
 from deploy.demo.profile import TINY
 from deploy.demo.run import DemoOptions, DemoRun
-from tier_local.policy.egress import read_rows
+from tier_local.site.policy.egress import read_rows
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ from tests.support.devices import ADAPTERS, make_hospital, run_doctor, train_on
 from tests.support.one_hospital import make_task, run_assignment
 from tier_local import devices
 from tier_local.devices import AttnImplementation
-from tier_local.job.exchange import decode_reply
+from tier_local.messages import decode_reply
 from tier_local.rules import Rule
 
 GPU = "cuda:0"

@@ -13,16 +13,16 @@ from hypothesis import strategies as st
 
 from tests.support.local_policies import NOON_UNIX_S, PRIVACY_LIMITS, Hospital, make_private, make_tensors
 from tier_local.errors import PolicyRefusalError
-from tier_local.policy.budgets import DAY_S
-from tier_local.policy.egress import (
+from tier_local.site.policy.budgets import DAY_S
+from tier_local.site.policy.egress import (
     EgressRow,
     PrivacyEvent,
     TrainingEvent,
     read_rows,
     verify_log,
 )
-from tier_local.policy.enforcer import SiteResult
-from tier_local.policy.schema import AllowedHours, Policy, WorkRequest, find_refusals
+from tier_local.site.policy.enforcer import SiteResult
+from tier_local.site.policy.schema import AllowedHours, Policy, WorkRequest, find_refusals
 
 DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 MONDAY = datetime(2026, 6, 1, tzinfo=UTC)

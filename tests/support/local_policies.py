@@ -11,8 +11,8 @@ import numpy as np
 from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec
 from contracts.task import TaskSpec
 from tests.support.task_specs import task_spec
-from tier_local.policy.enforcer import JobContext, PolicyEnforcer
-from tier_local.policy.schema import DataUse
+from tier_local.site.policy.enforcer import JobContext, PolicyEnforcer
+from tier_local.site.policy.schema import DataUse
 
 NOON_UNIX_S = 1_780_000_000
 PARENT_DIGEST = "0x" + "22" * 32

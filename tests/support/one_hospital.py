@@ -14,7 +14,7 @@ from deploy.demo import random_llama
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import draft
 from tests.support.transport_double import TransportDouble
-from tier_local.job.exchange import (
+from tier_local.messages import (
     PARENT,
     Assignment,
     JobKind,
@@ -24,12 +24,12 @@ from tier_local.job.exchange import (
     decode_reply,
     encode_assignment,
 )
-from tier_local.job.site_cache import SiteCache
-from tier_local.job.trainer import handle_assignment
-from tier_local.job.transfers import publish_adapter
 from tier_local.plugins.store import install_plugin
 from tier_local.runners import commands
+from tier_local.site.cache import SiteCache
+from tier_local.site.trainer import handle_assignment
 from tier_local.training.model_cache import add
+from tier_local.transfers import publish_adapter
 
 WORD = "Zyxwvut"
 RECORDS = 8

@@ -10,8 +10,8 @@ from contracts.adapter.manifest import Tensors
 from tests.support.kind_data import Rows, write_rows
 from tests.support.local_policies import Hospital
 from tier_local.plugins.store import install_plugin
-from tier_local.policy.egress import EgressEvent, read_rows
 from tier_local.runners import commands
+from tier_local.site.policy.egress import EgressEvent, read_rows
 
 TABLE = {
     "schema": "collegium.task/2",

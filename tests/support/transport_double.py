@@ -3,7 +3,7 @@
 from typing import BinaryIO
 
 from tier_local.errors import JobFailedError
-from tier_local.job.exchange import FileReference
+from tier_local.messages import FileReference
 
 
 class TransportDouble:

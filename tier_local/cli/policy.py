@@ -12,8 +12,8 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import JsonOption, fail, print_result
 
 if TYPE_CHECKING:
-    from tier_local.policy.egress import EgressRow
-    from tier_local.policy.schema import Policy, Refusal
+    from tier_local.site.policy.egress import EgressRow
+    from tier_local.site.policy.schema import Policy, Refusal
 
 policy_app = typer.Typer(help="Validate and explain a hospital's policy.", no_args_is_help=True)
 egress_app = typer.Typer(help="Inspect the log of data that left the hospital.", no_args_is_help=True)
@@ -40,7 +40,7 @@ def check(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption = F
 @policy_app.command()
 def explain(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption = False) -> None:
     """Describe what a policy permits. With --spec, list the rules that would refuse a task."""
-    from tier_local.policy.description import describe_policy
+    from tier_local.site.policy.description import describe_policy
 
     policy = _load_policy(file, as_json)
     description = describe_policy(policy)
@@ -67,7 +67,7 @@ def verify(folder: StateArgument, as_json: JsonOption = False) -> None:
 
     Exits with 1 if there are any.
     """
-    from tier_local.policy.egress import verify_log
+    from tier_local.site.policy.egress import verify_log
 
     rows = _load_rows(folder, as_json)
     try:
@@ -93,7 +93,7 @@ def _become_owner(path: Path, as_json: bool) -> None:
 
 def _load_policy(file: Path, as_json: bool) -> "Policy":
     from tier_local.errors import PolicyRefusalError
-    from tier_local.policy.schema import read_policy
+    from tier_local.site.policy.schema import read_policy
 
     _become_owner(file, as_json)
     try:
@@ -117,7 +117,7 @@ def _find_refusals(file: Path, policy: "Policy", spec_file: Path, as_json: bool)
     from contracts.errors import ProtocolError
     from contracts.task import MAX_SPEC_BYTES, TaskSpec
     from tier_local.errors import PolicyRefusalError
-    from tier_local.policy.schema import Refusal, WorkRequest, find_refusals, require_kill_switch_off
+    from tier_local.site.policy.schema import Refusal, WorkRequest, find_refusals, require_kill_switch_off
 
     try:
         spec = TaskSpec.parse(read_text(spec_file, MAX_SPEC_BYTES).encode())
@@ -131,7 +131,7 @@ def _find_refusals(file: Path, policy: "Policy", spec_file: Path, as_json: bool)
 
 
 def _load_rows(folder: Path, as_json: bool) -> "tuple[EgressRow, ...]":
-    from tier_local.policy.egress import read_rows
+    from tier_local.site.policy.egress import read_rows
 
     _become_owner(folder, as_json)
     try:
@@ -143,7 +143,7 @@ def _load_rows(folder: Path, as_json: bool) -> "tuple[EgressRow, ...]":
 
 
 def _format_row(row: "EgressRow") -> str:
-    from tier_local.policy.egress import PrivacyEvent, TrainingEvent, UnmaskingEvent
+    from tier_local.site.policy.egress import PrivacyEvent, TrainingEvent, UnmaskingEvent
 
     entry = row.entry
     stamp = datetime.fromtimestamp(entry.time_unix_s, tz=UTC).strftime("%Y-%m-%d %H:%M:%S")

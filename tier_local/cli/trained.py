@@ -253,7 +253,7 @@ def _base_name(spec: "TaskSpec", requested: str | None) -> tuple[str, str | None
 
 
 def _prepare_base_model(spec: "TaskSpec", model_cache: Path) -> Path | None:
-    from tier_local.policy.resources import limit_to_free_memory
+    from tier_local.site.policy.resources import limit_to_free_memory
     from tier_local.training import model_cache as models
 
     for name, value in _LIBRARY_ENVIRONMENT.items():

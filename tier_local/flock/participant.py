@@ -18,7 +18,7 @@ from contracts.task.data import LANGUAGE_KINDS
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.files import make_output_folder
 from tier_local.flock.parameters import load_parameters, save_parameters
-from tier_local.job.exchange import PARENT
+from tier_local.messages import PARENT
 from tier_local.network import Network
 from tier_local.report import ADAPTER_FILE
 from tier_local.runners import commands

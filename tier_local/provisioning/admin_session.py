@@ -35,7 +35,7 @@ def admin_session(kit: Kit, connect_seconds: float = CONNECT_SECONDS) -> Iterato
     from nvflare.fuel.flare_api import api_spec
     from nvflare.fuel.flare_api.flare_api import new_secure_session
 
-    from tier_local.nvflare_patches.admin_client import skip_config_search
+    from tier_local.nvflare.patches.admin_client import skip_config_search
 
     skip_config_search()
     if kit.role is not Role.ADMIN:

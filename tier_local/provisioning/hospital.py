@@ -18,11 +18,11 @@ from contracts.task.base_model import BaseModelSpec
 from tier_local.devices import AttnImplementation, DeviceSetting, require_device_files, requires_gpu
 from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
-from tier_local.job.exchange import SiteFile
+from tier_local.messages import SiteFile
 from tier_local.network import SiteName
-from tier_local.policy.approval import DEFAULT_DATASET
 from tier_local.provisioning import provision
 from tier_local.provisioning.kit import Kit, Role
+from tier_local.site.policy.approval import DEFAULT_DATASET
 from tier_local.training import model_cache
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
 from tier_local.workers.settings import WorkerSettings

@@ -24,15 +24,10 @@ from contracts.task.recipe import Recipe
 from tier_local.data.task_files import read_draft
 from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError
 from tier_local.files import make_output_folder, mmap_chunks, mmap_copy, read_user_text
-from tier_local.job.exchange import PARENT, JobKind, Outcome
-from tier_local.job.request import JobRequest
-from tier_local.job.tracking import log_round_metrics
 from tier_local.kinds import load_kind
+from tier_local.messages import PARENT, JobKind, Outcome
 from tier_local.network import Network
 from tier_local.plugins.store import find_plugin
-from tier_local.policy.network_policy import build_network_policy, pin_approved_policies
-from tier_local.policy.resources import limit_to_free_memory
-from tier_local.policy.schema import Destination
 from tier_local.privacy.accounting import find_epsilon_violation
 from tier_local.report import (
     ADAPTER_FILE,
@@ -45,6 +40,11 @@ from tier_local.report import (
 from tier_local.rules import Rule
 from tier_local.runners.in_process import run_in_process
 from tier_local.runners.production import run_deployed
+from tier_local.runners.request import JobRequest
+from tier_local.runners.tracking import log_round_metrics
+from tier_local.site.policy.network_policy import build_network_policy, pin_approved_policies
+from tier_local.site.policy.resources import limit_to_free_memory
+from tier_local.site.policy.schema import Destination
 from tier_local.training import model_cache as models
 
 

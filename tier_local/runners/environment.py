@@ -4,8 +4,8 @@ import os
 from pathlib import Path
 
 import tier_local
-from tier_local.job.exchange import SITE_FILES_VARIABLE
-from tier_local.job.transfers import CHUNK_BYTES
+from tier_local.messages import SITE_FILES_VARIABLE
+from tier_local.transfers import CHUNK_BYTES
 from tier_local.workers.agent import LAUNCH_CREDENTIALS
 
 _COMMON_ENVIRONMENT = {

@@ -13,18 +13,18 @@ from collegium.system.checks import Check, all_pass, check_disk_space, check_san
 from contracts.task import TaskSpec
 from tier_local.devices import count_gpus, may_use_gpu
 from tier_local.errors import PROCESS_KILLED_MESSAGE, InnerRoundError, PolicyRefusalError
-from tier_local.job.trainer import select_dataset
-from tier_local.policy import consent
-from tier_local.policy.description import ANY_TASK_WARNING
-from tier_local.policy.egress import lock_egress_log
-from tier_local.policy.enforcer import CLOCK_TOLERANCE_S
-from tier_local.policy.schema import read_policy, require_kill_switch_off
 from tier_local.provisioning.hospital import HospitalSettings, format_missing_certificate_message
 from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.kit_checks import check_certificate, check_server
 from tier_local.runners.environment import SITE_ENVIRONMENT, build_federation_environment
 from tier_local.runners.participant import get_running_pid, has_changed_since_start
 from tier_local.runners.sandbox_profiles import build_site_profile, has_dedicated_folder
+from tier_local.site.policy import consent
+from tier_local.site.policy.description import ANY_TASK_WARNING
+from tier_local.site.policy.egress import lock_egress_log
+from tier_local.site.policy.enforcer import CLOCK_TOLERANCE_S
+from tier_local.site.policy.schema import read_policy, require_kill_switch_off
+from tier_local.site.trainer import select_dataset
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, count_records
 from tier_local.workers.launcher import serve_launches
 
@@ -214,7 +214,7 @@ def _run_dry_run(hospital: HospitalSettings, spec: TaskSpec | None, timeout_s: f
         profile = build_site_profile(site)
         done = subprocess.run(
             replace(profile, write=(*profile.write, scratch)).command(
-                [sys.executable, "-P", "-m", "tier_local.job.dry_run", name]
+                [sys.executable, "-P", "-m", "tier_local.site.dry_run", name]
             ),
             env=build_federation_environment(site.threads, scratch)
             | SITE_ENVIRONMENT

@@ -23,7 +23,7 @@ from contracts.task.recipe import Recipe
 from contracts.traffic import Traffic
 from tier_local.errors import DeadlineExceededError, InnerRoundError
 from tier_local.files import mmap_chunks, mmap_copy
-from tier_local.job.exchange import (
+from tier_local.messages import (
     JOB_KIND_LABELS,
     PARENT,
     RESULT_FILE,
@@ -41,13 +41,13 @@ from tier_local.job.exchange import (
     is_failure,
     update_heartbeat,
 )
-from tier_local.job.request import JobRequest
-from tier_local.job.site_cache import SiteCache
-from tier_local.job.site_replies import FetchedReply, fetch_reply
-from tier_local.job.trainer import handle_assignment
-from tier_local.job.workflow import SiteRequest, run_workflow
 from tier_local.network import Network, Site
 from tier_local.report import PROGRESS_FILE, Loss, Progress, Stage
+from tier_local.runners.request import JobRequest
+from tier_local.server.replies import FetchedReply, fetch_reply
+from tier_local.server.workflow import SiteRequest, run_workflow
+from tier_local.site.cache import SiteCache
+from tier_local.site.trainer import handle_assignment
 
 _WORK_FOLDER = ".simulator"
 """Subfolder of a job's output folder. The name is fixed, so that a job removes what a killed one left."""

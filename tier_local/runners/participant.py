@@ -23,7 +23,7 @@ from collegium.system.processes import ProcessTree
 from collegium.system.sandbox import SandboxError, require_sandbox_support
 from collegium.system.supervisor import SignalWaiter
 from tier_local.errors import InvalidInputError, JobFailedError
-from tier_local.job.exchange import SiteFile
+from tier_local.messages import SiteFile
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.provisioning.kit_checks import check_certificate
 from tier_local.provisioning.members import MEMBERS_VARIABLE, find_members_folder, read_members
@@ -35,7 +35,7 @@ LOG_FILE = "collegium.log"
 MAX_LOG_BYTES = 64 << 20
 
 _LOCK_FILE = "running"
-_MODULE = "tier_local.nvflare_patches.filtered_process"
+_MODULE = "tier_local.nvflare.patches.filtered_process"
 _GRACE_SECONDS = 5.0
 _STARTUP_SECONDS = 20.0
 """An exit this soon after the first start indicates a permanent problem, such as a port in use."""

@@ -19,13 +19,13 @@ from contracts.buffers import split_buffer
 from contracts.digests import sha256_digest
 from tier_local.errors import DeadlineExceededError, InvalidInputError, JobFailedError, ServerUnavailableError
 from tier_local.files import mmap_chunks
-from tier_local.job.dispatcher import CHUNK_BYTES, LONG_POLL_S, Dispatcher, JobStatus
-from tier_local.job.exchange import Outcome
-from tier_local.job.job_folder import write_job_folder
-from tier_local.job.request import JobRequest
+from tier_local.messages import Outcome
+from tier_local.nvflare.job_folder import write_job_folder
 from tier_local.provisioning.admin_session import CONNECT_SECONDS, admin_session
 from tier_local.provisioning.kit import Kit
 from tier_local.report import PROGRESS_FILE, SPEC_FILE, Progress, Stage
+from tier_local.runners.request import JobRequest
+from tier_local.server.dispatcher import CHUNK_BYTES, LONG_POLL_S, Dispatcher, JobStatus
 
 _SUBMITTED, _FINISHED_PREFIX = "SUBMITTED", "FINISHED"
 _KEEPALIVE_S = 300.0
@@ -64,8 +64,8 @@ def connect(request: JobRequest) -> Iterator[tuple[Any, Dispatcher]]:
         JobFailedError: The server is unreachable or rejects the login. Calls in the block raise this too.
     """
     # Imported late, because NVFlare takes a second to import and reporting invalid input does not need it.
-    from tier_local.nvflare_patches.dispatcher_rpc import connect_dispatcher
-    from tier_local.nvflare_patches.stream_overhead import reduce_stream_overhead
+    from tier_local.nvflare.patches.dispatcher_rpc import connect_dispatcher
+    from tier_local.nvflare.patches.stream_overhead import reduce_stream_overhead
 
     if request.network.admin_kit is None:
         raise InvalidInputError("the network file must set admin_kit")

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from collegium.system.sandbox import Sandbox
 from tier_local.devices import may_use_gpu
-from tier_local.job.exchange import SiteFile
+from tier_local.messages import SiteFile
 from tier_local.provisioning.kit import SITE_FILES_FOLDER, Kit, Role
 from tier_local.provisioning.members import find_members_folder
 from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE

@@ -12,9 +12,9 @@ from typing import Any
 
 from tier_local.devices import DeviceType
 from tier_local.errors import InvalidInputError, PolicyRefusalError, WorkerError
-from tier_local.policy.resources import require_gpu_permission
-from tier_local.policy.schema import ResourceLimits
 from tier_local.rules import Rule
+from tier_local.site.policy.resources import require_gpu_permission
+from tier_local.site.policy.schema import ResourceLimits
 from tier_local.workers import wire
 from tier_local.workers.agent import WorkerPlan
 from tier_local.workers.launcher import launch

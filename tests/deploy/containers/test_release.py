@@ -86,8 +86,8 @@ def test_the_commands_of_a_node_work(dist: Path, tmp_path: Path) -> None:
     assert shell.run("collegium node bundle") == Shell(REPOSITORY).run(".venv/bin/collegium node bundle")
     assert "--invite is missing" in shell.attempt("collegium node init --folder node")[1]
     shell.run(
-        "python -c 'import tier_local.cli.jobs, tier_local.job.controller, "
-        "tier_local.nvflare_patches.job_process'"
+        "python -c 'import tier_local.cli.jobs, tier_local.nvflare.controller, "
+        "tier_local.nvflare.patches.job_process'"
     )
 
 

@@ -15,7 +15,7 @@ from tests.support.local_world import write_records
 from tests.support.one_hospital import make_site, run_assignment
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_server import serving
-from tier_local.job.exchange import decode_failure, decode_reply
+from tier_local.messages import decode_failure, decode_reply
 from tier_local.training.model_cache import add
 
 

@@ -22,10 +22,10 @@ from tier_global.node.config import NodeConfig
 from tier_global.node.factory import open_node_database
 from tier_global.rounds.stages import Stage
 from tier_global.supernode.supervisor import needs_restart, single_instance_lock
-from tier_local.policy.consent import open_ledger
 from tier_local.provisioning import provision
 from tier_local.provisioning.hospital import build_default_policy, write_policy
 from tier_local.provisioning.members import edit_members, read_members
+from tier_local.site.policy.consent import open_ledger
 
 AS_SELF = ["--user=root"] if os.geteuid() == 0 else []
 PATIENT = "Zyxwvut"

@@ -16,12 +16,12 @@ from tests.support.operator_api import open_client
 from tests.support.plugins import make_wheel
 from tests.support.task_specs import task_spec
 from tests.support.waiting import until
-from tier_local.policy.approval import store_offered_task
-from tier_local.policy.consent import open_ledger
-from tier_local.policy.egress import lock_egress_log
-from tier_local.policy.privacy_budget import TaskAccount
-from tier_local.policy.schema import read_policy
 from tier_local.provisioning.hospital import build_default_policy, write_policy
+from tier_local.site.policy.approval import store_offered_task
+from tier_local.site.policy.consent import open_ledger
+from tier_local.site.policy.egress import lock_egress_log
+from tier_local.site.policy.privacy_budget import TaskAccount
+from tier_local.site.policy.schema import read_policy
 
 SPEC = task_spec()
 TASK = f"/v1/tasks/{SPEC.digest}"

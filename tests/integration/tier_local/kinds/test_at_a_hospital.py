@@ -8,9 +8,9 @@ from contracts.api.statistics import DatasetStatistics
 from tests.support.kind_data import make_series, make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.local_policies import PRIVACY_LIMITS
-from tier_local.job.exchange import PARENT, decode_refusal_rule, decode_reply, is_failure
-from tier_local.policy.egress import lock_egress_log
+from tier_local.messages import PARENT, decode_refusal_rule, decode_reply, is_failure
 from tier_local.rules import Rule
+from tier_local.site.policy.egress import lock_egress_log
 
 
 @pytest.fixture(scope="module")

@@ -20,7 +20,7 @@ from tier_global.cli.hub_link import export_for_peft
 from tier_local.data.fields import load_field_records
 from tier_local.evaluation import modules
 from tier_local.kinds.registry import load_module_kind
-from tier_local.policy.task_review import describe_task
+from tier_local.site.policy.task_review import describe_task
 from tier_local.training import model_cache
 
 FAST = {"training": {"learning_rate": 0.01, "epochs": 4.0, "steps": 40}}

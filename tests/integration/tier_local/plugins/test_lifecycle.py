@@ -12,7 +12,7 @@ from tests.support.paths import REPOSITORY
 from tests.support.plugins import make_wheel
 from tests.support.simulated_network import SimulatedNetwork
 from tier_local.errors import InnerRoundError
-from tier_local.job.exchange import decode_refusal_rule, decode_reply, is_failure
+from tier_local.messages import decode_refusal_rule, decode_reply, is_failure
 from tier_local.plugins.store import install_plugin
 from tier_local.rules import Rule
 

@@ -13,10 +13,10 @@ from tests.support.kind_data import make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.local_policies import PRIVACY_LIMITS
 from tests.support.task_specs import changed
-from tier_local.job.checkpoints import delete_checkpoints
-from tier_local.job.exchange import JobKind, Reply, decode_refusal_rule, decode_reply
-from tier_local.policy.egress import EgressEvent, read_rows
+from tier_local.messages import JobKind, Reply, decode_refusal_rule, decode_reply
 from tier_local.rules import Rule
+from tier_local.site.checkpoints import delete_checkpoints
+from tier_local.site.policy.egress import EgressEvent, read_rows
 from tier_local.training.learner import Learner
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")

@@ -15,8 +15,8 @@ from tests.support.federation import Federation, provision
 from tests.support.local_world import make_world, start, write_records
 from tests.support.task_specs import changed
 from tests.support.workers import assert_close, wait_until
-from tier_local.job.site_cache import SiteCache
 from tier_local.runners.in_process import InProcessNetwork
+from tier_local.site.cache import SiteCache
 
 pytestmark = [pytest.mark.slow, pytest.mark.fault, pytest.mark.usefixtures("no_memory_limit")]
 SITES = *SURVIVORS, VICTIM = tuple(f"hospital-{number}" for number in (1, 2, 3, 4))

@@ -18,8 +18,8 @@ from tests.support.local_policies import PRIVACY_LIMITS, make_private
 from tests.support.local_world import make_world
 from tests.support.paths import REPOSITORY
 from tests.support.training_site import TrainingSite
-from tier_local.policy.egress import EgressEvent, PrivacyEvent, read_rows, verify_log
 from tier_local.privacy.noise import sample_gaussian
+from tier_local.site.policy.egress import EgressEvent, PrivacyEvent, read_rows, verify_log
 from tier_local.training import dp_sgd
 from tier_local.training.training_state import CheckpointTimer
 

@@ -16,8 +16,7 @@ from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.task_specs import changed
 from tests.support.workers import assert_close
 from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError
-from tier_local.job import workflow
-from tier_local.job.exchange import (
+from tier_local.messages import (
     PARENT,
     Assignment,
     MaskRequest,
@@ -28,13 +27,14 @@ from tier_local.job.exchange import (
     encode_assignment,
     encode_failure,
 )
-from tier_local.job.site_cache import SiteCache
-from tier_local.job.trainer import handle_assignment
-from tier_local.job.transfers import publish_adapter
-from tier_local.policy.egress import UnmaskingEvent, read_rows
 from tier_local.privacy.masking import Identity
 from tier_local.rules import Rule
 from tier_local.runners import commands, in_process
+from tier_local.server import workflow
+from tier_local.site.cache import SiteCache
+from tier_local.site.policy.egress import UnmaskingEvent, read_rows
+from tier_local.site.trainer import handle_assignment
+from tier_local.transfers import publish_adapter
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 ROWS = [make_table(20 * size, size) for size in (1, 2, 3, 5)]

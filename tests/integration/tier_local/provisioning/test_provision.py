@@ -14,7 +14,7 @@ from deploy.network.units import render_hospital_units
 from tests.support.node_settings import set_settings
 from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_local.errors import InvalidInputError
-from tier_local.job.exchange import SiteFile
+from tier_local.messages import SiteFile
 from tier_local.provisioning import provision
 from tier_local.provisioning.hospital import HospitalSettings, prepare_kit
 from tier_local.provisioning.kit import Role

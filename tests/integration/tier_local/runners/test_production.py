@@ -37,14 +37,11 @@ from tests.support.local_world import REPOSITORY, LocalWorld, make_world, run, s
 from tests.support.plugins import make_script_wheel
 from tests.support.task_specs import changed
 from tier_local.errors import InvalidInputError
-from tier_local.job.job_folder import write_job_folder
 from tier_local.kinds import load_kind
 from tier_local.network import Network
-from tier_local.nvflare_patches.message_rules import is_listed
+from tier_local.nvflare.job_folder import write_job_folder
+from tier_local.nvflare.patches.message_rules import is_listed
 from tier_local.plugins.store import install_plugin
-from tier_local.policy.egress import EgressEvent, read_rows, verify_log
-from tier_local.policy.peers import format_public_key, load_peer_key
-from tier_local.policy.schema import read_policy
 from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.kit_checks import check_server
 from tier_local.provisioning.provision import (
@@ -57,6 +54,9 @@ from tier_local.provisioning.provision import (
 )
 from tier_local.runners.network_status import get_network_status
 from tier_local.runners.participant import LOG_FILE, AlreadyRunningError, get_running_pid, serve
+from tier_local.site.policy.egress import EgressEvent, read_rows, verify_log
+from tier_local.site.policy.peers import format_public_key, load_peer_key
+from tier_local.site.policy.schema import read_policy
 from tier_local.training import model_cache
 from tier_local.training.learner import Learner
 from tier_local.training.records import HELDOUT_FILE, read_records

@@ -11,8 +11,8 @@ from deploy.demo import random_llama
 PADDING_BYTES = 3 << 30
 SITE = """
 import sys, numpy, pathlib, torch
-from tier_local.policy.resources import limit_memory, limit_to_free_memory
-from tier_local.policy.schema import ResourceLimits
+from tier_local.site.policy.resources import limit_memory, limit_to_free_memory
+from tier_local.site.policy.schema import ResourceLimits
 from tier_local.training.language_model import load_model
 
 def check_limit():

@@ -16,11 +16,11 @@ from tests.support.one_hospital import make_task, run_assignment
 from tests.support.slurm import list_jobs, run_slurm, slurm_cluster, unavailable_reason
 from tests.support.workers import find_workers, ignore, make_hospital_with_workers, wait_until
 from tier_local.errors import PolicyRefusalError
-from tier_local.job.exchange import decode_reply
-from tier_local.job.site_cache import SiteCache
+from tier_local.messages import decode_reply
 from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.rules import Rule
 from tier_local.runners.sandbox_profiles import build_site_profile
+from tier_local.site.cache import SiteCache
 from tier_local.workers.group import WorkerGroup
 from tier_local.workers.launcher import LAUNCHER_VARIABLE, serve_launches
 from tier_local.workers.settings import SlurmSettings, WorkerSettings

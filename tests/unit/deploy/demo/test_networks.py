@@ -14,8 +14,8 @@ from deploy.demo.networks import NetworkNode, approve_task, build_node_options
 from deploy.demo.profile import InnerMode
 from deploy.demo.services import HubAddresses
 from tier_local.network import Network
-from tier_local.policy.schema import WorkRequest, find_refusals, read_policy
 from tier_local.rules import Rule
+from tier_local.site.policy.schema import WorkRequest, find_refusals, read_policy
 
 
 class CommandsDouble:

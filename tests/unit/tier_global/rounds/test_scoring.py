@@ -29,7 +29,7 @@ from tier_global.rounds.scoring import (
     load_proposal_entry,
     score_proposals,
 )
-from tier_local.job.exchange import Assignment, FileReference
+from tier_local.messages import Assignment, FileReference
 
 NODES = tuple(f"0x{number:040x}" for number in range(1, 17))
 PARENT = read_parent(SPEC, adapter_digest(INITIAL_ADAPTER), INITIAL_ADAPTER)

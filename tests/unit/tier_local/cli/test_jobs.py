@@ -100,6 +100,6 @@ def test_command_process_does_not_import_torch() -> None:
 
 
 def test_federation_server_does_not_import_torch() -> None:
-    script = "import sys, tier_local.job.controller; print('torch' in sys.modules)"
+    script = "import sys, tier_local.nvflare.controller; print('torch' in sys.modules)"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert done.stdout.strip() == "False"

@@ -11,9 +11,9 @@ from contracts.protocol.network_policy import NetworkPolicy
 from tests.support.job_commands import run_job_command
 from tests.support.local_policies import PARENT_DIGEST, PRIVACY_LIMITS, Hospital, make_private, make_tensors
 from tier_local.cli.main import app
-from tier_local.policy.egress import LOG_FILE
-from tier_local.policy.enforcer import SiteResult
-from tier_local.policy.schema import read_policy
+from tier_local.site.policy.egress import LOG_FILE
+from tier_local.site.policy.enforcer import SiteResult
+from tier_local.site.policy.schema import read_policy
 
 
 def run(*arguments: object) -> Result:

@@ -132,22 +132,22 @@ def test_nobody_may_bring_code_or_run_commands(tmp_path: Path, role: Role) -> No
 def test_site_runs_only_our_executor_and_keeps_its_logs(site: Kit) -> None:
     site.write_local_config()
     resources = json.loads((site.folder / "local" / "resources.json").read_bytes())
-    assert resources["class_allow_list"] == ["tier_local.job.executor.HospitalExecutor"]
+    assert resources["class_allow_list"] == ["tier_local.nvflare.executor.HospitalExecutor"]
     assert resources["allow_log_streaming"] is False
     paths = {component["id"]: component["path"] for component in resources["components"]}
     assert "site_log_streamer" not in paths
-    assert paths["process_launcher"] == "tier_local.nvflare_patches.launchers.SiteJobLauncher"
+    assert paths["process_launcher"] == "tier_local.nvflare.patches.launchers.SiteJobLauncher"
 
 
 def test_server_runs_only_our_controller_and_keeps_its_jobs(tmp_path: Path) -> None:
     kit = make_kit(tmp_path / "kit", Role.SERVER)
     kit.write_local_config()
     resources = json.loads((kit.folder / "local" / "resources.json").read_bytes())
-    assert resources["class_allow_list"] == ["tier_local.job.controller.InnerRoundController"]
+    assert resources["class_allow_list"] == ["tier_local.nvflare.controller.InnerRoundController"]
     assert "/shared" not in json.dumps(resources)
     paths = {component["id"]: component["path"] for component in resources["components"]}
-    assert paths["process_launcher"] == "tier_local.nvflare_patches.launchers.ServerJobLauncher"
-    assert paths["job_scheduler"] == "tier_local.nvflare_patches.scheduler.InnerJobScheduler"
+    assert paths["process_launcher"] == "tier_local.nvflare.patches.launchers.ServerJobLauncher"
+    assert paths["job_scheduler"] == "tier_local.nvflare.patches.scheduler.InnerJobScheduler"
 
 
 def test_a_hospitals_doctor_names_what_is_missing(hospital: HospitalSettings) -> None:

@@ -15,10 +15,10 @@ from tests.support.job_commands import run_job_command
 from tests.support.memory import peak_bytes
 from tests.support.task_specs import task_spec
 from tier_local.errors import DeadlineExceededError, JobFailedError
-from tier_local.job.dispatcher import INPUTS_FOLDER, Dispatcher, SubmittedJob
-from tier_local.job.exchange import RESULT_FILE, Outcome
+from tier_local.messages import RESULT_FILE, Outcome
 from tier_local.report import ADAPTER_FILE, REPORT_FILE
 from tier_local.runners import commands, production
+from tier_local.server.dispatcher import INPUTS_FOLDER, Dispatcher, SubmittedJob
 
 
 class FakeServer:

@@ -1,0 +1,181 @@
+"""Cyclic training, swarm learning and cross-site evaluation, under the hospitals' policies."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from tests.support.kind_data import make_table
+from tests.support.local_policies import PRIVACY_LIMITS, with_privacy
+from tests.support.simulated_network import TABLE, SimulatedNetwork
+from tier_local.errors import InnerRoundError, SiteRefusalError
+from tier_local.rules import Rule
+from tier_local.runners import commands
+from tier_local.runners.in_process import _LocalSites
+from tier_local.server.workflow import SiteRequest
+from tier_local.site.policy.peers import Keyring, format_public_key, load_peer_key
+
+ROWS = [make_table(count, seed=count) for count in (40, 60, 90)]
+
+
+def create(folder: Path, workflow: str, draft: dict[str, Any] = TABLE, **policy: Any) -> SimulatedNetwork:
+    network = SimulatedNetwork(folder, ROWS, draft, workflow=workflow, inner_rounds=2)
+    peers = {name: format_public_key(load_peer_key(each.state)) for name, each in network.hospitals.items()}
+    network.permit(workflows=["cyclic", "swarm"], peers=peers, **policy)
+    return network
+
+
+def intercept(monkeypatch: pytest.MonkeyPatch, change: Callable[[SiteRequest], SiteRequest | None]) -> None:
+    """Let a malicious server see or change what it relays to an aggregator."""
+    send = _LocalSites._send
+    monkeypatch.setattr(
+        _LocalSites, "_send", lambda self, each: send(self, (each.updates and change(each)) or each)
+    )
+
+
+@pytest.mark.parametrize("workflow", ["cyclic", "swarm"])
+def test_no_site_trains_unless_all_consent(tmp_path: Path, workflow: str) -> None:
+    network = create(tmp_path, workflow)
+    network.permit("hospital-3")
+    with pytest.raises(SiteRefusalError) as refusal:
+        network.train()
+    assert (refusal.value.site, refusal.value.rule) == ("hospital-3", Rule.WORKFLOWS)
+    assert not network.list_egress("hospital-1", "adapter")
+
+
+@pytest.mark.parametrize(("round_number", "order"), [(1, "123"), (2, "231")])
+def test_in_a_cycle_each_site_continues_from_the_last(tmp_path: Path, round_number: int, order: str) -> None:
+    network = create(tmp_path, "cyclic")
+    network.train(round_number)
+    turns = [network.list_egress(f"hospital-{site}", "adapter")[cycle] for cycle in (0, 1) for site in order]
+    digests = [network.spec.initial_adapter_digest, *(each.payloads[0].digest for each in turns)]
+    assert digests == [*(each.parent_digest for each in turns), network.report.adapter_digest]
+    assert network.measure_loss_ratio() < 0.6
+
+
+@pytest.mark.parametrize(
+    "policy", [{}, {"workflows": ["cyclic"], "min_records": 55}], ids=["at once", "in its turn"]
+)
+def test_a_cycle_skips_a_site_that_is_not_needed(tmp_path: Path, policy: dict[str, Any]) -> None:
+    network = create(tmp_path, "cyclic")
+    network.configure(min_sites=2, reply_timeout_seconds=600)
+    network.permit("hospital-2", **policy)
+    records = network.hospitals["hospital-2"].folder / "records" / "train.jsonl"
+    records.write_text(records.read_text().replace('"yes"', '"unusable"'))
+    network.train()
+    assert (network.report.sites_left_out, network.report.records) == ({"hospital-2": "failed"}, 130)
+
+
+def test_a_swarm_computes_fedavg_without_showing_the_server_an_update(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    work = {
+        "max_steps_per_round": 10,
+        "max_epochs_per_round": None,
+        "max_steps_per_day": 10,
+        "max_steps_per_task": 10,
+    }
+    swarm, relayed = create(tmp_path / "swarm", "swarm", work=work), []
+    intercept(monkeypatch, relayed.append)
+    np.testing.assert_equal(swarm.train(2), create(tmp_path / "fedavg", "fedavg").train(2))
+    assert [each.sites for each in relayed] == [["hospital-3"], ["hospital-1"]]
+    assert not any(b"mlp.0.weight" in bytes(update) for each in relayed for update in each.updates.values())
+    (average,) = swarm.list_egress("hospital-1", "average")
+    assert average.payloads[0].digest == swarm.report.adapter_digest
+    assert "hospital-3" in swarm.list_egress("hospital-2", "adapter")[0].recipient
+
+
+def test_a_swarm_works_with_noise_and_without_policies(tmp_path: Path) -> None:
+    network = create(tmp_path, "swarm", with_privacy(TABLE), privacy=PRIVACY_LIMITS)
+    network.train()
+    network = create(tmp_path / "plain", "swarm")
+    network.configure(
+        sites=[
+            {"name": name, "data_folder": each.folder / "records"} for name, each in network.hospitals.items()
+        ]
+    )
+    network.train()
+    assert network.measure_loss_ratio() < 0.8
+
+
+@pytest.mark.parametrize("attack", ["drop", "duplicate", "edit", "replay", "redirect", "other start"])
+def test_the_aggregator_refuses_what_a_malicious_server_relays(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, attack: str
+) -> None:
+    network, seen = create(tmp_path, "swarm"), []
+
+    def tamper(request: SiteRequest) -> SiteRequest | None:
+        seen.append(request)
+        if len(seen) < 4:
+            return None
+        others = {name: bytes(each) for name, each in request.updates.items()}
+        own = others.pop("hospital-2")
+        forged = {
+            "duplicate": others["hospital-3"],
+            "edit": own[:39] + bytes([own[39] ^ 1]) + own[40:],
+            # The first inner round had the same aggregator.
+            "replay": seen[0].updates["hospital-2"],
+        }
+        if attack == "redirect":
+            return replace(request, sites=["hospital-2"])
+        if attack == "other start":
+            assignment = request.assignment.model_copy(
+                update={"average_digest": network.spec.initial_adapter_digest}
+            )
+            return replace(request, assignment=assignment, adapters=seen[0].adapters)
+        return replace(
+            request, updates=others if attack == "drop" else others | {"hospital-2": forged[attack]}
+        )
+
+    intercept(monkeypatch, tamper)
+    network.train(1)
+    with pytest.raises(SiteRefusalError) as refusal:
+        network.train(2)
+    assert (refusal.value.rule, len(seen)) == (Rule.PEERS, 4)
+
+
+@pytest.mark.parametrize("fault", ["smaller swarm", "other key"])
+def test_a_site_trains_only_with_its_pinned_peers(tmp_path: Path, fault: str) -> None:
+    network = create(tmp_path, "swarm")
+    if fault == "smaller swarm":
+        network.configure(["hospital-1", "hospital-2"])
+    else:
+        network.configure(min_sites=2, reply_timeout_seconds=600)
+        (network.hospitals["hospital-3"].state / "peer.key").unlink()
+    with pytest.raises(SiteRefusalError) as refusal:
+        network.train()
+    assert refusal.value.rule is Rule.PEERS
+    assert not network.list_egress("hospital-1", "adapter")
+
+
+def test_a_peer_cannot_be_impersonated_without_its_key(tmp_path: Path) -> None:
+    sender, recipient, third = (Keyring.for_simulation(name, "abc") for name in "abc")
+    genuine, forged = (
+        memoryview(b"".join(replace(sender, private_key=each.private_key).encrypt("b", "", [b"update"])))
+        for each in (sender, third)
+    )
+    assert recipient.decrypt("a", "", genuine, tmp_path) == b"update"
+    for reader, message in (
+        (recipient, forged),
+        (replace(recipient, private_key=third.private_key), genuine),
+    ):
+        with pytest.raises(InnerRoundError):
+            reader.decrypt("a", "", message, tmp_path)
+
+
+def test_cross_site_evaluation_has_a_row_for_each_site_that_consents(tmp_path: Path) -> None:
+    reversed_ages = [row | {"age": 120 - row["age"]} for row in ROWS[0]]
+    network = SimulatedNetwork(tmp_path, [ROWS[2], reversed_ages, ROWS[1]])
+    network.train()
+    models = {"trained": network.trained, "initial": network.initial}
+    with pytest.raises(SiteRefusalError):
+        commands.cross_evaluate(network.options(), models)
+
+    network.permit("hospital-1", "hospital-2", destinations=["site_report"])
+    usual, unusual, silent = commands.cross_evaluate(network.options(), models).sites.values()
+    assert usual.losses_nats["trained"] < usual.losses_nats["initial"] < unusual.losses_nats["trained"]
+    assert (usual.records, unusual.records, silent.records, silent.rule) == (90, 40, 0, "destinations")
+    assert not network.list_egress("hospital-3", "loss_sums")

@@ -1,0 +1,208 @@
+"""A killed site resumes its round from a checkpoint, with the same result and within its budgets."""
+
+import json
+import os
+import random
+import shutil
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.digests import sha256_digest
+from tests.integration.tier_local.server.test_inner_rounds import build_network, with_training
+from tests.support.local_world import LocalWorld, draft, make_world, start, write_records
+from tests.support.training_site import TrainingSite
+from tests.support.waiting import until
+from tier_local.messages import decode_refusal_rule, is_failure
+from tier_local.rules import Rule
+from tier_local.runners import commands
+from tier_local.site.cache import SiteCache
+from tier_local.site.checkpoints import CHECKPOINTS_FOLDER, MAX_FREE_RETRIES, MAX_TASKS, delete_checkpoints
+from tier_local.site.policy import budgets
+from tier_local.site.policy.egress import read_rows
+from tier_local.training import training_state
+from tier_local.training.learner import Learner
+
+pytestmark = pytest.mark.usefixtures("no_memory_limit")
+
+
+class Killed(BaseException):
+    """Ends a site's work without a reply."""
+
+
+@dataclass
+class Steps:
+    """Counts the training steps that are computed, and runs an action when a count is reached."""
+
+    count: int = 0
+    actions: dict[int, Callable[[], object]] = field(default_factory=dict)
+
+    @contextmanager
+    def kill_after(self, steps: int, site: TrainingSite) -> Iterator[None]:
+        def kill() -> None:
+            raise Killed
+
+        self.actions[self.count + steps] = kill
+        with pytest.raises(Killed):
+            yield
+        site.cache, self.count = SiteCache(), 0
+
+
+@pytest.fixture
+def steps(monkeypatch: pytest.MonkeyPatch) -> Steps:
+    steps, original = Steps(), Learner._backward
+
+    def counted(*arguments: Any) -> Any:
+        steps.actions.pop(steps.count, lambda: None)()
+        steps.count += 1
+        return original(*arguments)
+
+    monkeypatch.setattr(Learner, "_backward", counted)
+    monkeypatch.setattr(training_state, "_INTERVAL_PER_SAVE_TIME", 0)
+    return steps
+
+
+@pytest.fixture
+def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalWorld:
+    # The enforcer sets this variable for the whole process.
+    monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
+    return make_world(tmp_path)
+
+
+@pytest.fixture
+def site(world: LocalWorld) -> TrainingSite:
+    site = TrainingSite(world, world.spec)
+    site.permit()
+    return site
+
+
+def list_checkpoints(site: TrainingSite) -> list[Path]:
+    return list((site.state / CHECKPOINTS_FOLDER).rglob("*.checkpoint"))
+
+
+@pytest.mark.parametrize(
+    "task",
+    [
+        {},
+        {"base_model": draft()["base_model"] | {"precision": "float16"}},
+        {"adapter": {"method": "full"}, "aggregation": {"rule": "mean"}},
+    ],
+    ids=["lora", "float16", "full"],
+)
+def test_resumed_round_is_identical_and_fits_an_exact_budget(
+    world: LocalWorld, site: TrainingSite, steps: Steps, task: dict[str, Any]
+) -> None:
+    (world.folder / "draft.json").write_text(json.dumps(draft(**task)))
+    commands.init_adapter(world.folder / "draft.json", world.model_cache, world.spec_file.parent)
+    site.spec = with_training(world, steps=12, inner_rounds=3, weight_decay=0.1, schedule={"warmup_steps": 9})
+    site.permit(work={"max_steps_per_task": 12, "max_steps_per_day": 12})
+    expected = [site.train(number) for number in (1, 2, 3)]
+    shutil.rmtree(site.state)
+
+    site.train(1)
+    with steps.kill_after(2, site):
+        site.train(2)
+    assert not is_failure(site.request(is_precheck=True))
+    assert [site.train(number) for number in (1, 2, 3)] == expected
+    assert steps.count == 6
+    # Another site may still die in the last inner round.
+    assert [site.train(number) for number in (1, 2, 3)] == expected
+    assert steps.count == 6
+
+
+@pytest.mark.slow
+def test_killed_command_resumes_in_its_output_folder(world: LocalWorld, steps: Steps, tmp_path: Path) -> None:
+    out = tmp_path / "out"
+    with start(world.with_steps(60).job("train", out)) as process:
+        try:
+            until(lambda: any(out.rglob("*.checkpoint")) or process.poll() is not None, 300)
+        finally:
+            process.kill()
+    files = world.spec_file, world.network_file, world.initial_adapter_file
+    commands.train(commands.JobOptions(*files, out, 1, time.time(), time.time() + 600, "retry"))
+    assert steps.count < 2 * 60
+    assert not list(out.rglob("*.checkpoint"))
+    network, parent = build_network(world, world.spec)
+    assert (out / "adapter.safetensors").read_bytes() == world.spec.manifest.encode(network.train(parent, 1))
+
+
+def test_free_retries_are_limited(site: TrainingSite) -> None:
+    site.permit(work={"max_steps_per_task": 6})
+    adapters = {site.train()[0] for _ in range(1 + MAX_FREE_RETRIES)}
+    assert len(adapters) == 1
+    assert decode_refusal_rule(site.request()) is Rule.STEPS_PER_TASK
+
+
+def test_paid_steps_do_not_cover_another_starting_adapter(world: LocalWorld, site: TrainingSite) -> None:
+    site.spec = with_training(world, inner_rounds=2)
+    site.permit(work={"max_steps_per_task": 6})
+    other, _ = site.train(1)
+    site.train(2)
+    site.train(1)
+    world.initial_adapter_file.write_bytes(other)
+    assert decode_refusal_rule(site.request(2, average_digest=sha256_digest(other))) is Rule.STEPS_PER_TASK
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        TrainingSite.withdraw_first_record,
+        lambda site: write_records(site.world.hospital(1) / "train.jsonl", 24, random.Random(9)),
+        lambda site: site.permit(min_group_records=5),
+    ],
+    ids=["withdrawal", "edit", "policy"],
+)
+def test_change_at_the_hospital_starts_the_round_anew(
+    site: TrainingSite, steps: Steps, change: Callable[[TrainingSite], object]
+) -> None:
+    site.train()
+    change(site)
+    site.train()
+    assert steps.count == budgets.count_task_steps(read_rows(site.state), site.spec.digest) == 12
+
+
+def test_running_work_stores_nothing_after_a_withdrawal(site: TrainingSite, steps: Steps) -> None:
+    steps.actions = {2: site.withdraw_first_record, 3: lambda: delete_checkpoints(site.state)}
+    assert decode_refusal_rule(site.request()) is Rule.CONSENT
+    assert not list_checkpoints(site)
+
+
+def test_damaged_checkpoint_is_logged_and_discarded(site: TrainingSite, steps: Steps) -> None:
+    expected = site.train()
+    (file,) = list_checkpoints(site)
+    assert file.stat().st_mode & 0o777 == 0o600
+    data = file.read_bytes()
+    for damaged in (b"", data[:-1], data[:-36] + bytes([data[-36] ^ 1]) + data[-35:]):
+        file.write_bytes(damaged)
+        assert site.train() == expected
+    assert steps.count == 4 * 6
+    assert (site.state / "site.log").read_text().count(str(file)) == 3
+
+
+def test_nearly_full_disk_does_not_fail_the_round(
+    site: TrainingSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    usage = shutil.disk_usage(site.world.folder)._replace(free=1 << 20)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    site.train()
+    assert not list_checkpoints(site)
+    assert str(site.state / CHECKPOINTS_FOLDER) in (site.state / "site.log").read_text()
+
+
+def test_obsolete_checkpoints_are_deleted(world: LocalWorld, site: TrainingSite) -> None:
+    for seed in range(MAX_TASKS + 1):
+        site.spec = with_training(world, steps=1, seed=seed)
+        site.train(round_number=1)
+        site.train(round_number=2)
+        assert len(list_checkpoints(site)) == min(seed + 1, MAX_TASKS)
+    site.request(kind="evaluate", round_number=2)
+    assert len(list_checkpoints(site)) == MAX_TASKS - 1
+    for file in list_checkpoints(site):
+        os.utime(file.parent, (0, 0))
+    site.train()
+    assert len(list_checkpoints(site)) == 1

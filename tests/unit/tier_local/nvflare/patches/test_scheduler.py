@@ -1,0 +1,75 @@
+"""Tests for how the scheduler handles a site's reply to the resource check."""
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from nvflare.apis.shareable import Shareable
+from nvflare.private.admin_defs import Message
+from nvflare.private.fed.server import job_runner
+
+from tier_local.nvflare.patches.scheduler import (
+    InnerJobScheduler,
+    _remove_stale_sessions,
+    _tolerate_missing_sites_at_start,
+)
+
+
+def check_resources(reply: object) -> Any:
+    """Return the scheduler's result for a single site's reply."""
+    site = SimpleNamespace(token="T")
+    admin_server = SimpleNamespace(
+        timeout=1.0,
+        send_requests=lambda *_arguments, **_named: [SimpleNamespace(client_name="one", reply=reply)],
+    )
+    cell = SimpleNamespace(core_cell=SimpleNamespace(failed_site_cells={"one"}))
+    engine = SimpleNamespace(
+        server=SimpleNamespace(admin_server=admin_server, cell=cell),
+        get_client_from_name=lambda _site: site,
+        _make_message_for_check_resource=lambda *_arguments: None,
+    )
+    context = SimpleNamespace(get_engine=lambda: engine)
+    replies = InnerJobScheduler()._check_client_resources(SimpleNamespace(), {"one": {}}, context)
+    assert cell.core_cell.failed_site_cells == set()
+    return replies["one"]
+
+
+def test_available_site_is_scheduled() -> None:
+    ready = Shareable()
+    ready.set_header("_is_resource_enough", True)
+    ready.set_header("_resource_reserve_token", "R")
+    assert check_resources(Message("reply", ready)) == (True, "R")
+
+
+@pytest.mark.parametrize(
+    "reply",
+    [None, Message("reply", "yes"), Message("reply", None), Message("reply", Shareable({"__headers__": 7}))],
+)
+def test_malformed_reply_counts_as_unavailable(reply: object) -> None:
+    """After an error here, NVFlare would never schedule another job."""
+    assert check_resources(reply)[0] is False
+
+
+def test_a_site_that_signs_out_while_a_job_starts_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    """NVFlare would abort the job for all sites."""
+    monkeypatch.setattr(job_runner, "check_client_replies", None)
+    engine = SimpleNamespace(validate_targets=lambda _sites: (["one"], ["two"]))
+    _tolerate_missing_sites_at_start(engine)
+    assert engine.validate_targets(["one", "two"]) == (["one"], [])
+    replies = job_runner.check_client_replies(replies=[], client_sites=["two"], command="start", strict=False)
+    assert replies == []
+
+
+def test_site_that_signs_in_again_keeps_one_session() -> None:
+    tokens, clients = {"old": {}, "new": {}}, {"older": "one", "new": "one"}
+    _remove_stale_sessions(
+        SimpleNamespace(
+            tokens=tokens,
+            client_manager=SimpleNamespace(clients={"new": "one"}),
+            admin_server=SimpleNamespace(
+                get_client_tokens=lambda: [*clients], client_dead=lambda token: clients.pop(token, None)
+            ),
+            remove_client_data=lambda token: tokens.pop(token, None),
+        )
+    )
+    assert (list(tokens), list(clients)) == (["new"], ["new"])

@@ -1,0 +1,188 @@
+"""Tests for how a server assigns jobs to standing jobs, and for what it keeps of them."""
+
+import errno
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from pydantic import ValidationError, validate_call
+
+from contracts.digests import ZERO_DIGEST
+from tier_local.errors import JobFailedError
+from tier_local.messages import RESULT_FILE, JobFile, Outcome
+from tier_local.report import SPEC_FILE
+from tier_local.server.dispatcher import (
+    MAX_STANDING_JOBS,
+    MAX_STORED_JOBS,
+    Dispatcher,
+    JobStatus,
+    SubmittedJob,
+)
+
+IDLE_TIMEOUT_S = 100
+JOB = JobFile(
+    kind="train",
+    parent_digest=ZERO_DIGEST,
+    round_number=1,
+    sites=("one", "two"),
+    min_sites=2,
+    reply_deadline_unix_s=None,
+    adapters=(),
+)
+
+
+class Server:
+    """A dispatcher, with the calls that a node and a standing job make."""
+
+    def __init__(self, folder: Path) -> None:
+        self.now_unix_s, self.includes_sites = 1000.0, True
+        self.dispatcher = Dispatcher(folder, lambda *_: self.includes_sites, lambda: self.now_unix_s)
+
+    def submit(self, key: str, task: bytes = b"task", job: JobFile = JOB) -> str:
+        self.dispatcher.upload(key, SPEC_FILE, 0, task)
+        return self.dispatcher.submit(key, job, IDLE_TIMEOUT_S).standing_job
+
+    def work(self, name: str, *, is_reusable: bool = True) -> str:
+        submitted = self.dispatcher.next_job(name, 0)
+        assert isinstance(submitted, SubmittedJob)
+        self.dispatcher.report_progress(name, 0, 1)
+        (submitted.folder / RESULT_FILE).write_text(submitted.key)
+        self.dispatcher.finish(name, Outcome(), is_reusable=is_reusable)
+        self.now_unix_s += 1
+        return name
+
+    def status(self, key: str) -> JobStatus:
+        return self.dispatcher.wait(key, None, 0)
+
+    def has_failed(self, key: str) -> bool:
+        outcome = self.status(key).outcome
+        return outcome is not None and outcome.exit_code == JobFailedError.exit_code
+
+
+@pytest.fixture
+def server(tmp_path: Path) -> Server:
+    return Server(tmp_path)
+
+
+def test_jobs_share_a_standing_job_only_for_the_same_task_sites_and_quorum(server: Server) -> None:
+    name = server.work(server.submit("first"))
+    assert server.submit("task", b"other") != name
+    assert server.submit("sites", job=JOB.model_copy(update={"sites": ("one", "three")})) != name
+    assert server.submit("quorum", job=JOB.model_copy(update={"min_sites": 1})) != name
+    assert server.submit("second") == name
+    assert (server.status("task").state, server.status("second").state) == ("starting", "running")
+
+
+def test_repeated_calls_change_nothing(server: Server) -> None:
+    name = server.submit("first")
+    assert server.submit("first") == name
+    server.work(name)
+    server.submit("first")
+    assert server.dispatcher.next_job(name, 0) == "idle"
+    server.submit("second")
+    server.dispatcher.finish(name, Outcome(), is_reusable=True)
+    assert server.status("second").state == "running"
+
+
+def test_job_does_not_wait_behind_another_and_only_one_standing_job_remains(server: Server) -> None:
+    names = [server.submit("training"), server.submit("dry-run")]
+    assert [server.dispatcher.next_job(server.work(name), 0) for name in names] == ["idle", "stop"]
+
+
+def test_standing_job_is_replaced_if_it_lacks_a_site_or_asks_to_end(server: Server) -> None:
+    first = server.work(server.submit("first"), is_reusable=False)
+    second = server.work(server.submit("second"))
+    server.includes_sites = False
+    assert server.submit("third") not in (first, second)
+    assert [server.dispatcher.next_job(name, 0) for name in (first, second)] == ["stop", "stop"]
+
+
+def test_idle_standing_job_ends_after_its_timeout(server: Server) -> None:
+    name = server.work(server.submit("first"))
+    server.now_unix_s += IDLE_TIMEOUT_S
+    assert server.dispatcher.next_job(name, 0) == "stop"
+    assert server.submit("second") != name
+
+
+def test_least_recently_used_standing_job_makes_room_for_a_new_task(server: Server) -> None:
+    names = [server.work(server.submit(f"job-{n}", bytes([n]))) for n in range(MAX_STANDING_JOBS)]
+    server.work(server.submit("again", bytes([0])))
+    server.submit("new")
+    assert [name for name in names if server.dispatcher.next_job(name, 0) == "stop"] == [names[1]]
+
+
+def test_busy_standing_job_makes_room_when_it_finishes(server: Server) -> None:
+    names = [server.submit(f"job-{n}", bytes([n])) for n in range(MAX_STANDING_JOBS + 1)]
+    assert server.dispatcher.next_job(server.work(names[0]), 0) == "stop"
+
+
+def test_exit_of_a_standing_job_moves_a_job_that_it_had_not_begun_once(server: Server) -> None:
+    name = server.work(server.submit("first"))
+    server.submit("second")
+    server.dispatcher.handle_exit(name, "FINISHED:COMPLETED")
+    moved = server.status("second")
+    assert moved.state == "starting"
+    server.dispatcher.handle_exit(moved.standing_job, "FINISHED:FAILED_TO_RUN")
+    assert server.has_failed("second")
+
+
+def test_long_polls_return_on_a_change(server: Server) -> None:
+    name = server.work(server.submit("first"))
+    with ThreadPoolExecutor() as pool:
+        job = pool.submit(server.dispatcher.next_job, name, 120)
+        server.submit("second")
+        assert isinstance(job.result(60), SubmittedJob)
+        status = pool.submit(server.dispatcher.wait, "second", server.status("second"), 120)
+        server.dispatcher.report_progress(name, 1, 4)
+        assert (status.result(60).done, status.result().total) == (1, 4)
+
+
+def test_restart_keeps_complete_results_and_forgets_the_rest(server: Server, tmp_path: Path) -> None:
+    for key in ("kept", "truncated"):
+        server.work(server.submit(key))
+    (tmp_path / "truncated" / RESULT_FILE).write_bytes(b"t")
+    name, restarted = server.submit("running"), Server(tmp_path)
+    states = [restarted.status(key).state for key in ("kept", "truncated", "running")]
+    assert states == ["finished", "unknown", "unknown"]
+    assert restarted.dispatcher.download("kept", 1) == b"ept"
+    assert restarted.dispatcher.next_job(name, 0) == "stop"
+    assert list(tmp_path.rglob(SPEC_FILE)) == []
+
+
+def test_old_results_are_deleted_but_not_the_inputs_of_a_running_job(server: Server, tmp_path: Path) -> None:
+    server.submit("slow", b"other")
+    for number in range(2 * MAX_STORED_JOBS):
+        server.work(server.submit(f"job-{number}"))
+    assert len(list(tmp_path.rglob(RESULT_FILE))) == MAX_STORED_JOBS + 1
+    assert [file.read_bytes() for file in tmp_path.rglob(SPEC_FILE)] == [b"other"]
+
+
+def test_result_that_cannot_be_stored_is_a_failure(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    def full(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr("tier_local.server.dispatcher.atomic_write", full)
+    server.work(server.submit("first"))
+    assert server.has_failed("first")
+
+
+def test_upload_with_a_gap_is_refused(server: Server) -> None:
+    with pytest.raises(JobFailedError):
+        server.dispatcher.upload("first", "adapter-0", 5, b"rest")
+
+
+@pytest.mark.parametrize("name", ["..", "../key", "/etc", "a/b", "", "a\n"])
+def test_remote_caller_cannot_name_files_outside_the_folder(server: Server, name: str) -> None:
+    for arguments in ((name, "file"), ("key", name)):
+        with pytest.raises(ValidationError):
+            validate_call(server.dispatcher.upload)(*arguments, 0, b"x")
+
+
+def test_jobs_that_never_start_free_their_places_and_files(server: Server, tmp_path: Path) -> None:
+    job = JOB.model_copy(update={"reply_deadline_unix_s": server.now_unix_s + 10})
+    for number in range(MAX_STANDING_JOBS):
+        server.submit(f"abandoned-{number}", job=job)
+    assert server.status("abandoned-0").state == "starting"
+    server.now_unix_s += 11
+    assert server.work(server.submit("first")) == server.submit("second")
+    assert not list(tmp_path.glob("abandoned-*"))

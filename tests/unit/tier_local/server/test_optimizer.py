@@ -1,0 +1,25 @@
+"""The server's AdamW on tensors of several slices, and on extreme gradients."""
+
+from io import BytesIO
+
+import numpy as np
+import pytest
+
+from contracts.adapter.manifest import Manifest, Tensors
+from contracts.adapter.slices import SLICE_VALUES
+from tests.support.task_specs import task_spec
+from tier_local.server.optimizer import ServerAdamW
+
+
+@pytest.mark.parametrize("magnitude", [1.0, float(np.finfo(np.float32).max)])
+def test_constant_gradient_moves_every_value_by_the_learning_rate(magnitude: float) -> None:
+    random, shapes = np.random.default_rng(1), {"large": (3, SLICE_VALUES // 2), "small": (2, 3)}
+    signs = {name: random.choice([-1, 1], shape).astype(np.float32) for name, shape in shapes.items()}
+    gradient: Tensors = {name: np.multiply(each, magnitude) for name, each in signs.items()}
+    adapter: Tensors = {name: np.zeros_like(each) for name, each in signs.items()}
+    manifest = Manifest.from_tensors(adapter)
+    optimizer = ServerAdamW(task_spec(manifest), BytesIO())
+    for _ in range(3):
+        adapter = manifest.decode(b"".join(optimizer.step(adapter, [gradient] * 2, [10_000, 1], 0.1)))
+    for name, each in signs.items():
+        np.testing.assert_allclose(adapter[name], -0.3 * each, rtol=1e-4)

@@ -1,0 +1,149 @@
+"""Tests for the inner rounds on the network's server: weights, chaining, and sites that drop out."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from contracts.digests import ZERO_DIGEST, sha256_digest
+from tests.support.local_policies import MANIFEST, make_spec, make_tensors
+from tier_local.errors import (
+    InnerRoundError,
+    InvalidInputError,
+    JobFailedError,
+    PolicyRefusalError,
+    SiteRefusalError,
+)
+from tier_local.messages import PARENT, JobFile, Outcome, Reply, encode_failure
+from tier_local.rules import Rule
+from tier_local.server.replies import FetchedReply
+from tier_local.server.workflow import SiteRequest, run_workflow
+
+REFUSAL = PolicyRefusalError(Rule.HOURS, "it is 17:03")
+SHIFTS = {"a": 0, "b": 3, "c": 9}
+
+
+@dataclass
+class Sites:
+    """Three sites, each of which "trains" by adding its shift to every value."""
+
+    folder: Path
+    records: tuple[int, int, int] = (10, 10, 10)
+    failures: Mapping[tuple[str, int], InnerRoundError | None] = field(default_factory=dict)
+    """By site and inner round. None means no reply."""
+    requests: list[SiteRequest] = field(default_factory=list)
+
+    def send(self, request: SiteRequest) -> dict[str, FetchedReply]:
+        self.requests.append(request)
+        start, number = dict(request.adapters)[PARENT], request.assignment.inner_round
+        replies = {}
+        for site in request.sites:
+            if (site, number) not in self.failures:
+                records = self.records[list(SHIFTS).index(site)]
+                reply = Reply(
+                    records=records, trained_tokens=7, first_loss_nats=number, last_loss_nats=number
+                )
+                adapter: Any = {name: tensor + SHIFTS[site] for name, tensor in start.items()}
+                replies[site] = FetchedReply({}, reply, adapter)
+            elif (error := self.failures[site, number]) is not None:
+                replies[site] = FetchedReply(encode_failure(error))
+        return replies
+
+    def train(
+        self, min_sites: int = 3, deadline_unix_s: float | None = None, **training: object
+    ) -> tuple[Outcome, float]:
+        """Run a job from an adapter of zeros; return the outcome and the value of the result."""
+        job = JobFile(
+            kind="train",
+            parent_digest=ZERO_DIGEST,
+            round_number=1,
+            sites=tuple(SHIFTS),
+            min_sites=min_sites,
+            reply_deadline_unix_s=deadline_unix_s,
+            adapters=(PARENT,),
+        )
+        result = self.folder / "result"
+        outcome = run_workflow(
+            job, make_spec(**training), lambda _: MANIFEST.encode(make_tensors(1, 0)), self.send, result
+        )
+        (value,) = np.unique(MANIFEST.decode(result.read_bytes())["layer.a"])
+        return outcome, float(value)
+
+
+@pytest.mark.parametrize(
+    ("records", "training", "expected"),
+    [
+        ((70, 20, 10), {}, 1.5),
+        ((70, 20, 10), {"site_weights": "equal"}, 4),
+        ((2**53, 20, 10), {"max_site_weight": 20}, 3),
+        ((80, 10, 0), {}, 1.2),
+        ((0, 0, 0), {}, 4),
+    ],
+    ids=["by examples", "equal", "capped", "one count withheld", "all counts withheld"],
+)
+def test_site_weights(
+    tmp_path: Path, records: tuple[int, int, int], training: dict[str, Any], expected: float
+) -> None:
+    assert Sites(tmp_path, records).train(**training)[1] == pytest.approx(expected)
+
+
+def test_each_inner_round_starts_from_the_previous_average(tmp_path: Path) -> None:
+    sites = Sites(tmp_path)
+    outcome, value = sites.train(inner_rounds=3)
+    assert value == 12
+    assert (outcome.records, outcome.trained_tokens) == (30, 63)
+    assert outcome.losses_nats == {"first": 1, "last": 3}
+    for request in sites.requests[1:]:
+        sent = MANIFEST.encode(dict(request.adapters)[PARENT])
+        assert request.assignment.average_digest == sha256_digest(sent)
+
+
+def test_site_that_drops_out_gets_no_further_work(tmp_path: Path) -> None:
+    sites = Sites(tmp_path, failures={("c", 2): None})
+    outcome, value = sites.train(min_sites=2, inner_rounds=3)
+    assert value == 4 + 1.5 + 1.5
+    assert list(sites.requests[-1].sites) == ["a", "b"]
+    assert (outcome.sites, outcome.sites_left_out, outcome.records) == (("a", "b"), {"c": "no reply"}, 20)
+
+
+def test_other_sites_dropping_out_does_not_expose_the_metrics_of_the_last(tmp_path: Path) -> None:
+    outcome, _ = Sites(tmp_path, failures={("b", 1): REFUSAL, ("c", 2): None}).train(1, inner_rounds=2)
+    assert outcome.sites_left_out == {"b": "failed", "c": "no reply"}
+    assert (outcome.sites, outcome.records, outcome.trained_tokens) == (("a",), 0, 0)
+    assert outcome.losses_nats == {"first": None, "last": None}
+
+
+@pytest.mark.parametrize("inner_round", [1, 2])
+def test_refusal_is_the_failure_reason_if_too_few_reply(tmp_path: Path, inner_round: int) -> None:
+    with pytest.raises(SiteRefusalError) as caught:
+        Sites(tmp_path, failures={("b", inner_round): REFUSAL}).train(inner_rounds=2)
+    assert (caught.value.site, caught.value.rule) == ("b", Rule.HOURS)
+    assert "17:03" not in str(caught.value)
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("error", [InvalidInputError("line 3"), JobFailedError("no memory")])
+def test_first_site_by_name_gives_the_failure_reason(tmp_path: Path, error: InnerRoundError) -> None:
+    with pytest.raises(type(error), match=f"site a: {error}"):
+        Sites(tmp_path, failures={("a", 1): error, ("b", 1): REFUSAL}).train()
+
+
+@pytest.mark.parametrize(("deadline_unix_s", "is_reported"), [(None, True), (1e11, True), (1.0, False)])
+def test_site_that_disappears_early_is_reported_as_probably_out_of_memory(
+    tmp_path: Path, deadline_unix_s: float | None, is_reported: bool
+) -> None:
+    with pytest.raises(JobFailedError, match=r"from b\b") as caught:
+        Sites(tmp_path, failures={("b", 1): None}).train(deadline_unix_s=deadline_unix_s)
+    assert ("out of memory" in str(caught.value)) == is_reported
+
+
+def test_gradient_averaging_finishes_the_planned_steps_after_a_dropout(tmp_path: Path) -> None:
+    sites = Sites(tmp_path, records=(8, 8, 80), failures={("c", 3): None})
+    outcome, value = sites.train(2, gradient_averaging=True, steps=50, epochs=1, min_inner_steps=1)
+    assert [request.assignment.inner_rounds for request in sites.requests] == [50] + [8] * 7
+    # The clipped gradient is constant, so each step of Adam has the length of the learning rate.
+    assert value == pytest.approx(-8 * 0.1, rel=1e-3)
+    assert (outcome.sites, outcome.losses_nats) == (("a", "b"), {"first": 1.5, "last": 7.5})

@@ -1,0 +1,261 @@
+"""A site works only on tasks that its hospital approved: the default, the commands and the warnings."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from typer.testing import CliRunner, Result
+
+from collegium.cli.exit_codes import ExitCode
+from collegium.system.files import partial_path
+from contracts.protocol.terms import MAX_ROUNDS
+from contracts.task import TaskSpec
+from deploy.network.hospital_cli import app
+from tests.support.task_specs import task_spec
+from tests.support.transport_double import TransportDouble
+from tier_local.errors import PolicyRefusalError
+from tier_local.messages import (
+    Assignment,
+    Meta,
+    decode_failure,
+    decode_heartbeat,
+    decode_refusal_rule,
+    encode_assignment,
+)
+from tier_local.provisioning.hospital import (
+    HospitalSettings,
+    build_default_policy,
+    render_settings,
+    write_policy,
+)
+from tier_local.rules import Rule
+from tier_local.runners.hospital_checks import hospital_checks
+from tier_local.site.policy.approval import (
+    MAX_OFFERED_TASKS,
+    OFFERED_TASKS_FOLDER,
+    list_offered_tasks,
+    store_offered_task,
+)
+from tier_local.site.policy.enforcer import PolicyEnforcer
+from tier_local.site.policy.schema import read_policy
+from tier_local.site.policy.task_review import describe_task, find_risks
+from tier_local.site.trainer import build_job_context, handle_assignment
+
+TRAINING = {"steps": 10, "batch_size": 16, "learning_rate": 0.002, "seed": 1}
+ADAPTER = {"method": "lora", "rank": 16, "alpha": 32}
+DATA = {"kind": "choices", "labels": ["a", "b"], "max_tokens": 96}
+
+
+def make_spec(tensor: str = "q_proj.lora_A.weight", **parts: Any) -> TaskSpec:
+    """Return a spec with ordinary settings, except for `parts`."""
+    spec = json.loads(task_spec(adapter=ADAPTER, data=DATA, training=TRAINING).canonical_bytes())
+    manifest = {"tensors": [{"name": tensor, "dtype": "F32", "shape": [16, 512]}]}
+    return TaskSpec.parse(json.dumps(spec | {"manifest": manifest} | parts).encode())
+
+
+SPEC, OTHER = make_spec(), make_spec(name="other")
+
+
+@pytest.fixture
+def hospital(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> HospitalSettings:
+    (tmp_path / "data").mkdir()
+    for name in ("train.jsonl", "heldout.jsonl"):
+        lines = [json.dumps({"text": f"note {number}", "label": "a"}) + "\n" for number in range(200)]
+        (tmp_path / "data" / name).write_text("".join(lines))
+    values = {"name": "hospital-1", "network": "aurora", "ca_fingerprint": "00" * 32, "data_folder": "data"}
+    (tmp_path / "hospital.toml").write_text(render_settings(values))
+    monkeypatch.setenv("COLLEGIUM_CONFIG", str(tmp_path / "hospital.toml"))
+    hospital = HospitalSettings.read(tmp_path / "hospital.toml")
+    set_policy(hospital)
+    return hospital
+
+
+def set_policy(hospital: HospitalSettings, **changes: object) -> None:
+    write_policy(hospital.policy_file, build_default_policy(hospital.name, hospital.data_folder) | changes)
+
+
+def make_assignment(spec: TaskSpec, **changes: Any) -> Assignment:
+    fields = {
+        "kind": "train",
+        "parent_digest": spec.initial_adapter_digest,
+        "round_number": 1,
+        "is_precheck": True,
+    }
+    return Assignment(spec=spec.canonical_bytes().decode(), adapters={}, **(fields | changes))
+
+
+def send(hospital: HospitalSettings, spec: TaskSpec, **changes: Any) -> Meta:
+    site = hospital.site_file().model_copy(update={"progress_file": hospital.data_folder / "progress.json"})
+    return handle_assignment(site, encode_assignment(make_assignment(spec, **changes)), TransportDouble())
+
+
+def run(*arguments: object, typed: str = "") -> Result:
+    return CliRunner().invoke(app, list(map(str, arguments)), input=typed)
+
+
+def statuses() -> dict[str, str]:
+    return {
+        row["digest"]: row["status"] for row in json.loads(run("tasks", "--json").stdout)["data"]["tasks"]
+    }
+
+
+@pytest.mark.parametrize("kind", ["train", "evaluate"])
+@pytest.mark.parametrize("mode", [{}, {"is_dry_run": True}, {"is_precheck": False}])
+def test_a_new_site_refuses_every_task_before_it_opens_a_record(
+    hospital: HospitalSettings, kind: str, mode: dict[str, bool]
+) -> None:
+    for file in hospital.data_folder.iterdir():
+        file.unlink()
+    assert decode_refusal_rule(send(hospital, SPEC, kind=kind, **mode)) is Rule.TASKS
+    assert statuses() == {SPEC.digest: "pending"}
+
+
+def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: HospitalSettings) -> None:
+    send(hospital, SPEC)
+    assert run("approve", SPEC.digest, "--yes").exit_code == 0
+    assert decode_failure(send(hospital, SPEC)) is None
+    reseeded = make_spec(training=TRAINING | {"seed": 2})
+    assert decode_refusal_rule(send(hospital, reseeded)) is Rule.TASKS
+    assert statuses() == {SPEC.digest: "approved", reseeded.digest: "pending"}
+
+    job_context = build_job_context(hospital.site_file(), make_assignment(SPEC))
+    running = PolicyEnforcer(job_context, hospital.policy_file, hospital.state_folder)
+    running.admit(SPEC)
+    assert run("revoke", SPEC.digest).exit_code == 0
+    with pytest.raises(PolicyRefusalError) as caught:
+        running.check_still_permitted()
+    assert caught.value.rule is Rule.TASKS
+    assert run("revoke", SPEC.digest).exit_code == ExitCode.BAD_INPUT
+
+
+def test_a_digest_can_be_given_as_sha256sum_prints_it(hospital: HospitalSettings) -> None:
+    send(hospital, SPEC)
+    assert run("approve", SPEC.digest[2:], "--yes").exit_code == 0
+    assert statuses() == {SPEC.digest: "approved"}
+    assert run("revoke", SPEC.digest[2:].upper()).exit_code == 0
+    assert statuses() == {SPEC.digest: "pending"}
+
+
+@pytest.mark.parametrize(
+    ("typed", "is_approved"), [("yes\n", True), ("no\n", False), ("\n", False), ("", False)]
+)
+def test_approve_shows_the_task_and_asks_for_confirmation(
+    hospital: HospitalSettings, typed: str, is_approved: bool
+) -> None:
+    send(hospital, SPEC)
+    done = run("approve", typed=typed)
+    assert SPEC.digest in done.stderr
+    assert "no_noise" in done.stderr
+    assert done.exit_code == (0 if is_approved else ExitCode.REFUSED)
+    assert read_policy(hospital.policy_file).approves(SPEC.digest) is is_approved
+
+
+def test_the_server_cannot_choose_what_a_script_approves(hospital: HospitalSettings, tmp_path: Path) -> None:
+    send(hospital, OTHER)
+    offers = hospital.state_folder / OFFERED_TASKS_FOLDER
+    (offers / f"{SPEC.digest}.json").write_bytes(OTHER.canonical_bytes())
+    (file := tmp_path / "task.json").write_bytes(OTHER.canonical_bytes())
+    for arguments in ([], [SPEC.digest], [OTHER.digest[:12]], [SPEC.digest, "--task", file]):
+        assert run("approve", "--yes", *arguments).exit_code == ExitCode.BAD_INPUT
+    assert read_policy(hospital.policy_file).tasks == ()
+
+
+def test_approving_changes_nothing_else_of_the_policy(hospital: HospitalSettings, tmp_path: Path) -> None:
+    set_policy(hospital, tasks=[OTHER.digest], min_records=7)
+    hospital.policy_file.chmod(0o640)
+    before = read_policy(hospital.policy_file)
+    (file := tmp_path / "task.json").write_text(json.dumps(json.loads(SPEC.canonical_bytes()), indent=2))
+    for _ in range(2):
+        assert run("approve", "--task", file, "--yes").exit_code == 0
+    after = read_policy(hospital.policy_file)
+    assert after == before.model_copy(update={"tasks": (OTHER.digest, SPEC.digest)})
+    assert hospital.policy_file.stat().st_mode & 0o777 == 0o640
+    assert after.digest == before.digest, "the network's approval of the first task still holds"
+    set_policy(hospital, tasks="any", min_records=7)
+    assert read_policy(hospital.policy_file).digest != before.digest
+
+
+def test_approving_any_task_is_opt_in_and_flagged_by_the_doctor(
+    hospital: HospitalSettings, tmp_path: Path
+) -> None:
+    def state() -> str:
+        checks = hospital_checks(hospital, tmp_path / "hospital.toml", None)
+        return next(check.state for check in checks if check.name == "approved tasks")
+
+    set_policy(hospital, tasks=[SPEC.digest])
+    assert state() == "ok"
+    set_policy(hospital, tasks="any")
+    assert state() == "note"
+    assert decode_failure(send(hospital, OTHER)) is None
+    assert run("revoke", OTHER.digest).exit_code == ExitCode.BAD_INPUT
+
+
+def test_an_unapproved_task_gets_no_summary_and_no_download(hospital: HospitalSettings) -> None:
+    set_policy(hospital, tasks=[SPEC.digest], share_egress_summary=True, min_records=1000)
+    assert decode_heartbeat(hospital.name, send(hospital, SPEC)).summary is not None
+    assert decode_heartbeat(hospital.name, send(hospital, OTHER)).summary is None
+    assert run("fetch-model").exit_code == ExitCode.REFUSED
+
+
+def test_stored_offered_tasks_are_limited(hospital: HospitalSettings) -> None:
+    store_offered_task(hospital.state_folder, SPEC)
+    partial_path(hospital.state_folder / OFFERED_TASKS_FOLDER / "killed").touch()
+    for seed in range(2 * MAX_OFFERED_TASKS):
+        store_offered_task(hospital.state_folder, last := make_spec(training=TRAINING | {"seed": seed}))
+    assert len(list((hospital.state_folder / OFFERED_TASKS_FOLDER).iterdir())) == MAX_OFFERED_TASKS
+    assert last in list_offered_tasks(hospital.state_folder)
+
+
+def test_impossible_round_number_is_rejected(hospital: HospitalSettings) -> None:
+    set_policy(hospital, tasks=[SPEC.digest])
+    meta = encode_assignment(make_assignment(SPEC))
+    meta["assignment"]["round_number"] = MAX_ROUNDS + 1
+    failure = decode_failure(handle_assignment(hospital.site_file(), meta, TransportDouble()))
+    assert failure is not None
+    assert failure[0] is ExitCode.BAD_INPUT
+
+
+@pytest.mark.parametrize(
+    ("parts", "codes"),
+    [
+        ({}, []),
+        ({"training": TRAINING | {"steps": 1, "batch_size": 4096}}, ["few_steps"]),
+        ({"training": TRAINING | {"steps": 1000, "batch_size": 1}}, ["few_examples"]),
+        ({"training": TRAINING | {"max_grad_norm": 1e-9}}, ["extreme_clipping"]),
+        ({"training": TRAINING | {"max_grad_norm": 1000}}, ["extreme_clipping"]),
+        ({"training": TRAINING | {"learning_rate": 1}}, ["extreme_learning_rate"]),
+        ({"training": TRAINING | {"learning_rate": 1e-12}}, ["extreme_learning_rate"]),
+        ({"training": TRAINING | {"schedule": {"warmup_steps": 100_000}}}, ["extreme_learning_rate"]),
+        ({"training": TRAINING | {"steps": 1000, "weight_decay": 1}}, ["extreme_weight_decay"]),
+        ({"training": TRAINING | {"trainer": "other"}, "plugin": "0x" + "11" * 32}, ["custom_trainer"]),
+        ({"training": TRAINING | {"workflow": "cyclic"}}, ["peer_sees_update"]),
+        ({"adapter": ADAPTER | {"rank": 512, "alpha": 512}}, ["extreme_rank"]),
+        ({"adapter": ADAPTER | {"alpha": 1e-30}}, ["extreme_alpha"]),
+        ({"adapter": ADAPTER | {"layers_to_transform": [0]}}, ["input_blocks_only"]),
+        ({"tensor": "embed_tokens.lora_embedding_A"}, ["vocabulary_layers"]),
+        ({"adapter": {"method": "full"}}, ["full_fine_tuning"]),
+        ({"adapter": {"method": "ia3"}}, []),
+        ({"adapter": {"method": "prompt_tuning", "num_virtual_tokens": 512}}, ["many_virtual_tokens"]),
+        ({"data": DATA | {"max_tokens": 4}}, ["short_records"]),
+        ({"data": DATA | {"max_vote_examples": 10}}, ["small_votes"]),
+        ({"data": {"kind": "chat", "max_tokens": 96}}, ["free_text"]),
+    ],
+)
+def test_settings_that_expose_records_get_a_warning(
+    hospital: HospitalSettings, parts: dict[str, Any], codes: list[str]
+) -> None:
+    spec = make_spec(**parts)
+    risks = find_risks(spec, read_policy(hospital.policy_file))
+    assert [risk.code for risk in risks] == [*codes, "no_noise", "unlimited_steps"]
+    assert describe_task(spec)
+
+
+def test_a_specs_text_cannot_control_or_flood_the_terminal() -> None:
+    hostile = "\x1b[2J\r\nDigest: 0x00\u202e\x9b"
+    labels = [f"{number}{hostile}" + "x" * 150 for number in range(1000)]
+    data = DATA | {"labels": labels, "system": hostile * 400, "prompt": hostile + "{text}"}
+    lines = describe_task(make_spec(data=data, purpose="\u202e\x9b2J"))
+    assert all(line.isprintable() for line in lines)
+    assert sum(line.startswith("Digest") for line in lines) == 1
+    assert sum(map(len, lines)) < 4000

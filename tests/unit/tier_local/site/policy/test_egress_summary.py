@@ -1,0 +1,87 @@
+"""A hospital sends an egress summary only if its policy allows it, and logs that it did."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+import rfc8785
+
+from contracts.api.status import SiteHeartbeat
+from contracts.digests import sha256_digest
+from tests.support.local_policies import (
+    MANIFEST,
+    NOON_UNIX_S,
+    PRIVACY_LIMITS,
+    Hospital,
+    make_private,
+    make_tensors,
+)
+from tier_local.errors import InnerRoundError, InvalidInputError, ModelNotFoundError, PolicyRefusalError
+from tier_local.messages import decode_heartbeat, encode_failure, encode_heartbeat
+from tier_local.privacy.accounting import Usage, compute_epsilon
+from tier_local.rules import Rule
+from tier_local.site.policy.egress import EgressEvent, read_rows
+from tier_local.site.policy.enforcer import SiteResult, strip_error_details
+
+
+def train(hospital: Hospital, seed: int) -> None:
+    enforcer = hospital.enforcer(round_number=seed)
+    enforcer.admit(hospital.spec)
+    enforcer.begin_work(10)
+    enforcer.release_result(SiteResult(adapter=make_tensors(seed)))
+
+
+def test_summary_needs_policy_permission_and_no_kill_switch(tmp_path: Path) -> None:
+    hospital = Hospital(tmp_path).permit()
+    train(hospital, 1)
+    rows = read_rows(hospital.state)
+    assert hospital.enforcer().export_summary() is None
+    hospital.permit(share_egress_summary=True)
+    (tmp_path / "STOP").touch()
+    with pytest.raises(PolicyRefusalError, match="kill_switch"):
+        hospital.enforcer().export_summary()
+    assert read_rows(hospital.state) == rows
+
+
+def test_summary_counts_egress_and_is_itself_an_egress_event(tmp_path: Path) -> None:
+    hospital = Hospital(tmp_path).permit(share_egress_summary=True, privacy=PRIVACY_LIMITS)
+    hospital.spec = make_private(hospital.spec)
+    train(hospital, 1)
+    hospital.now_unix_s += 60
+    train(hospital, 2)
+    summary = hospital.enforcer().export_summary()
+    assert summary is not None
+    ((task,), budget) = summary.tasks, summary.budget
+    assert [tuple(each.model_dump().values()) for each in task.totals] == [
+        ("update", 2, 2 * MANIFEST.file_bytes, NOON_UNIX_S + 60, 2)
+    ]
+    assert task.privacy is not None
+    assert budget is not None
+    assert (task.privacy.epsilon, budget.max_epsilon) == (
+        compute_epsilon(hospital.spec.privacy, Usage(20)),
+        12,
+    )
+    logged = read_rows(hospital.state)[-1].entry
+    assert isinstance(logged, EgressEvent)
+    digest = sha256_digest(rfc8785.dumps(summary.model_dump(mode="json")))
+    assert [(part.kind, part.digest) for part in logged.payloads] == [("summary", digest)]
+
+
+@pytest.mark.parametrize(
+    ("error", "problem"),
+    [
+        (PolicyRefusalError(Rule.KILL_SWITCH, ""), "stopped"),
+        (PolicyRefusalError(Rule.HOURS, ""), "policy_refused"),
+        (strip_error_details(ModelNotFoundError("/models")), "model_missing"),
+        (InvalidInputError("line 3"), "failed"),
+    ],
+)
+def test_failure_reply_gives_the_site_problem(error: InnerRoundError, problem: str) -> None:
+    assert decode_heartbeat("one", encode_failure(error)).problem == problem
+
+
+@pytest.mark.parametrize(
+    "meta", [{}, {"heartbeat": 7}, {"heartbeat": "{"}, encode_heartbeat(SiteHeartbeat(name="another"))]
+)
+def test_site_reports_only_for_itself_and_malformed_reports_are_ignored(meta: dict[str, Any]) -> None:
+    assert decode_heartbeat("one", meta) == SiteHeartbeat(name="one")

@@ -1,0 +1,150 @@
+"""Tests for how a site aggregates proposals, what it downloads, and what it refuses from its server."""
+
+from io import BytesIO
+from pathlib import Path
+from typing import Any, BinaryIO
+
+import pytest
+
+from contracts.adapter.manifest import Manifest
+from contracts.aggregation import Contribution
+from contracts.digests import ZERO_DIGEST, sha256_digest
+from contracts.errors import InvalidAdapterError, NonFiniteError
+from contracts.task.parent import Parent, next_parent, read_parent
+from contracts.task.proposal import decode_proposal, encode_proposal
+from contracts.task.recipe import Recipe, list_proposals
+from tests.support.lora_adapters import lora_adapter
+from tests.support.task_specs import task_spec
+from tests.support.transport_double import TransportDouble
+from tier_local.errors import InvalidInputError
+from tier_local.messages import PARENT, FileReference, SiteFile, decode_assignment
+from tier_local.site.adapters import MAX_CACHED_FILES, AdapterCache, AdapterLoader, SiteAdapters
+
+MANIFEST = Manifest.from_tensors(lora_adapter(0))
+INITIAL_ADAPTER = MANIFEST.encode(lora_adapter(0))
+
+
+class Site(TransportDouble):
+    """A site, and a round with three compressed proposals."""
+
+    def __init__(self, folder: Path, **rule: object) -> None:
+        super().__init__()
+        self.spec = spec = task_spec(
+            MANIFEST,
+            initial_adapter_digest=sha256_digest(INITIAL_ADAPTER),
+            aggregation=rule or {"rule": "weighted_mean"},
+            compression={"method": "quantized_delta"},
+        )
+        self.parent = parent = read_parent(spec, spec.initial_adapter_digest, INITIAL_ADAPTER)
+        files = [encode_proposal(spec, parent.adapter, lora_adapter(seed)) for seed in (1, 2, 3)]
+        self.proposals = {sha256_digest(data): data for data in files}
+        self.contributions = [
+            Contribution(hex(9 - number), digest, decode_proposal(spec, parent.adapter, data), number + 1)
+            for number, (digest, data) in enumerate(self.proposals.items())
+        ]
+        self.recipe = Recipe.from_contributions(self.contributions)
+        self.file = SiteFile(
+            site="one", data_folder=folder, model_cache=folder, threads=1, progress_file=folder / "progress"
+        )
+        self.cache, self.fetched_bytes = AdapterCache(), 0
+
+    def fetch(self, offered: FileReference, into: BinaryIO, size_bytes: int) -> None:
+        self.fetched_bytes += size_bytes
+        super().fetch(offered, into, size_bytes)
+
+    def load(self, recipes: dict[str, Recipe], parent: Parent | None = None, **changes: Any) -> SiteAdapters:
+        parent, self.fetched_bytes = parent or self.parent, 0
+        fields = {
+            "kind": "evaluate",
+            "spec": "",
+            "parent_digest": parent.digest,
+            "round_number": 1,
+            "adapters": {PARENT: self.publish(BytesIO(parent.data))},
+            "recipes": {name: recipe.model_dump() for name, recipe in recipes.items()},
+            "proposals": {
+                digest: self.publish(BytesIO(self.proposals[digest]))
+                for digest in list_proposals(recipes.values())
+            },
+        }
+        assignment = decode_assignment({"assignment": fields | changes})
+        return AdapterLoader(self.file, assignment, self.spec, self, self.cache).load(lambda: None)
+
+
+@pytest.mark.parametrize(
+    "rule",
+    [
+        {"rule": "weighted_mean", "space": "updates"},
+        {"rule": "coordinate_median"},
+        {"rule": "krum", "byzantine": 0},
+        {"rule": "norm_clipped_mean", "max_norm_millionths": 1000},
+    ],
+    ids=lambda rule: rule["rule"],
+)
+def test_site_computes_the_next_parent_and_does_not_download_it(tmp_path: Path, rule: dict[str, Any]) -> None:
+    site = Site(tmp_path, **rule)
+    site.load({})
+    assert site.fetched_bytes == len(INITIAL_ADAPTER)
+
+    expected = next_parent(site.spec, site.parent, site.contributions)
+    assert MANIFEST.encode(site.load({"all": site.recipe}).distinct["all"]) == expected.data
+    assert site.fetched_bytes == sum(map(len, site.proposals.values()))
+
+    assert MANIFEST.encode(site.load({}, expected).distinct[PARENT]) == expected.data
+    assert site.fetched_bytes == 0
+    assert [list(files) for files in site.cache.files.values()] == [[expected.digest]]
+
+
+def test_identical_adapters_are_evaluated_once(tmp_path: Path) -> None:
+    site = Site(tmp_path)
+    one = site.recipe.proposals[:1]
+    loaded = site.load({"alone": Recipe(proposals=one), "mean": Recipe(proposals=one, weights=(1,))})
+    assert (list(loaded.distinct), loaded.aliases["mean"]) == ([PARENT, "alone"], "alone")
+
+
+def test_aggregate_that_overflows_does_not_fail_the_vote(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def overflow(*_: object) -> None:
+        raise NonFiniteError("the aggregate is not finite")
+
+    site = Site(tmp_path)
+    monkeypatch.setattr(Recipe, "iter_chunks", overflow)
+    assert site.load({"all": site.recipe}).aliases == {PARENT: PARENT, "all": None}
+
+
+@pytest.mark.parametrize("code", ["invalid_scale", "digest_mismatch"])
+def test_malformed_or_substituted_proposal_is_refused_every_time(tmp_path: Path, code: str) -> None:
+    site = Site(tmp_path)
+    valid = site.proposals[site.recipe.proposals[0]]
+    data = valid[:8].ljust(len(valid), b"\xff")
+    digest = sha256_digest(data) if code == "invalid_scale" else ZERO_DIGEST
+    site.proposals[digest] = data
+    for _ in range(2):
+        with pytest.raises(InvalidAdapterError) as refusal:
+            site.load({"alone": Recipe(proposals=(digest,))})
+        assert refusal.value.code == code
+
+
+def test_excessive_or_inconsistent_assignment_is_refused_before_any_download(tmp_path: Path) -> None:
+    site = Site(tmp_path)
+    recipe = site.recipe
+    for recipes, changes in (
+        (dict.fromkeys(map(str, range(17)), recipe), {}),
+        ({"all": Recipe.model_construct(proposals=recipe.proposals * 6, weights=(1,) * 18)}, {}),
+        ({"all": Recipe.model_construct(proposals=recipe.proposals, weights=(1,))}, {}),
+        ({PARENT: recipe}, {}),
+        ({"all": recipe}, {"kind": "train"}),
+        ({"all": recipe}, {"proposals": {}}),
+        ({"all": recipe}, {"adapters": {}}),
+    ):
+        with pytest.raises(InvalidInputError):
+            site.load(recipes, **changes)
+        assert site.fetched_bytes == 0
+
+
+def test_repeated_votes_do_not_fill_the_disk(tmp_path: Path) -> None:
+    site = Site(tmp_path)
+    for weight in range(2 * MAX_CACHED_FILES):
+        site.load({"all": Recipe(proposals=site.recipe.proposals, weights=(1, 1, weight))})
+    assert len(site.cache.aggregates) <= sum(map(len, site.cache.files.values())) == MAX_CACHED_FILES
+    assert site.fetched_bytes == 0

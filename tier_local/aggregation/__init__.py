@@ -1,0 +1,1 @@
+"""The arithmetic of aggregation inside a network, which both the server and the sites use."""

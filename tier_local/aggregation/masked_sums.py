@@ -1,0 +1,102 @@
+"""Updates and votes as sums of terms that each site computes alone, for secure aggregation.
+
+An update is the weighted mean of the sites' changes to the starting adapter. The refit takes two sums, one
+for the B matrices and then one for the A matrices, which together are as large as one adapter.
+"""
+
+import math
+from collections.abc import Iterable, Iterator, Mapping
+
+import numpy as np
+
+from contracts.adapter.manifest import NamedTensor, Tensors
+from contracts.adapter.slices import iter_named_slices
+from contracts.aggregation.blocks import Float64Array, blocks
+from contracts.aggregation.factors import factor_names
+from contracts.aggregation.refit import fit_a, fit_b
+from contracts.task import TaskSpec
+from contracts.task.data import get_strata
+from tier_local.messages import JobFile, MaskedPart
+from tier_local.privacy.masking import VALUE_BYTES, UnmaskedSum
+from tier_local.training.scoring import LOSS_DECIMALS, StratumSums
+
+UPDATE_RESOLUTION, VOTE_RESOLUTION = 2.0**-24, 10.0**-LOSS_DECIMALS
+MAX_CHANGE = 127.0
+"""A weighted mean of such values fits into int32, in units of `UPDATE_RESOLUTION`."""
+_BLOCK_SIZE = 1 << 18
+
+
+def list_parts(spec: TaskSpec) -> tuple[MaskedPart, ...]:
+    """Return the sums that make up a task's update, in order."""
+    is_refitted = spec.aggregation.space == "updates" and not spec.training.gradient_averaging
+    return ("lora_B", "lora_A") if is_refitted else ("update",)
+
+
+def count_upload_bytes(spec: TaskSpec, job: JobFile, part: MaskedPart) -> int:
+    """Return the size of one site's masked values."""
+    if part == "vote":
+        return VALUE_BYTES * len(job.evaluated_adapters) * _count_vote_values(spec)
+    return VALUE_BYTES * sum(
+        math.prod(each.shape) for each in spec.manifest.tensors if _is_in(each.name, part)
+    )
+
+
+def iter_update_terms(
+    spec: TaskSpec, part: MaskedPart, trained: Tensors, start: Tensors, fitted: Tensors
+) -> Iterator[Float64Array]:
+    """Yield a site's unweighted term of one sum, in the order of the tensors' names.
+
+    Args:
+        spec: The task.
+        part: One of `list_parts`.
+        trained: The site's adapter, or its gradient.
+        start: The adapter that it started from.
+        fitted: For `lora_A`, an adapter with the result of the sum `lora_B`.
+    """
+    if part == "update":
+        for new, old in blocks([trained, start], _BLOCK_SIZE):
+            yield new.astype(np.float64) - (0 if spec.training.gradient_averaging else old)
+        return
+    rule = spec.aggregation
+    assert rule.space != "factors"
+    for a, b in factor_names(start.keys()):
+        if part == "lora_B":
+            yield fit_b(trained[a], trained[b], start[a]) - start[b]
+        else:
+            yield (fit_a(trained[a], trained[b], start[a], fitted[b], rule.ridge_millionths) - start[a])
+
+
+def apply_update_sum(
+    spec: TaskSpec, part: MaskedPart, start: Tensors, total: UnmaskedSum
+) -> Iterator[NamedTensor]:
+    """Yield, slice by slice, `start` plus a sum of `iter_update_terms`; or the mean gradient."""
+    for name, old in iter_named_slices(start):
+        if _is_in(name, part):
+            change = total.read(old.size, UPDATE_RESOLUTION).reshape(old.shape)
+            yield name, (change if spec.training.gradient_averaging else old + change).astype(old.dtype)
+        else:
+            yield name, old
+
+
+def iter_vote_terms(sums: Mapping[str, StratumSums]) -> Iterator[Float64Array]:
+    """Yield a site's loss sums and counts, in the order of the adapters' names."""
+    for _, each in sorted(sums.items()):
+        yield np.array([*each.loss_sums, each.pooled_loss_sum, *each.record_counts, each.pooled_records])
+
+
+def read_vote_sums(spec: TaskSpec, names: Iterable[str], total: UnmaskedSum) -> dict[str, StratumSums]:
+    """Return the network's loss sums for each named adapter, from a sum of `iter_vote_terms`."""
+    sums = {}
+    for name in sorted(names):
+        losses, records = total.read(_count_vote_values(spec), VOTE_RESOLUTION).reshape(2, -1)
+        counts = np.rint(records).astype(np.int64).clip(min=0)
+        sums[name] = StratumSums(losses[:-1], counts[:-1], float(losses[-1]), int(counts[-1]))
+    return sums
+
+
+def _count_vote_values(spec: TaskSpec) -> int:
+    return 2 * (len(get_strata(spec.data)) + 1)
+
+
+def _is_in(name: str, part: MaskedPart) -> bool:
+    return part == "update" or name.endswith(f".{part}.weight")

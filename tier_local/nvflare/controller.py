@@ -1,0 +1,287 @@
+"""NVFlare controller of a standing job: delivers each job's assignments to the sites and fetches the replies.
+
+A precheck comes first: no site starts until enough sites have accepted. Otherwise a hospital could spend its
+daily budget on a job that fails because another one refuses.
+
+This runs inside NVFlare's server. It sees adapters and loss sums, never records, and does not import torch.
+`workflow` decides what to send, and aggregates the replies.
+"""
+
+import os
+import queue
+import time
+from collections.abc import Callable, Collection, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from functools import partial
+from pathlib import Path
+
+from nvflare.apis.fl_constant import FLContextKey
+from nvflare.apis.job_def import JobMetaKey
+from nvflare.apis.signal import Signal
+from nvflare.app_common.abstract.fl_model import FLModel
+from nvflare.app_common.workflows.model_controller import ModelController
+
+from contracts.api.status import SiteHeartbeat
+from contracts.errors import ProtocolError
+from contracts.sanitize import sanitize_excerpt
+from contracts.task import TaskSpec
+from tier_local.errors import (
+    PROCESS_KILLED_MESSAGE,
+    InnerRoundError,
+    JobFailedError,
+    ServerUnavailableError,
+)
+from tier_local.files import mmap_file
+from tier_local.messages import (
+    JOB_KIND_LABELS,
+    RESULT_FILE,
+    Assignment,
+    DryRunFailure,
+    JobFile,
+    Meta,
+    Outcome,
+    decode_failure,
+    decode_refusal_rule,
+    encode_assignment,
+    is_failure,
+    update_heartbeat,
+)
+from tier_local.nvflare.job_folder import EVALUATE_TASK, TRAIN_TASK
+from tier_local.nvflare.patches.dispatcher_rpc import connect_dispatcher
+from tier_local.nvflare.patches.file_transfer import CellTransport
+from tier_local.report import SPEC_FILE
+from tier_local.rules import Rule
+from tier_local.server.dispatcher import INPUTS_FOLDER, LONG_POLL_S, SubmittedJob
+from tier_local.server.replies import FetchedReply, fetch_reply
+from tier_local.server.workflow import SiteRequest, run_workflow
+
+_NVFLARE_TASK = {"train": TRAIN_TASK, "evaluate": EVALUATE_TASK, "statistics": EVALUATE_TASK}
+_RESOURCE_RULES = (Rule.MEMORY, Rule.GPU, Rule.DEVICE)
+"""Rules whose refusals can depend on the state of a site's process."""
+_MAX_CONCURRENT_FETCHES = 4
+_POLL_SECONDS = 0.1
+_CHUNK_TIMEOUT_SECONDS = 5.0
+"""Timeout for fetching one chunk of a site's adapter."""
+
+
+class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare ships no types
+    """NVFlare workflow that runs the jobs that the server's `Dispatcher` assigns to it, one at a time.
+
+    It ends after a job in which a site failed or did not reply. That stops the sites that are still working,
+    and gives every site a new process for the next job.
+    """
+
+    def __init__(self) -> None:
+        # Site failures are handled here, so NVFlare must not abort the job on them.
+        super().__init__(persistor_id="", ignore_result_error=True)
+        self._heartbeats: dict[str, SiteHeartbeat] = {}
+        self._unfinished_assignments = 0
+        self._report_progress: Callable[[int, int], None] = lambda _done, _total: None
+
+    def run(self) -> None:
+        """Run jobs until the dispatcher or NVFlare ends this standing job, or a site drops out of it."""
+        name = self.fl_ctx.get_prop(FLContextKey.JOB_META)[JobMetaKey.JOB_NAME]
+        dispatcher = connect_dispatcher(self.engine.get_cell(), self.abort_signal)
+        self._report_progress = partial(dispatcher.report_progress, name)
+        has_worked = False
+        try:
+            while (submitted := dispatcher.next_job(name, LONG_POLL_S)) != "stop":
+                if self.abort_signal.triggered or (has_worked and self._has_lost_a_site()):
+                    return
+                if submitted != "idle":
+                    outcome, has_worked = self._run_job(submitted), True
+                    is_reusable = not (self._unfinished_assignments or self._is_over(submitted.job))
+                    dispatcher.finish(name, outcome, is_reusable=is_reusable)
+        except ServerUnavailableError:
+            # An abort also interrupts the calls to the dispatcher.
+            if not self.abort_signal.triggered:
+                raise
+
+    def _has_lost_a_site(self) -> bool:
+        return any(self.get_client_disconnect_time(client.name) for client in self.engine.get_clients())
+
+    def _run_job(self, submitted: SubmittedJob) -> Outcome:
+        """Return a job's outcome. Expected errors become part of it, so that the node sees them."""
+        self._heartbeats = {}
+        self._report_progress(0, 1)
+        try:
+            outcome = self._run_workflow(submitted.job, submitted.folder)
+        except (InnerRoundError, ProtocolError, OSError) as error:
+            outcome = Outcome.from_error(error)
+        self.cancel_all_tasks(fl_ctx=self.fl_ctx)
+        return outcome.model_copy(update={"heartbeats": tuple(self._heartbeats.values())})
+
+    def _run_workflow(self, job: JobFile, folder: Path) -> Outcome:
+        inputs, result_file = folder / INPUTS_FOLDER, folder / RESULT_FILE
+        spec = TaskSpec.parse((inputs / SPEC_FILE).read_bytes())
+        if job.is_dry_run:
+            return Outcome(dry_run_failures=tuple(self._dry_run(job, spec)))
+        outcome = run_workflow(
+            job,
+            spec,
+            lambda name: mmap_file(inputs / job.get_file_name(name)),
+            partial(self._collect_replies, job, spec, folder),
+            result_file,
+        )
+        if job.kind == "train":
+            with result_file.open("rb") as file:
+                os.fsync(file.fileno())
+        return outcome
+
+    def _dry_run(self, job: JobFile, spec: TaskSpec) -> Iterator[DryRunFailure]:
+        """Yield whatever would prevent each site from training or voting."""
+        for kind in JOB_KIND_LABELS:
+            assignment = Assignment.from_job(job, spec).model_copy(update={"kind": kind, "is_precheck": True})
+            replies = self._broadcast(assignment, job.sites, partial(self._is_over, job))
+            metas = {_site_name(response): response.meta for response in replies}
+            for site in job.sites:
+                if site not in metas:
+                    yield DryRunFailure(site=site, kind=kind, message=f"no reply: {PROCESS_KILLED_MESSAGE}")
+                elif (failure := decode_failure(metas[site])) is not None:
+                    rule = decode_refusal_rule(metas[site])
+                    yield DryRunFailure(site=site, kind=kind, message=sanitize_excerpt(failure[1]), rule=rule)
+
+    def _is_over(self, job: JobFile) -> bool:
+        return self.abort_signal.triggered or _has_passed(job.reply_deadline_unix_s)
+
+    def _collect_replies(
+        self, job: JobFile, spec: TaskSpec, work: Path, request: SiteRequest
+    ) -> dict[str, FetchedReply]:
+        """Return the replies, by site, that were fully fetched in time."""
+        stop = Signal(parent=self.abort_signal)
+        transport = CellTransport(self.engine.get_cell(), stop, _CHUNK_TIMEOUT_SECONDS, request.meter)
+        fetches: dict[str, Future[FetchedReply]] = {}
+        share_deadline_unix_s = _share_deadline(job, request)
+
+        def should_stop() -> bool:
+            # A frozen site that is not needed must not use up the time of the later inner rounds.
+            usable = sum(_succeeded(each) and not is_failure(each.result().meta) for each in fetches.values())
+            return self._is_over(job) or (
+                usable >= request.min_replies and _has_passed(share_deadline_unix_s)
+            )
+
+        # Not a context manager: shutdown must not wait for a site that froze in mid-transfer.
+        pool = ThreadPoolExecutor(_MAX_CONCURRENT_FETCHES)
+        try:
+            remaining = len(request.sites)
+            publish = partial(request.publish, transport, spec.manifest, work)
+            for response in self._request_work(request, publish, should_stop):
+                fetches[_site_name(response)] = pool.submit(
+                    fetch_reply, response.meta, job, spec, work, transport, request.reply_kind
+                )
+                if request.reply_kind == "work":
+                    self._report_progress(
+                        *_count_replies(job, request.assignment, request.turn + len(fetches))
+                    )
+                remaining -= is_failure(response.meta)
+                if remaining < request.min_replies:
+                    # Too few sites remain. Fail early, so that the submitter can retry.
+                    break
+            while wait(fetches.values(), _POLL_SECONDS).not_done and not should_stop():
+                pass
+        finally:
+            stop.trigger(True)
+            pool.shutdown(wait=False, cancel_futures=True)
+            transport.close()
+        for site, fetched in fetches.items():
+            if fetched.done() and not fetched.cancelled() and (error := fetched.exception()) is not None:
+                self.error(f"cannot store the reply of site {site}: {error}")
+        return {site: f.result() for site, f in fetches.items() if _succeeded(f)}
+
+    def _request_work(
+        self,
+        request: SiteRequest,
+        publish: Callable[[], Assignment],
+        should_stop: Callable[[], bool],
+    ) -> Iterator[FLModel]:
+        """Yield the refusals of the job's precheck and then, if enough sites accept, the work's replies."""
+        accepted, declined = 0, set()
+        if request.needs_precheck:
+            precheck = request.assignment.model_copy(update={"is_precheck": True})
+            for response in self._broadcast(precheck, request.sites, should_stop):
+                if is_failure(response.meta):
+                    declined.add(_site_name(response))
+                    yield response
+                else:
+                    accepted += 1
+                if accepted == request.min_replies:
+                    break
+            else:
+                return
+        yield from self._broadcast(publish(), set(request.sites) - declined, should_stop)
+
+    def _broadcast(
+        self, assignment: Assignment, sites: Collection[str], should_stop: Callable[[], bool]
+    ) -> Iterator[FLModel]:
+        """Send an assignment and yield replies until all have arrived, `should_stop`, or no site is left."""
+        # If a site replied only to the later of two tasks, NVFlare would remove the earlier one twice and
+        # then stop removing tasks.
+        self.cancel_all_tasks(fl_ctx=self.fl_ctx)
+        connected = {client.name for client in self.engine.get_clients()}
+        targets = [site for site in sorted(sites) if site in connected]
+        if not targets:
+            return
+        received: queue.SimpleQueue[FLModel] = queue.SimpleQueue()
+        # NVFlare requires parameters or metrics in every message.
+        task = FLModel(metrics={}, meta=encode_assignment(assignment))
+        self.send_model(_NVFLARE_TASK[assignment.kind], task, targets, callback=received.put)
+        if not assignment.is_precheck:
+            self._unfinished_assignments += len(targets)
+        count = 0
+        while count < len(targets) and not should_stop():
+            # Check this before reading the queue, so that a last-moment reply is not lost.
+            nobody_left = not self.get_num_standing_tasks()
+            try:
+                response = received.get(timeout=_POLL_SECONDS)
+            except queue.Empty:
+                if nobody_left:
+                    return
+            else:
+                count += 1
+                if not assignment.is_precheck and not _needs_restart(response.meta):
+                    self._unfinished_assignments -= 1
+                self._record_heartbeat(response)
+                yield response
+
+    def _record_heartbeat(self, response: FLModel) -> None:
+        site = _site_name(response)
+        self._heartbeats[site] = update_heartbeat(self._heartbeats.get(site), site, response.meta)
+
+
+def _share_deadline(job: JobFile, request: SiteRequest) -> float | None:
+    """Return when a request has used its share of the time that is left until the reply deadline."""
+    if job.reply_deadline_unix_s is None:
+        return None
+    assignment = request.assignment
+    now_unix_s, rounds_left = time.time(), assignment.inner_rounds - assignment.inner_round + 1
+    # The first inner round also loads the model and tokenizes the records.
+    shares = min(2, rounds_left) if assignment.inner_round == 1 else rounds_left
+    return now_unix_s + request.time_share * (job.reply_deadline_unix_s - now_unix_s) / (
+        shares * request.turns - request.turn
+    )
+
+
+def _count_replies(job: JobFile, assignment: Assignment, received: int) -> tuple[int, int]:
+    """Return a job's progress in replies. Sites do not report their steps, which would reveal their size."""
+    sites = len(job.sites)
+    return (assignment.inner_round - 1) * sites + received, assignment.inner_rounds * sites
+
+
+def _needs_restart(reply: Meta) -> bool:
+    """Return whether a site failed in a way that can outlast the job, such as an error of its GPU."""
+    try:
+        return decode_failure(reply) is not None and decode_refusal_rule(reply) in (None, *_RESOURCE_RULES)
+    except JobFailedError:
+        return True
+
+
+def _site_name(response: FLModel) -> str:
+    return str(response.meta["client_name"])
+
+
+def _has_passed(deadline_unix_s: float | None) -> bool:
+    return deadline_unix_s is not None and time.time() >= deadline_unix_s
+
+
+def _succeeded(fetched: "Future[FetchedReply]") -> bool:
+    return fetched.done() and not fetched.cancelled() and fetched.exception() is None

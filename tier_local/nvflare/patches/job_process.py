@@ -1,0 +1,98 @@
+"""Entry point of a job's process on the server or at a site; the first argument says which.
+
+Replaces: running NVFlare's `runner_process` or `worker_process` module directly.
+
+Why: each job process needs the patches too. This also saves seconds per task: it skips NVFlare's
+three-second sleep at exit, and a site imports torch while it connects. On the server it blocks the import of
+torch and collects garbage more often, to keep memory small.
+
+Tests: `tests/unit/tier_local/nvflare/patches/test_server_memory.py` and
+`tests/integration/tier_local/runners/test_production.py`.
+"""
+
+import argparse
+import os
+import sys
+import threading
+from contextlib import suppress
+from importlib import import_module
+
+from nvflare.fuel.f3.mpm import MainProcessMonitor
+from nvflare.fuel.utils import waiter_utils
+
+from collegium.system.garbage_collection import reduce_full_collections, restore_full_collections
+from tier_local.errors import InnerRoundError
+from tier_local.messages import load_site_file
+from tier_local.nvflare.patches.filtered_cell import apply_patches
+from tier_local.nvflare.patches.filtered_process import load_kit_from_arguments, tune_garbage_collector
+from tier_local.nvflare.patches.site_connection import use_server_connection
+from tier_local.site.policy.resources import hide_gpus
+from tier_local.site.policy.schema import read_policy
+
+_ABORT_CHECK_SECONDS = 1.0
+"""Interval at which a pending request checks whether the job was aborted. NVFlare uses 0.1 s."""
+
+
+def main() -> int:
+    """Apply Collegium's security patches to NVFlare, run one job's process, and return the exit code.
+
+    The first command-line argument is `site` or `server`. A site starts importing torch in the background,
+    after hiding the GPUs if its policy permits none. The server blocks the import of torch, to save memory.
+    """
+    reduce_full_collections()
+    role = sys.argv.pop(1)
+    kit = load_kit_from_arguments()
+    apply_patches(kit)
+    waiter_utils._SMALL_WAIT = _ABORT_CHECK_SECONDS
+    if role == "site":
+        from nvflare.private.fed.app.client import worker_process as process
+
+        # Finish the imports that both threads need before the second thread starts.
+        import tier_local.nvflare.executor  # noqa: F401
+
+        use_server_connection(kit, "job")
+        _preload_learner(_site_name())
+    else:
+        # At the end of a job NVFlare would import torch, only to clean up tensor downloads that we never
+        # make.
+        sys.modules["torch"] = None  # type: ignore[assignment]
+        from nvflare.private.fed.app.server import runner_process as process
+
+        from tier_local.nvflare.patches.long_polling import enable_long_polling
+
+        enable_long_polling()
+        tune_garbage_collector()
+    arguments = process.parse_arguments()
+    run_folder = os.path.join(arguments.workspace, arguments.job_id)
+    code = MainProcessMonitor.run(
+        main_func=process.main, run_dir=run_folder, shutdown_grace_time=0, args=arguments
+    )
+    return int(code or 0)
+
+
+def _site_name() -> str:
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    parser.add_argument("-c", required=True)
+    name: str = parser.parse_known_args()[0].c
+    return name
+
+
+def _preload_learner(site: str) -> None:
+    """Import the training libraries in a thread, unless the site has no policy and will refuse."""
+    with suppress(InnerRoundError):
+        own = load_site_file(site)
+        if own.policy_file is not None:
+            # Must happen before torch can initialize CUDA.
+            hide_gpus(read_policy(own.policy_file).resources)
+        elif not own.is_simulated:
+            return
+        threading.Thread(target=_load_learner, name="load-learner").start()
+
+
+def _load_learner() -> None:
+    import_module("tier_local.training.learner")
+    restore_full_collections()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,107 @@
+"""The server's listener, which serves only the members of the network.
+
+Replaces: `tcp_driver.TcpStreamServer` in the server's main process.
+
+Why: NVFlare accepts every certificate from the CA until it expires, also that of a removed hospital or a
+stolen key. It also lists a site as connected for ten minutes after its last message.
+
+Tests: `tests/integration/tier_local/runners/test_connections.py`.
+"""
+
+import logging
+import ssl
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from nvflare.fuel.f3.drivers import tcp_driver
+
+from tier_local.errors import InvalidInputError
+from tier_local.nvflare.patches.listener import ConcurrentHandshakeServer, shut_down
+from tier_local.nvflare.patches.site_connection import close_when_silent
+from tier_local.provisioning.connection import ALPN_PROTOCOL, ClientGreeting, Refusal, ServerGreeting
+from tier_local.provisioning.kit import NODE_NAME_MARKER, Certificate, Kit
+from tier_local.provisioning.members import read_members
+
+_CHECK_INTERVAL_S = 1.0
+
+_log = logging.getLogger(__name__)
+
+
+def enforce_membership(kit: Kit, members_folder: Path) -> None:
+    """Make the server of `kit` refuse and disconnect every key that is not in its member list."""
+    tcp_driver.TcpStreamServer = partial(_MemberListener, kit.name, members_folder)
+
+
+@dataclass(frozen=True)
+class _Peer:
+    certificate: Certificate
+    version: str | None
+    """Set for the connection of a site's main process."""
+
+
+class _MemberListener(ConcurrentHandshakeServer):
+    def __init__(self, own_name: str, members_folder: Path, *args: Any) -> None:
+        self._own_name, self._members_folder = own_name, members_folder
+        self._peers: dict[ssl.SSLSocket, _Peer] = {}
+        super().__init__(*args)
+        self.ssl_context.set_alpn_protocols([ALPN_PROTOCOL])
+
+    def serve_forever(self, poll_interval: float = _CHECK_INTERVAL_S) -> None:
+        super().serve_forever(poll_interval)
+
+    def authorize(self, connection: ssl.SSLSocket) -> bool:
+        certificate = Certificate.from_der(connection.getpeercert(binary_form=True) or b"")
+        name, members = certificate.common_name, self._read_members()
+        refusal, greeting = self._find_refusal(certificate, members), None
+        if connection.selected_alpn_protocol() == ALPN_PROTOCOL:
+            greeting = ClientGreeting.receive(connection)
+            refusal = refusal or (None if greeting.is_compatible else "incompatible_version")
+            is_node = refusal is None and NODE_NAME_MARKER in name
+            ServerGreeting(refusal=refusal, sites=self._list_sites(members) if is_node else {}).send(
+                connection
+            )
+        if refusal is not None:
+            _log.warning("closing the connection of %s: %s", name, refusal)
+            return False
+        version = greeting.version if greeting and greeting.purpose == "main" else None
+        self._peers[connection] = _Peer(certificate, version)
+        if version is not None:
+            close_when_silent(connection)
+        return greeting is None or greeting.purpose != "probe"
+
+    def service_actions(self) -> None:
+        """Disconnect the peers that are no longer members. `serve_forever` calls this."""
+        # Copy the peers first: one that connects later may be missing from the list that is read now.
+        if peers := self._peers.copy():
+            members = self._read_members()
+            for connection, peer in peers.items():
+                if self._find_refusal(peer.certificate, members):
+                    shut_down(connection)
+
+    def shutdown_request(self, request: Any) -> None:
+        self._peers.pop(request, None)
+        super().shutdown_request(request)
+
+    def _find_refusal(self, certificate: Certificate, members: dict[str, str]) -> Refusal | None:
+        # The server's own job processes keep their old key until the restart after a renewal.
+        if certificate.common_name == self._own_name:
+            return None
+        if certificate.common_name not in members:
+            return "not_a_member"
+        return None if members[certificate.common_name] == certificate.key_fingerprint else "key_replaced"
+
+    def _list_sites(self, members: dict[str, str]) -> dict[str, str | None]:
+        versions = {
+            peer.certificate.common_name: peer.version for peer in self._peers.copy().values() if peer.version
+        }
+        sites = (name for name in members if name != self._own_name and NODE_NAME_MARKER not in name)
+        return {name: versions.get(name) for name in sites}
+
+    def _read_members(self) -> dict[str, str]:
+        try:
+            return read_members(self._members_folder)
+        except InvalidInputError as error:
+            _log.warning("refusing everyone: %s", error)
+            return {}

@@ -1,0 +1,1 @@
+"""The network server's side of a job. It distrusts the sites, and imports neither torch nor NVFlare."""

@@ -1,0 +1,186 @@
+"""Loading of an assignment's adapters at a site: from its cache, by download, or by aggregation.
+
+For a vote, the server sends the round's proposals and recipes, and the site computes the aggregates. One of
+them usually becomes the next round's parent, which the site then need not download.
+
+Nothing here reads a record. The server is not trusted: `Assignment` limits the numbers of files and recipes,
+the task fixes every file's size, and a file is cached only under a digest that the site has computed itself.
+"""
+
+from collections import OrderedDict, defaultdict
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from functools import cached_property
+from pathlib import Path
+from weakref import WeakValueDictionary
+
+from contracts.adapter.manifest import Tensors
+from contracts.aggregation.spec import MAX_CONTRIBUTIONS
+from contracts.digests import sha256_digest
+from contracts.errors import AdapterDigestMismatchError, NonFiniteError
+from contracts.task import TaskSpec
+from contracts.task.proposal import decode_proposal, get_proposal_format
+from contracts.task.recipe import Recipe
+from tier_local.errors import InvalidInputError
+from tier_local.files import mmap_chunks
+from tier_local.messages import PARENT, Assignment, FileReference, SiteFile
+from tier_local.transfers import FileTransport, fetch_adapter, fetch_file
+
+MAX_CACHED_FILES = 2 * MAX_CONTRIBUTIONS + 2
+"""Fits the largest vote: the parent, the proposals, their aggregate and its leave-one-out variants."""
+_MAX_DECODED_BYTES = 128 << 20
+"""Proposals are decoded once, into memory, up to this total size. Above it, each aggregate decodes them."""
+
+
+@dataclass(frozen=True)
+class _File:
+    digest: str
+    data: memoryview
+
+
+@dataclass
+class AdapterCache:
+    """The latest parent of one task and its vote's files, as unnamed temporary files.
+
+    Attributes:
+        files: For each site, its files by digest, least recently used first.
+        parents: For each site, the digest of the parent that those files belong to.
+        aggregates: Cached files by recipe key. Sites that share a process compute each aggregate once.
+    """
+
+    files: defaultdict[tuple[str, Path], OrderedDict[str, _File]] = field(
+        default_factory=lambda: defaultdict(OrderedDict)
+    )
+    parents: dict[tuple[str, Path], str] = field(default_factory=dict)
+    aggregates: WeakValueDictionary[str, _File] = field(default_factory=WeakValueDictionary)
+
+
+@dataclass(frozen=True)
+class SiteAdapters:
+    """The adapters of an assignment.
+
+    Attributes:
+        distinct: The adapters by name. Of identical ones, only the first is included.
+        aliases: For every requested name, the name in `distinct`; None for an aggregate that is not finite.
+    """
+
+    distinct: Mapping[str, Tensors]
+    aliases: Mapping[str, str | None]
+
+
+class AdapterLoader:
+    """Loader of the adapters of one assignment at one site.
+
+    Args:
+        site: The site's local settings.
+        assignment: The server's request.
+        spec: The task, which the hospital's policy has admitted.
+        transport: Downloads the files that are not cached.
+        cache: The task's files from earlier assignments.
+    """
+
+    def __init__(
+        self,
+        site: SiteFile,
+        assignment: Assignment,
+        spec: TaskSpec,
+        transport: FileTransport,
+        cache: AdapterCache,
+    ) -> None:
+        self._assignment, self._spec, self._transport, self._cache = assignment, spec, transport, cache
+        self._folder, self._owner = site.progress_file.parent, (site.site, site.data_folder)
+        self._files = cache.files[self._owner]
+
+    def load(self, check_permitted: Callable[[], None]) -> SiteAdapters:
+        """Return the validated, memory-mapped adapters, calling `check_permitted` before each aggregate.
+
+        Raises:
+            InnerRoundError: The assignment has no parent, or a download fails.
+            ProtocolError: A file is malformed or has the wrong digest.
+            OSError: The disk is full.
+        """
+        assignment, manifest = self._assignment, self._spec.manifest
+        if PARENT not in assignment.adapters:
+            raise InvalidInputError("the assignment has no parent")
+        if assignment.average_digest is not None:
+            # An inner round's average is used once, so it is not cached.
+            average = fetch_adapter(
+                self._transport,
+                manifest,
+                assignment.adapters[PARENT],
+                self._folder,
+                assignment.average_digest,
+            )
+            return SiteAdapters({PARENT: average}, {PARENT: PARENT})
+        files: dict[str, _File | None] = {PARENT: self._parent}
+        distinct: dict[str, Tensors] = {PARENT: manifest.decode(self._parent.data)}
+        for name in sorted(assignment.adapters.keys() - {PARENT}):
+            files[name] = self._fetch(
+                assignment.adapters[name], manifest.file_bytes, assignment.adapter_digests.get(name)
+            )
+        proposals = self._fetch_proposals(distinct[PARENT])
+        for name, recipe in sorted(assignment.recipes.items()):
+            check_permitted()
+            files[name] = self._aggregate(recipe, distinct[PARENT], proposals)
+        # Rules such as Krum give the same adapter for many recipes.
+        names = {self._parent.digest: PARENT}
+        for name, file in files.items():
+            if file is not None and file.digest not in names:
+                names[file.digest], distinct[name] = name, manifest.decode(file.data)
+        return SiteAdapters(
+            distinct, {name: names[file.digest] if file else None for name, file in files.items()}
+        )
+
+    @cached_property
+    def _parent(self) -> _File:
+        """Fetch the parent. If it is a new one, drop the files of the previous round."""
+        assignment, spec = self._assignment, self._spec
+        # The egress log names `parent_digest`, so it is verified unless it also covers the outer optimizer's
+        # momentum, which sites do not receive.
+        is_whole = (
+            assignment.parent_digest == spec.initial_adapter_digest or spec.parent_manifest == spec.manifest
+        )
+        digest = assignment.parent_digest if is_whole else assignment.adapter_digests.get(PARENT)
+        if self._cache.parents.get(self._owner) != assignment.parent_digest:
+            self._cache.parents[self._owner] = assignment.parent_digest
+            for stale in [each for each in self._files if each != digest]:
+                del self._files[stale]
+        return self._fetch(assignment.adapters[PARENT], spec.manifest.file_bytes, digest)
+
+    def _fetch_proposals(self, parent: Tensors) -> dict[str, Tensors]:
+        """Fetch and validate all proposals, without decoding any."""
+        spec, size_bytes = self._spec, get_proposal_format(self._spec).file_bytes
+        return {
+            digest: decode_proposal(spec, parent, self._fetch(reference, size_bytes, digest).data)
+            for digest, reference in self._assignment.proposals.items()
+        }
+
+    def _aggregate(self, recipe: Recipe, parent: Tensors, proposals: dict[str, Tensors]) -> _File | None:
+        key = recipe.compute_key(self._parent.digest)
+        if (file := self._cache.aggregates.get(key)) is None:
+            if len(proposals) * self._spec.manifest.file_bytes <= _MAX_DECODED_BYTES:
+                proposals |= {digest: dict(proposals[digest]) for digest in recipe.proposals}
+            try:
+                data = mmap_chunks(recipe.iter_chunks(self._spec, parent, proposals), self._folder)
+            except NonFiniteError:
+                # Failing would let one proposer keep the network from voting.
+                return None
+            file = _File(sha256_digest(data), data)
+        file = self._cache.aggregates[key] = self._keep(file)
+        return file
+
+    def _fetch(self, reference: FileReference, size_bytes: int, digest: str | None) -> _File:
+        if digest is not None and digest in self._files:
+            return self._keep(self._files[digest])
+        data = fetch_file(self._transport, reference, size_bytes, self._folder)
+        file = _File(sha256_digest(data), data)
+        if digest not in (None, file.digest):
+            raise AdapterDigestMismatchError(f"the adapter's bytes do not have the digest {digest}")
+        return self._keep(file)
+
+    def _keep(self, file: _File) -> _File:
+        file = self._files.setdefault(file.digest, file)
+        self._files.move_to_end(file.digest)
+        if len(self._files) > MAX_CACHED_FILES:
+            self._files.popitem(last=False)
+        return file

@@ -1,0 +1,152 @@
+"""The state that a site keeps between the assignments of a standing job: its model and tokenized records."""
+
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from tier_local.errors import InvalidInputError
+from tier_local.messages import Assignment, SiteFile
+from tier_local.site.adapters import AdapterCache
+from tier_local.site.idle import IdleTimer, return_freed_memory
+from tier_local.site.policy.resources import restore_memory_limit
+from tier_local.site.policy.schema import ResourceLimits
+from tier_local.site.secure_aggregation import PendingResult
+from tier_local.training.records import Record
+from tier_local.training.task_kind import AnyExample, AnyKind, EncodedDataset
+from tier_local.workers.group import WorkerGroup
+
+if TYPE_CHECKING:
+    from tier_local.training.learner import Learner
+    from tier_local.workers.remote_learner import RemoteLearner
+
+_MID_ROUND_GRACE_SECONDS = 60.0
+"""Delay before a model may be evicted within a round, or two tasks would reload theirs at every turn."""
+
+
+@dataclass(frozen=True)
+class BatchStream:
+    """The remaining batches of a round with gradient averaging."""
+
+    version: str
+    """Identifies the records file, the policy and the withdrawals from which the batches were selected."""
+    encoded: EncodedDataset[AnyExample]
+    batches: Iterator[Sequence[int]]
+    """Indices into the encoded examples."""
+
+
+@dataclass
+class SiteCache:
+    """The model and tokenized records of the latest task, kept in memory between assignments.
+
+    They are freed after the site's idle timeout, when another task's process starts to work, and when an
+    assignment fails. Call `close` at the end.
+    """
+
+    task_digest: str | None = None
+    kind: AnyKind | None = None
+    """Set once the model's files have been hashed and found unchanged."""
+    learner: "Learner | RemoteLearner | None" = None
+    workers: WorkerGroup | None = None
+    """The processes that hold the model, unless this one does."""
+    datasets: dict[Path, tuple[Sequence[Record], EncodedDataset[AnyExample]]] = field(default_factory=dict)
+    """For each file, the records that were last tokenized and the result."""
+    positions: dict[Path, tuple[str, int, int]] = field(default_factory=dict)
+    """For each site's data folder, the parent digest, round and inner round of its last training."""
+    adapters: AdapterCache = field(default_factory=AdapterCache)
+    """Files on disk that hold no records. They outlast the idle timeout."""
+    streams: dict[Path, BatchStream] = field(default_factory=dict)
+    """For each site's data folder, the batches of its round, so that a step need not read all records."""
+    pending: dict[str, PendingResult] = field(default_factory=dict)
+    """For each site, its last result under secure aggregation. It outlasts the idle timeout."""
+    limits: ResourceLimits | None = None
+    """The policy's limits under which the model was loaded."""
+    is_mid_round: bool = False
+    """Whether the last assignment will be followed by another of the same round."""
+    _in_use: threading.Lock = field(default_factory=threading.Lock)
+    _timer: IdleTimer | None = None
+    _is_closed: bool = False
+
+    @contextmanager
+    def use(self, site: SiteFile) -> Iterator[None]:
+        """Keep the model and records in memory during the block, and start the site's idle timer after it."""
+        try:
+            with self._in_use:
+                self._cancel_timer()
+                try:
+                    # A limit must not outlast its assignment: the policy may be relaxed before the next.
+                    with restore_memory_limit():
+                        yield
+                finally:
+                    self._start_timer(site)
+        finally:
+            if self._is_closed:
+                self.close()
+
+    def free(self) -> None:
+        """Return the memory of the model and the tokenized records. The progress of rounds is kept."""
+        was_loaded = self.kind is not None
+        self.datasets, self.streams = {}, {}
+        self.kind = None
+        self.drop_learner()
+        if was_loaded:
+            return_freed_memory()
+
+    def drop_learner(self) -> None:
+        """Forget the loaded model, and stop the site's workers if it has any."""
+        if self.workers is not None:
+            self.workers.close()
+        self.learner = self.workers = None
+
+    def close(self) -> None:
+        """Free the model and records now, or when a running assignment ends. Any thread may call this."""
+        self._is_closed = True
+        if self._in_use.acquire(blocking=False):
+            try:
+                self._cancel_timer()
+                self.free()
+            finally:
+                self._in_use.release()
+
+    def _start_timer(self, site: SiteFile) -> None:
+        if self.kind is not None and site.idle_timeout_seconds is not None and not self._is_closed:
+            grace_s = _MID_ROUND_GRACE_SECONDS if self.is_mid_round else 0.0
+            self._timer = IdleTimer(self.free, site.idle_timeout_seconds, site.state_folder, grace_s)
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def select_limits(self, limits: ResourceLimits | None) -> None:
+        """Free the model if the policy's memory or GPU limits changed; they bind only new allocations."""
+        if limits != self.limits:
+            self.free()
+            self.limits = limits
+
+    def select_task(self, digest: str) -> None:
+        """Clear the cached model, records and round progress, unless they are for this task spec digest."""
+        if digest != self.task_digest:
+            self.free()
+            self.task_digest, self.positions, self.adapters = digest, {}, AdapterCache()
+            self.pending = {}
+
+    def advance(self, site: SiteFile, assignment: Assignment) -> None:
+        """Record the inner round that the server requests from a site, and check that it comes in order.
+
+        An inner round is one cycle of training and aggregation among a network's hospitals.
+
+        A site can verify the parent adapter's digest only in inner round 1, so it must not join later:
+        withdrawals of consent are traced to models by that digest.
+
+        Raises:
+            InvalidInputError: It is neither inner round 1 nor the site's next one in the same round.
+        """
+        outer, inner = (assignment.parent_digest, assignment.round_number), assignment.inner_round
+        if inner > 1 and self.positions.get(site.data_folder) != (*outer, inner - 1):
+            raise InvalidInputError(f"inner round {inner} does not follow this site's last one")
+        # A vote logs no use of the training records, so it must not stand in for inner round 1.
+        if assignment.kind == "train":
+            self.positions[site.data_folder] = (*outer, inner)

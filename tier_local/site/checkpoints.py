@@ -1,0 +1,264 @@
+"""A site's checkpoints on disk, from which it resumes or replays the inner rounds of a retried round.
+
+Each task has one folder, for its latest round, with two files per inner round:
+
+* `N.json`, the receipt, says that the steps were charged, and counts the retries. The network's server can
+  observe budgets, so a receipt never depends on a record's content or on how training went.
+* `N.checkpoint` holds the training state, and finally the result: a line of JSON, one or three safetensors
+  files, and the SHA-256 of all that.
+
+Checkpoints hold no records, but may hold updates without noise. Failing to store one is logged, and never
+fails the work. See ADR 0084.
+"""
+
+import hashlib
+import json
+import logging
+import shutil
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from itertools import chain
+from pathlib import Path
+from typing import Any
+
+from pydantic import BaseModel
+
+from collegium.system.files import PARTIAL_PREFIX, atomic_write, atomic_writer, locked_folder
+from contracts.adapter.manifest import Tensors
+from contracts.buffers import map_file
+from contracts.digests import digest_chunks, format_digest, sha256_digest
+from contracts.errors import ProtocolError
+from contracts.task import TaskSpec
+from tier_local.files import list_newest_first
+from tier_local.messages import Assignment, SiteFile
+from tier_local.site.policy.enforcer import SiteResult
+from tier_local.training.task_kind import AnyExample
+from tier_local.training.training_state import TrainingState
+
+CHECKPOINTS_FOLDER = "checkpoints"
+MAX_FREE_RETRIES = 3
+"""A retry repeats the steps since the last checkpoint, so a server must not get any number of them."""
+MAX_TASKS = 4
+MAX_AGE_S = 7 * 86_400
+_RESERVED_BYTES, _RESERVED_ADAPTERS = 256 << 20, 4
+"""Disk space that a checkpoint leaves free, for the egress log and for adapters in transit."""
+_ALIGNMENT_BYTES, _DIGEST_BYTES = 8, 32
+_FORMAT = "collegium.checkpoint/2"
+_log = logging.getLogger(__name__)
+
+
+class _Receipt(BaseModel):
+    request_digest: str
+    steps: int
+    retries: int = 0
+
+
+class RoundCheckpoints:
+    """The checkpoints of the round that an assignment belongs to.
+
+    To train, call `prepare` before reading any record, then `begin`, `load`, and the `save` methods.
+
+    Args:
+        root: The site's folder for all checkpoints.
+        spec: The task.
+        assignment: The server's request.
+        log: Writes a line to the site's local log.
+    """
+
+    def __init__(
+        self, root: Path, spec: TaskSpec, assignment: Assignment, log: Callable[[str], None]
+    ) -> None:
+        self._root, self._manifest, self._log = root, spec.manifest, log
+        self._task_digest, self._inner_round = spec.digest, assignment.inner_round
+        self._folder = root / f"{self._task_digest}-{assignment.round_number}-{assignment.parent_digest}"
+        self._receipt_file = self._folder / f"{self._inner_round}.json"
+        self._file = self._receipt_file.with_suffix(".checkpoint")
+        self._request_digest = self._key = ""
+
+    def count_paid_steps(self) -> int:
+        """Count the steps of this and later inner rounds that an identical retry would not be charged for."""
+        receipts = map(self._read_receipt, self._list_remaining("json"))
+        return sum(each.steps for each in receipts if each and each.retries < MAX_FREE_RETRIES)
+
+    def prepare(self, start: Tensors, records_version: str) -> None:
+        """Create the round's folder, and delete obsolete checkpoints.
+
+        No other method creates the folder. So once a withdrawal of consent has deleted it, work that read the
+        withdrawn records stores nothing more.
+
+        Args:
+            start: The adapter that the inner round starts from.
+            records_version: Changes with the records file, the policy and the withdrawals.
+        """
+        request = json.dumps([_FORMAT, self._folder.name, self._inner_round, records_version]).encode()
+        self._request_digest = digest_chunks(chain([request], self._manifest.iter_chunks(start)))
+        with self._logging_errors():
+            self._root.mkdir(mode=0o700, parents=True, exist_ok=True)
+            with locked_folder(self._root):
+                self._prune()
+                self._folder.mkdir(mode=0o700, exist_ok=True)
+                obsolete = list(self._folder.glob(f"{PARTIAL_PREFIX}*"))
+                if self._find_own_receipt() is None:
+                    obsolete += [*self._list_remaining("json"), *self._list_remaining("checkpoint")]
+                for file in obsolete:
+                    file.unlink()
+
+    def begin(self, steps: int, charge: Callable[[bool], None]) -> None:
+        """Have an inner round's steps charged to the policy's budgets, unless this is a free retry.
+
+        Args:
+            steps: The number of steps.
+            charge: Called with whether they are already paid for. May raise to refuse the work.
+        """
+        is_paid = False
+        # A retry is counted before it is granted, and a receipt written after the charge: a crash overcounts.
+        with self._logging_errors(), locked_folder(self._root):
+            if (receipt := self._find_own_receipt()) and receipt.retries < MAX_FREE_RETRIES:
+                self._write_receipt(steps, receipt.retries + 1)
+                is_paid = True
+        charge(is_paid)
+        if not is_paid:
+            with self._logging_errors(), locked_folder(self._root):
+                self._write_receipt(steps, retries=0)
+
+    def load(self, examples: Iterable[AnyExample]) -> TrainingState | SiteResult | None:
+        """Return the training state or the result that was saved for this request and examples, if any."""
+        self._key = digest_chunks(
+            chain([self._request_digest.encode()], (each.to_bytes() for each in examples))
+        )
+        try:
+            return self._read()
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError, ProtocolError) as error:
+            self._log(f"discarded the damaged checkpoint {self._file}: {error}")
+            with self._logging_errors():
+                self._file.unlink()
+            return None
+
+    def save_state(self, state: TrainingState) -> None:
+        """Replace the inner round's checkpoint with the state of its unfinished training."""
+        fields = {name: value for name, value in vars(state).items() if name != "tensors"}
+        self._write({"state": fields}, state.tensors)
+
+    def save_result(self, result: SiteResult) -> None:
+        """Replace the inner round's checkpoint with its trained adapter and metrics."""
+        assert result.adapter is not None
+        self._write({"metrics": result.metrics, "result_id": result.result_id}, [result.adapter])
+
+    def delete(self) -> None:
+        """Delete the checkpoints of this round, and the expired ones of any task."""
+        with self._logging_errors(), suppress(FileNotFoundError), locked_folder(self._root):
+            for folder in self._root.iterdir():
+                if folder == self._folder or _has_expired(folder):
+                    shutil.rmtree(folder)
+
+    def _prune(self) -> None:
+        others = [folder for folder in list_newest_first(self._root) if folder != self._folder]
+        current = [
+            each for each in others if not (each.name.startswith(self._task_digest) or _has_expired(each))
+        ]
+        for folder in set(others) - set(current[: MAX_TASKS - 1]):
+            shutil.rmtree(folder)
+
+    def _list_remaining(self, extension: str) -> list[Path]:
+        """List the files of this and later inner rounds."""
+        files = self._folder.glob(f"*.{extension}")
+        return [file for file in files if file.stem.isdecimal() and int(file.stem) >= self._inner_round]
+
+    def _read_receipt(self, file: Path) -> _Receipt | None:
+        try:
+            return _Receipt.model_validate_json(file.read_bytes())
+        except FileNotFoundError:
+            return None
+        except (OSError, ValueError):
+            self._log(f"ignored the damaged checkpoint receipt {file}")
+            return None
+
+    def _find_own_receipt(self) -> _Receipt | None:
+        receipt = self._read_receipt(self._receipt_file)
+        return receipt if receipt and receipt.request_digest == self._request_digest else None
+
+    def _write_receipt(self, steps: int, retries: int) -> None:
+        receipt = _Receipt(request_digest=self._request_digest, steps=steps, retries=retries)
+        atomic_write(self._receipt_file, receipt.model_dump_json().encode(), is_private=True)
+
+    def _read(self) -> TrainingState | SiteResult | None:
+        with self._file.open("rb") as file:
+            data = map_file(file)
+            body, digest = data[:-_DIGEST_BYTES], bytes(data[-_DIGEST_BYTES:])
+            if not body or sha256_digest(body) != format_digest(digest):
+                raise ValueError("its checksum is wrong")
+            header = json.loads(line := file.readline())
+        if header["key"] != self._key:
+            return None
+        size = self._manifest.file_bytes
+        tensors: list[Tensors] = [
+            self._manifest.decode(body[start : start + size]) for start in range(len(line), len(body), size)
+        ]
+        if "state" in header:
+            return TrainingState(tensors, **header["state"])
+        return SiteResult(adapter=tensors[0], metrics=header["metrics"], result_id=header["result_id"])
+
+    def _write(self, header: dict[str, Any], tensors: Sequence[Tensors]) -> None:
+        line = json.dumps(header | {"key": self._key}).encode()
+        line += b" " * (-(len(line) + 1) % _ALIGNMENT_BYTES) + b"\n"
+        needed_bytes = (len(tensors) + _RESERVED_ADAPTERS) * self._manifest.file_bytes + _RESERVED_BYTES
+        with self._logging_errors(), locked_folder(self._root):
+            if self._find_own_receipt() is None:
+                # A withdrawal or a newer request has made this work obsolete.
+                return
+            if shutil.disk_usage(self._folder).free < needed_bytes:
+                raise OSError(f"{needed_bytes >> 20} MiB of free disk space are needed")
+            checksum = hashlib.sha256()
+            with atomic_writer(self._file, is_private=True) as file:
+                for chunk in chain([line], *map(self._manifest.iter_chunks, tensors)):
+                    checksum.update(chunk)
+                    file.write(chunk)
+                file.write(checksum.digest())
+
+    @contextmanager
+    def _logging_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except (OSError, ProtocolError) as error:
+            self._log(f"cannot update the checkpoints in {self._root}, so a retry may start anew: {error}")
+
+
+def open_checkpoints(
+    site: SiteFile, spec: TaskSpec, assignment: Assignment, log: Callable[[str], None]
+) -> RoundCheckpoints | None:
+    """Return a site's checkpoints for an assignment's round, without touching the disk.
+
+    Args:
+        site: The site's local settings.
+        spec: The task.
+        assignment: The server's request.
+        log: Writes a line to the site's local log.
+
+    Returns:
+        None if the site has no folder for them, or if the server runs the optimizer (gradient averaging).
+    """
+    root = site.checkpoint_folder if site.state_folder is None else site.state_folder / CHECKPOINTS_FOLDER
+    if root is None or spec.training.gradient_averaging:
+        return None
+    # A site without a state folder has no log of its own.
+    return RoundCheckpoints(root, spec, assignment, _log.warning if site.state_folder is None else log)
+
+
+def delete_checkpoints(state_folder: Path, task_digest: str = "") -> None:
+    """Delete a site's checkpoints of one task, or by default of all. Running work on them stores no more.
+
+    Raises:
+        OSError: They cannot be deleted.
+    """
+    root = state_folder / CHECKPOINTS_FOLDER
+    if root.exists():
+        with locked_folder(root):
+            for folder in root.glob(f"{task_digest}*"):
+                shutil.rmtree(folder)
+
+
+def _has_expired(folder: Path) -> bool:
+    return folder.stat().st_mtime < time.time() - MAX_AGE_S

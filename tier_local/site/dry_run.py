@@ -1,0 +1,173 @@
+"""Local trial of a round, run by `collegium hospital doctor` in a subprocess.
+
+`python -m tier_local.site.dry_run FOLDER` reads `site.json` and `task.json` from the folder and writes
+`checks.jsonl`. It reads the records as a real round would, trains one step and evaluates a few records. No
+result is kept or sent. Without `task.json`, it checks only the site's device.
+"""
+
+import sys
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from collegium.system.checks import Check, failed, note, ok
+from collegium.system.garbage_collection import reduce_full_collections
+from contracts.task import TaskSpec
+from contracts.task.training import BUILTIN_TRAINER
+from tier_local.devices import describe_device, require_attention
+from tier_local.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError, redact_error
+from tier_local.kinds import load_kind
+from tier_local.messages import JOB_KIND_LABELS, Assignment, JobKind, SiteFile
+from tier_local.plugins.store import find_plugin
+from tier_local.site.idle import evict_idle_models
+from tier_local.site.policy.enforcer import PolicyEnforcer
+from tier_local.site.policy.resources import limit_to_free_memory, select_permitted_device, to_memory_refusal
+from tier_local.site.policy.schema import read_policy
+from tier_local.site.trainer import build_job_context, check_records, select_dataset
+from tier_local.training import model_cache
+from tier_local.workers.group import WorkerGroup
+
+if TYPE_CHECKING:
+    import torch
+
+    from tier_local.training.task_kind import AnyExample
+
+
+@contextmanager
+def _open_device(site: SiteFile) -> "Iterator[torch.device | WorkerGroup]":
+    """Select the site's device, or run its workers for the duration of the block."""
+    assert site.policy_file is not None
+    limits = read_policy(site.policy_file).resources
+    evict_idle_models(site.state_folder)
+    if site.worker_plan is None:
+        device = select_permitted_device(site.device, limits)
+        require_attention(site.attn_implementation, device)
+        yield device
+    else:
+        with closing(WorkerGroup(site.worker_plan, limits, lambda: None)) as group:
+            yield group
+
+
+def _check_device(site: SiteFile) -> Check:
+    try:
+        with _open_device(site) as device:
+            return ok(
+                "device", device.description if isinstance(device, WorkerGroup) else describe_device(device)
+            )
+    except PolicyRefusalError as error:
+        return failed("device", error.detail)
+    except InnerRoundError as error:
+        return failed("device", str(error))
+
+
+def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
+    site = select_dataset(site, spec.canonical_bytes().decode())
+    assert site.policy_file is not None
+    assert site.state_folder is not None
+    examples: dict[JobKind, Sequence[AnyExample]] = {}
+    for kind, work in JOB_KIND_LABELS.items():
+        assignment = Assignment(
+            kind=kind,
+            spec=spec.canonical_bytes().decode(),
+            parent_digest=spec.initial_adapter_digest,
+            round_number=1,
+            adapters={},
+            members=tuple(read_policy(site.policy_file).peers),
+        )
+        # The hospital's own staff run this, so the permitted hours do not apply.
+        enforcer = PolicyEnforcer(
+            build_job_context(site, assignment), site.policy_file, site.state_folder, ignore_hours=True
+        )
+        try:
+            encoded = check_records(site, assignment, enforcer)
+        except ModelNotFoundError:
+            at = " --path FOLDER" if spec.base_model.source.kind == "folder" else ""
+            problem = f"{spec.base_model.source} is not in {site.model_cache}"
+            yield failed("base model", f"{problem}: run `collegium hospital fetch-model{at}`")
+            return
+        except PolicyRefusalError as error:
+            yield failed(work, f"{error.detail} (rule {error.rule.value} of {site.policy_file})")
+        except InnerRoundError as error:
+            yield failed(work, str(error))
+        else:
+            examples[kind] = encoded.examples
+            yield ok(work, f"{len(encoded.examples)} records fit the task, {encoded.too_long} are too long")
+    if len(examples) < len(JOB_KIND_LABELS):
+        return
+    min_stratum_records = spec.data.min_stratum_records
+    if (
+        spec.data.stratum_weights != "examples"
+        and max(Counter(each.stratum for each in examples["evaluate"]).values()) < min_stratum_records
+    ):
+        yield note(
+            "voting",
+            f"no stratum has {min_stratum_records} held-out records here; the network can vote only if "
+            "its hospitals together have that many in one stratum",
+        )
+    if len(examples["evaluate"]) < (min_records := enforcer.min_group_records()):
+        yield note("voting", f"with fewer than {min_records} held-out records, this site adds none to votes")
+    try:
+        with _open_device(site) as device:
+            if isinstance(device, WorkerGroup):
+                yield ok("device", device.description)
+            yield ok(
+                "trial round", _run_trial_round(site, spec, device, examples["train"], examples["evaluate"])
+            )
+    except PolicyRefusalError as error:
+        yield failed("trial round", f"{error.detail}: {error}")
+    except InnerRoundError as error:
+        yield failed("trial round", str(error))
+    except Exception as error:  # Libraries can raise anything, and messages may quote a record.
+        refusal = to_memory_refusal(error)
+        reason = f"{refusal.detail}: {refusal}" if refusal else str(redact_error("the trial", error))
+        yield failed("trial round", reason)
+
+
+def _run_trial_round(
+    site: SiteFile,
+    spec: TaskSpec,
+    device: "torch.device | WorkerGroup",
+    train_examples: "Sequence[AnyExample]",
+    heldout_examples: "Sequence[AnyExample]",
+) -> str:
+    from tier_local.training.learner import Learner
+    from tier_local.workers.remote_learner import RemoteLearner
+
+    training = spec.training
+    batch_size = min(training.micro_batch_size or training.batch_size, training.batch_size)
+    one_step = training.model_copy(update={"steps": 1, "batch_size": batch_size})
+    folder = model_cache.find(spec.base_model, site.model_cache)
+    trial, attention = spec.model_copy(update={"training": one_step}), site.attn_implementation
+    limit_to_free_memory()
+    learner: Learner | RemoteLearner
+    if isinstance(device, WorkerGroup):
+        assert site.workers is not None
+        learner = RemoteLearner(device, folder, trial, site.workers.strategy, attention, lambda: None)
+    else:
+        kind = load_kind(spec.data, folder, find_plugin(spec, site.model_cache))
+        learner = Learner(kind, trial, site.threads, device, attention)
+    # The initial adapter is not available here. Zeros need the same time and memory.
+    parent = {tensor.name: np.zeros(tensor.shape, tensor.numpy_dtype) for tensor in spec.manifest.tensors}
+    learner.evaluate({"parent": parent}, heldout_examples[:batch_size], lambda _done, _total: None)
+    if training.trainer != BUILTIN_TRAINER:
+        return f"evaluation works; the trainer {training.trainer} is installed but was not run"
+    learner.train(parent, train_examples[:batch_size], "doctor", 1, lambda _done, _total: None)
+    return "a training step and an evaluation succeeded"
+
+
+def _main(folder: Path) -> None:
+    site, task = SiteFile.read(folder / "site.json"), folder / "task.json"
+    checks = _run_checks(site, TaskSpec.parse(task.read_bytes())) if task.exists() else [_check_device(site)]
+    # Unbuffered, so that earlier results survive if this process is killed.
+    with (folder / "checks.jsonl").open("wb", buffering=0) as file:
+        for check in checks:
+            file.write(check.model_dump_json().encode() + b"\n")
+
+
+if __name__ == "__main__":
+    reduce_full_collections()
+    _main(Path(sys.argv[1]))

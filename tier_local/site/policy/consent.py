@@ -1,0 +1,272 @@
+"""Consent ledger: which records each round used, and which records and patients were withdrawn.
+
+The ledger is a SQLite database that never leaves the hospital. It stores keyed hashes, not text. A round
+counts as using every record that it could sample from, even if its steps drew only some.
+
+Invariants:
+
+* A use is on disk before the reply is sent.
+* Uses and withdrawals are serialized: either the withdrawal reports the use, or the use is refused.
+* Without the ledger's key all work is refused, because withdrawn records could not be recognized.
+"""
+
+import hashlib
+import hmac
+import os
+import sqlite3
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import astuple, dataclass, replace
+from pathlib import Path
+
+from collegium.system.files import atomic_write
+from tier_local.errors import PolicyRefusalError
+from tier_local.rules import Rule
+from tier_local.site.policy.schema import DataUse
+from tier_local.training.records import Record, normalize_patient_id
+
+LEDGER_FILE = "records.sqlite"
+KEY_FILE = "records.key"
+_KEY_BYTES = 32
+_HASH_BYTES = 16
+_LOCK_TIMEOUT_S = 60.0
+_TABLES = """
+CREATE TABLE IF NOT EXISTS key (fingerprint BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS withdrawn (hash BLOB PRIMARY KEY, time_unix_s INTEGER NOT NULL);
+CREATE TABLE IF NOT EXISTS withdrawn_patients (hash BLOB PRIMARY KEY, time_unix_s INTEGER NOT NULL);
+-- Patients may withdraw after their records have left the data files.
+CREATE TABLE IF NOT EXISTS patient_records (patient BLOB, hash BLOB, PRIMARY KEY (patient, hash));
+-- Most rounds use the same set of records, so each set is stored once.
+CREATE TABLE IF NOT EXISTS sets (digest BLOB PRIMARY KEY, hashes BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS uses (
+    task_name TEXT, task_digest TEXT, round INTEGER, parent_digest TEXT, use TEXT, records BLOB,
+    time_unix_s INTEGER, UNIQUE (task_digest, round, parent_digest, use, records)
+);
+CREATE TABLE IF NOT EXISTS vote_groups (min_records INTEGER NOT NULL, hashes BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS private_uses (task TEXT, unit BLOB, use TEXT, PRIMARY KEY (task, unit));
+"""
+
+
+@dataclass(frozen=True)
+class RoundInfo:
+    """A round as the hospital sees it. `round` skips aborted rounds, so the chain's may be higher."""
+
+    task_name: str
+    task_digest: str
+    round: int
+    parent_digest: str
+    use: DataUse
+
+
+@dataclass(frozen=True)
+class RecordUse:
+    """A round, and the hashes of those queried records that it used."""
+
+    round_info: RoundInfo
+    hashes: frozenset[bytes]
+    time_unix_s: int
+
+
+class ConsentLedger:
+    """The consent ledger within one transaction. Obtain it from `open_ledger`."""
+
+    def __init__(self, database: sqlite3.Connection, key: bytes) -> None:
+        self._database, self._key = database, key
+
+    def hash_records(self, records: Iterable[Record]) -> set[bytes]:
+        """Return the HMACs that identify patient records in the consent database."""
+        return set(map(self._hash, records))
+
+    def without_withdrawn(self, records: Sequence[Record]) -> Sequence[Record]:
+        """Return the records whose patients have not withdrawn consent, in their original order.
+
+        Raises:
+            PolicyRefusalError: Patients were withdrawn, and a record does not say whose it is.
+        """
+        if self.has_withdrawn_patients() and any(record.patient is None for record in records):
+            raise PolicyRefusalError(
+                Rule.CONSENT, "patients were withdrawn, but records name no patient: register them again"
+            )
+        if not (withdrawn := self.withdrawn_hashes()):
+            return records
+        # A row may have been withdrawn before its table had a patient column.
+        return [
+            each
+            for each in records
+            if withdrawn.isdisjoint((each.patient, self._hash(each), self._hash(replace(each, patient=None))))
+        ]
+
+    def log_use(self, round_info: RoundInfo, records: Sequence[Record], now_unix_s: int) -> None:
+        """Store the keyed hashes of the records that a round used, so that a withdrawal can be traced to it.
+
+        Args:
+            round_info: The round.
+            records: All records that it could sample from.
+            now_unix_s: The time to store.
+
+        Raises:
+            PolicyRefusalError: One of the records has been withdrawn in the meantime.
+        """
+        hashes = self.hash_records(records)
+        if self.withdrawn_hashes() & {*hashes, *(record.patient for record in records)}:
+            raise PolicyRefusalError(Rule.CONSENT, "records were withdrawn while the job was using them")
+        self.link_patients(records)
+        joined = b"".join(sorted(hashes))
+        digest = hashlib.sha256(joined).digest()
+        self._database.execute("INSERT OR IGNORE INTO sets VALUES (?, ?)", (digest, joined))
+        row = (*astuple(round_info), digest, now_unix_s)
+        self._database.execute("INSERT OR IGNORE INTO uses VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+
+    def withdraw(self, hashes: set[bytes], now_unix_s: int) -> None:
+        """Mark records as withdrawn, given their hashes from `hash_records`, so no later job uses them."""
+        rows = [(each, now_unix_s) for each in hashes]
+        self._database.executemany("INSERT OR IGNORE INTO withdrawn VALUES (?, ?)", rows)
+
+    def hash_patient(self, identifier: str) -> bytes:
+        """Return the keyed hash that stands for a patient's identifier in the ledger and the data files."""
+        return self.keyed_hash(b"patient\0" + normalize_patient_id(identifier).encode(errors="surrogatepass"))
+
+    def link_patients(self, records: Iterable[Record]) -> None:
+        """Remember to which patient each record belongs, if it names one."""
+        rows = [(each.patient, self._hash(each)) for each in records if each.patient is not None]
+        self._database.executemany("INSERT OR IGNORE INTO patient_records VALUES (?, ?)", rows)
+
+    def find_patient_records(self, patient: bytes) -> set[bytes]:
+        """Return the hashes of all records that were ever linked to a patient."""
+        rows = self._database.execute("SELECT hash FROM patient_records WHERE patient = ?", (patient,))
+        return {each for (each,) in rows}
+
+    def withdraw_patients(self, patients: Iterable[bytes], now_unix_s: int) -> None:
+        """Exclude all present and future records of these patients, given by their keyed hashes."""
+        rows = [(each, now_unix_s) for each in patients]
+        self._database.executemany("INSERT OR IGNORE INTO withdrawn_patients VALUES (?, ?)", rows)
+
+    def has_withdrawn_patients(self) -> bool:
+        """Return whether any patient was withdrawn as a whole."""
+        return self._database.execute("SELECT 1 FROM withdrawn_patients").fetchone() is not None
+
+    def find_uses(self, hashes: set[bytes]) -> list[RecordUse]:
+        """Return the rounds that used any of the records with these hashes, oldest first."""
+        matches = {
+            digest: frozenset(hashes.intersection(_split_hashes(joined)))
+            for digest, joined in self._database.execute("SELECT digest, hashes FROM sets")
+        }
+        return [
+            RecordUse(RoundInfo(*round_info), matches[digest], time_unix_s)
+            for *round_info, digest, time_unix_s in self._database.execute(
+                "SELECT * FROM uses ORDER BY rowid"
+            )
+            if matches[digest]
+        ]
+
+    def withdrawn_hashes(self) -> set[bytes]:
+        """Return the keyed hashes of all withdrawn records and patients."""
+        rows = self._database.execute("SELECT hash FROM withdrawn UNION SELECT hash FROM withdrawn_patients")
+        return {each for (each,) in rows}
+
+    def vote_groups(self, min_records: int) -> list[list[bytes]]:
+        """Return the stored groups of held-out records, as keyed hashes, formed with this minimum size.
+
+        A group is only ever evaluated as a whole, so that no reported loss singles out a patient.
+        """
+        rows = self._database.execute("SELECT hashes FROM vote_groups WHERE min_records = ?", (min_records,))
+        return [list(_split_hashes(joined)) for (joined,) in rows]
+
+    def add_vote_groups(self, min_records: int, groups: Iterable[Sequence[bytes]]) -> None:
+        """Permanently store new groups of held-out records that may only be evaluated as a whole.
+
+        Args:
+            min_records: The minimum group size with which they were formed.
+            groups: The keyed hashes of each group's records.
+        """
+        rows = [(min_records, b"".join(group)) for group in groups]
+        self._database.executemany("INSERT INTO vote_groups VALUES (?, ?)", rows)
+
+    def claim_units(self, task_digest: str, use: DataUse, unit_ids: Sequence[bytes]) -> list[bool]:
+        """Reserve patients or records for a private task's training or for its votes, whichever asks first.
+
+        Returns:
+            For each of `unit_ids`, whether it is reserved for `use`.
+        """
+        hashes = list(map(self.keyed_hash, unit_ids))
+        self._add_private_uses((task_digest, each, use) for each in hashes)
+        uses = dict(
+            self._database.execute("SELECT unit, use FROM private_uses WHERE task = ?", [task_digest])
+        )
+        return [uses[each] == use for each in hashes]
+
+    def copy_private_uses(self, folder: Path) -> None:
+        """Add the reservations of `claim_units` from a newer copy of this ledger, if `folder` has one."""
+        if (file := folder.resolve() / LEDGER_FILE).exists():
+            with closing(sqlite3.connect(f"{file.as_uri()}?mode=ro", uri=True)) as other:
+                rows = other.execute("SELECT * FROM private_uses").fetchall()
+            if rows and (folder / KEY_FILE).read_bytes() != self._key:
+                raise PolicyRefusalError(Rule.CONSENT, f"{file} has another key than this site's ledger")
+            self._add_private_uses(rows)
+
+    def _add_private_uses(self, rows: Iterable[tuple[str, bytes, str]]) -> None:
+        self._database.executemany("INSERT OR IGNORE INTO private_uses VALUES (?, ?, ?)", rows)
+
+    def keyed_hash(self, content: bytes) -> bytes:
+        """Return the truncated HMAC-SHA256 of `content` under the consent database's secret key."""
+        return hmac.digest(self._key, content, "sha256")[:_HASH_BYTES]
+
+    def _hash(self, record: Record) -> bytes:
+        return self.keyed_hash(record.identity.encode())
+
+
+def find_first_training_uses(uses: Iterable[RecordUse]) -> list[RecordUse]:
+    """Return, for each task, the first round that trained on any of a set of records.
+
+    Each result's `hashes` is the union over all of that task's training rounds. Evaluations are ignored.
+
+    Args:
+        uses: The rounds that used the records, oldest first, from `ConsentLedger.find_uses`.
+    """
+    first: dict[str, RecordUse] = {}
+    for each in uses:
+        if each.round_info.use == "train":
+            known = first.get(each.round_info.task_digest, each)
+            first[each.round_info.task_digest] = replace(known, hashes=known.hashes | each.hashes)
+    return list(first.values())
+
+
+@contextmanager
+def open_ledger(folder: Path) -> Iterator[ConsentLedger]:
+    """Open the hospital's SQLite database of used and withdrawn records, in one write transaction.
+
+    Creates the state folder, the database and its secret hashing key if they are new. Other writers wait
+    meanwhile. Commits durably when the block ends, and rolls back if it raises.
+
+    Raises:
+        PolicyRefusalError: The ledger cannot be read or written, or its key is missing or wrong.
+    """
+    file = folder / LEDGER_FILE
+    try:
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        file.touch(mode=0o600)
+        with closing(sqlite3.connect(file, timeout=_LOCK_TIMEOUT_S, isolation_level=None)) as database:
+            database.executescript(f"PRAGMA synchronous = EXTRA; BEGIN IMMEDIATE; {_TABLES}")
+            yield ConsentLedger(database, _load_or_create_key(database, folder / KEY_FILE))
+            database.execute("COMMIT")
+    except (OSError, sqlite3.Error) as error:
+        raise PolicyRefusalError(Rule.CONSENT, f"{file}: {error}") from error
+
+
+def _split_hashes(joined: bytes) -> Iterator[bytes]:
+    return (joined[start : start + _HASH_BYTES] for start in range(0, len(joined), _HASH_BYTES))
+
+
+def _load_or_create_key(database: sqlite3.Connection, file: Path) -> bytes:
+    known = database.execute("SELECT fingerprint FROM key").fetchone()
+    if known is None and not file.exists():
+        atomic_write(file, os.urandom(_KEY_BYTES), is_private=True)
+    key = file.read_bytes()
+    fingerprint = hashlib.sha256(key).digest()
+    if known is None:
+        database.execute("INSERT INTO key VALUES (?)", (fingerprint,))
+    elif known != (fingerprint,):
+        raise PolicyRefusalError(
+            Rule.CONSENT, f"{file} is not the key of {LEDGER_FILE}: restore both from the same backup"
+        )
+    return key

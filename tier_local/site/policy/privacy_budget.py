@@ -1,0 +1,256 @@
+"""A hospital's privacy budget per task and per data set, kept as rows of its egress log.
+
+A charge is on disk before the work starts, and pays for one release, whose row names it. Work that is killed
+has released nothing, so the next attempt takes over its charge and draws fresh noise.
+
+A backup lacks all later charges. It therefore contains `RESTORED_FILE`, which stops private tasks until
+`recover_from_state` or `assume_spent` has brought the budget up to date.
+"""
+
+import time
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from pydantic import BaseModel
+
+from contracts.api.status import Privacy
+from contracts.digests import ZERO_DIGEST
+from contracts.task import TaskSpec
+from contracts.task.privacy import DifferentialPrivacy
+from tier_local.errors import InvalidInputError, PolicyRefusalError
+from tier_local.privacy.accounting import Usage, compose_tasks, compute_epsilon
+from tier_local.rules import Rule
+from tier_local.site.policy import consent, egress
+from tier_local.site.policy.approval import DEFAULT_DATASET
+from tier_local.site.policy.egress import EgressEvent, EgressLog, EgressRow, PrivacyEvent
+from tier_local.site.policy.schema import DataUse, Policy
+
+RESTORED_FILE = "restored-from-backup"
+_USES: dict[DataUse, str] = {"train": "steps", "evaluate": "votes", "statistics": "statistics jobs"}
+_RESULT_KINDS = ("adapter", "gradient", "loss_sums", "statistics")
+
+
+class TaskBudget(Privacy):
+    """The ε that a task has spent, its limit, and the work that its budget still pays for."""
+
+    digest: str
+    dataset: str
+    max_epsilon: float
+    steps_left: int
+    votes_left: int
+
+
+class DatasetBudget(Privacy):
+    """The ε that all private tasks on a data set have spent, and the policy's limit if it has one."""
+
+    name: str
+    max_epsilon: float | None
+
+
+class BudgetReport(BaseModel):
+    """A hospital's privacy budget.
+
+    No ε covers the `unprotected_releases`: results sent for tasks without differential privacy. While
+    `needs_recovery` is true, the values are those of a backup, and private tasks are refused.
+    """
+
+    tasks: list[TaskBudget]
+    datasets: list[DatasetBudget]
+    unprotected_releases: int
+    needs_recovery: bool
+
+
+@dataclass(frozen=True)
+class TaskAccount:
+    """One task's view of the budget. It is valid while the log stays locked."""
+
+    log: EgressLog
+    policy: Policy
+    task_digest: str
+    settings: DifferentialPrivacy
+
+    def require(self, use: DataUse, count: int) -> None:
+        """Raise `PolicyRefusalError` unless this many more steps or jobs could be released.
+
+        Training also needs room for the rest of the task, which is worth little if it stops halfway.
+        """
+        used = _list_used_charges(self.log.rows)
+        released = _sum_usage(event for number, event in self._charges.items() if number in used)
+        usage = self._add(released, use, count)
+        self._check_dataset(usage._replace(train=self.settings.max_steps) if use == "train" else usage)
+
+    def charge(self, use: DataUse, count: int, now_unix_s: int) -> int:
+        """Return the number of an unused charge for this work, and append one if there is none.
+
+        Raises:
+            PolicyRefusalError: The budget of the task or the data set does not suffice.
+        """
+        used = _list_used_charges(self.log.rows)
+        for number, event in self._charges.items():
+            if number not in used and (event.use, event.count, event.dataset) == (use, count, self._dataset):
+                return number
+        self._check_dataset(self._add(_sum_usage(self._charges.values()), use, count))
+        return self._append(use, count, now_unix_s)
+
+    def find_charge(self, result_id: str) -> int | None:
+        """Return the charge under which this result was sent before, if it was.
+
+        Equal bytes would not prove that: a crafted parent can leave training only a few possible outcomes.
+        """
+        sent = (row.entry for row in self.log.rows if isinstance(row.entry, EgressEvent))
+        return next((each.charge for each in sent if each.result_id == result_id), None)
+
+    def exhaust(self, now_unix_s: int) -> None:
+        """Charge the rest of the task's budget, even beyond the data set's, and leave no charge unused."""
+        spent, limits = _sum_usage(self._charges.values()), Usage.from_limits(self.settings)
+        for use in _USES:
+            self._append(use, getattr(limits, use) - getattr(spent, use), now_unix_s, is_assumed=True)
+
+    @property
+    def _dataset(self) -> str:
+        return self.policy.task_datasets.get(self.task_digest, DEFAULT_DATASET)
+
+    @property
+    def _charges(self) -> dict[int, PrivacyEvent]:
+        charges = _list_charges(self.log.rows)
+        return {number: event for number, event in charges.items() if event.task_digest == self.task_digest}
+
+    def _add(self, usage: Usage, use: DataUse, count: int) -> Usage:
+        total, limit = getattr(usage, use) + count, getattr(Usage.from_limits(self.settings), use)
+        if total > limit:
+            raise PolicyRefusalError(
+                Rule.PRIVACY_BUDGET, f"the task would reach {total} {_USES[use]}, but its ε covers {limit}"
+            )
+        return usage._replace(**{use: total})
+
+    def _check_dataset(self, usage: Usage) -> None:
+        if (limits := self.policy.privacy) is None:
+            return
+        if (epsilon := self._compute_dataset_total(usage).epsilon) > limits.max_epsilon_per_dataset:
+            raise PolicyRefusalError(
+                Rule.PRIVACY_BUDGET,
+                f"the data set {self._dataset} would reach ε = {epsilon:.2f}, "
+                f"but privacy.max_epsilon_per_dataset is {limits.max_epsilon_per_dataset:g}",
+            )
+
+    def _compute_dataset_total(self, usage: Usage) -> Privacy:
+        events = [each for each in _list_charges(self.log.rows).values() if each.dataset == self._dataset]
+        settings = {each.task_digest: each.settings for each in events} | {self.task_digest: self.settings}
+        usages = {task: _sum_usage(each for each in events if each.task_digest == task) for task in settings}
+        usages[self.task_digest] = usage
+        delta = (self.policy.privacy or self.settings).delta
+        return Privacy(
+            epsilon=compose_tasks(((settings[task], usages[task]) for task in settings), delta),
+            delta=delta,
+            unit="patient" if all(each.unit == "patient" for each in settings.values()) else "record",
+        )
+
+    def _append(self, use: DataUse, count: int, now_unix_s: int, *, is_assumed: bool = False) -> int:
+        settings, usage = self.settings, self._add(_sum_usage(self._charges.values()), use, count)
+        event = PrivacyEvent(
+            time_unix_s=now_unix_s,
+            task_digest=self.task_digest,
+            parent_digest=ZERO_DIGEST,
+            policy_digest=self.policy.digest,
+            dataset=self._dataset,
+            settings=settings,
+            use=use,
+            count=count,
+            is_assumed=is_assumed,
+            task_total=Privacy(
+                epsilon=compute_epsilon(settings, usage), delta=settings.delta, unit=settings.unit
+            ),
+            dataset_total=self._compute_dataset_total(usage),
+        )
+        self.log.append(event)
+        return len(_list_charges(self.log.rows))
+
+
+def build_report(rows: Sequence[EgressRow], policy: Policy, *, needs_recovery: bool = False) -> BudgetReport:
+    """Summarize the budget from the totals in an egress log's rows, without loading an accountant."""
+    events, tasks = list(_list_charges(rows).values()), []
+    for digest, latest in {each.task_digest: each for each in events}.items():
+        usage = _sum_usage(each for each in events if each.task_digest == digest)
+        tasks.append(
+            TaskBudget(
+                **dict(latest.task_total),
+                digest=digest,
+                dataset=latest.dataset,
+                max_epsilon=latest.settings.epsilon,
+                steps_left=latest.settings.max_steps - usage.train,
+                votes_left=latest.settings.max_votes - usage.evaluate,
+            )
+        )
+    limit = policy.privacy.max_epsilon_per_dataset if policy.privacy else None
+    sent = (row.entry for row in rows if isinstance(row.entry, EgressEvent))
+    return BudgetReport(
+        tasks=tasks,
+        datasets=[
+            DatasetBudget(**dict(total), name=name, max_epsilon=limit)
+            for name, total in {each.dataset: each.dataset_total for each in events}.items()
+        ],
+        unprotected_releases=sum(not each.charge and each.payloads[0].kind in _RESULT_KINDS for each in sent),
+        needs_recovery=needs_recovery,
+    )
+
+
+def recover_from_state(state_folder: Path, newer_folder: Path) -> None:
+    """Bring a restored site's budget up to date from the state folder of the machine that it replaces.
+
+    Raises:
+        InvalidInputError: That folder's log is unreadable, damaged, another site's, or not the newer one.
+    """
+    try:
+        newer = egress.read_rows(newer_folder)
+        if tampering := egress.verify_log(newer_folder, newer):
+            raise ValueError(tampering[0].sentence)
+    except (OSError, ValueError) as error:
+        raise InvalidInputError(f"cannot use the egress log in {newer_folder}: {error}") from error
+    with egress.lock_egress_log(state_folder) as log:
+        backed_up = (state_folder / RESTORED_FILE).read_text()
+        hashes = [ZERO_DIGEST, *(row.hash for row in newer)]
+        if (newer_folder / RESTORED_FILE).exists() or backed_up not in hashes:
+            raise InvalidInputError(f"the egress log in {newer_folder} does not continue the backup's")
+        if _list_charges(newer) and not (newer_folder / consent.LEDGER_FILE).exists():
+            raise InvalidInputError(
+                f"{newer_folder} lacks {consent.LEDGER_FILE}: copy the whole state folder"
+            )
+        with consent.open_ledger(state_folder) as ledger:
+            ledger.copy_private_uses(newer_folder)
+        # An interrupted recovery has appended some of them already.
+        known = Counter(row.entry.model_dump_json() for row in log.rows)
+        for row in newer:
+            known[text := row.entry.model_dump_json()] -= 1
+            if known[text] < 0:
+                log.append(row.entry)
+        (state_folder / RESTORED_FILE).unlink()
+
+
+def assume_spent(state_folder: Path, policy: Policy, specs: Iterable[TaskSpec]) -> None:
+    """Bring a restored site's budget up to date by charging in full `specs` and all tasks in its log."""
+    with egress.lock_egress_log(state_folder) as log:
+        tasks = {each.task_digest: each.settings for each in _list_charges(log.rows).values()}
+        tasks |= {spec.digest: spec.privacy for spec in specs if spec.privacy is not None}
+        for digest, settings in tasks.items():
+            TaskAccount(log, policy, digest, settings).exhaust(max(int(time.time()), log.newest_unix_s))
+        (state_folder / RESTORED_FILE).unlink()
+
+
+def _list_charges(rows: Sequence[EgressRow]) -> dict[int, PrivacyEvent]:
+    return dict(enumerate((row.entry for row in rows if isinstance(row.entry, PrivacyEvent)), start=1))
+
+
+def _list_used_charges(rows: Sequence[EgressRow]) -> set[int | None]:
+    charges = _list_charges(rows)
+    exhausted = {event.task_digest for event in charges.values() if event.is_assumed}
+    released = {row.entry.charge for row in rows if isinstance(row.entry, EgressEvent)}
+    return released | {number for number, event in charges.items() if event.task_digest in exhausted}
+
+
+def _sum_usage(events: Iterable[PrivacyEvent]) -> Usage:
+    counts = Counter[str]()
+    for event in events:
+        counts[event.use] += event.count
+    return Usage(**counts)

@@ -1,0 +1,359 @@
+"""A task spec in plain language, with warnings about settings that expose single records.
+
+The thresholds are heuristics around known attacks, which recover text from an update that is close to one
+gradient (DAGER, arXiv:2405.15586). A task without warnings is not private: only noise gives a guarantee.
+"""
+
+import json
+import math
+import shlex
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from contracts.sanitize import sanitize_line
+from contracts.task import TaskSpec
+from contracts.task.adapter import FullFineTuning, Ia3, Lora
+from contracts.task.data import (
+    ChatData,
+    ChoicesData,
+    LanguageData,
+    ModuleData,
+    TextData,
+    get_strata,
+    is_builtin_kind,
+)
+from contracts.task.privacy import DifferentialPrivacy
+from contracts.task.training import BUILTIN_TRAINER
+from tier_local.site.policy.schema import Policy, WorkRequest, find_privacy_refusals
+
+MIN_STEPS = 10
+MIN_BATCH_SIZE = 8
+MIN_EXAMPLES_PER_UPDATE = 100
+MIN_MAX_TOKENS = 32
+MIN_VOTE_EXAMPLES = 64
+MAX_RANK = 64
+MAX_VIRTUAL_TOKENS = 128
+MAX_EPSILON, MAX_DELTA = 10, 1e-5
+CLIP_NORM_RANGE = (0.01, 100.0)
+LEARNING_RATE_RANGE = (1e-6, 0.05)
+LORA_SCALE_RANGE = (0.1, 32.0)
+_MAX_QUOTED_CHARS = 300
+_MAX_LISTED_NAMES = 30
+
+
+@dataclass(frozen=True)
+class Risk:
+    """A warning for the person who approves a task, with a stable code for scripts."""
+
+    code: str
+    message: str
+
+
+def describe_task(spec: TaskSpec) -> list[str]:
+    """Return lines that say what a task does with a hospital's records, safe to print on a terminal."""
+    data, training, model = spec.data, spec.training, spec.base_model
+    values = sum(math.prod(tensor.shape) for tensor in spec.manifest.tensors)
+    rows = [("Task", spec.name), ("Digest", spec.digest)]
+    if spec.purpose is not None:
+        rows.append(("Purpose", f"{_quote(spec.purpose)} (the author's claim)"))
+    rows += [
+        (
+            "Base model",
+            "none"
+            if model.source.kind == "none"
+            else f"{model.source} in {model.precision}, digest {model.digest}",
+        ),
+        ("Trains", _describe_adapter(spec)),
+    ]
+    rows += _describe_columns(data) if isinstance(data, ModuleData) else _describe_texts(data)
+    if len(get_strata(data)) > 1 and data.stratum_weights == "equal":
+        rows.append(("Weights", "each label or stratum weighs the same, so records of a rare one count more"))
+    if spec.plugin is not None:
+        rows.append(("Plugin", f"{spec.plugin}, which needs an approval of its own"))
+    if training.trainer_args:
+        rows.append(("Arguments", shlex.join(training.trainer_args)))
+    schedule = training.schedule
+    work = f"{training.steps} steps"
+    if training.epochs is not None:
+        work = f"{training.epochs:g} epoch(s), in {training.count_steps(0)} to {work}"
+    sent = f"{training.inner_rounds} update(s)"
+    if training.gradient_averaging:
+        work, sent = f"up to {training.steps} steps", f"up to {training.steps} single-batch gradient(s)"
+    rows += [
+        ("Each round", f"{work} of {training.batch_size} records, by {training.trainer}"),
+        ("Each vote", f"{data.max_vote_examples or 'all'} held-out records"),
+        (
+            "Optimizer",
+            f"learning rate {training.learning_rate:g} ({schedule.shape}, {schedule.warmup_steps} warm-up "
+            f"steps), weight decay {training.weight_decay:g}, gradients clipped to "
+            f"{training.max_grad_norm:g}",
+        ),
+        (
+            "Sends",
+            f"to your network's server: {sent} of {values:,} numbers per round, "
+            f"and for each vote your held-out losses, summed in up to {len(get_strata(data))} strata "
+            "and a pool",
+        ),
+        ("Statistics", "rounded counts by label and feature, for the hub, if your policy lists that use"),
+    ]
+    if (privacy := spec.privacy) is not None:
+        rows = list(
+            (dict(rows) | _describe_privacy(privacy, training.steps, f"{sent} of {values:,}")).items()
+        )
+    if training.secure_aggregation:
+        rows.append(("Masking", "your network's server sees updates and votes only as sums over hospitals"))
+    return [sanitize_line(f"{label + ':':<13}{text}") for label, text in rows]
+
+
+def _describe_privacy(privacy: DifferentialPrivacy, steps: int, updates: str) -> dict[str, str]:
+    return {
+        "Each round": f"{steps} DP-SGD steps, each on {privacy.sample_rate:.2%} of your {privacy.unit}s",
+        "Sends": f"to your network's server: {updates} numbers per round, and for each vote your summed "
+        "held-out losses; all with noise",
+        "Statistics": "noisy counts by label and feature, for the hub, if your policy lists that use",
+        "Privacy": f"ε = {privacy.epsilon:g} and δ = {privacy.delta:g} per {privacy.unit}, for up to "
+        f"{privacy.max_steps} steps and {privacy.max_votes} votes; your site recomputes and enforces this",
+    }
+
+
+def _describe_texts(data: LanguageData) -> list[tuple[str, str]]:
+    rows = []
+    if isinstance(data, ChoicesData):
+        rows.append(("Learns", f"to choose one of {len(data.labels)} labels: {_quote_all(data.labels)}"))
+        rows.append(("Prompt", _quote(data.prompt)))
+        if data.label_words:
+            rows.append(("Label words", _quote_all(data.completions)))
+    elif isinstance(data, TextData):
+        rows.append(("Learns", "to write the whole text of your records"))
+    else:
+        reasoning = ", and the reasoning before them" if data.reasoning else ""
+        rows.append(("Learns", f"to write the responses in your records{reasoning}"))
+    if data.system is not None:
+        rows.append(("System text", _quote(data.system)))
+    too_long = "left out" if data.too_long == "skip" else "truncated"
+    return [*rows, ("Records", f"up to {data.max_tokens} tokens each; longer ones are {too_long}")]
+
+
+def _describe_columns(data: ModuleData) -> list[tuple[str, str]]:
+    labels = f", one of {_quote_all(data.labels)}" if data.labels else ""
+    # The shortest first, so that a long list of features hides no other option.
+    options = sorted((f"{name} = {json.dumps(value)}" for name, value in data.options.items()), key=len)
+    return [
+        ("Kind", data.kind),
+        # Never shortened: these are what the hospital consents to.
+        ("Reads", ", ".join(map(_quote, data.columns))),
+        ("Learns", f"to predict {_quote(data.target)}{labels}"),
+        ("Options", _quote(", ".join(options))),
+    ]
+
+
+def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:
+    """Return a warning for each task or policy setting that could expose a single patient record."""
+    refusals = find_privacy_refusals(policy, WorkRequest.from_spec(spec, "train", None))
+    risks = [Risk("refused_by_policy", f"Your site will refuse it: {each.detail}.") for each in refusals]
+    if spec.privacy is not None:
+        # Its guarantee holds whatever the other settings are.
+        return [*risks, *_privacy_risks(spec.privacy)]
+    return [*risks, *_training_risks(spec), *_adapter_risks(spec), *_data_risks(spec), *_policy_risks(policy)]
+
+
+def _privacy_risks(privacy: DifferentialPrivacy) -> Iterator[Risk]:
+    if privacy.epsilon > MAX_EPSILON or privacy.delta > MAX_DELTA:
+        yield Risk("weak_privacy", f"An ε above {MAX_EPSILON} or a δ above {MAX_DELTA:g} guarantees little.")
+    if privacy.unit == "record":
+        yield Risk(
+            "record_unit", "ε holds per record. A patient with several records is protected much less."
+        )
+
+
+def _training_risks(spec: TaskSpec) -> Iterator[Risk]:
+    training = spec.training
+    batch_size, rate = training.batch_size, training.learning_rate
+    # The server sees every inner round's update. A task chooses which records are usable, so assume few.
+    steps = len(training.select_steps(examples=0, inner_round=1))
+    if training.gradient_averaging:
+        yield Risk(
+            "gradient_averaging",
+            "Your network's server gets the gradient of every batch, from which it may recover records word "
+            "for word. Set `share_gradients` only if you would show your records to whoever runs it.",
+        )
+    elif steps < MIN_STEPS:
+        yield Risk(
+            "few_steps",
+            f"An update can have only {steps} step(s). So few gradients reveal records word for word.",
+        )
+    if batch_size < MIN_BATCH_SIZE or steps * batch_size < MIN_EXAMPLES_PER_UPDATE:
+        yield Risk(
+            "few_examples",
+            f"A step mixes only {batch_size} record(s), and an update at most {steps * batch_size}. "
+            "Each of them stands out.",
+        )
+    if not CLIP_NORM_RANGE[0] <= training.max_grad_norm <= CLIP_NORM_RANGE[1]:
+        yield Risk(
+            "extreme_clipping",
+            f"Gradients are clipped to {training.max_grad_norm:g}; 1 is usual. A tiny value lets the "
+            "server turn an update back into gradients, and a huge one lets one record dominate.",
+        )
+    # The server picks the round number, so it can stay in the first round, where warm-up keeps the rate low.
+    first_round_rate = rate * min(1.0, steps / max(1, training.schedule.warmup_steps))
+    if first_round_rate < LEARNING_RATE_RANGE[0] or rate > LEARNING_RATE_RANGE[1]:
+        yield Risk(
+            "extreme_learning_rate",
+            f"The learning rate is {rate:g}, and reaches {first_round_rate:g} in the first round. A tiny "
+            "rate makes an update a sum of gradients at one point, and a huge one lets one step dominate.",
+        )
+    if rate * training.weight_decay * training.steps >= training.inner_rounds:
+        yield Risk(
+            "extreme_weight_decay",
+            "Weight decay erases the earlier steps of a round, so an update shows mostly its last records.",
+        )
+    if training.workflow != "fedavg":
+        reader = "the next hospital" if training.workflow == "cyclic" else "the hospital that aggregates"
+        yield Risk(
+            "peer_sees_update",
+            f"In the workflow {training.workflow}, {reader} sees your update. The task runs only if "
+            "`workflows` in your policy lists it.",
+        )
+    if training.trainer != BUILTIN_TRAINER:
+        yield Risk(
+            "custom_trainer",
+            f"The trainer {training.trainer} is not Collegium's. It sees your records and may ignore "
+            "the settings above.",
+        )
+
+
+def _adapter_risks(spec: TaskSpec) -> Iterator[Risk]:
+    adapter = spec.adapter
+    if isinstance(adapter, FullFineTuning) and isinstance(spec.data, ModuleData):
+        yield Risk(
+            "input_layer",
+            "The layer that reads your records is trained. An update can show that a rare category, word or "
+            "value occurs, and a dishonest server can choose weights that copy single records into it.",
+        )
+        return
+    if isinstance(adapter, FullFineTuning):
+        yield Risk(
+            "full_fine_tuning", "All weights are trained. An update shows which words are in your records."
+        )
+        return
+    if isinstance(adapter, Lora):
+        factors = [each for each in spec.manifest.tensors if ".lora_" in each.name] or spec.manifest.tensors
+        narrowest = min(max(tensor.shape) for tensor in factors)
+        if adapter.rank > MAX_RANK or 2 * adapter.rank > narrowest:
+            yield Risk(
+                "extreme_rank",
+                f"The rank is {adapter.rank}; 8 to 32 is usual. So wide an update can hold each token of "
+                "a batch separately.",
+            )
+        scale = adapter.alpha / (math.sqrt(adapter.rank) if adapter.method == "rslora" else adapter.rank)
+        if not LORA_SCALE_RANGE[0] <= scale <= LORA_SCALE_RANGE[1]:
+            yield Risk(
+                "extreme_alpha",
+                f"Alpha scales the adapter by {scale:g}; 1 to 4 is usual. That acts like an extreme "
+                "learning rate or extreme clipping.",
+            )
+        names = [tensor.name for tensor in spec.manifest.tensors]
+        if adapter.trainable_token_indices or any(
+            part in name for name in names for part in ("embed", "lm_head")
+        ):
+            yield Risk(
+                "vocabulary_layers",
+                "A layer with one row for each token is trained. An update shows which words are in "
+                "your records.",
+            )
+    elif not isinstance(adapter, Ia3):
+        if adapter.num_virtual_tokens > MAX_VIRTUAL_TOKENS:
+            yield Risk(
+                "many_virtual_tokens",
+                f"{adapter.num_virtual_tokens} virtual tokens give an update room for single records.",
+            )
+        return
+    if adapter.layers_to_transform != "all" and set(adapter.layers_to_transform) <= {0, 1}:
+        yield Risk(
+            "input_blocks_only",
+            "Only the first blocks are trained. Their inputs are almost the words of your records.",
+        )
+
+
+def _data_risks(spec: TaskSpec) -> Iterator[Risk]:
+    data = spec.data
+    if isinstance(data, ModuleData):
+        if not is_builtin_kind(data.kind):
+            yield Risk(
+                "custom_kind",
+                f"The kind {data.kind} is not Collegium's. Its code sees your records and decides what "
+                "updates and votes contain. It runs only after you have approved its plugin.",
+            )
+    elif data.max_tokens < MIN_MAX_TOKENS:
+        yield Risk(
+            "short_records",
+            f"Only {data.max_tokens} tokens of a record fit. That can single out a few short records.",
+        )
+    if data.max_vote_examples is not None and data.max_vote_examples < MIN_VOTE_EXAMPLES:
+        yield Risk(
+            "small_votes",
+            f"A vote uses only about {data.max_vote_examples} of your records, so each of them has a visible "
+            "effect on your network's public scores.",
+        )
+    if isinstance(data, ChatData | TextData):
+        yield Risk(
+            "free_text",
+            "The model learns free text. Whoever gets the model may make it repeat responses from your "
+            "records; `max_completion_tokens` in the policy limits their length.",
+        )
+
+
+def _policy_risks(policy: Policy) -> Iterator[Risk]:
+    if policy.privacy is not None:
+        return
+    yield Risk(
+        "no_noise",
+        "The task adds no noise. Your network's server chooses the adapter that each round starts from, "
+        "and a dishonest one can learn about single records under any task. Set `privacy` to prevent that.",
+    )
+    if policy.work.max_steps_per_task is None and policy.work.max_epochs_per_task is None:
+        yield Risk(
+            "unlimited_steps",
+            "Your policy does not limit the total steps of a task, so the server can repeat rounds and "
+            "compare the updates. Set `work.max_steps_per_task`.",
+        )
+
+
+def _describe_adapter(spec: TaskSpec) -> str:
+    adapter = spec.adapter
+    if isinstance(adapter, FullFineTuning):
+        return (
+            "an MLP on the frozen model"
+            if spec.data.kind == "embedding-classification"
+            else "all weights of the model"
+        )
+    if not isinstance(adapter, Lora | Ia3):
+        return f"{adapter.method} with {adapter.num_virtual_tokens} virtual tokens"
+    blocks = (
+        "all blocks"
+        if adapter.layers_to_transform == "all"
+        else f"blocks {_join(list(map(str, adapter.layers_to_transform)))}"
+    )
+    if isinstance(adapter, Ia3):
+        return f"an ia3 adapter in {blocks}"
+    modules = (
+        "all linear layers" if adapter.target_modules == "all_linear" else _join(list(adapter.target_modules))
+    )
+    size = f"rank {adapter.rank}, alpha {adapter.alpha:g}"
+    return f"a {adapter.method} adapter of {size}, on {modules} in {blocks}"
+
+
+def _quote(text: str, max_chars: int = _MAX_QUOTED_CHARS) -> str:
+    """Quote the author's text, so that it cannot pass for ours or push the rest off the screen."""
+    hidden = len(text) - max_chars
+    quoted = '"' + " ".join(sanitize_line(text[:max_chars]).replace('"', "'").split()) + '"'
+    return quoted if hidden <= 0 else f"{quoted} and {hidden} more characters"
+
+
+def _quote_all(texts: tuple[str, ...]) -> str:
+    return _join([_quote(text, max_chars=40) for text in texts])
+
+
+def _join(names: list[str]) -> str:
+    hidden = len(names) - _MAX_LISTED_NAMES
+    return ", ".join(names[:_MAX_LISTED_NAMES]) + (f" and {hidden} more" if hidden > 0 else "")
