@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from deploy.demo.commands import CommandRunner
+from deploy.consortium.deployed.commands import CommandRunner
+from deploy.consortium.layout import RunLayout
 from deploy.demo.evaluation import Evaluation, Evaluator
-from deploy.demo.layout import RunLayout
 
 JOB_TIMEOUT_S = 1_200.0
 PARALLEL_NETWORKS = 2

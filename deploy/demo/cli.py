@@ -17,7 +17,7 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError, bad_input, exit_on_error, print_status
 from collegium.client.errors import HubError
 from collegium.system.files import try_lock
-from deploy.demo.layout import ANVIL, RunLayout
+from deploy.consortium.layout import ANVIL, RunLayout
 from deploy.demo.profile import PROFILES, Profile
 
 if TYPE_CHECKING:
@@ -136,8 +136,8 @@ def demo(
         _reopen(folder)
         return
 
+    from deploy.consortium.deployed.networks import BREAKING_BACKEND, POISONING_BACKEND
     from deploy.demo.custom_data import DEMO_MODEL
-    from deploy.demo.networks import BREAKING_BACKEND, POISONING_BACKEND
     from deploy.demo.run import CustomData, DemoOptions
 
     chosen = PROFILES[profile].with_privacy() if private else PROFILES[profile]
@@ -208,8 +208,8 @@ def _run(profile: Profile, folder: Path, options: "DemoOptions", *, keep: bool) 
 
 
 def _reopen(folder: Path) -> None:
+    from deploy.consortium.deployed.services import HubAddresses
     from deploy.demo.run import DemoHub
-    from deploy.demo.services import HubAddresses
 
     layout = RunLayout(folder.resolve())
     if not (layout.report.is_file() and layout.ports.is_file()):
@@ -225,7 +225,7 @@ def _reopen(folder: Path) -> None:
 
 
 def _approve_task(layout: RunLayout, spec_digest: str) -> None:
-    from deploy.demo.hospitals import approve_at_all_hospitals
+    from deploy.consortium.hospitals import approve_at_all_hospitals
 
     count = approve_at_all_hospitals(layout, spec_digest)
     if not count:

@@ -23,7 +23,7 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import atomic_write
 from collegium.system.garbage_collection import reduce_full_collections
 from contracts.task.data import ChatData, LanguageData
-from deploy.demo.layout import write_json
+from deploy.consortium.layout import write_json
 from deploy.demo.partitioning import MAX_BATCH_SIZE, MIN_RECORDS, Workload, partition
 from tier_local.data import drafts
 from tier_local.data.check import CheckResult, DataChecker, record_text

@@ -10,8 +10,8 @@ from typing import Any, Literal
 from collegium.client.api import Client
 from contracts.api.rounds import RoundResponse
 from contracts.digests import sha256_digest
-from deploy.demo.commands import CommandRunner
-from deploy.demo.layout import RunLayout
+from deploy.consortium.deployed.commands import CommandRunner
+from deploy.consortium.layout import RunLayout
 from tier_local.evaluation.intervals import Interval
 
 TIMEOUT_S = 1_800.0

@@ -22,30 +22,19 @@ from contracts.protocol.messages import ZERO_ADDRESS
 from contracts.protocol.phase import Phase
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
-from deploy.demo import icd10, random_llama, toy_data
-from deploy.demo.baselines import train_baselines
-from deploy.demo.commands import CommandRunner, WarmCommandRunner
-from deploy.demo.council import THRESHOLD, council_approval, create_council, start_council
-from deploy.demo.custom_data import DEMO_MODEL
-from deploy.demo.enrolment import enrol_networks
-from deploy.demo.evaluation import TRAINED, Evaluation, Evaluator
-from deploy.demo.federations import start_hospitals
-from deploy.demo.hospitals import MIN_RECORDS_FOR_GROUPS, require_privacy, write_policies
-from deploy.demo.hosts import Hosts
-from deploy.demo.layout import RunLayout, write_json
-from deploy.demo.learning_curve import plot_learning_curve
-from deploy.demo.networks import POISONING_BACKEND, NetworkNode, approve_task, build_node_options
-from deploy.demo.profile import MIN_PHASE_S, InnerMode, Profile
-from deploy.demo.progress import RoundWatcher, show_step
-from deploy.demo.report import (
-    AuditReport,
-    MoneyReport,
-    RunReport,
-    TestSetReport,
-    build_round_report,
-    build_test_set_report,
+from deploy.consortium.deployed.commands import CommandRunner, WarmCommandRunner
+from deploy.consortium.deployed.council import THRESHOLD, council_approval, create_council, start_council
+from deploy.consortium.deployed.enrolment import enrol_networks
+from deploy.consortium.deployed.federations import start_hospitals
+from deploy.consortium.deployed.hosts import Hosts
+from deploy.consortium.deployed.networks import (
+    POISONING_BACKEND,
+    NetworkNode,
+    approve_task,
+    build_node_options,
 )
-from deploy.demo.services import (
+from deploy.consortium.deployed.progress import RoundWatcher, show_step
+from deploy.consortium.deployed.services import (
     BIN,
     HubAddresses,
     common_environment,
@@ -58,8 +47,24 @@ from deploy.demo.services import (
     start_nodes,
     wait_for_flower_keys,
 )
-from deploy.demo.supervisor import DemoError, Supervisor
-from deploy.demo.treasury import create_funder, fund_task, wait_for_payout
+from deploy.consortium.deployed.supervisor import ConsortiumError, Supervisor
+from deploy.consortium.deployed.treasury import create_funder, fund_task, wait_for_payout
+from deploy.consortium.hospitals import MIN_RECORDS_FOR_GROUPS, require_privacy, write_policies
+from deploy.consortium.layout import RunLayout, write_json
+from deploy.demo import icd10, random_llama, toy_data
+from deploy.demo.baselines import train_baselines
+from deploy.demo.custom_data import DEMO_MODEL
+from deploy.demo.evaluation import TRAINED, Evaluation, Evaluator
+from deploy.demo.learning_curve import plot_learning_curve
+from deploy.demo.profile import MIN_PHASE_S, InnerMode, Profile
+from deploy.demo.report import (
+    AuditReport,
+    MoneyReport,
+    RunReport,
+    TestSetReport,
+    build_round_report,
+    build_test_set_report,
+)
 from deploy.hub.ports import is_port_in_use
 from deploy.hub.proxy import find_nginx
 from deploy.network.hospital_operations import Hospital
@@ -125,12 +130,12 @@ class DemoHub:
         """Restart the chain and the hub from the state that a finished run saved.
 
         Raises:
-            DemoError: One of the run's ports is taken, or a daemon does not start.
+            ConsortiumError: One of the run's ports is taken, or a daemon does not start.
         """
         addresses = self.addresses
         for port in (addresses.chain_port, addresses.api_port, addresses.superlink_port):
             if is_port_in_use((addresses.host.address, port)):
-                raise DemoError(
+                raise ConsortiumError(
                     f"this run needs port {port}, which is in use: stop the program that holds it"
                 )
         start_chain(self.supervisor, self.layout, addresses)
@@ -142,7 +147,7 @@ class DemoHub:
         The output is appended to a log file; ``secret_output`` keeps stdout out of it.
 
         Raises:
-            DemoError: The command failed or timed out.
+            ConsortiumError: The command failed or timed out.
         """
         envelope = self.commands.run_json(
             "collegium-" + arguments[0],
@@ -459,7 +464,9 @@ class DemoRun:
         evaluations: dict[int, Future[Mapping[str, Evaluation]]] = {}
         while len(evaluations) < terms.rounds:
             if client.task(task).status == "paused":
-                raise DemoError(f"the task was paused after {len(closed)} rounds; see {self._layout.logs}")
+                raise ConsortiumError(
+                    f"the task was paused after {len(closed)} rounds; see {self._layout.logs}"
+                )
             resource = watcher.follow(task, len(closed) + 1, terms.longest_round_s)
             closed.append(resource)
             if resource.phase is not Phase.ABORTED:
@@ -482,7 +489,7 @@ class DemoRun:
         try:
             self.hub.run_command(*self.hub.verify_arguments(task))
             audit = AuditReport.model_validate(self.hub.run_command("audit", "verify", "--from-database"))
-        except DemoError as error:
+        except ConsortiumError as error:
             return str(error), None
         return None, audit
 

@@ -7,11 +7,11 @@ from rich.console import Console
 from contracts.adapter.manifest import Tensors
 from contracts.protocol.phase import Phase
 from contracts.task.parent import extract_adapter
-from deploy.demo.networks import POISONING_BACKEND
+from deploy.consortium.deployed.networks import POISONING_BACKEND
+from deploy.consortium.deployed.progress import RoundWatcher
+from deploy.consortium.deployed.supervisor import ConsortiumError
 from deploy.demo.profile import DEMO
-from deploy.demo.progress import RoundWatcher
 from deploy.demo.run import DemoOptions, DemoRun
-from deploy.demo.supervisor import DemoError
 from deploy.experiments.experiment import Experiment
 
 
@@ -54,7 +54,7 @@ def train_deployed(experiment: Experiment, malicious: str) -> DeployedResult:
         for number in range(1, terms.rounds + 1):
             played = watcher.follow(task, number, hub.client.task(task).terms.longest_round_s)
             if played.phase is Phase.ABORTED:
-                raise DemoError(f"round {number} was aborted; see {layout.logs}")
+                raise ConsortiumError(f"round {number} was aborted; see {layout.logs}")
             for proposal in played.proposals:
                 accepted[by_address[proposal.node]] += proposal.standing == "accepted"
         hub.run_command(*hub.verify_arguments(task))

@@ -23,7 +23,7 @@ from contracts.protocol.terms import Terms
 from contracts.task.data import Data, ModuleData
 from contracts.task.parent import read_parent
 from contracts.task.training import StepRange
-from deploy.demo.layout import RunLayout, write_json
+from deploy.consortium.layout import RunLayout, write_json
 from deploy.experiments.command import Options
 from deploy.experiments.datasets import GROUP, Row, partition_iid, sample, split
 from deploy.experiments.results import CENTRAL, FEDERATED, UNTRAINED, Comparison

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import httpx
 
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import connect_database
 from orchestrator.identity.tokens import TokenService

@@ -6,7 +6,7 @@ from pathlib import Path
 from contracts.adapter.manifest import Buffer, Tensors, adapter_digest
 from contracts.task.parent import Parent, read_parent
 from contracts.task.recipe import Recipe
-from deploy.demo.poison import CLAIMED_HARM_NATS, poison_adapter
+from deploy.consortium.poison import CLAIMED_HARM_NATS, poison_adapter
 from deploy.simulation.consortium import draw_networks, simulate_rounds
 from tests.bench._tasks import Task
 from tier_local.messages import PARENT

@@ -26,7 +26,7 @@ _SOURCES = (
     *(f"contracts/{package}/*.py" for package in ("adapter", "aggregation", "task")),
     "contracts/protocol/settlement.py",
     "contracts/protocol/terms.py",
-    "deploy/demo/poison.py",
+    "deploy/consortium/poison.py",
     "deploy/simulation/consortium.py",
     *(f"tests/bench/{module}.py" for module in ("_flower", "_methods", "_runs", "_tasks")),
     "tier_global/rounds/scoring.py",

@@ -10,7 +10,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from tests.bench import _empty_app
 from tests.bench._http_load import LoadResult, generate_load
 from tests.bench._hub import process, served_hub, wait_until_ready

@@ -34,7 +34,7 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.terms import Terms
 from contracts.task import TaskSpec
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.chain.deploy import deploy
 from orchestrator.chain.factory import open_reader
 from orchestrator.common.clock import SystemClock

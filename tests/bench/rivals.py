@@ -9,9 +9,9 @@ from dataclasses import replace
 from statistics import fmean
 
 from contracts.adapter.manifest import Tensors
-from deploy.demo.layout import RunLayout
+from deploy.consortium.deployed.services import BIN
+from deploy.consortium.layout import RunLayout
 from deploy.demo.report import RunReport
-from deploy.demo.services import BIN
 from tests.bench._engines import EngineRun, run_engine, run_process
 from tests.bench._methods import train_federated, train_flat
 from tests.bench._rows import Row

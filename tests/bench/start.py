@@ -10,7 +10,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from tests.bench._hub import process, wait_until_ready
 from tests.bench._rows import Row
 from tests.bench._size import TINY

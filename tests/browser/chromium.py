@@ -12,7 +12,7 @@ from typing import Any
 from fastapi import FastAPI
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.dashboard.assets import MODULES_FOLDER
 from tests.support import dashboard_showcase
 from tests.support.dashboard_scenario import BIRS, Scenario, create_test_app, open_session

@@ -7,7 +7,7 @@ from fastapi import FastAPI
 from playwright.sync_api import Page, expect
 from sqlalchemy import delete
 
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.identity.tables import SessionRecord
 from tests.browser.chromium import Tabs, served
 from tests.support.dashboard_scenario import (

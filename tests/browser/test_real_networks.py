@@ -16,11 +16,11 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from contracts.digests import file_digest
-from deploy.demo.council import MEMBERS, THRESHOLD
-from deploy.demo.hospitals import approve_at_all_hospitals
-from deploy.demo.layout import RunLayout
+from deploy.consortium.deployed.council import MEMBERS, THRESHOLD
+from deploy.consortium.deployed.services import hub_environment
+from deploy.consortium.hospitals import approve_at_all_hospitals
+from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import NETWORK_NAMES
-from deploy.demo.services import hub_environment
 from tests.browser.actions import download_file, expect_text, fill, follow, next_step, press, sign_and_submit
 from tests.browser.chromium import Tabs, violations
 from tests.hostile.target import Target, read_until, running_demo, wait_for_hub

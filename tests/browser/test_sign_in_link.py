@@ -4,7 +4,7 @@ from pathlib import Path
 
 from playwright.sync_api import expect
 
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.options import AppOptions
 from tests.browser.actions import expect_text, press
 from tests.browser.chromium import Tabs, served, violations

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from playwright.sync_api import Page
 
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from tests.browser.actions import expect_text, follow, press
 from tests.browser.chromium import Tabs, served
 from tests.oidc.provider import ROLES, provider_at, running_provider

@@ -7,7 +7,7 @@ from playwright.sync_api import Page, expect
 
 from contracts.api.statistics import DatasetStatistics
 from contracts.digests import sha256_digest
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.governance.drafts.service import DraftService
 from tests.browser.chromium import Tabs, served, violations
 from tests.support import dashboard_scenario

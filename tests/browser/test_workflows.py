@@ -23,7 +23,7 @@ from contracts.protocol.invite import Invite
 from contracts.protocol.messages import Enrolment
 from contracts.protocol.signatures import derive_address
 from contracts.task import TaskSpec
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.chain.ports import BookRound
 from orchestrator.dashboard.translator import get_translator

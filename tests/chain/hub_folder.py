@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 from collegium.cli.main import app
 from collegium.system.settings_file import read_values
 from contracts.protocol.signatures import derive_address, new_private_key
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.settings import Settings, build_settings
 from tests.chain.anvil import Anvil
 from tests.chain.world import MEMBERS, write_key

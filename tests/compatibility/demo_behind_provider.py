@@ -4,9 +4,9 @@ from contextlib import ExitStack
 from functools import cache
 from unittest import mock
 
+from deploy.consortium.deployed.services import HubAddresses
 from deploy.demo.cli import app
 from deploy.demo.run import DemoHub
-from deploy.demo.services import HubAddresses
 from tests.chain.provider import MANY_QUIRKS, running_provider
 
 _verify_arguments = DemoHub.verify_arguments

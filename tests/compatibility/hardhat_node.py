@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from tests.chain.anvil import Anvil
 from tests.faults.chain import Chain
 from tests.support.flower_rig import until

@@ -23,8 +23,8 @@ import pytest
 
 from contracts.api.council import GovernanceActionResponse
 from contracts.protocol.invite import Invite
+from deploy.consortium.deployed.ports import reserve_port
 from deploy.demo import random_llama
-from deploy.demo.ports import reserve_port
 from deploy.hub.superlink_client import register_node
 from orchestrator.identity.node_sign_in import NodeSignInService
 from tests.chain.anvil import running_anvil

@@ -27,12 +27,12 @@ from contracts.digests import file_digest
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Admit
 from contracts.protocol.invite import Invite
+from deploy.consortium.deployed.council import council_approval
+from deploy.consortium.deployed.services import BIN, wait_for_flower_keys
+from deploy.consortium.layout import RunLayout
 from deploy.demo import toy_data
-from deploy.demo.council import council_approval
-from deploy.demo.layout import RunLayout
 from deploy.demo.profile import TINY, InnerMode
 from deploy.demo.run import DemoHub, DemoOptions, DemoRun
-from deploy.demo.services import BIN, wait_for_flower_keys
 from deploy.network.api_store import Scope
 from deploy.network.node_setup import NodeOptions, set_up_node
 from tests.deploy.pages import Page

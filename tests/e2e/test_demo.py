@@ -18,8 +18,8 @@ from collegium.system.processes import MARK_VARIABLE
 from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
 from contracts.task import TaskSpec
+from deploy.consortium.layout import RunLayout
 from deploy.demo import random_llama
-from deploy.demo.layout import RunLayout
 from tests.hostile.attack import OVER_HTTP, attack
 from tests.hostile.target import read_until, running_demo, wait_for_hub
 

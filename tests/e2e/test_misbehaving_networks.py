@@ -10,8 +10,8 @@ import pytest
 from rich.console import Console
 
 from collegium.system.processes import ProcessTree
-from deploy.demo.layout import RunLayout
-from deploy.demo.networks import BREAKING_BACKEND, POISONING_BACKEND
+from deploy.consortium.deployed.networks import BREAKING_BACKEND, POISONING_BACKEND
+from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import COLLATERAL, MIN_PHASE_S, POOL, TINY, InnerMode
 from deploy.demo.report import RunReport
 from deploy.demo.run import DemoOptions, DemoRun

@@ -7,7 +7,7 @@ import pytest
 from rich.console import Console
 
 from collegium.system.processes import MARK_VARIABLE, ProcessTree
-from deploy.demo.layout import RunLayout
+from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import TINY
 from deploy.demo.run import DemoOptions, DemoRun
 from tier_local.site.policy.egress import read_rows

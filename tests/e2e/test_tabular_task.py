@@ -9,12 +9,12 @@ from rich.console import Console
 
 from collegium.system.processes import MARK_VARIABLE, ProcessTree
 from contracts.protocol.phase import Phase
-from deploy.demo.hospitals import HOSPITALS
-from deploy.demo.layout import RunLayout
+from deploy.consortium.deployed.progress import RoundWatcher
+from deploy.consortium.deployed.services import BIN
+from deploy.consortium.hospitals import HOSPITALS
+from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import TINY
-from deploy.demo.progress import RoundWatcher
 from deploy.demo.run import DemoOptions, DemoRun
-from deploy.demo.services import BIN
 from tests.support.kind_data import make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, run
 

@@ -22,7 +22,7 @@ from fastapi.testclient import TestClient
 from contracts.aggregation import Contribution, aggregate
 from contracts.digests import sha256_digest
 from contracts.protocol.terms import Terms
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.app import create_app_from_environment
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import Block

@@ -7,7 +7,7 @@ import time
 
 from nvflare.fuel.flare_api.flare_api import new_secure_session
 
-from deploy.demo.hospitals import HOSPITALS
+from deploy.consortium.hospitals import HOSPITALS
 from deploy.demo.profile import NETWORK_NAMES
 from deploy.network.node_setup import ADMIN_KIT
 from tests.hostile.attempts import AttemptLog

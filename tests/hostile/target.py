@@ -14,9 +14,9 @@ import httpx
 import psutil
 
 from contracts.protocol.deployment import Deployment
-from deploy.demo.layout import RunLayout
+from deploy.consortium.deployed.services import HubAddresses
+from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import NETWORK_NAMES
-from deploy.demo.services import HubAddresses
 from tests.support.api_operations import Operation, operations
 from tests.support.paths import REPOSITORY
 from tier_global.cli.sign_in import sign_in

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from deploy.demo.layout import RunLayout
+from deploy.consortium.layout import RunLayout
 from tests.hostile.attack import ALL_ATTACKERS, attack
 from tests.hostile.target import read_until, running_demo, wait_for_hub
 

@@ -21,13 +21,13 @@ from collegium.client.api import Client
 from collegium.client.errors import HubError
 from collegium.system.processes import MARK_VARIABLE, ProcessTree
 from contracts.protocol.settlement import ROUND_POINTS
-from deploy.demo.hospitals import HOSPITALS
-from deploy.demo.hosts import Host, Hosts
-from deploy.demo.layout import RunLayout
+from deploy.consortium.deployed.hosts import Host, Hosts
+from deploy.consortium.deployed.services import BIN, common_environment, hub_environment
+from deploy.consortium.hospitals import HOSPITALS
+from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import NETWORK_NAMES, TINY
 from deploy.demo.report import RunReport
 from deploy.demo.run import DemoOptions, DemoRun
-from deploy.demo.services import BIN, common_environment, hub_environment
 from tests.support import network_hosts
 from tests.support.flower_rig import until
 from tests.support.network_hosts import NetworkHosts

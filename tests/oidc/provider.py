@@ -10,7 +10,7 @@ from pathlib import Path
 
 import httpx
 
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.identity.oidc import OidcProvider
 from orchestrator.identity.single_sign_on import RoleMap
 

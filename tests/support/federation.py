@@ -16,7 +16,7 @@ from typing import Any
 import psutil
 from nvflare.fuel.flare_api.flare_api import new_secure_session
 
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import COMMAND, REPOSITORY, LocalWorld
 from tier_local.messages import SiteFile

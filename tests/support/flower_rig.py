@@ -14,7 +14,7 @@ from pathlib import Path
 import httpx
 import psutil
 
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from deploy.hub.proxy import ProxySettings
 from deploy.hub.superlink_client import CONNECTION, SuperLinkRuns
 from tests.support.node_settings import set_settings

@@ -15,7 +15,7 @@ import botocore.session
 import httpx
 
 from collegium.system.retry import call_with_retry
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.artifacts.bucket import BucketArtifactStore
 from orchestrator.artifacts.space import Space
 from tests.support.paths import REPOSITORY

@@ -22,7 +22,7 @@ from contracts.digests import sha256_digest
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import GovernanceActionFile
 from contracts.protocol.terms import Terms
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from tests.chain.anvil import Anvil, running_anvil
 from tests.chain.wallets import HOSTILE, deploy_wallet
 from tests.chain.world import COUNCIL_KEYS, MEMBERS, THRESHOLD

@@ -14,8 +14,8 @@ import torch
 from fastapi.testclient import TestClient
 
 from collegium.system.processes import ProcessTree
-from deploy.demo.ports import reserve_port
-from deploy.demo.services import BIN
+from deploy.consortium.deployed.ports import reserve_port
+from deploy.consortium.deployed.services import BIN
 from deploy.experiments.payments import generate_payment
 from deploy.hub.ports import is_port_in_use
 from tests.support.kind_data import make_table

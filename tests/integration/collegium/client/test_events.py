@@ -16,7 +16,7 @@ from collegium.client.api import Client
 from collegium.client.errors import HubRejectedError, HubUnavailableError
 from collegium.client.events import Event, EventStream
 from contracts.api.identity import Role
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import connect_database
 from orchestrator.events.queries import StreamRepository

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
+from deploy.consortium.deployed.commands import WarmCommandRunner
+from deploy.consortium.deployed.services import common_environment
+from deploy.consortium.layout import RunLayout
 from deploy.demo import custom_data, evaluation, random_llama
-from deploy.demo.commands import WarmCommandRunner
-from deploy.demo.layout import RunLayout
 from deploy.demo.report import print_samples
-from deploy.demo.services import common_environment
 from tier_local.errors import InvalidInputError
 from tier_local.runners.commands import init_adapter
 from tier_local.training.records import read_records

@@ -32,7 +32,7 @@ from flwr.supernode.fleet_http_client import FleetHttpClient
 from flwr.supernode.node_auth_http_interceptor import NodeAuthHttpInterceptor
 
 from collegium.cli.output import CommandError
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from deploy.hub.superlink_client import CONNECTION
 from tests.support.certificates import self_signed
 from tests.support.flower_rig import BINARIES, FlowerRig, until

@@ -8,7 +8,7 @@ from pathlib import Path
 import httpx
 
 from collegium.system.api_settings import build_api_command
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from deploy.network.api_store import Scope
 from tests.support.certificates import self_signed
 from tests.support.flower_rig import until

@@ -12,7 +12,7 @@ from threading import Event
 import pytest
 
 from contracts.digests import sha256_digest
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.artifacts.bucket import BucketArtifactStore
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import (

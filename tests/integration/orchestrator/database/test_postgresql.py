@@ -15,7 +15,7 @@ from sqlalchemy import Engine, text
 
 from collegium.system.retry import call_with_retry
 from contracts.audit.integrity import check_log
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database import SqlDatabase, connect_database

@@ -20,7 +20,7 @@ from collegium.cli.main import app as hub_app
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import Domain, Enrolment
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from deploy.network.node_cli import app as node_app
 from orchestrator.governance.enrolment.service import invite_digest
 from tests.support.databases import Databases, all_rows

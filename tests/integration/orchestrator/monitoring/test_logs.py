@@ -15,7 +15,7 @@ import httpx
 import pytest
 
 from contracts.api.ledger import IntentStatus
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import RequestRound
 from orchestrator.common.correlation import correlation_id, set_correlation_id

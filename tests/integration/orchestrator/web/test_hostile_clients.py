@@ -15,7 +15,7 @@ import httpx
 import pytest
 
 from contracts.digests import sha256_digest
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.artifacts.uploads import MAX_PER_PRINCIPAL
 from orchestrator.common.clock import SystemClock
 from orchestrator.database import connect_database

@@ -13,8 +13,8 @@ import pytest
 
 from collegium.system.processes import is_alive
 from collegium.system.sandbox import Sandbox
+from deploy.consortium.deployed.services import BIN
 from deploy.demo import random_llama
-from deploy.demo.services import BIN
 from tests.support.kind_data import make_table
 from tests.support.local_world import draft
 from tests.support.one_hospital import CHAT

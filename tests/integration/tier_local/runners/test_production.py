@@ -21,8 +21,8 @@ from nvflare.fuel.flare_api.api_spec import InternalError, JobNotRunning
 from safetensors.numpy import load_file
 
 from contracts.protocol.network_policy import NetworkPolicy
-from deploy.demo.ports import reserve_port
-from deploy.demo.services import BIN
+from deploy.consortium.deployed.ports import reserve_port
+from deploy.consortium.deployed.services import BIN
 from tests.support.federation import (
     SITES,
     Federation,

@@ -15,7 +15,7 @@ import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from contracts.digests import ZERO_DIGEST
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from tests.support.task_specs import task_spec
 from tier_local.network import Network, Site
 from tier_local.report import EvaluateReport, TrainReport

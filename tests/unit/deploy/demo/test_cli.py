@@ -7,9 +7,9 @@ from typer.testing import CliRunner
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError
+from deploy.consortium.deployed.services import HubAddresses
 from deploy.demo import cli, run
 from deploy.demo.cli import new_run_folder
-from deploy.demo.services import HubAddresses
 
 
 def test_earlier_run_folder_is_replaced(tmp_path: Path) -> None:

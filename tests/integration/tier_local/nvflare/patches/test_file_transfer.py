@@ -20,7 +20,7 @@ from nvflare.fuel.f3.streaming.download_service import Downloadable, ProduceRC
 from nvflare.fuel.f3.streaming.obj_downloader import ObjectDownloader
 
 from contracts.traffic import TrafficMeter
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 from tests.support.transport_double import TransportDouble
 from tier_local.errors import JobFailedError
 from tier_local.messages import FileReference

@@ -7,13 +7,13 @@ import sys
 
 import pytest
 
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.ports import reserve_port
 
 FIRST_EPHEMERAL_PORT = 32768
 
 
 def reserve_in_another_process(candidates: range) -> int | None:
-    script = f"from deploy.demo.ports import reserve_port; print(reserve_port({candidates}))"
+    script = f"from deploy.consortium.deployed.ports import reserve_port; print(reserve_port({candidates}))"
     result = subprocess.run([sys.executable, "-c", script], capture_output=True, timeout=60, check=False)
     return int(result.stdout) if result.returncode == 0 else None
 

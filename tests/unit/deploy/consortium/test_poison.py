@@ -10,7 +10,8 @@ import pytest
 from contracts.adapter.manifest import FloatArray, Manifest, adapter_digest
 from contracts.digests import ZERO_DIGEST
 from contracts.task import TaskSpec
-from deploy.demo import poison
+from deploy.consortium import poison
+from deploy.demo.profile import TINY
 from deploy.network.inner_backend import LocalTierBackend
 from tier_global.node.inner import InnerJob
 
@@ -22,7 +23,7 @@ MANIFEST = Manifest.from_tensors(PARENT)
 
 @pytest.fixture
 def spec_file(tmp_path: Path) -> Path:
-    draft = json.loads((Path(poison.__file__).parent / "tiny_task.json").read_text())
+    draft = json.loads((TINY.draft).read_text())
     draft["manifest"] = MANIFEST.model_dump(mode="json")
     draft["initial_adapter_digest"] = adapter_digest(MANIFEST.encode(PARENT))
     draft["base_model"]["digest"] = "0x" + "ab" * 32

@@ -11,25 +11,25 @@ from pathlib import Path
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError
 from collegium.system.supervisor import Child, Isolation, Program, stop_children
-from deploy.demo.hosts import THIS_MACHINE, Host
+from deploy.consortium.deployed.hosts import THIS_MACHINE, Host
 
 POLL_S = 0.25
 STOP_GRACE_S = 10.0
 TAIL_LINES = 15
 
 
-class DemoError(CommandError):
+class ConsortiumError(CommandError):
     """The demo cannot continue."""
 
 
-class DemoTimeoutError(DemoError):
+class ConsortiumTimeoutError(ConsortiumError):
     """A step of the demo did not finish in time."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code="timed_out", exit_code=ExitCode.TIMED_OUT)
 
 
-class DaemonExitedError(DemoError):
+class DaemonExitedError(ConsortiumError):
     """A daemon exited unexpectedly; the message names it and includes the end of its log."""
 
 
@@ -68,7 +68,7 @@ class Supervisor:
 
         Raises:
             DaemonExitedError: This or another daemon exited while waiting.
-            DemoTimeoutError: The daemon was not ready in time.
+            ConsortiumTimeoutError: The daemon was not ready in time.
         """
         self.launch(name, command, environment=environment, host=host)
         self.wait_for(ready, f"{name} to be ready", timeout_s)
@@ -112,13 +112,13 @@ class Supervisor:
 
         Raises:
             DaemonExitedError: A daemon exited while waiting.
-            DemoTimeoutError: The condition did not hold in time.
+            ConsortiumTimeoutError: The condition did not hold in time.
         """
         deadline_s = time.monotonic() + timeout_s
         while not condition():
             self.check()
             if time.monotonic() > deadline_s:
-                raise DemoTimeoutError(
+                raise ConsortiumTimeoutError(
                     f"timed out after {timeout_s:.0f} s waiting for {description}; see {self._log_folder}"
                 )
             time.sleep(poll_s)

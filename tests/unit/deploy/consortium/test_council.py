@@ -4,9 +4,9 @@ from pathlib import Path
 
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Cancel, GovernanceAction, Pause
-from deploy.demo.council import council_approval
-from deploy.demo.council_member import is_approved
-from deploy.demo.layout import RunLayout
+from deploy.consortium.deployed.council import council_approval
+from deploy.consortium.deployed.council_member import is_approved
+from deploy.consortium.layout import RunLayout
 
 CONTRACTS = ("council", "registry", "tasks", "rounds", "lens", "anchors", "settlement", "randomness")
 DEPLOYMENT = Deployment.model_validate(

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from collegium.system.warm_process import WarmProcess
-from deploy.demo.hosts import THIS_MACHINE, Host
-from deploy.demo.supervisor import DemoError, DemoTimeoutError, tail
+from deploy.consortium.deployed.hosts import THIS_MACHINE, Host
+from deploy.consortium.deployed.supervisor import ConsortiumError, ConsortiumTimeoutError, tail
 
 _PYTHON_MODULE = (sys.executable, "-P", "-m")
 _ENTRY_POINTS = {
@@ -53,7 +53,7 @@ class CommandRunner:
             secret_output: Whether to keep stdout out of the log.
 
         Raises:
-            DemoError: The command timed out, or failed; the message then includes the end of its log.
+            ConsortiumError: The command timed out, or failed; the message then includes the end of its log.
         """
         log_file = self._log_folder / f"{name}.log"
         try:
@@ -61,11 +61,13 @@ class CommandRunner:
                 host.command(command), self._environment | dict(environment or {}), log_file, timeout_s
             )
         except subprocess.TimeoutExpired as error:
-            raise DemoTimeoutError(f"{name} timed out after {timeout_s:.0f} s; see {log_file}") from error
+            raise ConsortiumTimeoutError(
+                f"{name} timed out after {timeout_s:.0f} s; see {log_file}"
+            ) from error
         with log_file.open("ab") as log:
             log.write(b"" if secret_output else stdout)
         if exit_code != 0:
-            raise DemoError(
+            raise ConsortiumError(
                 f"{name} failed with exit code {exit_code}; last lines of {log_file}:\n" + tail(log_file)
             )
         return stdout.decode()
@@ -91,7 +93,7 @@ class CommandRunner:
             secret_output: Whether to keep stdout out of the log.
 
         Raises:
-            DemoError: The command timed out or failed.
+            ConsortiumError: The command timed out or failed.
             json.JSONDecodeError: Its stdout is not JSON.
         """
         output = self.run(

@@ -4,13 +4,13 @@ from collections.abc import Mapping, Sequence
 
 from collegium.client.api import Client
 from contracts.api.tasks import TreasuryResponse
-from deploy.demo.commands import CommandRunner
-from deploy.demo.layout import RunLayout
-from deploy.demo.networks import NetworkNode
+from deploy.consortium.deployed.commands import CommandRunner
+from deploy.consortium.deployed.networks import NetworkNode
+from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S, HubAddresses, create_account, fund_gas
+from deploy.consortium.deployed.supervisor import ConsortiumError, Supervisor
+from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import COLLATERAL, POOL
 from deploy.demo.report import MoneyReport
-from deploy.demo.services import BIN, READY_TIMEOUT_S, HubAddresses, create_account, fund_gas
-from deploy.demo.supervisor import DemoError, Supervisor
 
 
 def create_funder(layout: RunLayout, hub: HubAddresses) -> list[str]:
@@ -61,14 +61,14 @@ def wait_for_payout(supervisor: Supervisor, hub: Client, task: int) -> MoneyRepo
         task: The task's number.
 
     Raises:
-        DemoError: The task has no treasury, or the payout timed out.
+        ConsortiumError: The task has no treasury, or the payout timed out.
     """
     nodes = list(hub.nodes())
 
     def read_treasury() -> TreasuryResponse:
         treasury = hub.task(task).treasury
         if treasury is None:
-            raise DemoError(f"task {task} has no treasury")
+            raise ConsortiumError(f"task {task} has no treasury")
         return treasury
 
     def is_paid_out() -> bool:

@@ -13,8 +13,8 @@ from rich.console import Console
 from collegium.client.api import Client
 from contracts.api.rounds import RoundResponse
 from contracts.protocol.phase import Phase
-from deploy.demo.layout import RunLayout
-from deploy.demo.supervisor import Supervisor
+from deploy.consortium.deployed.supervisor import Supervisor
+from deploy.consortium.layout import RunLayout
 from tier_local.report import PROGRESS_FILE, Progress, Stage
 
 POLL_INTERVAL_S = 1.0
@@ -64,7 +64,7 @@ class RoundWatcher:
             timeout_s: How long to wait for it to close.
 
         Raises:
-            DemoError: A daemon exited, or the round did not close in time.
+            ConsortiumError: A daemon exited, or the round did not close in time.
             HubError: The hub is unreachable or rejected a request.
         """
         latest: RoundResponse | None = None

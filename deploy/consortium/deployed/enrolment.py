@@ -6,11 +6,11 @@ from collegium.client.api import Client
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Admit
 from contracts.protocol.invite import Invite
-from deploy.demo.council import council_approval
-from deploy.demo.layout import RunLayout
-from deploy.demo.networks import NetworkNode
-from deploy.demo.services import HubAddresses
-from deploy.demo.supervisor import DemoError, Supervisor
+from deploy.consortium.deployed.council import council_approval
+from deploy.consortium.deployed.networks import NetworkNode
+from deploy.consortium.deployed.services import HubAddresses
+from deploy.consortium.deployed.supervisor import ConsortiumError, Supervisor
+from deploy.consortium.layout import RunLayout
 from deploy.network.machine import MachineCommandError, translate_errors
 from deploy.network.node_setup import NodeOptions, set_up_node
 
@@ -38,7 +38,7 @@ def enrol_networks(
         node_options: Each node's settings, by network name.
 
     Raises:
-        DemoError: A node cannot be set up, or is not admitted in time.
+        ConsortiumError: A node cannot be set up, or is not admitted in time.
         HubError: The hub is unreachable or rejects a request.
     """
     # Without the proxy, nodes connect to the SuperLink directly, and its certificate is self-signed.
@@ -56,7 +56,7 @@ def enrol_networks(
             with translate_errors():
                 summary = set_up_node(layout.network(name), invite, node_options[name], None)
         except MachineCommandError as failure:
-            raise DemoError(f"cannot set up the node of {name}: {failure.message}") from failure
+            raise ConsortiumError(f"cannot set up the node of {name}: {failure.message}") from failure
         nodes.append(NetworkNode(name, summary.address, summary.enrolment))
         hub.approve_enrolment(summary.enrolment, summary.check_number)
     # The council takes the addresses from the networks, and does not trust the hub for them.

@@ -43,7 +43,7 @@ def is_approved(action: GovernanceAction, deployment: Deployment, approved_actio
 
 def main() -> None:
     """Act as a demo council member: poll the hub forever and sign the governance actions listed in a file."""
-    parser = argparse.ArgumentParser(prog="python -m deploy.demo.council_member")
+    parser = argparse.ArgumentParser(prog="python -m deploy.consortium.deployed.council_member")
     parser.add_argument("--url", required=True)
     for option in ("--token-file", "--key-file", "--deployment", "--approved-actions"):
         parser.add_argument(option, type=Path, required=True)

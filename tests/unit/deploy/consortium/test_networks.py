@@ -7,12 +7,12 @@ from typing import Any
 
 from collegium.system.settings_file import render_toml
 from contracts.digests import ZERO_DIGEST
-from deploy.demo.hospitals import approve_at_all_hospitals, policy_file, write_policies
-from deploy.demo.hosts import Host, Hosts
-from deploy.demo.layout import RunLayout
-from deploy.demo.networks import NetworkNode, approve_task, build_node_options
+from deploy.consortium.deployed.hosts import Host, Hosts
+from deploy.consortium.deployed.networks import NetworkNode, approve_task, build_node_options
+from deploy.consortium.deployed.services import HubAddresses
+from deploy.consortium.hospitals import approve_at_all_hospitals, policy_file, write_policies
+from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import InnerMode
-from deploy.demo.services import HubAddresses
 from tier_local.network import Network
 from tier_local.rules import Rule
 from tier_local.site.policy.schema import WorkRequest, find_refusals, read_policy

@@ -4,18 +4,18 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from deploy.demo.commands import CommandRunner
-from deploy.demo.hospitals import THREADS_PER_HOSPITAL, list_hospitals, policy_file
-from deploy.demo.hosts import Hosts
-from deploy.demo.layout import RunLayout
-from deploy.demo.ports import reserve_port
+from deploy.consortium.deployed.commands import CommandRunner
+from deploy.consortium.deployed.hosts import Hosts
+from deploy.consortium.deployed.ports import reserve_port
+from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S, HubAddresses
+from deploy.consortium.hospitals import THREADS_PER_HOSPITAL, list_hospitals, policy_file
+from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import InnerMode
-from deploy.demo.services import BIN, READY_TIMEOUT_S, HubAddresses
 from deploy.network.node_setup import NodeOptions
 from tier_local.site.policy.schema import read_policy
 
-POISONING_BACKEND = "deploy.demo.poison:PoisoningBackend"
-BREAKING_BACKEND = "deploy.demo.poison:BreakingBackend"
+POISONING_BACKEND = "deploy.consortium.poison:PoisoningBackend"
+BREAKING_BACKEND = "deploy.consortium.poison:BreakingBackend"
 
 
 @dataclass(frozen=True)

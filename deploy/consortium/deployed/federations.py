@@ -7,11 +7,11 @@ between rounds.
 from collections.abc import Sequence
 from pathlib import Path
 
-from deploy.demo.hospitals import THREADS_PER_HOSPITAL, list_hospitals, pin_peers, policy_file
-from deploy.demo.hosts import Hosts
-from deploy.demo.layout import RunLayout
-from deploy.demo.services import BIN, READY_TIMEOUT_S
-from deploy.demo.supervisor import DemoError, Supervisor
+from deploy.consortium.deployed.hosts import Hosts
+from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S
+from deploy.consortium.deployed.supervisor import ConsortiumError, Supervisor
+from deploy.consortium.hospitals import THREADS_PER_HOSPITAL, list_hospitals, pin_peers, policy_file
+from deploy.consortium.layout import RunLayout
 from deploy.network.machine import MachineCommandError, translate_errors
 from deploy.network.node_setup import CA_FOLDER, SERVER_KIT, certify
 from tier_local.provisioning import provision
@@ -38,7 +38,7 @@ def start_hospitals(
         model_cache: The folder that holds the base model.
 
     Raises:
-        DemoError: A site cannot be provisioned, a process exited, or a site did not connect in time.
+        ConsortiumError: A site cannot be provisioned, a process exited, or a site did not connect in time.
     """
     sites = [(name, hospital) for name in network_names for hospital in list_hospitals(layout, name)]
     try:
@@ -50,7 +50,7 @@ def start_hospitals(
                 if read_policy(policy_file(layout, name, min(keys))).secure_aggregation:
                     pin_peers(layout, name, keys)
     except MachineCommandError as failure:
-        raise DemoError(failure.message) from failure
+        raise ConsortiumError(failure.message) from failure
     servers = {name: Kit.load(layout.network(name) / SERVER_KIT) for name in network_names}
     # Wait for the servers first: a site that cannot connect retries only after ten seconds.
     supervisor.wait_for(

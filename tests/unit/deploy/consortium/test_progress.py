@@ -10,9 +10,14 @@ from unittest.mock import Mock
 import pytest
 from rich.console import Console
 
-from deploy.demo.layout import RunLayout
-from deploy.demo.progress import InnerProgress, RoundWatcher, describe_phase, read_inner_progress
-from deploy.demo.supervisor import Supervisor
+from deploy.consortium.deployed.progress import (
+    InnerProgress,
+    RoundWatcher,
+    describe_phase,
+    read_inner_progress,
+)
+from deploy.consortium.deployed.supervisor import Supervisor
+from deploy.consortium.layout import RunLayout
 from tests.support.api_examples import A_PROPOSAL, A_VOTE, AN_ATTESTATION, round_with
 from tier_local.report import Progress, Stage
 

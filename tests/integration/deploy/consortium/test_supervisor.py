@@ -10,10 +10,15 @@ from pathlib import Path
 import psutil
 import pytest
 
-from deploy.demo.commands import CommandRunner, WarmCommandRunner
-from deploy.demo.hosts import THIS_MACHINE, Host
-from deploy.demo.services import BIN
-from deploy.demo.supervisor import DaemonExitedError, DemoError, DemoTimeoutError, Supervisor
+from deploy.consortium.deployed.commands import CommandRunner, WarmCommandRunner
+from deploy.consortium.deployed.hosts import THIS_MACHINE, Host
+from deploy.consortium.deployed.services import BIN
+from deploy.consortium.deployed.supervisor import (
+    ConsortiumError,
+    ConsortiumTimeoutError,
+    DaemonExitedError,
+    Supervisor,
+)
 
 SLEEPER = [sys.executable, "-c", "import time; print('up', flush=True); time.sleep(600)"]
 STUBBORN = [
@@ -48,7 +53,7 @@ def test_a_daemon_runs_until_it_is_stopped(tmp_path: Path, supervisor: Superviso
 def test_a_daemon_that_ignores_sigterm_is_killed(
     tmp_path: Path, supervisor: Supervisor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("deploy.demo.supervisor.STOP_GRACE_S", 0.2)
+    monkeypatch.setattr("deploy.consortium.deployed.supervisor.STOP_GRACE_S", 0.2)
     supervisor.start("stubborn", STUBBORN, ready=lambda: log_says_up(tmp_path, "stubborn"), timeout_s=10)
     pid = supervisor.processes()["stubborn"]
     supervisor.stop()
@@ -61,19 +66,19 @@ def test_a_dead_daemon_is_named_with_the_end_of_its_log(supervisor: Supervisor) 
 
 
 def test_waiting_has_a_deadline(tmp_path: Path, supervisor: Supervisor) -> None:
-    with pytest.raises(DemoTimeoutError, match="sleeper"):
+    with pytest.raises(ConsortiumTimeoutError, match="sleeper"):
         supervisor.start("sleeper", SLEEPER, ready=lambda: False, timeout_s=0.3)
 
 
 def test_a_failed_command_shows_the_end_of_its_log(tmp_path: Path) -> None:
     commands = CommandRunner(tmp_path, {})
-    with pytest.raises(DemoError, match=r"exit code 3; (.|\n)*the disk is full"):
+    with pytest.raises(ConsortiumError, match=r"exit code 3; (.|\n)*the disk is full"):
         commands.run("migrate", FAILING, timeout_s=10)
 
 
 def test_command_is_killed_at_its_timeout(tmp_path: Path) -> None:
     commands = CommandRunner(tmp_path, {})
-    with pytest.raises(DemoTimeoutError, match="sleeper"):
+    with pytest.raises(ConsortiumTimeoutError, match="sleeper"):
         commands.run("sleeper", SLEEPER, timeout_s=0.5)
 
 
@@ -122,13 +127,13 @@ def test_warm_commands_share_a_process_until_one_times_out(tmp_path: Path) -> No
         version = commands.run("version", [collegium, "--version"], timeout_s=120, secret_output=True)
         assert version.startswith("collegium")
         (process,) = started()
-        with pytest.raises(DemoError, match="nonsense"):
+        with pytest.raises(ConsortiumError, match="nonsense"):
             commands.run("wrong", [collegium, "nonsense"], timeout_s=120)
         assert started() == {process}
         assert (tmp_path / "version.log").read_text() == ""
 
         process.suspend()
-        with pytest.raises(DemoTimeoutError):
+        with pytest.raises(ConsortiumTimeoutError):
             commands.run("frozen", [collegium, "--version"], timeout_s=0.1)
         assert commands.run("again", [collegium, "--version"], timeout_s=120) == version
     assert not started()

@@ -9,14 +9,14 @@ import psutil
 import pytest
 
 from contracts.digests import ZERO_DIGEST
+from deploy.consortium.deployed.federations import start_hospitals
+from deploy.consortium.deployed.hosts import Hosts
+from deploy.consortium.deployed.ports import reserve_port
+from deploy.consortium.deployed.services import common_environment
+from deploy.consortium.deployed.supervisor import DaemonExitedError, Supervisor
+from deploy.consortium.hospitals import HOSPITALS, write_policies
+from deploy.consortium.layout import RunLayout
 from deploy.demo import toy_data
-from deploy.demo.federations import start_hospitals
-from deploy.demo.hospitals import HOSPITALS, write_policies
-from deploy.demo.hosts import Hosts
-from deploy.demo.layout import RunLayout
-from deploy.demo.ports import reserve_port
-from deploy.demo.services import common_environment
-from deploy.demo.supervisor import DaemonExitedError, Supervisor
 from deploy.network.node_setup import CA_FOLDER, SERVER_KIT
 from tests.support.local_world import COMMAND
 from tests.support.node_settings import set_settings

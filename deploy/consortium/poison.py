@@ -14,7 +14,7 @@ from contracts.adapter.manifest import FloatArray, Tensors, adapter_digest
 from contracts.task import TaskSpec
 from contracts.task.parent import extract_adapter
 from contracts.task.recipe import Recipe
-from deploy.demo.layout import write_json
+from deploy.consortium.layout import write_json
 from deploy.network.inner_backend import LocalTierBackend
 from tier_global.node.inner import EvaluationResult, InnerJob
 from tier_local.report import ADAPTER_FILE, REPORT_FILE

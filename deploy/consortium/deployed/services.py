@@ -13,10 +13,10 @@ from collegium.chain.errors import ChainError
 from collegium.chain.safe_web3 import Account
 from collegium.client.api import Client
 from collegium.client.errors import HubError
-from deploy.demo.hosts import LOOPBACK_ADDRESS, THIS_MACHINE, Host, Hosts
-from deploy.demo.layout import ANVIL, RunLayout, write_json, write_secret
-from deploy.demo.ports import reserve_port
-from deploy.demo.supervisor import DemoError, Supervisor
+from deploy.consortium.deployed.hosts import LOOPBACK_ADDRESS, THIS_MACHINE, Host, Hosts
+from deploy.consortium.deployed.ports import reserve_port
+from deploy.consortium.deployed.supervisor import ConsortiumError, Supervisor
+from deploy.consortium.layout import ANVIL, RunLayout, write_json, write_secret
 from tier_global.node.config import NodeConfig
 
 BIN = Path(sys.executable).parent
@@ -89,7 +89,7 @@ def start_chain(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses) ->
         hub: Where to listen.
 
     Raises:
-        DemoError: A daemon exited, or the chain was not ready in time.
+        ConsortiumError: A daemon exited, or the chain was not ready in time.
     """
     # A killed Anvil leaves its cache behind.
     shutil.rmtree(layout.chain_history, ignore_errors=True)
@@ -121,7 +121,7 @@ def start_hub(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses, sess
         session: A client for polling the API's readiness.
 
     Raises:
-        DemoError: A daemon exited, or the hub was not ready in time.
+        ConsortiumError: A daemon exited, or the hub was not ready in time.
     """
     journal = {"COLLEGIUM_COORDINATOR_JOURNAL": str(layout.coordinator_journal)}
     for component in ("api", "worker", "superlink", *(("proxy",) if hub.has_proxy else ())):
@@ -156,7 +156,7 @@ def wait_for_flower_keys(supervisor: Supervisor, layout: RunLayout, networks: in
         networks: The number of keys to expect.
 
     Raises:
-        DemoError: A daemon exited, or the keys were not registered in time.
+        ConsortiumError: A daemon exited, or the keys were not registered in time.
     """
     registered = layout.hub / "superlink" / "nodes"
     supervisor.wait_for(
@@ -176,7 +176,7 @@ def start_nodes(
         hosts: Where they run.
 
     Raises:
-        DemoError: A daemon exited, or a node was not ready in time.
+        ConsortiumError: A daemon exited, or a node was not ready in time.
     """
     settings = {name: NodeConfig.load(layout.node_settings(name)) for name in network_names}
     for name, config in settings.items():
@@ -260,7 +260,7 @@ def _is_ready(session: Client) -> bool:
 def _is_chain_up(rpc_url: str) -> bool:
     try:
         _rpc(rpc_url, "eth_chainId", [])
-    except DemoError:
+    except ConsortiumError:
         return False
     return True
 
@@ -269,4 +269,4 @@ def _rpc(rpc_url: str, method: str, parameters: list[str]) -> object:
     try:
         return Rpc(rpc_url, timeout_s=RPC_TIMEOUT_S).request(method, *parameters)
     except ChainError as error:
-        raise DemoError(str(error)) from error
+        raise ConsortiumError(str(error)) from error

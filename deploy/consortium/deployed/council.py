@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from contracts.protocol.governance_actions import GovernanceCall
-from deploy.demo.layout import RunLayout, write_json
-from deploy.demo.services import HubAddresses, create_account
-from deploy.demo.supervisor import Supervisor
+from deploy.consortium.deployed.services import HubAddresses, create_account
+from deploy.consortium.deployed.supervisor import Supervisor
+from deploy.consortium.layout import RunLayout, write_json
 
 MEMBERS = ("member-1", "member-2", "member-3")
 THRESHOLD = 2
@@ -36,7 +36,7 @@ def start_council(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses) 
         supervisor.launch(
             f"council-{member}",
             [
-                *(sys.executable, "-P", "-m", "deploy.demo.council_member"),
+                *(sys.executable, "-P", "-m", "deploy.consortium.deployed.council_member"),
                 *("--url", hub.hub_url, "--token-file", layout.tokens / "auditor"),
                 *("--key-file", layout.council_key(member), "--deployment", layout.deployment),
                 *("--approved-actions", layout.approved_actions),

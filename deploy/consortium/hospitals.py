@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from contracts.task.privacy import DifferentialPrivacy
-from deploy.demo.layout import RunLayout
+from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import DEMO
 from tier_local.privacy.masking import Identity
 from tier_local.provisioning.hospital import build_default_policy, write_policy

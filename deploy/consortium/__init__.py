@@ -1,0 +1,1 @@
+"""A whole consortium on this machine, in process or deployed: for `simulate`, the demo and benchmarks."""
