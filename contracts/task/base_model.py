@@ -85,7 +85,7 @@ class BaseModelSpec(SpecModel):
     """The base model of a task.
 
     ``digest`` covers everything that affects the model's output: weights, configuration, tokenizer and chat
-    template (see ``tier_local.training.model_files``). A network with different files detects that before
+    template (see ``tier_local.models.model_files``). A network with different files detects that before
     training. Without a pretrained model, it is all zeros.
     """
 

@@ -25,18 +25,19 @@ from collegium.system.garbage_collection import reduce_full_collections
 from contracts.task.data import ChatData, LanguageData
 from deploy.consortium.layout import write_json
 from deploy.demo.partitioning import MAX_BATCH_SIZE, MIN_RECORDS, Workload, partition
-from tier_local.data import drafts
-from tier_local.data.check import CheckResult, DataChecker, record_text
 from tier_local.data.columns import parse_column_options
-from tier_local.data.layouts import Layout
 from tier_local.data.near_duplicates import group_near_duplicates
 from tier_local.data.row_files import Row, RowFile
-from tier_local.data.task_files import read_draft
 from tier_local.errors import InnerRoundError, InvalidInputError
 from tier_local.files import make_output_folder
-from tier_local.training import model_cache as models
-from tier_local.training.encoding import Encoder, load_tokenizer
-from tier_local.training.model_size import count_parameters, select_preset
+from tier_local.kinds.language.encoding import Encoder
+from tier_local.kinds.language.layouts import Layout
+from tier_local.models import model_cache as models
+from tier_local.models.model_size import count_parameters, select_preset
+from tier_local.models.tokenizer import load_tokenizer
+from tier_local.tasks import drafts
+from tier_local.tasks.check import CheckResult, DataChecker, record_text
+from tier_local.tasks.task_files import read_draft
 
 if TYPE_CHECKING:
     from transformers import PreTrainedTokenizerFast

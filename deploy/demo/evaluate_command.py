@@ -13,11 +13,11 @@ import torch
 
 from tier_local.cli.common import handle_errors
 from tier_local.cli.jobs import parse_named_files
+from tier_local.data.records import read_records
 from tier_local.evaluation.comparison import BASE, IncrementalComparison
 from tier_local.evaluation.evaluation import EvaluationLimits, evaluate_loaded
+from tier_local.models import model_cache
 from tier_local.runners.commands import load_adapter_tensors, read_spec
-from tier_local.training import model_cache
-from tier_local.training.records import read_records
 
 
 def main() -> None:

@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from deploy.demo.profile import HOSPITALS_PER_NETWORK, NETWORK_NAMES
-from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
+from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE
 
 MIN_RECORDS = 100
 _SPECIALTY_TENTHS = 7

@@ -30,22 +30,23 @@ from deploy.experiments.results import CENTRAL, FEDERATED, UNTRAINED, Comparison
 from deploy.experiments.traffic import RoundRoles
 from deploy.simulation.consortium import simulate_rounds
 from deploy.simulation.data import check_records, find_hospitals
-from tier_local.data.task_files import parse_draft
+from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE, read_records
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.modules import predict, resample_patients, summarize_resamples
 from tier_local.files import mmap_copy
 from tier_local.kinds import load_kind
+from tier_local.kinds.base import AnyKind
 from tier_local.kinds.module import ModuleKind, ModuleModel, collate
+from tier_local.models import model_cache
 from tier_local.plugins.authoring import build_wheel
 from tier_local.plugins.store import install_plugin
 from tier_local.report import ADAPTER_FILE
 from tier_local.runners.commands import init_adapter
 from tier_local.runners.in_process import InProcessNetwork
 from tier_local.site.cache import SiteCache
-from tier_local.training import model_cache
+from tier_local.tasks.task_files import parse_draft
 from tier_local.training.learner import Learner
-from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, read_records
-from tier_local.training.task_kind import AnyExample, AnyKind, ProgressCallback
+from tier_local.training.task_model import AnyExample, ProgressCallback
 
 _HELDOUT_SHARE = 0.15
 _MAX_CHECKPOINTS = 5

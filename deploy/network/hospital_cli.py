@@ -105,10 +105,10 @@ def init(
     )
     from deploy.network.service_options import ServiceOptions, describe_service, describe_start
     from deploy.system import enable_unit, require_systemd
+    from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE
+    from tier_local.models.model_cache import add_by_name
     from tier_local.provisioning import hospital as hospitals
     from tier_local.provisioning.provision import read_request
-    from tier_local.training.model_cache import add_by_name
-    from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
 
     service = ServiceOptions(proxy_url, api_port)
     is_system_install = folder is None and os.geteuid() == 0
@@ -385,7 +385,7 @@ def dataset(
 ) -> None:
     """Check a data file against a task, and optionally register it as the task's data set."""
     from deploy.network.machine import exit_on_error
-    from tier_local.data.check_report import format_check_report
+    from tier_local.tasks.check_report import format_check_report
 
     spec = read_task_option(task, as_json)
     # Open the caller's file before root switches to the site's user, who must be able to read a folder.
@@ -455,7 +455,7 @@ def withdraw(
     """Exclude records from future training and voting, and list the rounds that used them. Irreversible."""
     from collegium.system.text_file import read_text
     from deploy.network.machine import exit_on_error
-    from tier_local.training.records import read_records_by_line
+    from tier_local.data.records import read_records_by_line
 
     # Read the caller's file before root switches to the site's user.
     with exit_on_error(as_json):

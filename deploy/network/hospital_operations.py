@@ -21,6 +21,14 @@ from contracts.api.withdrawals import WithdrawalNotice
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
 from deploy.network.machine import REFUSALS_FOLDER, ConflictError, MachineCommandError, NotFoundError
+from tier_local.data.records import (
+    HELDOUT_FILE,
+    TRAINING_FILE,
+    Record,
+    is_plain_patient_id,
+    read_records,
+    read_records_by_line,
+)
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.plugins import store as plugins
 from tier_local.provisioning import hospital as provisioning
@@ -46,14 +54,6 @@ from tier_local.site.policy.schema import (
     require_kill_switch_off,
 )
 from tier_local.site.policy.task_review import Risk, describe_task, find_risks
-from tier_local.training.records import (
-    HELDOUT_FILE,
-    TRAINING_FILE,
-    Record,
-    is_plain_patient_id,
-    read_records,
-    read_records_by_line,
-)
 
 if TYPE_CHECKING:
     from tier_local.evaluation.leakage_audit import LeakageAudit
@@ -438,9 +438,9 @@ class Hospital:
             register: Whether the usable records replace those of the task's data set.
         """
         # Imported late, because they load PyArrow and Transformers.
-        from tier_local.data.check import write_split
-        from tier_local.data.check_report import build_check_report, check_files
-        from tier_local.training import model_cache
+        from tier_local.models import model_cache
+        from tier_local.tasks.check import write_split
+        from tier_local.tasks.check_report import build_check_report, check_files
 
         if register:
             self.require_own_data_folder()

@@ -41,11 +41,11 @@ def audit(
     privacy budget is spent. The result is evidence, not a guarantee.
     """
     from deploy.network.machine import MachineCommandError, exit_on_error
+    from tier_local.data.records import TRAINING_FILE, read_records
     from tier_local.evaluation.leakage_audit import LeakageAudit
     from tier_local.evaluation.leakage_report import render_report, summarize_report
     from tier_local.files import mmap_copy
     from tier_local.report import ADAPTER_FILE
-    from tier_local.training.records import TRAINING_FILE, read_records
 
     spec = read_task_option(task, as_json)
     if initial_adapter is None and task is not None and task.with_name(ADAPTER_FILE).exists():

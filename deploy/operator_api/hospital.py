@@ -51,6 +51,7 @@ from orchestrator.common.errors import RequestTimeoutError, TooLargeError
 from orchestrator.web.body_limits import BODY_TIMEOUT_S
 from orchestrator.web.pagination import PagingDep
 from orchestrator.web.preconditions import ExpectedVersions, entity_tag
+from tier_local.data.records import InvalidRecordError, parse_record
 from tier_local.plugins.environment import list_pip_paths
 from tier_local.plugins.review import PluginReview, review_plugin
 from tier_local.plugins.store import parse_wheel, read_wheel
@@ -59,7 +60,6 @@ from tier_local.site.policy.approval import DEFAULT_DATASET
 from tier_local.site.policy.egress import EgressRow, lock_egress_log
 from tier_local.site.policy.privacy_budget import BudgetReport
 from tier_local.site.policy.schema import MAX_POLICY_BYTES, DatasetName, Policy
-from tier_local.training.records import InvalidRecordError, parse_record
 
 IMPORT_FOLDER = "import"
 """The folder, next to `hospital.toml`, from which the API takes base models that cannot be downloaded."""

@@ -22,7 +22,7 @@ from deploy.simulation.consortium import SimulatedRound, simulate_rounds
 from deploy.simulation.data import check_records, find_hospitals, partition_records
 from tier_local.cli.common import handle_errors
 from tier_local.cli.model import DEFAULT_CACHE, CacheOption
-from tier_local.data.task_files import read_draft
+from tier_local.data.records import TRAINING_FILE
 from tier_local.errors import InvalidInputError
 from tier_local.files import mmap_copy
 from tier_local.messages import JOB_KIND_LABELS, JobKind
@@ -30,7 +30,7 @@ from tier_local.report import ADAPTER_FILE, REPORT_FILE
 from tier_local.runners.commands import init_adapter
 from tier_local.runners.in_process import InProcessNetwork
 from tier_local.site.cache import SiteCache
-from tier_local.training.records import TRAINING_FILE
+from tier_local.tasks.task_files import read_draft
 
 _SIMULATED_TERMS = ("rounds", "proposers", "voters", "tolerance_micronats")
 

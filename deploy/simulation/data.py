@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from contracts.task.data import Data
+from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE, group_by_unit, read_lines, read_records
 from tier_local.errors import InvalidInputError
 from tier_local.network import SITE_NAME_PATTERN
-from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, group_by_unit, read_lines, read_records
 
 
 def find_hospitals(folder: Path) -> dict[str, dict[str, Path]]:

@@ -5,9 +5,9 @@ import math
 import torch
 from torch import Tensor, nn
 
+from tier_local.data.cells import parse_number
+from tier_local.data.records import InvalidRecordError
 from tier_local.kinds.module import DraftDefaults, Fields, ModuleKind
-from tier_local.training.cells import parse_number
-from tier_local.training.records import InvalidRecordError
 
 
 class PoissonRegression(ModuleKind):

@@ -13,10 +13,11 @@ from torch.optim.lr_scheduler import LambdaLR
 from trl import SFTConfig, SFTTrainer
 
 from contracts.adapter.manifest import Tensors
+from tier_local.kinds.language.encoding import Example
+from tier_local.models.language_model import load_model
+from tier_local.models.tokenizer import load_tokenizer
 from tier_local.plugins.context import TrainerError, TrainingContext
 from tier_local.training.adapters import attach
-from tier_local.training.encoding import Example, load_tokenizer
-from tier_local.training.language_model import load_model
 
 IGNORE_INDEX = -100
 """The label of tokens that Transformers excludes from the loss."""

@@ -10,14 +10,14 @@ from typing import Any
 from deploy.demo import icd10
 from tests.bench._size import TINY
 from tests.bench._tasks import PROFILE, add_model, initialize_task, make_scratch_folder
-from tier_local.data.drafts import build_draft
-from tier_local.data.layouts import detect_layouts
-from tier_local.data.private_drafts import PrivacyTarget, add_privacy
-from tier_local.data.task_files import read_draft
+from tier_local.data.records import parse_record
 from tier_local.evaluation.leakage_audit import AuditResult, LeakageAudit
-from tier_local.training import model_cache
-from tier_local.training.encoding import load_tokenizer
-from tier_local.training.records import parse_record
+from tier_local.kinds.language.layouts import detect_layouts
+from tier_local.models import model_cache
+from tier_local.models.tokenizer import load_tokenizer
+from tier_local.tasks.drafts import build_draft
+from tier_local.tasks.private_drafts import PrivacyTarget, add_privacy
+from tier_local.tasks.task_files import read_draft
 
 TARGETS = 60 if TINY else 840
 """A coin puts about half of them into training."""

@@ -9,12 +9,12 @@ from contracts.task.recipe import Recipe
 from deploy.consortium.poison import CLAIMED_HARM_NATS, poison_adapter
 from deploy.simulation.consortium import draw_networks, simulate_rounds
 from tests.bench._tasks import Task
+from tier_local.data.records import TRAINING_FILE, count_lines
 from tier_local.messages import PARENT
 from tier_local.report import Loss
 from tier_local.runners.in_process import InProcessNetwork
 from tier_local.site.cache import SiteCache
 from tier_local.training.learner import batch_seed
-from tier_local.training.records import TRAINING_FILE, count_lines
 
 _CENTRAL_MICRO_BATCH_SIZE = 20
 _trained: dict[tuple[object, ...], Tensors] = {}

@@ -10,10 +10,10 @@ from contracts.task.parent import read_parent
 from deploy.demo import icd10
 from tests.bench._size import TINY
 from tests.bench._tasks import PROFILE, Task, initialize_task, make_scratch_folder
+from tier_local.data.records import TRAINING_FILE
 from tier_local.privacy.accounting import calibrate
 from tier_local.runners.in_process import InProcessNetwork
 from tier_local.site.cache import SiteCache
-from tier_local.training.records import TRAINING_FILE
 
 ROUNDS = 1 if TINY else 5
 _SIZES = {"test": 684, "validation": 600, "train": 2800, "public": 596}

@@ -17,7 +17,7 @@ from contracts.digests import sha256_digest
 from tests.bench._size import TINY
 from tests.bench._tasks import TEST_FILE, Task, make_scratch_folder
 from tests.support.paths import REPOSITORY
-from tier_local.training.records import HELDOUT_FILE
+from tier_local.data.records import HELDOUT_FILE
 
 SEEDS = range(1, 1 + (1 if TINY else int(os.environ.get("SEEDS") or 3)))
 _STORE = make_scratch_folder() if TINY else Path("var/bench/runs")
@@ -31,6 +31,8 @@ _SOURCES = (
     *(f"tests/bench/{module}.py" for module in ("_flower", "_methods", "_runs", "_tasks")),
     "tier_global/rounds/scoring.py",
     *(f"tier_local/{package}/*.py" for package in ("aggregation", "server", "site")),
+    "tier_local/kinds/**/*.py",
+    "tier_local/models/**/*.py",
     "tier_local/training/**/*.py",
 )
 """The code that can affect a run's arithmetic."""

@@ -22,22 +22,23 @@ from deploy.demo.custom_data import SampledRows
 from deploy.simulation.data import find_hospitals
 from tests.bench._size import TINY
 from tests.support.task_specs import changed
-from tier_local.data.check import DataChecker, record_text
-from tier_local.data.drafts import render_draft
-from tier_local.data.layouts import Layout
+from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE, count_lines, read_records
 from tier_local.data.split import split_records
-from tier_local.data.task_files import read_draft
-from tier_local.kinds.causal_lm import CausalLm
+from tier_local.kinds.language.activation_cache import ActivationCache
+from tier_local.kinds.language.encoding import Encoder, Example
+from tier_local.kinds.language.kind import CausalLm
+from tier_local.kinds.language.layouts import Layout
+from tier_local.kinds.language.model import CausalLmModel
+from tier_local.models import model_cache
+from tier_local.models.model_size import count_parameters
+from tier_local.models.tokenizer import load_tokenizer
 from tier_local.report import ADAPTER_FILE
 from tier_local.runners.commands import init_adapter
 from tier_local.site.policy.resources import restore_memory_limit
-from tier_local.training import model_cache
-from tier_local.training.activation_cache import ActivationCache
-from tier_local.training.causal_lm_model import CausalLmModel
-from tier_local.training.encoding import Encoder, Example, load_tokenizer
+from tier_local.tasks.check import DataChecker, record_text
+from tier_local.tasks.drafts import render_draft
+from tier_local.tasks.task_files import read_draft
 from tier_local.training.learner import Learner
-from tier_local.training.model_size import count_parameters
-from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, count_lines, read_records
 
 PROFILE = profile.TINY if TINY else profile.DEMO
 TEST_FILE = "test.jsonl"

@@ -34,11 +34,11 @@ from tests.bench._size import TINY
 from tests.support.federation import Federation, provision
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, write_records
 from tests.support.local_world import run as run_command
+from tier_local.models import model_cache
 from tier_local.report import TrainReport
 from tier_local.runners import commands
 from tier_local.runners.environment import SITE_ENVIRONMENT
 from tier_local.runners.participant import get_running_pid
-from tier_local.training import model_cache
 
 MAX_OVERHEAD_S = 3.0
 MAX_MODEL_LOAD_S = 2.0

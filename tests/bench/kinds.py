@@ -35,20 +35,20 @@ from tests.bench._rows import Row
 from tests.bench._runs import SEEDS
 from tests.bench._size import TINY
 from tests.support.kind_data import save_tiny_encoder, write_rows
-from tier_local.data.check import write_split
-from tier_local.data.check_report import check_files
-from tier_local.data.fields import load_field_records
-from tier_local.data.module_drafts import build_module_draft
+from tier_local.data.records import TRAINING_FILE, read_records
 from tier_local.evaluation.modules import predict
 from tier_local.kinds.module import ArrayExample, collate
 from tier_local.kinds.registry import load_module_kind
+from tier_local.models import model_cache
 from tier_local.report import ADAPTER_FILE
 from tier_local.runners.commands import init_adapter
 from tier_local.runners.in_process import InProcessNetwork
 from tier_local.site.cache import SiteCache
-from tier_local.training import model_cache
+from tier_local.tasks.check import write_split
+from tier_local.tasks.check_report import check_files
+from tier_local.tasks.fields import load_field_records
+from tier_local.tasks.module_drafts import build_module_draft
 from tier_local.training.learner import Learner
-from tier_local.training.records import TRAINING_FILE, read_records
 
 _THREADS = 1
 _POISONER = "poisoner"

@@ -19,12 +19,12 @@ from tests.bench._size import TINY
 from tests.bench._tasks import build_demo_task
 from tests.support.local_policies import make_private
 from tier_local.aggregation import masked_sums
+from tier_local.data.records import TRAINING_FILE
 from tier_local.evaluation.leakage_audit import AuditResult
 from tier_local.kinds import load_kind
 from tier_local.messages import MaskRequest, Reply, UnmaskRequest
 from tier_local.privacy.masking import Identity, MaskingSession
 from tier_local.training.learner import Learner
-from tier_local.training.records import TRAINING_FILE
 
 SEEDS = range(1, 2 if TINY else 1 + int(os.environ.get("SEEDS") or 3))
 

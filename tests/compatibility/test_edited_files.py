@@ -17,13 +17,13 @@ from tests.support.paths import REPOSITORY
 from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
-from tier_local.data.task_files import read_draft
 from tier_local.errors import InnerRoundError, InvalidInputError, PolicyRefusalError
+from tier_local.models import model_cache
+from tier_local.models.model_files import compute_model_digest
 from tier_local.network import Network
 from tier_local.provisioning.hospital import HospitalSettings, build_default_policy, render_settings
 from tier_local.site.policy.schema import read_policy
-from tier_local.training import model_cache
-from tier_local.training.model_files import compute_model_digest
+from tier_local.tasks.task_files import read_draft
 
 HOSPITAL = {
     "name": "nord",

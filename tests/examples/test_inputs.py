@@ -16,8 +16,8 @@ from deploy.experiments.payments import COMPONENTS, load_payments
 from deploy.experiments.traffic import RoundRoles, count_hub_bytes
 from tests.support.paths import REPOSITORY
 from tests.support.task_specs import task_spec
-from tier_local.data.task_files import read_draft
 from tier_local.errors import InvalidInputError
+from tier_local.tasks.task_files import read_draft
 
 
 def read(example: str, function: str, path: Path, files: dict[str, str] | str) -> Any:

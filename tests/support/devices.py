@@ -11,6 +11,7 @@ from tests.support.one_hospital import make_site
 from tests.support.task_specs import changed
 from tier_local.devices import AttnImplementation
 from tier_local.kinds import load_kind
+from tier_local.models.language_model import load_model
 from tier_local.provisioning.hospital import (
     HospitalSettings,
     build_default_policy,
@@ -20,7 +21,6 @@ from tier_local.provisioning.hospital import (
 )
 from tier_local.runners.hospital_checks import hospital_checks
 from tier_local.training.adapters import create_initial_adapter
-from tier_local.training.language_model import load_model
 from tier_local.training.learner import Learner, TrainedAdapter
 
 ADAPTERS: dict[str, dict[str, int]] = {

@@ -14,8 +14,8 @@ from contracts.task import TaskSpec
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.support.paths import REPOSITORY
+from tier_local.models.model_cache import add
 from tier_local.runners.commands import init_adapter
-from tier_local.training.model_cache import add
 
 COMMAND = (sys.executable, "-m", "tier_local")
 LABELS = "ab"

@@ -24,11 +24,11 @@ from tier_local.messages import (
     decode_reply,
     encode_assignment,
 )
+from tier_local.models.model_cache import add
 from tier_local.plugins.store import install_plugin
 from tier_local.runners import commands
 from tier_local.site.cache import SiteCache
 from tier_local.site.trainer import handle_assignment
-from tier_local.training.model_cache import add
 from tier_local.transfers import publish_adapter
 
 WORD = "Zyxwvut"

@@ -9,11 +9,11 @@ from contracts.task import TaskSpec
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import LocalWorld
 from tests.support.transport_double import TransportDouble
+from tier_local.data.records import read_records_by_line
 from tier_local.messages import PARENT, Assignment, Meta, SiteFile, decode_reply, encode_assignment
 from tier_local.site.cache import SiteCache
 from tier_local.site.policy import consent
 from tier_local.site.trainer import handle_assignment
-from tier_local.training.records import read_records_by_line
 from tier_local.transfers import fetch_adapter, publish_adapter
 
 

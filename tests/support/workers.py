@@ -18,10 +18,10 @@ from tests.support.chat_task import ChatTask
 from tests.support.devices import ADAPTERS, make_hospital
 from tests.support.task_specs import changed
 from tier_local.kinds import load_kind
+from tier_local.kinds.language.encoding import Example
+from tier_local.models.language_model import load_model
 from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.training.adapters import create_initial_adapter
-from tier_local.training.encoding import Example
-from tier_local.training.language_model import load_model
 from tier_local.training.learner import Learner
 from tier_local.workers.agent import WorkerPlan
 from tier_local.workers.group import WorkerGroup

@@ -55,11 +55,11 @@ def check(
     No real record is printed unless you request one with --show.
     """
     from contracts.task.data import LANGUAGE_KINDS
-    from tier_local.data.check import write_split
-    from tier_local.data.check_report import build_check_report, check_files, format_check_report
     from tier_local.data.identifiers import load_detector
-    from tier_local.data.task_files import read_task
     from tier_local.plugins.store import find_kind_plugin
+    from tier_local.tasks.check import write_split
+    from tier_local.tasks.check_report import build_check_report, check_files, format_check_report
+    from tier_local.tasks.task_files import read_task
 
     with handle_errors(as_json):
         detector = load_detector(presidio, print_status)

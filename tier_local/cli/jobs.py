@@ -141,9 +141,9 @@ def template(
     max_tokens: Annotated[int | None, typer.Option(help="Maximum tokens per example.")] = None,
 ) -> None:
     """Write a reusable task spec (task.json), its draft and an initial LoRA adapter for a base model."""
-    from tier_local.data.task_templates import build_template_draft
     from tier_local.files import make_output_folder
     from tier_local.runners import commands
+    from tier_local.tasks.task_templates import build_template_draft
 
     make_output_folder(out)
     draft = out / "draft.json"

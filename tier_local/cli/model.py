@@ -27,7 +27,7 @@ def add(
     as_json: JsonOption = False,
 ) -> None:
     """Add a base model to the cache and print the digest by which tasks refer to it."""
-    from tier_local.training import model_cache as models
+    from tier_local.models import model_cache as models
 
     with handle_errors(as_json):
         model = models.parse_model_name(source, model_cache)
@@ -43,7 +43,7 @@ def add(
 @model_app.command(name="list")
 def list_models(model_cache: CacheOption, as_json: JsonOption = False) -> None:
     """List the cached base models."""
-    from tier_local.training.model_cache import read_known_sources
+    from tier_local.models.model_cache import read_known_sources
 
     known = read_known_sources(model_cache)
     lines = [f"{source} {digest}" for source, digest in sorted(known.items())]

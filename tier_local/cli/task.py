@@ -13,7 +13,7 @@ from tier_local.cli.model import DEFAULT_CACHE, CacheOption
 from tier_local.errors import InvalidInputError
 
 if TYPE_CHECKING:
-    from tier_local.data.private_drafts import PrivacyTarget
+    from tier_local.tasks.private_drafts import PrivacyTarget
 
 app = typer.Typer(help="Draft a task and create its initial adapter.", no_args_is_help=True)
 
@@ -56,12 +56,12 @@ def draft(
     """Write a task draft for sample data, with a comment that explains each choice."""
     from contracts.task.data import LANGUAGE_KINDS, is_builtin_kind
     from contracts.task.training import BUILTIN_TRAINER
-    from tier_local.data.drafts import build_draft
-    from tier_local.data.layouts import detect_layouts
-    from tier_local.data.private_drafts import PrivacyTarget, freeze_lora_a
+    from tier_local.kinds.language.layouts import detect_layouts
+    from tier_local.models.model_cache import obtain
+    from tier_local.models.tokenizer import load_tokenizer
     from tier_local.plugins.store import install_plugin, read_wheel
-    from tier_local.training.encoding import load_tokenizer
-    from tier_local.training.model_cache import obtain
+    from tier_local.tasks.drafts import build_draft
+    from tier_local.tasks.private_drafts import PrivacyTarget, freeze_lora_a
 
     with handle_errors(as_json):
         if out.suffix != ".toml" or out.exists():
@@ -78,7 +78,7 @@ def draft(
         target = None if epsilon is None else PrivacyTarget.parse(epsilon, delta)
         installed = install_plugin(read_wheel(plugin), model_cache, print_status) if plugin else None
         if kind is not None and kind not in LANGUAGE_KINDS:
-            from tier_local.data.module_drafts import build_module_draft
+            from tier_local.tasks.module_drafts import build_module_draft
 
             base_model = obtain(model, model_cache) if model else None
             folder = base_model[1] if base_model else None
@@ -121,9 +121,9 @@ def calibrate(
     as_json: JsonOption = False,
 ) -> None:
     """Recompute a private draft's noise after you have edited its ε, sample rate, steps or votes."""
-    from tier_local.data.private_drafts import recalibrate
-    from tier_local.data.task_files import read_draft
     from tier_local.files import read_user_text
+    from tier_local.tasks.private_drafts import recalibrate
+    from tier_local.tasks.task_files import read_draft
 
     with handle_errors(as_json):
         read_draft(draft)
@@ -141,9 +141,9 @@ def _add_privacy(
 ) -> str:
     import tomllib
 
-    from tier_local.data.check_report import check_files
-    from tier_local.data.private_drafts import add_privacy
-    from tier_local.data.task_files import parse_draft
+    from tier_local.tasks.check_report import check_files
+    from tier_local.tasks.private_drafts import add_privacy
+    from tier_local.tasks.task_files import parse_draft
 
     # These two roles exist only while drafting; the draft now names their columns.
     roles = [each for each in columns if each.partition("=")[0] not in ("target", "inputs")]
@@ -161,8 +161,8 @@ def _add_privacy(
 def _select_trainer(draft: str, plugin: str, trainer: str, model_cache: Path) -> str:
     import tomlkit
 
-    from tier_local.data.task_files import parse_draft
     from tier_local.plugins.store import find_plugin
+    from tier_local.tasks.task_files import parse_draft
 
     document: Any = tomlkit.parse(draft)
     document["plugin"] = plugin
@@ -187,10 +187,10 @@ def init_adapter(
 ) -> None:
     """Turn a draft into a task spec, and create the initial adapter that round 1 starts from."""
     from contracts.task.data import LANGUAGE_KINDS
+    from tier_local.models.model_cache import model_path
+    from tier_local.models.model_size import estimate_step_cost, estimate_weight_bytes
     from tier_local.report import ADAPTER_FILE, SPEC_FILE
     from tier_local.runners import commands
-    from tier_local.training.model_cache import model_path
-    from tier_local.training.model_size import estimate_step_cost, estimate_weight_bytes
 
     with handle_errors(as_json):
         spec = commands.init_adapter(draft, model_cache, out, public_texts)

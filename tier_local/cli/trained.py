@@ -21,10 +21,10 @@ from tier_local.evaluation.medical_sets import MedicalSet
 if TYPE_CHECKING:
     from contracts.adapter.manifest import Tensors
     from contracts.task import TaskSpec
+    from tier_local.data.records import Record
     from tier_local.evaluation.evaluation import EvaluationReport
     from tier_local.evaluation.intervals import Interval
     from tier_local.kinds.module import ModuleKind
-    from tier_local.training.records import Record
 
 trained_app = typer.Typer()
 
@@ -74,13 +74,13 @@ def evaluate(
     from contracts.digests import sha256_digest
     from contracts.task.data import ModuleData
     from tier_local.cli.jobs import parse_named_files
-    from tier_local.data.fields import load_field_records
-    from tier_local.data.layouts import load_records
     from tier_local.evaluation.medical_sets import load_benchmark
     from tier_local.files import mmap_file
+    from tier_local.kinds.language.layouts import load_records
     from tier_local.kinds.registry import load_module_kind
     from tier_local.plugins.store import find_kind_plugin
     from tier_local.runners import commands
+    from tier_local.tasks.fields import load_field_records
 
     with handle_errors(as_json):
         if medical_set and column:
@@ -152,9 +152,9 @@ def export(
     from contracts.task.data import ModuleData
     from tier_local.files import make_output_folder
     from tier_local.kinds import load_kind
+    from tier_local.kinds.base import ExportOptions
     from tier_local.plugins.store import find_kind_plugin
     from tier_local.runners import commands
-    from tier_local.training.task_kind import ExportOptions
 
     with handle_errors(as_json):
         spec = commands.read_spec(task)
@@ -253,8 +253,8 @@ def _base_name(spec: "TaskSpec", requested: str | None) -> tuple[str, str | None
 
 
 def _prepare_base_model(spec: "TaskSpec", model_cache: Path) -> Path | None:
+    from tier_local.models import model_cache as models
     from tier_local.site.policy.resources import limit_to_free_memory
-    from tier_local.training import model_cache as models
 
     for name, value in _LIBRARY_ENVIRONMENT.items():
         os.environ.setdefault(name, value)

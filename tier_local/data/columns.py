@@ -15,9 +15,9 @@ from pathlib import Path
 from string import ascii_lowercase
 from typing import Any
 
+from tier_local.data.records import InvalidRecordError
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
-from tier_local.training.records import InvalidRecordError
 
 Columns = Mapping[str, tuple[str, ...]]
 """Column names by role. The roles are the keys of `COLUMN_ALIASES`."""

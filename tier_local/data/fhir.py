@@ -4,7 +4,7 @@ from base64 import b64decode
 from email.message import Message
 from typing import Any
 
-from tier_local.training.records import InvalidRecordError
+from tier_local.data.records import InvalidRecordError
 
 _ATTACHMENT_FIELDS = ("attachment", "presentedForm", "valueAttachment", "contentAttachment")
 

@@ -25,8 +25,8 @@ import chardet
 from chardet import EncodingEra
 
 from tier_local.data.fhir import decode_attachments
+from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
-from tier_local.training.records import InvalidRecordError
 
 if TYPE_CHECKING:
     import pyarrow

@@ -6,10 +6,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from statistics import fmean
 
+from tier_local.data.cells import parse_number
+from tier_local.data.records import InvalidRecordError
 from tier_local.data.row_files import Row
 from tier_local.errors import InvalidInputError
-from tier_local.training.cells import parse_number
-from tier_local.training.records import InvalidRecordError
 
 CONCEPT = "measured concept"
 """The optional field that says what a row measures."""

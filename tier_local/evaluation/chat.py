@@ -6,10 +6,10 @@ import torch
 from transformers import TextStreamer
 
 from contracts.task.data import ChatData, LanguageData
+from tier_local.data.records import Message
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.comparison import ModelComparison
-from tier_local.training.generation import build_greedy_config
-from tier_local.training.records import Message
+from tier_local.kinds.language.generation import build_greedy_config
 
 
 class ChatSession:

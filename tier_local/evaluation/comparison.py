@@ -23,11 +23,11 @@ from tier_local.evaluation.intervals import (
     paired_difference_interval,
     wilson_interval,
 )
-from tier_local.kinds.causal_lm import CausalLm
-from tier_local.training.encoding import Example
-from tier_local.training.generation import build_greedy_config, generate_completions, get_stop_token_ids
+from tier_local.kinds.language.encoding import Example
+from tier_local.kinds.language.generation import build_greedy_config, generate_completions, get_stop_token_ids
+from tier_local.kinds.language.kind import CausalLm
 from tier_local.training.learner import Learner
-from tier_local.training.task_kind import PerExampleMetrics
+from tier_local.training.task_model import PerExampleMetrics
 
 BASE = "base"
 """The name under which the plain base model appears among the adapters."""

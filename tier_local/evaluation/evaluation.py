@@ -19,6 +19,7 @@ from contracts.adapter.manifest import Tensors
 from contracts.digests import Digest
 from contracts.task import TaskSpec
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, require_language_data
+from tier_local.data.records import Message, Record
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.comparison import (
     Metric,
@@ -35,9 +36,8 @@ from tier_local.evaluation.medical_sets import (
     format_leaderboard_prompt,
     parse_leaderboard_completion,
 )
-from tier_local.training.model_size import get_context_length
-from tier_local.training.records import Message, Record
-from tier_local.training.task_kind import PerExampleMetrics
+from tier_local.models.model_size import get_context_length
+from tier_local.training.task_model import PerExampleMetrics
 
 _MAX_CONTEXT_TOKENS = 1 << 16
 _COMPLETION_TOKENS = 16

@@ -27,15 +27,16 @@ from contracts.task import TaskSpec
 from contracts.task.data import ChatData, TextData
 from contracts.task.privacy import DEFAULT_DELTA, PrivacyUnit
 from contracts.task.training import BUILTIN_TRAINER
+from tier_local.data.records import Message, Record, group_by_unit
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.kinds import load_kind
-from tier_local.kinds.causal_lm import CausalLm
+from tier_local.kinds.language import generation
+from tier_local.kinds.language.kind import CausalLm
+from tier_local.models import model_cache
 from tier_local.plugins.store import find_kind_plugin
 from tier_local.privacy import attacks
 from tier_local.privacy.accounting import find_epsilon_violation
-from tier_local.training import generation, model_cache
 from tier_local.training.learner import Learner
-from tier_local.training.records import Message, Record, group_by_unit
 from tier_local.training.scoring import average_groups
 
 MIN_TARGETS, MAX_TARGETS = 40, 1000

@@ -17,12 +17,12 @@ from torch import Tensor
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
+from tier_local.data.records import Record
 from tier_local.devices import select_device
 from tier_local.evaluation.comparison import BASE, Metric, MetricResult, ProgressCallback
 from tier_local.evaluation.evaluation import EvaluationReport, count_by_stratum
 from tier_local.evaluation.intervals import MIN_RECORDS, SEED, Interval
 from tier_local.kinds.module import ArrayExample, ModuleKind, ModuleModel, collate
-from tier_local.training.records import Record
 
 _RESAMPLES = 1000
 _MIN_DEFINED_SHARE = 0.95

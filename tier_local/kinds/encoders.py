@@ -18,7 +18,10 @@ from transformers import AutoTokenizer
 from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter
 from contracts.task.data import ModuleData, ShortName
+from tier_local.data.cells import parse_list, parse_text
+from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
+from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.features import MIN_SHARED_RECORDS, TOKEN_BINS
 from tier_local.kinds.frozen_blocks import FrozenBlockCache
 from tier_local.kinds.layers import HiddenSizes, Mlp, save_onnx
@@ -32,12 +35,9 @@ from tier_local.kinds.module import (
     ModuleKind,
 )
 from tier_local.kinds.pretrained import attach_to_encoder, load_encoder, save_encoder
+from tier_local.models.auto_class import load_config
+from tier_local.models.model_size import get_context_length
 from tier_local.training.adapters import AttachedAdapter
-from tier_local.training.auto_class import load_config
-from tier_local.training.cells import parse_list, parse_text
-from tier_local.training.model_size import get_context_length
-from tier_local.training.records import InvalidRecordError
-from tier_local.training.task_kind import ExportOptions
 
 _TEXT_COLUMNS = ("text", "sentence", "sequence", "note_text")
 _DEFAULT_TOKENS = 510

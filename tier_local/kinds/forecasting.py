@@ -21,15 +21,15 @@ from torch import Tensor, nn
 
 from contracts.spec_model import SpecModel
 from contracts.task.data import ModuleData
+from tier_local.data.cells import parse_cell, parse_list, parse_number
+from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
+from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.features import Bins, Scale, round_to_two_digits
 from tier_local.kinds.layers import HiddenSizes, Mlp, Standardize, save_onnx
 from tier_local.kinds.metrics import compute_regression_metrics
+from tier_local.kinds.model_card import escape_markdown
 from tier_local.kinds.module import ArrayExample, DraftDefaults, Fields, ModuleKind, parse_options
-from tier_local.training.cells import parse_cell, parse_list, parse_number
-from tier_local.training.model_card import escape_markdown
-from tier_local.training.records import InvalidRecordError
-from tier_local.training.task_kind import ExportOptions
 
 _Array = NDArray[np.float64]
 _WINDOW_BINS = Bins([10, 100, 1000, 10_000])

@@ -12,8 +12,8 @@ from peft import PeftModel
 from torch import Tensor, nn
 from torch.nn.utils.rnn import pad_sequence
 
-from tier_local.training.adapters.blocks import get_blocks
-from tier_local.training.language_model import patch_forward
+from tier_local.models.blocks import get_blocks
+from tier_local.models.language_model import patch_forward
 
 _MODEL_TYPES = ("bert", "distilbert", "roberta")
 """Architectures whose blocks pass nothing but the hidden states to each other."""

@@ -26,17 +26,17 @@ from collegium.system.files import atomic_write
 from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter
 from contracts.task.data import ModuleData
+from tier_local.data.cells import parse_cell
+from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
+from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.features import Bins
 from tier_local.kinds.layers import Mlp, save_onnx
 from tier_local.kinds.module import ArrayExample, Classifier, DraftDefaults, Fields
 from tier_local.kinds.pretrained import attach_to_encoder, load_encoder, save_encoder
+from tier_local.models.auto_class import load_config
+from tier_local.models.model_files import IMAGE_PROCESSOR_FILE
 from tier_local.training.adapters import AttachedAdapter
-from tier_local.training.auto_class import load_config
-from tier_local.training.cells import parse_cell
-from tier_local.training.model_files import IMAGE_PROCESSOR_FILE
-from tier_local.training.records import InvalidRecordError
-from tier_local.training.task_kind import ExportOptions
 
 _AUTO_CLASS = "AutoModelForImageClassification"
 _FORMATS = ("PNG", "JPEG", "TIFF", "BMP", "WEBP")

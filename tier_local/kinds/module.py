@@ -26,23 +26,17 @@ from contracts.spec_model import SpecModel
 from contracts.task import TaskSpec
 from contracts.task.adapter import Adapter, FullFineTuning
 from contracts.task.data import ModuleData
+from tier_local.data.records import InvalidRecordError, Record
 from tier_local.devices import AttnImplementation
 from tier_local.errors import InvalidInputError, is_out_of_memory, redact_error
+from tier_local.kinds.base import EncodedDataset, ExportOptions, TaskKind
 from tier_local.kinds.metrics import compute_classification_metrics
+from tier_local.kinds.model_card import CARD_FILE, render_module_card
+from tier_local.models.model_files import WEIGHTS_FILE, copy_licences
 from tier_local.report import SPEC_FILE
 from tier_local.training.adapters import AttachedAdapter
 from tier_local.training.adapters.module_weights import ModuleWeights
-from tier_local.training.model_card import CARD_FILE, render_module_card
-from tier_local.training.model_files import WEIGHTS_FILE, copy_licences
-from tier_local.training.records import InvalidRecordError, Record
-from tier_local.training.task_kind import (
-    EncodedDataset,
-    ExportOptions,
-    PerExampleMetrics,
-    ProgressCallback,
-    TaskKind,
-    TaskModel,
-)
+from tier_local.training.task_model import PerExampleMetrics, ProgressCallback, TaskModel
 
 IGNORE_INDEX = -100
 """Pads integer arrays. PyTorch's losses skip targets with this value."""

@@ -12,12 +12,12 @@ from torch import nn
 from contracts.task.adapter import Adapter, Lora
 from contracts.task.peft_config import PEFT_TASK_TYPES
 from tier_local.errors import InvalidInputError
+from tier_local.kinds.base import ExportOptions
+from tier_local.models.auto_class import is_encoder, load_config
+from tier_local.models.language_model import disable_dropout
+from tier_local.models.mapped_weights import exempt_from_memory_limit
 from tier_local.training.adapters import AttachedAdapter, lora
 from tier_local.training.adapters.module_weights import ModuleWeights
-from tier_local.training.auto_class import is_encoder, load_config
-from tier_local.training.language_model import disable_dropout
-from tier_local.training.mapped_weights import exempt_from_memory_limit
-from tier_local.training.task_kind import ExportOptions
 
 _POOLER = "pooler"
 """Counts as part of the head, because checkpoints of masked language models lack it."""

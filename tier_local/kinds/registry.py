@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING, Any
 
 from contracts.task.data import LANGUAGE_KINDS, Data, ModuleData
 from tier_local.errors import InvalidInputError
+from tier_local.kinds.base import AnyKind
 from tier_local.plugins.store import Plugin
-from tier_local.training.task_kind import AnyKind
 
 if TYPE_CHECKING:
     from tier_local.kinds.module import ModuleKind
 
 BUILTIN_KINDS: Mapping[str, str] = {
-    **dict.fromkeys(LANGUAGE_KINDS, "causal_lm:CausalLm"),
+    **dict.fromkeys(LANGUAGE_KINDS, "language.kind:CausalLm"),
     "embedding-classification": "encoders:EmbeddingClassification",
     "forecasting": "forecasting:Forecasting",
     "image-classification": "images:ImageClassification",

@@ -16,15 +16,15 @@ from torch import Tensor, nn
 
 from contracts.spec_model import SpecModel
 from contracts.task.data import ModuleData, ShortName
+from tier_local.data.cells import parse_category, parse_number
+from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
+from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.features import MIN_SHARED_RECORDS, UNUSUAL_BINS, Scale
 from tier_local.kinds.layers import HiddenSizes, Mlp, Standardize, save_onnx
 from tier_local.kinds.metrics import compute_regression_metrics
+from tier_local.kinds.model_card import escape_markdown
 from tier_local.kinds.module import ArrayExample, Classifier, Fields, ModuleKind
-from tier_local.training.cells import parse_category, parse_number
-from tier_local.training.model_card import escape_markdown
-from tier_local.training.records import InvalidRecordError
-from tier_local.training.task_kind import ExportOptions
 
 _MAX_CATEGORIES = 200
 _MIN_COVERAGE = 0.9

@@ -1,12 +1,14 @@
 """Conversion between a task's adapter and the state dict that code written for other frameworks expects."""
 
+from typing import Any
+
 import numpy as np
 import torch
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from tier_local.errors import JobFailedError
-from tier_local.training.task_kind import AnyKind
+from tier_local.training.task_model import ModelLoader
 
 
 class StateDictConverter:
@@ -16,7 +18,7 @@ class StateDictConverter:
     differences from the base model.
     """
 
-    def __init__(self, kind: AnyKind, spec: TaskSpec) -> None:
+    def __init__(self, kind: ModelLoader[Any], spec: TaskSpec) -> None:
         self._adapter = kind.load_model(spec, torch.device("cpu"), None).adapter
 
     def to_state_dict(self, adapter: Tensors) -> Tensors:

@@ -23,13 +23,13 @@ from contracts.aggregation.ranks import match_parent_rank
 from contracts.sanitize import sanitize_excerpt
 from contracts.task.data import ChoicesData, Data, ModuleData, TextData
 from contracts.task.training import PLACEHOLDER
+from tier_local.data.records import Record
 from tier_local.errors import JobFailedError, PolicyRefusalError
+from tier_local.models.mapped_weights import exempt_from_memory_limit
 from tier_local.plugins.context import TrainerError, TrainingContext
 from tier_local.plugins.store import Plugin
 from tier_local.rules import Rule
-from tier_local.training.mapped_weights import exempt_from_memory_limit
-from tier_local.training.records import Record
-from tier_local.training.task_kind import AnyKind
+from tier_local.training.task_model import ModelLoader
 
 _POLL_SECONDS = 0.1
 _IGNORE_INDEX = -100
@@ -55,7 +55,7 @@ def export_record(record: Record, data: Data) -> dict[str, Any]:
 
 def run_trainer(
     plugin: Plugin,
-    kind: AnyKind,
+    kind: ModelLoader[Any],
     context: TrainingContext,
     progress: Callable[[int], None],
     *,

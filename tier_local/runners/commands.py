@@ -21,11 +21,11 @@ from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import extract_adapter
 from contracts.task.recipe import Recipe
-from tier_local.data.task_files import read_draft
 from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError
 from tier_local.files import make_output_folder, mmap_chunks, mmap_copy, read_user_text
 from tier_local.kinds import load_kind
 from tier_local.messages import PARENT, JobKind, Outcome
+from tier_local.models import model_cache as models
 from tier_local.network import Network
 from tier_local.plugins.store import find_plugin
 from tier_local.privacy.accounting import find_epsilon_violation
@@ -45,7 +45,7 @@ from tier_local.runners.tracking import log_round_metrics
 from tier_local.site.policy.network_policy import build_network_policy, pin_approved_policies
 from tier_local.site.policy.resources import limit_to_free_memory
 from tier_local.site.policy.schema import Destination
-from tier_local.training import model_cache as models
+from tier_local.tasks.task_files import read_draft
 
 
 @dataclass(frozen=True)

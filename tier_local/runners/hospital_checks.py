@@ -11,6 +11,7 @@ from pathlib import Path
 
 from collegium.system.checks import Check, all_pass, check_disk_space, check_sandbox, failed, note, ok
 from contracts.task import TaskSpec
+from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE, count_records
 from tier_local.devices import count_gpus, may_use_gpu
 from tier_local.errors import PROCESS_KILLED_MESSAGE, InnerRoundError, PolicyRefusalError
 from tier_local.provisioning.hospital import HospitalSettings, format_missing_certificate_message
@@ -25,7 +26,6 @@ from tier_local.site.policy.egress import lock_egress_log
 from tier_local.site.policy.enforcer import CLOCK_TOLERANCE_S
 from tier_local.site.policy.schema import read_policy, require_kill_switch_off
 from tier_local.site.trainer import select_dataset
-from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, count_records
 from tier_local.workers.launcher import serve_launches
 
 _DEVICE_TIMEOUT_S = 600

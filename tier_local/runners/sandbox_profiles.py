@@ -10,11 +10,11 @@ from dataclasses import replace
 from pathlib import Path
 
 from collegium.system.sandbox import Sandbox
+from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE
 from tier_local.devices import may_use_gpu
 from tier_local.messages import SiteFile
 from tier_local.provisioning.kit import SITE_FILES_FOLDER, Kit, Role
 from tier_local.provisioning.members import find_members_folder
-from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE
 
 _READ_BY_NVFLARE = ("startup", "local", SITE_FILES_FOLDER)
 _LINKED_INTO_KIT = ("progress.json", "log.txt", "error_log.txt")

@@ -7,15 +7,16 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from tier_local.data.records import Record
 from tier_local.errors import InvalidInputError
+from tier_local.kinds.base import AnyKind, EncodedDataset
 from tier_local.messages import Assignment, SiteFile
 from tier_local.site.adapters import AdapterCache
 from tier_local.site.idle import IdleTimer, return_freed_memory
 from tier_local.site.policy.resources import restore_memory_limit
 from tier_local.site.policy.schema import ResourceLimits
 from tier_local.site.secure_aggregation import PendingResult
-from tier_local.training.records import Record
-from tier_local.training.task_kind import AnyExample, AnyKind, EncodedDataset
+from tier_local.training.task_model import AnyExample
 from tier_local.workers.group import WorkerGroup
 
 if TYPE_CHECKING:

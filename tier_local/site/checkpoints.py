@@ -33,7 +33,7 @@ from contracts.task import TaskSpec
 from tier_local.files import list_newest_first
 from tier_local.messages import Assignment, SiteFile
 from tier_local.site.policy.enforcer import SiteResult
-from tier_local.training.task_kind import AnyExample
+from tier_local.training.task_model import AnyExample
 from tier_local.training.training_state import TrainingState
 
 CHECKPOINTS_FOLDER = "checkpoints"

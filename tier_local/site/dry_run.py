@@ -22,19 +22,19 @@ from tier_local.devices import describe_device, require_attention
 from tier_local.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError, redact_error
 from tier_local.kinds import load_kind
 from tier_local.messages import JOB_KIND_LABELS, Assignment, JobKind, SiteFile
+from tier_local.models import model_cache
 from tier_local.plugins.store import find_plugin
 from tier_local.site.idle import evict_idle_models
 from tier_local.site.policy.enforcer import PolicyEnforcer
 from tier_local.site.policy.resources import limit_to_free_memory, select_permitted_device, to_memory_refusal
 from tier_local.site.policy.schema import read_policy
 from tier_local.site.trainer import build_job_context, check_records, select_dataset
-from tier_local.training import model_cache
 from tier_local.workers.group import WorkerGroup
 
 if TYPE_CHECKING:
     import torch
 
-    from tier_local.training.task_kind import AnyExample
+    from tier_local.training.task_model import AnyExample
 
 
 @contextmanager

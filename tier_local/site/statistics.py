@@ -7,10 +7,11 @@ from itertools import islice
 
 from contracts.api.statistics import MAX_FEATURES, DatasetStatistics
 from contracts.task.privacy import DifferentialPrivacy
+from tier_local.data.records import Record, group_by_unit
+from tier_local.kinds.base import AnyKind, EncodedDataset
 from tier_local.privacy.noise import sample_gaussian, sample_patients
 from tier_local.site.policy.enforcer import round_down_count
-from tier_local.training.records import Record, group_by_unit
-from tier_local.training.task_kind import AnyExample, AnyKind, EncodedDataset
+from tier_local.training.task_model import AnyExample
 
 
 def compute_statistics(

@@ -31,6 +31,15 @@ from contracts.task import TaskSpec
 from contracts.task.data import get_strata
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.training import BUILTIN_TRAINER, StepRange
+from tier_local.data.records import (
+    HELDOUT_FILE,
+    TRAINING_FILE,
+    Record,
+    count_lines,
+    group_by_unit,
+    names_patients,
+    read_records,
+)
 from tier_local.devices import DeviceType, describe_device, may_use_gpu, require_attention
 from tier_local.errors import (
     InnerRoundError,
@@ -40,6 +49,7 @@ from tier_local.errors import (
     redact_error,
 )
 from tier_local.kinds import load_kind
+from tier_local.kinds.base import AnyKind, EncodedDataset
 from tier_local.messages import (
     PARENT,
     Assignment,
@@ -54,6 +64,7 @@ from tier_local.messages import (
     encode_reply,
     is_failure,
 )
+from tier_local.models import model_cache
 from tier_local.plugins.context import TrainingContext
 from tier_local.plugins.store import find_kind_plugin, find_plugin
 from tier_local.plugins.trainers import export_record, run_trainer
@@ -85,19 +96,9 @@ from tier_local.site.policy.schema import read_policy
 from tier_local.site.secure_aggregation import PendingResult, require_pinned_peers
 from tier_local.site.statistics import compute_private_statistics, compute_statistics
 from tier_local.site.swarm import SwarmRound, select_aggregator
-from tier_local.training import model_cache
-from tier_local.training.records import (
-    HELDOUT_FILE,
-    TRAINING_FILE,
-    Record,
-    count_lines,
-    group_by_unit,
-    names_patients,
-    read_records,
-)
 from tier_local.training.schedule import compute_learning_rates
 from tier_local.training.scoring import LOSS_DECIMALS, MAX_LOSS_NATS, StratumSums, average_groups, clip_losses
-from tier_local.training.task_kind import AnyExample, AnyKind, EncodedDataset
+from tier_local.training.task_model import AnyExample
 from tier_local.transfers import FileTransport, publish_adapter, publish_chunks
 from tier_local.workers.agent import WorkerPlan
 from tier_local.workers.group import WorkerGroup

@@ -20,7 +20,7 @@ from torch import Tensor, nn
 
 from tier_local.privacy.noise import sample_gaussian
 from tier_local.training.loss_scaling import LossScaler
-from tier_local.training.task_kind import AnyExample, TaskModel
+from tier_local.training.task_model import AnyExample, TaskModel
 
 _MAX_PER_EXAMPLE_BYTES = 256 << 20
 _NOISE_BLOCK_SIZE = 1 << 16

@@ -33,10 +33,10 @@ from tier_local.training.adapters.attached import to_numpy
 from tier_local.training.loss_scaling import LossScaler
 from tier_local.training.schedule import compute_learning_rates
 from tier_local.training.scoring import StratumSums, clip_losses, compute_training_weights
-from tier_local.training.task_kind import (
+from tier_local.training.task_model import (
     AnyExample,
-    AnyKind,
     ExampleT,
+    ModelLoader,
     PerExampleMetrics,
     ProgressCallback,
     TaskModel,
@@ -89,7 +89,7 @@ class Learner:
 
     def __init__(
         self,
-        kind: AnyKind,
+        kind: ModelLoader[Any],
         spec: TaskSpec,
         threads: int,
         device: torch.device | None = None,
@@ -418,7 +418,7 @@ class Learner:
         self._weights_S = compute_training_weights(strata_B, self._spec.data.stratum_weights)
         return self.model.prepare_training(examples, needed, round_steps)
 
-    def _load(self, kind: AnyKind, attn_implementation: AttnImplementation | None) -> TaskModel[Any]:
+    def _load(self, kind: ModelLoader[Any], attn_implementation: AttnImplementation | None) -> TaskModel[Any]:
         return kind.load_model(self._spec, self.device, attn_implementation)
 
 

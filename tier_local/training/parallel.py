@@ -11,32 +11,26 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from itertools import chain
 from math import ceil
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 import torch
 from accelerate import PartialState
 from numpy.typing import NDArray
 from torch import Tensor, distributed
-from torch.distributed.device_mesh import init_device_mesh
-from torch.distributed.fsdp import fully_shard
 
 from contracts.adapter.manifest import Tensors
 from tier_local.devices import AttnImplementation
 from tier_local.privacy.noise import Patients
-from tier_local.training.adapters import AttachedAdapter
-from tier_local.training.adapters.blocks import get_blocks
-from tier_local.training.causal_lm_model import CausalLmModel
-from tier_local.training.encoding import Encoder, load_tokenizer
-from tier_local.training.language_model import get_decoder
 from tier_local.training.learner import Learner
-from tier_local.training.task_kind import AnyExample, AnyKind, PerExampleMetrics, ProgressCallback
-
-if TYPE_CHECKING:
-    from transformers import PreTrainedModel
+from tier_local.training.task_model import (
+    AnyExample,
+    ModelLoader,
+    PerExampleMetrics,
+    ProgressCallback,
+    ShardedModel,
+)
 
 _BUCKET_BYTES = 25 << 20
 """Gradients per all-reduce; the default of `DistributedDataParallel`."""
@@ -152,18 +146,13 @@ class ReplicatedLearner(Learner):
 class ShardedLearner(ReplicatedLearner):
     """One rank's `Learner` under FSDP, which keeps only a shard of each frozen transformer block.
 
-    Supports only causal language models.
-
-    The adapter, the embeddings and the LM head are replicated. Every pass gathers the blocks from all ranks,
-    so a rank that has run out of examples runs passes whose results it discards.
+    A rank that has run out of examples runs passes whose results it discards.
     """
 
-    def _load(self, kind: AnyKind, attn_implementation: AttnImplementation | None) -> _ShardedModel:
-        assert kind.model_folder is not None
-        encoder = Encoder(load_tokenizer(kind.model_folder), self._spec.data)
-        self._sharded = _ShardedModel(
-            kind.model_folder, self._spec, encoder, self.device, attn_implementation
-        )
+    def _load(
+        self, kind: ModelLoader[Any], attn_implementation: AttnImplementation | None
+    ) -> ShardedModel[Any]:
+        self._sharded = kind.load_sharded_model(self._spec, self.device, attn_implementation)
         return self._sharded
 
     def _count_padding_passes(self, own: int, total: int) -> int:
@@ -197,35 +186,6 @@ class ShardedLearner(ReplicatedLearner):
         with torch.no_grad():
             while self._sum_over_ranks(np.zeros(1)).any():
                 self._sharded.run_dummy_pass()
-
-
-class _ShardedModel(CausalLmModel):
-    def __init__(self, *arguments: Any) -> None:
-        super().__init__(*arguments)
-        # The trial of packing may have abandoned a forward pass.
-        self._root.reset_iter_state()
-
-    def _load(
-        self, folder: Path, device: torch.device, attn_implementation: AttnImplementation | None
-    ) -> tuple[PreTrainedModel, AttachedAdapter]:
-        # `fully_shard` moves one block at a time, so the device never holds the whole model.
-        model, adapter = super()._load(folder, torch.device("cpu"), attn_implementation)
-        blocks, mesh = get_blocks(model), init_device_mesh(device.type, (distributed.get_world_size(),))
-        sharded = {each for each in blocks.parameters() if each.ndim and not each.requires_grad}
-        replicated = set(adapter.module.parameters()) - sharded
-        for tensor in chain(replicated, adapter.module.buffers()):
-            tensor.data = tensor.data.to(device)
-        del sharded
-        for block in blocks:
-            fully_shard(block, mesh=mesh, reshard_after_forward=True, ignored_params=replicated)
-        self._root: Any = fully_shard(get_decoder(model), mesh=mesh, ignored_params=replicated)
-        # Skipping the blocks below the adapter would leave the other ranks waiting for this one's shards.
-        adapter.first_block = 0
-        self.lowest_block = blocks[0]
-        return model, adapter
-
-    def run_dummy_pass(self) -> None:
-        self._model.hidden_states(torch.ones((1, 2), dtype=torch.long, device=self.device))
 
 
 def _select_share(count: int) -> list[int]:

@@ -27,11 +27,11 @@ from contracts.task.training import StepRange
 from tier_local.devices import AttnImplementation, describe_device, select_device
 from tier_local.errors import InnerRoundError, InvalidInputError, PolicyRefusalError, redact_error
 from tier_local.kinds import load_kind
+from tier_local.models import model_cache
 from tier_local.plugins.store import find_kind_plugin
 from tier_local.site.policy import resources
 from tier_local.site.policy.schema import ResourceLimits
-from tier_local.training import model_cache
-from tier_local.training.task_kind import AnyExample
+from tier_local.training.task_model import AnyExample
 from tier_local.training.training_state import TrainingState
 from tier_local.workers import wire
 from tier_local.workers.agent import WorkerPlan

@@ -11,7 +11,7 @@ from tier_local.devices import AttnImplementation
 from tier_local.privacy.noise import Patients
 from tier_local.training.learner import TrainedAdapter
 from tier_local.training.scoring import StratumSums
-from tier_local.training.task_kind import AnyExample, PerExampleMetrics, ProgressCallback
+from tier_local.training.task_model import AnyExample, PerExampleMetrics, ProgressCallback
 from tier_local.training.training_state import SaveCallback, TrainingState
 from tier_local.workers.group import WorkerGroup
 from tier_local.workers.settings import Strategy

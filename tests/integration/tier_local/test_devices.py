@@ -14,9 +14,9 @@ from tier_local import devices
 from tier_local.devices import AttnImplementation
 from tier_local.errors import DeviceUnavailableError, InvalidInputError
 from tier_local.messages import decode_refusal_rule, decode_reply
+from tier_local.models.language_model import load_model
 from tier_local.rules import Rule
 from tier_local.runners.sandbox_profiles import build_site_profile
-from tier_local.training.language_model import load_model
 
 MISSING_GPU = "cuda:99"
 

@@ -16,7 +16,7 @@ from tests.support.one_hospital import make_site, run_assignment
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_server import serving
 from tier_local.messages import decode_failure, decode_reply
-from tier_local.training.model_cache import add
+from tier_local.models.model_cache import add
 
 
 def test_hospital_trains_a_task_drafted_from_a_template(tmp_path: Path) -> None:

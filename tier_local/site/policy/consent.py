@@ -20,10 +20,10 @@ from dataclasses import astuple, dataclass, replace
 from pathlib import Path
 
 from collegium.system.files import atomic_write
+from tier_local.data.records import Record, normalize_patient_id
 from tier_local.errors import PolicyRefusalError
 from tier_local.rules import Rule
 from tier_local.site.policy.schema import DataUse
-from tier_local.training.records import Record, normalize_patient_id
 
 LEDGER_FILE = "records.sqlite"
 KEY_FILE = "records.key"

@@ -25,6 +25,7 @@ from contracts.digests import ZERO_DIGEST, format_digest, sha256_digest
 from contracts.task import TaskSpec
 from contracts.task.data import Data
 from contracts.task.training import StepRange
+from tier_local.data.records import Record
 from tier_local.devices import DeviceSetting, select_device
 from tier_local.errors import (
     InnerRoundError,
@@ -59,7 +60,6 @@ from tier_local.site.policy.schema import (
     read_policy,
     require_kill_switch_off,
 )
-from tier_local.training.records import Record
 from tier_local.training.scoring import StratumSums
 
 if TYPE_CHECKING:

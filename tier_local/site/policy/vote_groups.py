@@ -18,8 +18,8 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 
 from contracts.task.data import ChoicesData, Data
+from tier_local.data.records import Record
 from tier_local.site.policy.consent import ConsentLedger
-from tier_local.training.records import Record
 
 
 def select_records(

@@ -17,9 +17,9 @@ import torch
 from contracts.adapter.manifest import FloatArray
 from contracts.task.adapter import Adapter, FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning, PTuning
 from tier_local.errors import InvalidInputError, is_out_of_memory
+from tier_local.models.language_model import LanguageModel
 from tier_local.training.adapters import full, ia3, lora, p_tuning, prefix_tuning, prompt_tuning
 from tier_local.training.adapters.attached import AttachedAdapter
-from tier_local.training.language_model import LanguageModel
 
 if TYPE_CHECKING:
     from transformers import PreTrainedModel

@@ -17,8 +17,8 @@ import torch
 
 from contracts.adapter.manifest import FloatArray, Tensors
 from tier_local.files import mmap_chunks
+from tier_local.models.language_model import load_model_as_stored
 from tier_local.training.adapters.attached import AttachedAdapter
-from tier_local.training.language_model import load_model_as_stored
 
 if TYPE_CHECKING:
     from transformers import PreTrainedModel

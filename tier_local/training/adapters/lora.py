@@ -9,8 +9,8 @@ import torch
 
 from contracts.task.adapter import Lora
 from tier_local.errors import InvalidInputError
+from tier_local.models.blocks import find_linear_layers, matches_module_name, resolve_block_indices
 from tier_local.training.adapters.attached import AttachedAdapter, PeftAdapter
-from tier_local.training.adapters.blocks import find_linear_layers, matches_module_name, resolve_block_indices
 
 if TYPE_CHECKING:
     import numpy as np

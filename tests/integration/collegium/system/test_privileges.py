@@ -51,9 +51,9 @@ from tier_global.cli.common import NodePart
 from tier_global.errors import SetupError
 from tier_local.cli import jobs as inner_cli
 from tier_local.errors import InvalidInputError
+from tier_local.models import model_cache
 from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.runners.environment import build_federation_environment
-from tier_local.training import model_cache
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
 

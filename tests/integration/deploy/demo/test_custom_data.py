@@ -13,9 +13,9 @@ from deploy.consortium.deployed.services import common_environment
 from deploy.consortium.layout import RunLayout
 from deploy.demo import custom_data, evaluation, random_llama
 from deploy.demo.report import print_samples
+from tier_local.data.records import read_records
 from tier_local.errors import InvalidInputError
 from tier_local.runners.commands import init_adapter
-from tier_local.training.records import read_records
 
 
 def write_questions(file: Path, records: int) -> None:

@@ -15,13 +15,13 @@ from tests.integration.deploy.network.test_backup import run
 from tests.support.local_world import run as run_process
 from tests.support.node_settings import set_settings
 from tests.support.operator_api import open_client
+from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE, Message, Record, read_records_by_line
 from tier_local.errors import PolicyRefusalError
+from tier_local.models.tokenizer import load_tokenizer
 from tier_local.provisioning.hospital import build_default_policy, write_policy
 from tier_local.runners.commands import read_spec
 from tier_local.site.policy.consent import RoundInfo, open_ledger
 from tier_local.site.policy.vote_groups import select_records
-from tier_local.training.encoding import load_tokenizer
-from tier_local.training.records import HELDOUT_FILE, TRAINING_FILE, Message, Record, read_records_by_line
 
 NOTE = "--column=note=note_text"
 DIGEST = "0x" + "11" * 32

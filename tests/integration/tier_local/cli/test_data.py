@@ -103,7 +103,7 @@ def test_long_completions_with_strata_become_a_chat_task(
     )
     assert shown.returncode == 0, shown.stderr
     assert "⟦answer 2 " in shown.stdout
-    from tier_local.data.task_files import read_draft
+    from tier_local.tasks.task_files import read_draft
 
     data = read_draft(tmp_path / "task.toml").data
     assert isinstance(data, ChatData)

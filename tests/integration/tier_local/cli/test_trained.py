@@ -23,12 +23,13 @@ from deploy.demo import random_llama
 from tests.support.local_world import draft, write_records
 from tests.support.task_specs import changed
 from tier_local.cli.main import app
+from tier_local.data.records import read_records
 from tier_local.kinds import load_kind
+from tier_local.kinds.language.encoding import Encoder
+from tier_local.models import model_cache
+from tier_local.models.tokenizer import load_tokenizer
 from tier_local.runners import commands
-from tier_local.training import model_cache
-from tier_local.training.encoding import Encoder, load_tokenizer
 from tier_local.training.learner import Learner
-from tier_local.training.records import read_records
 
 pytestmark = pytest.mark.slow
 

@@ -15,11 +15,11 @@ from tests.support.kind_data import make_series
 from tests.support.kind_tasks import DraftedTask
 from tests.support.task_specs import task_spec
 from tests.support.workers import assert_close, ignore
-from tier_local.data.fields import load_field_records
+from tier_local.data.records import Record
 from tier_local.kinds import load_kind
 from tier_local.kinds.module import Classifier, Fields
+from tier_local.tasks.fields import load_field_records
 from tier_local.training.learner import Learner
-from tier_local.training.records import Record
 from tier_local.workers.agent import WorkerPlan
 from tier_local.workers.group import WorkerGroup
 from tier_local.workers.remote_learner import RemoteLearner

@@ -17,11 +17,11 @@ from tests.support import kind_data
 from tests.support.kind_data import make_images, make_sentences, make_series, make_stays, make_table
 from tests.support.kind_tasks import DraftedTask, run
 from tier_global.cli.hub_link import export_for_peft
-from tier_local.data.fields import load_field_records
 from tier_local.evaluation import modules
 from tier_local.kinds.registry import load_module_kind
+from tier_local.models import model_cache
 from tier_local.site.policy.task_review import describe_task
-from tier_local.training import model_cache
+from tier_local.tasks.fields import load_field_records
 
 FAST = {"training": {"learning_rate": 0.01, "epochs": 4.0, "steps": 40}}
 LORA = {"adapter": {"method": "lora", "rank": 4, "alpha": 8}}

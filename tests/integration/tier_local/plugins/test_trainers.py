@@ -23,10 +23,10 @@ from tests.support.plugins import make_script_wheel, make_wheel
 from tests.support.simulated_network import SimulatedNetwork
 from tests.support.waiting import until
 from tier_local.errors import JobFailedError
+from tier_local.models import model_cache
 from tier_local.plugins.authoring import build_wheel
 from tier_local.plugins.environment import list_pip_paths
 from tier_local.rules import Rule
-from tier_local.training import model_cache
 
 pytestmark = pytest.mark.slow
 

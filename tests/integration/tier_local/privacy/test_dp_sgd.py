@@ -20,15 +20,16 @@ from tests.support.kind_tasks import DraftedTask
 from tests.support.local_policies import make_private
 from tests.support.task_specs import changed
 from tests.support.workers import LORA, ignore
-from tier_local.data.fields import load_field_records
 from tier_local.kinds import load_kind
+from tier_local.kinds.language.encoding import Example
 from tier_local.kinds.module import ArrayExample
+from tier_local.models import model_cache
 from tier_local.privacy.accounting import calibrate
 from tier_local.privacy.attacks import bound_epsilon
-from tier_local.training import dp_sgd, model_cache
-from tier_local.training.encoding import Example
+from tier_local.tasks.fields import load_field_records
+from tier_local.training import dp_sgd
 from tier_local.training.learner import Learner
-from tier_local.training.task_kind import AnyExample
+from tier_local.training.task_model import AnyExample
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 CLIP_NORM = 1e-4

@@ -10,12 +10,12 @@ from tests.support.kind_data import write_rows
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.local_world import draft, make_world
 from tests.support.one_hospital import CHAT
+from tier_local.data.records import Message, Record
 from tier_local.evaluation.leakage_audit import LeakageAudit
 from tier_local.messages import decode_refusal_rule, decode_reply
 from tier_local.rules import Rule
 from tier_local.runners.commands import init_adapter, read_spec
 from tier_local.site.checkpoints import delete_checkpoints
-from tier_local.training.records import Message, Record
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 

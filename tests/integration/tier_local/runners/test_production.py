@@ -36,8 +36,10 @@ from tests.support.hostile_participant import ATTACKS, FORGED
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, run, start
 from tests.support.plugins import make_script_wheel
 from tests.support.task_specs import changed
+from tier_local.data.records import HELDOUT_FILE, read_records
 from tier_local.errors import InvalidInputError
 from tier_local.kinds import load_kind
+from tier_local.models import model_cache
 from tier_local.network import Network
 from tier_local.nvflare.job_folder import write_job_folder
 from tier_local.nvflare.patches.message_rules import is_listed
@@ -57,9 +59,7 @@ from tier_local.runners.participant import LOG_FILE, AlreadyRunningError, get_ru
 from tier_local.site.policy.egress import EgressEvent, read_rows, verify_log
 from tier_local.site.policy.peers import format_public_key, load_peer_key
 from tier_local.site.policy.schema import read_policy
-from tier_local.training import model_cache
 from tier_local.training.learner import Learner
-from tier_local.training.records import HELDOUT_FILE, read_records
 
 pytestmark = pytest.mark.slow
 

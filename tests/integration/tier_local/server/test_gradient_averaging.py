@@ -12,12 +12,12 @@ import pytest
 from tests.integration.tier_local.server.test_inner_rounds import build_network, record_calls, with_training
 from tests.support.local_world import LocalWorld, make_world, write_records
 from tests.support.training_site import TrainingSite
+from tier_local.kinds.language.encoding import Example
 from tier_local.messages import decode_refusal_rule, is_failure
 from tier_local.rules import Rule
 from tier_local.site.policy import budgets, consent
 from tier_local.site.policy.egress import EgressEvent, read_rows
 from tier_local.training import learner
-from tier_local.training.encoding import Example
 from tier_local.training.learner import Learner
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")

@@ -17,11 +17,11 @@ from contracts.traffic import Traffic
 from tests.support.local_world import LocalWorld, make_world, run, write_records
 from tests.support.task_specs import changed
 from tests.support.transport_double import TransportDouble
+from tier_local.kinds.language.encoding import Encoder
 from tier_local.messages import PARENT, Assignment, SiteFile, encode_assignment, is_failure
 from tier_local.runners.in_process import InProcessNetwork
 from tier_local.site.cache import SiteCache
 from tier_local.site.trainer import handle_assignment
-from tier_local.training.encoding import Encoder
 from tier_local.training.learner import Learner
 from tier_local.transfers import publish_adapter
 

@@ -28,8 +28,8 @@ from tests.support.memory import peak_bytes
 from tests.support.task_specs import document, task_spec
 from tier_local.cli.common import handle_errors
 from tier_local.errors import InvalidInputError
+from tier_local.models.language_model import LanguageModel, load_model
 from tier_local.training.adapters import AttachedAdapter, attach, create_initial_adapter
-from tier_local.training.language_model import LanguageModel, load_model
 
 ONE_PER_KIND = ("llama", "gemma2", "gpt2", "phi3")
 METHODS: dict[str, dict[str, Any]] = {

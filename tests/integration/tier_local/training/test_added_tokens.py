@@ -13,11 +13,11 @@ from tests.integration.tier_local.training.test_architectures import TINY
 from tests.support.chat_tokenizer import make_tokenizer
 from tests.support.kind_data import write_rows
 from tests.support.kind_tasks import run
-from tier_local.data.layouts import load_records
 from tier_local.kinds import load_kind
+from tier_local.kinds.base import ExportOptions
+from tier_local.kinds.language.layouts import load_records
 from tier_local.runners.commands import init_adapter
 from tier_local.training.learner import Learner
-from tier_local.training.task_kind import ExportOptions
 
 
 @pytest.mark.parametrize(

@@ -17,17 +17,19 @@ from contracts.task.training import Schedule, Training
 from deploy.demo import random_llama
 from tests.support.local_world import draft
 from tests.support.task_specs import changed
+from tier_local.data.records import Message, Record
 from tier_local.errors import InvalidInputError
 from tier_local.kinds import load_kind
+from tier_local.kinds.language.activation_cache import ActivationCache, group_examples
+from tier_local.kinds.language.encoding import Encoder, Example
+from tier_local.models import model_cache
+from tier_local.models.blocks import get_blocks
+from tier_local.models.language_model import LanguageModel, load_model
+from tier_local.models.tokenizer import load_tokenizer
 from tier_local.runners import commands
-from tier_local.training import adapters, model_cache
-from tier_local.training.activation_cache import ActivationCache, group_examples
+from tier_local.training import adapters
 from tier_local.training.adapters import attach
-from tier_local.training.adapters.blocks import get_blocks
-from tier_local.training.encoding import Encoder, Example, load_tokenizer
-from tier_local.training.language_model import LanguageModel, load_model
 from tier_local.training.learner import Learner, batch_seed, infinite_batches
-from tier_local.training.records import Message, Record
 from tier_local.training.schedule import compute_learning_rates
 
 TOKENS_BT = torch.tensor([[5, 6, 7, 8], [9, 10, 0, 0]])

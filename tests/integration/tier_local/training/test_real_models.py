@@ -11,16 +11,17 @@ from transformers import AutoConfig
 from contracts.adapter.manifest import Manifest
 from contracts.task.base_model import HubSource
 from tests.support.task_specs import task_spec
+from tier_local.data.records import Message, Record
 from tier_local.errors import InvalidInputError
 from tier_local.kinds import load_kind
-from tier_local.training import model_cache, model_sources
-from tier_local.training.activation_cache import ActivationCache
+from tier_local.kinds.language.activation_cache import ActivationCache
+from tier_local.kinds.language.encoding import Encoder
+from tier_local.models import model_cache, model_sources
+from tier_local.models.blocks import get_blocks
+from tier_local.models.language_model import LanguageModel, load_model
+from tier_local.models.tokenizer import load_tokenizer
 from tier_local.training.adapters import attach, create_initial_adapter
-from tier_local.training.adapters.blocks import get_blocks
-from tier_local.training.encoding import Encoder, load_tokenizer
-from tier_local.training.language_model import LanguageModel, load_model
 from tier_local.training.learner import Learner
-from tier_local.training.records import Message, Record
 
 MODEL = HubSource(
     kind="hub", name="distilbert/distilgpt2", revision="2290a62682d06624634c1f46a6ad5be0f47f38aa"

@@ -12,7 +12,7 @@ from contracts.api.drafts import TaskDraft
 from contracts.protocol.terms import DEFAULT_TERMS, Terms
 from contracts.task import TaskSpec
 from tests.support.paths import REPOSITORY
-from tier_local.data.task_files import read_draft
+from tier_local.tasks.task_files import read_draft
 
 PAGE = (REPOSITORY / "docs/reference/task-spec.md").read_text()
 

@@ -10,11 +10,11 @@ import pyarrow
 import pyarrow.parquet
 import pytest
 
-from tier_local.data.layouts import Conversation, Layout, detect_layouts
+from tier_local.data.records import InvalidRecordError
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
-from tier_local.training.chat_templates import split_reasoning
-from tier_local.training.records import InvalidRecordError
+from tier_local.kinds.language.chat_templates import split_reasoning
+from tier_local.kinds.language.layouts import Conversation, Layout, detect_layouts
 
 
 def parse(folder: Path, row: dict[str, Any], *columns: str) -> tuple[Layout, Conversation]:

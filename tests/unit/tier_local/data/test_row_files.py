@@ -19,9 +19,9 @@ import pyarrow.feather
 import pyarrow.parquet
 import pytest
 
+from tier_local.data.records import InvalidRecordError
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
-from tier_local.training.records import InvalidRecordError
 
 ROWS = [
     {"Frage": 'Wie viel „Examplin"?', "Antwort": "Zwei; früh, spät"},

@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 
 from tests.support.task_specs import task_spec
-from tier_local.data.check import CheckResult
-from tier_local.data.check_report import build_check_report, format_check_report
 from tier_local.data.near_duplicates import group_near_duplicates
 from tier_local.data.split import split_records
+from tier_local.tasks.check import CheckResult
+from tier_local.tasks.check_report import build_check_report, format_check_report
 
 WORDS = [
     "".join(random.Random(number).choices("abcdefghilmnoprstu", k=3 + number % 8)) for number in range(5000)

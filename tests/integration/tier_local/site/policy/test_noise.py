@@ -14,10 +14,10 @@ from tests.support.one_hospital import make_site, make_task
 from tests.support.task_specs import changed
 from tests.support.transport_double import TransportDouble
 from tier_local.messages import PARENT, Assignment, decode_failure, decode_reply, encode_assignment
+from tier_local.models import model_cache
+from tier_local.models.tokenizer import load_tokenizer
 from tier_local.site.policy.egress import EgressEvent, read_rows
 from tier_local.site.trainer import handle_assignment
-from tier_local.training import model_cache
-from tier_local.training.encoding import load_tokenizer
 from tier_local.transfers import fetch_adapter, publish_adapter
 
 

@@ -19,7 +19,9 @@ from tests.support.local_policies import policy_fields
 from tests.support.local_world import draft, write_records
 from tests.support.task_specs import changed
 from tests.support.transport_double import TransportDouble
+from tier_local.data.records import Message, Record, read_records
 from tier_local.kinds import load_kind
+from tier_local.kinds.language.encoding import Encoder
 from tier_local.messages import (
     PARENT,
     Assignment,
@@ -29,16 +31,15 @@ from tier_local.messages import (
     decode_reply,
     encode_assignment,
 )
+from tier_local.models import model_cache
+from tier_local.models.language_model import load_model
+from tier_local.models.tokenizer import load_tokenizer
 from tier_local.rules import Rule
 from tier_local.runners import commands
 from tier_local.site import trainer
 from tier_local.site.policy import consent
 from tier_local.site.policy.egress import EgressEvent, read_rows
-from tier_local.training import model_cache
-from tier_local.training.encoding import Encoder, load_tokenizer
-from tier_local.training.language_model import load_model
 from tier_local.training.learner import Learner
-from tier_local.training.records import Message, Record, read_records
 from tier_local.training.scoring import MAX_LOSS_NATS
 from tier_local.transfers import publish_adapter
 

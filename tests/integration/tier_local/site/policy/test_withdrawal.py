@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 from tests.support.local_world import REPOSITORY
+from tier_local.data.records import read_records_by_line
 from tier_local.site.policy import consent
-from tier_local.training.records import read_records_by_line
 
 WORK = """
 import sys

@@ -10,6 +10,7 @@ from typer.testing import CliRunner
 
 from deploy.network.hospital_cli import app
 from tests.support.local_policies import Hospital
+from tier_local.data.records import Message, Record
 from tier_local.errors import PolicyRefusalError
 from tier_local.provisioning.hospital import render_settings
 from tier_local.rules import Rule
@@ -17,7 +18,6 @@ from tier_local.site.checkpoints import CHECKPOINTS_FOLDER
 from tier_local.site.policy.consent import KEY_FILE, LEDGER_FILE
 from tier_local.site.policy.enforcer import PolicyEnforcer
 from tier_local.site.policy.schema import DataUse
-from tier_local.training.records import Message, Record
 
 TEXTS = ("Zyxwvut has a cough", "a broken arm", "fever")
 RECORDS = [Record((Message(role="user", content=text),), 0) for text in TEXTS]

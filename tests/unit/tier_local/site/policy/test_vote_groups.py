@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from contracts.task.data import ChoicesData
+from tier_local.data.records import Message, Record
 from tier_local.site.policy import consent
 from tier_local.site.policy.vote_groups import select_records
-from tier_local.training.records import Message, Record
 
 DATA = ChoicesData(kind="choices", labels=tuple("abcdefgh"), max_tokens=8)
 MIN_RECORDS = 5

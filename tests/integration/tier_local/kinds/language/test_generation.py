@@ -1,0 +1,45 @@
+"""Text generation: batching does not change completions, which stop at an end token."""
+
+import numpy as np
+import pytest
+from transformers import PreTrainedModel
+
+from deploy.demo import random_llama
+from tier_local.kinds.language.generation import build_greedy_config, generate_completions
+from tier_local.models.language_model import load_model_as_stored
+
+PROMPTS = [np.arange(start, start + length, dtype=np.int32) for start, length in ((5, 3), (40, 30), (90, 11))]
+
+
+@pytest.fixture(scope="module")
+def model(tmp_path_factory: pytest.TempPathFactory) -> PreTrainedModel:
+    folder = tmp_path_factory.mktemp("model")
+    random_llama.write(folder)
+    return load_model_as_stored(folder)
+
+
+def test_completion_does_not_depend_on_the_rest_of_the_batch(model: PreTrainedModel) -> None:
+    how = build_greedy_config(12, stop_token_ids=[256])
+    together = generate_completions(model, PROMPTS, how)
+    assert together == [generate_completions(model, [prompt], how)[0] for prompt in PROMPTS]
+    assert len({tuple(completion) for completion in together}) == len(PROMPTS)
+
+
+def test_completion_stops_at_an_end_token(model: PreTrainedModel) -> None:
+    whole = generate_completions(model, PROMPTS, build_greedy_config(12, stop_token_ids=[]))
+    assert [len(completion) for completion in whole] == [12] * len(PROMPTS)
+    end = whole[1][5]
+    cut = generate_completions(model, PROMPTS, build_greedy_config(12, stop_token_ids=[end]))
+    assert cut[1] == whole[1][: whole[1].index(end)]
+
+
+def test_all_prompts_are_completed_and_counted(
+    model: PreTrainedModel, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tier_local.kinds.language.generation._BATCH_ROWS", 2)
+    counted: list[int] = []
+    completions = generate_completions(
+        model, PROMPTS, build_greedy_config(2, stop_token_ids=[]), counted.append
+    )
+    assert counted == [2, 1]
+    assert all(completions)

@@ -1,0 +1,296 @@
+"""Tests for converting common dataset layouts into the trainer's record format."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from contracts.task.data import ChatData, ChoicesData
+from tier_local.data.columns import parse_column_options
+from tier_local.data.records import InvalidRecordError, RecordReader
+from tier_local.data.row_files import RowFile
+from tier_local.errors import InvalidInputError
+from tier_local.kinds.language.layouts import Layout, load_records
+
+CHAT = ChatData(kind="chat", max_tokens=8)
+LETTER_CHOICES = ChoicesData(kind="choices", labels=("A", "B"), max_tokens=8)
+WORD_CHOICES = ChoicesData(kind="choices", labels=("yes", "no"), max_tokens=8, system="Be brief.")
+MESSAGES = [{"role": "user", "content": "Why?"}, {"role": "assistant", "content": "So."}]
+BRIEF = [{"role": "system", "content": "Be brief."}]
+
+
+def convert_row(folder: Path, row: Any, data: Any, *columns: str, beside: Any = None) -> Any:
+    """Convert the row for a task with ``data``, and check that the trainer accepts the result."""
+    file = folder / "records"
+    file.write_text("\n".join(json.dumps(each) for each in (row, beside) if each is not None))
+    examined = RowFile.detect(file)
+    layout = Layout.detect(examined, parse_column_options(columns))
+    fields = next(examined.rows()).fields
+    assert not isinstance(fields, InvalidRecordError)
+    written = layout.parse_row(fields).to_json_line(data)
+    RecordReader(data).record(written)
+    return json.loads(written)
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        {"messages": MESSAGES},
+        {"messages": json.dumps(MESSAGES)},
+        {"messages": [turn | {"content": [{"type": "text", "text": turn["content"]}]} for turn in MESSAGES]},
+        {"messages": MESSAGES, "prompt": "other", "id": 7},
+        {"messages": str(MESSAGES)},
+        {"messages": [{"role": "system", "content": ""}, *MESSAGES]},
+        {"messages": [MESSAGES[1], *MESSAGES, MESSAGES[0]]},
+        {"prompt": "Why?", "completion": " So.\n"},
+        {"prompt": MESSAGES[:1], "completion": MESSAGES[1:]},
+        {"instruction": "Why?", "input": "", "output": "So."},
+        {"conversations": [{"from": "human", "value": "Why?"}, {"from": "gpt", "value": "So."}]},
+        {"conversations": [{"from": "Human", "value": "Why?"}, {"from": "Assistant", "value": "So."}]},
+        {"text": "Why?", "label": "So."},
+        {"Question ": "Why?", "ANSWER": "So."},
+        {"query": "Why?", "response": "So."},
+        {"question": ["Why?"], "answer": ["So."], "choices": []},
+        {"input": "Why?", "output": "So."},
+        {"question": "Why?", "answers": {"text": ["So.", "So."], "answer_start": [0, 0]}},
+        {"messages": [{"speaker": "Patient", "text": "Why?"}, {"speaker": "Doctor", "text": "So."}]},
+    ],
+)
+def test_common_layouts_are_detected_by_column_names(tmp_path: Path, row: Any) -> None:
+    assert convert_row(tmp_path, row, CHAT) == {"messages": MESSAGES}
+
+
+def test_all_prompt_fields_are_included(tmp_path: Path) -> None:
+    alpaca = {"instruction": "Sum up.", "input": "A note.", "output": "So.", "system": "Be brief."}
+    asked = {"instruction": "Be brief.", "question": "Why?", "answer": "So."}
+    assert convert_row(tmp_path, asked, CHAT)["messages"][0]["content"] == "Be brief.\nWhy?"
+    with_history = alpaca | {"history": [["Why?", "So."]]}
+    messages = convert_row(tmp_path, with_history, CHAT)["messages"]
+    assert messages == [*BRIEF, *MESSAGES, {"role": "user", "content": "Sum up.\nA note."}, MESSAGES[1]]
+    for context in (
+        {"contexts": ["One.", "Two."]},
+        {"context": {"contexts": ["One.", "Two."], "labels": []}},
+    ):
+        read = context | {"question": "Why?", "answer": "So."}
+        assert convert_row(tmp_path, read, CHAT)["messages"][0]["content"] == "One.\nTwo.\nWhy?"
+
+
+def test_content_may_be_a_list_of_parts(tmp_path: Path) -> None:
+    """This is Bedrock's training format."""
+    turns = [{"role": turn["role"], "content": [{"text": turn["content"]}]} for turn in MESSAGES]
+    row = {"system": [{"text": "Be brief."}], "messages": turns}
+    assert convert_row(tmp_path, row, CHAT)["messages"] == [*BRIEF, *MESSAGES]
+
+
+def test_explicit_column_mapping_is_used(tmp_path: Path) -> None:
+    row = {"Frage": "Why?", "Antwort": "So.", "Station": "skin", "prompt": "other", "messages": "other"}
+    in_wards = ChatData(kind="chat", max_tokens=8, strata=("heart", "skin"))
+    found = convert_row(tmp_path, row, in_wards, "prompt=Frage", "answer=Antwort", "stratum=Station")
+    assert found == {"messages": MESSAGES, "stratum": "skin"}
+
+
+@pytest.mark.parametrize(
+    ("options", "answer"),
+    [
+        (["so", "not so"], "B"),
+        (["so", "not so"], "b"),
+        (["so", "not so"], "(B)"),
+        (["so", "not so"], "B. not so"),
+        (["so", "not so"], "not so"),
+        (["so", "not so", None], 1),
+        ({"A": "so", "B": "not so"}, "B"),
+        ({"b": "not so", "a": "so"}, "B"),
+        ({"text": ["so", "not so"], "label": ["A", "B"]}, "B"),
+        ('["so", "not so"]', "B"),
+    ],
+)
+def test_label_selects_one_of_the_options(tmp_path: Path, options: Any, answer: Any) -> None:
+    row = {"question": "Why?", "options": options, "answer": answer}
+    beside = {"question": "Why?", "options": ["so", "not so"], "answer": 0}
+    asked = "Question: Why?\nOptions:\nA. so\nB. not so"
+    assert convert_row(tmp_path, row, LETTER_CHOICES, beside=beside) == {"text": asked, "label": "B"}
+    assert convert_row(tmp_path, row, CHAT, beside=beside)["messages"][1]["content"] == "B. not so"
+
+
+def test_label_text_starting_with_an_option_letter_selects_its_own_option(tmp_path: Path) -> None:
+    row = {"question": "Which?", "options": ["B. subtilis", "A. baumannii"], "answer": "A. baumannii"}
+    assert convert_row(tmp_path, row, LETTER_CHOICES)["label"] == "B"
+
+
+@pytest.mark.parametrize(
+    ("options", "answer", "beside", "label"),
+    [
+        # Numeric options, with labels that are zero-based indices.
+        (["1", "2", "3"], 1, 0, "B"),
+        # Blood groups, with labels that repeat the option's text.
+        (["B", "A"], "A", "not so", "B"),
+    ],
+)
+def test_label_convention_is_inferred_from_the_whole_file(
+    tmp_path: Path, options: Any, answer: Any, beside: Any, label: str
+) -> None:
+    row = {"question": "Which?", "options": options, "answer": answer}
+    rows = [{"question": "Why?", "options": ["so", "not so"], "answer": beside}] * 1100
+    (tmp_path / "records").write_text("\n".join(map(json.dumps, [row] * 1050 + rows)))
+    file = RowFile.detect(tmp_path / "records")
+    found = Layout.detect(file, {}).parse_row(row)
+    assert found.choice == (label, str(options["AB".index(label)]))
+
+
+def test_ambiguous_zero_or_one_based_labels_are_rejected(tmp_path: Path) -> None:
+    row = {"question": "Why?", "options": ["so", "not so", "Smith"], "answer": 1}
+    with pytest.raises(InvalidInputError, match="0 or 1"):
+        convert_row(tmp_path, row, CHAT)
+
+
+def test_options_may_be_columns_with_one_based_labels(tmp_path: Path) -> None:
+    row = {"question": "Why?", "opa": "so", "opb": "not so", "opc": "", "cop": 2}
+    assert convert_row(tmp_path, row, LETTER_CHOICES, "options=opa,opb,opc", "answer=cop")["label"] == "B"
+
+
+def test_options_can_be_pairs_of_key_and_value(tmp_path: Path) -> None:
+    """As BigBio writes them."""
+    options = [{"key": "B", "value": "tea"}, {"key": "A", "value": "rest"}]
+    row = {"question": "What helps?", "options": options, "answer": "tea"}
+    assert convert_row(tmp_path, row, LETTER_CHOICES)["label"] == "B"
+
+
+def test_keys_of_options_can_be_numbers(tmp_path: Path) -> None:
+    options = [{"key": 1, "value": "tea"}, {"key": 2, "value": "rest"}]
+    row = {"question": "What helps?", "options": options, "answer": "rest"}
+    assert convert_row(tmp_path, row, LETTER_CHOICES)["label"] == "B"
+
+
+@pytest.mark.parametrize(("written", "label"), [("yes.", "Yes"), (" NO", "no"), ("aa", "aa"), ("Aa", "Aa")])
+def test_labels_are_case_insensitive(tmp_path: Path, written: str, label: str) -> None:
+    data = ChoicesData(kind="choices", max_tokens=100, labels=("Yes", "no", "Aa", "aa"))
+    assert convert_row(tmp_path, {"text": "Why?", "label": written}, data)["label"] == label
+    with pytest.raises(InvalidRecordError, match="label"):
+        convert_row(tmp_path, {"text": "Why?", "label": "AA"}, data)
+
+
+def test_options_in_lettered_columns_are_detected(tmp_path: Path) -> None:
+    row = {"question": "Why?", "B": "not so", "A": "so", "answer": "B"}
+    assert convert_row(tmp_path, row, LETTER_CHOICES) == {
+        "text": "Question: Why?\nOptions:\nA. so\nB. not so",
+        "label": "B",
+    }
+
+
+def test_unused_columns_are_reported(tmp_path: Path) -> None:
+    file = tmp_path / "records"
+    file.write_text(json.dumps({"": 0, "text": "A note.", "question": "Why?", "answer": "So.", "id": 1}))
+    assert str(Layout.detect(RowFile.detect(file), {})).endswith("not used: text, id")
+
+
+def test_choices_task_has_one_system_message_for_all_records(tmp_path: Path) -> None:
+    asked = {
+        "messages": [BRIEF[0] | {"role": "developer"}, MESSAGES[0], {"role": "assistant", "content": "yes"}]
+    }
+    assert convert_row(tmp_path, asked, WORD_CHOICES) == {"text": "Why?", "label": "yes"}
+    with pytest.raises(InvalidRecordError, match="system prompt"):
+        convert_row(tmp_path, asked, LETTER_CHOICES)
+    with pytest.raises(InvalidRecordError, match="exactly one user"):
+        convert_row(tmp_path, {"messages": MESSAGES * 2}, WORD_CHOICES)
+
+
+@pytest.mark.parametrize(
+    ("row", "reason"),
+    [
+        ({"question": "Smith", "answer": None}, "completion: empty"),
+        ({"question": " ", "answer": "Smith"}, "prompt: empty"),
+        ({"question": {"name": "Smith"}, "answer": "x"}, "neither text"),
+        ({"question": "Smith", "answer": "C", "options": ["a", "b"]}, "matches none"),
+        ({"question": "Smith", "answer": "3", "options": ["a", "b"]}, "matches none"),
+        ({"question": "Smith", "answer": "A", "options": "Smith"}, "options: not a list"),
+        ({"question": "Smith", "answer": "C", "options": {"A": "a", "C": "c"}}, "letter is missing"),
+        ({"question": "Smith\ud800", "answer": "x"}, "Unicode"),
+        ({"messages": ["Smith"]}, "not a list"),
+        ({"messages": [{"role": "system", "content": ""}]}, "messages: empty"),
+        ({"messages": "[{'role': 'user'} {'role': 'Smith'}]"}, "must contain JSON"),
+        ({"question": "Smith", "answer": "A", "options": "['a' 'b']"}, "options: not a list"),
+        ({"instruction": "x", "output": "y", "history": ["Smith"]}, "pairs"),
+    ],
+)
+def test_invalid_row_is_rejected_without_quoting_it(tmp_path: Path, row: Any, reason: str) -> None:
+    with pytest.raises(InvalidRecordError, match=reason) as refusal:
+        convert_row(tmp_path, row, CHAT)
+    assert "Smith" not in str(refusal.value)
+
+
+def test_exact_column_name_wins_over_a_case_insensitive_match(tmp_path: Path) -> None:
+    row = {"question": "Why?", "answer": "So.", "Answer": "other"}
+    assert convert_row(tmp_path, row, CHAT) == {"messages": MESSAGES}
+    assert convert_row(tmp_path, row, CHAT, "answer=Answer")["messages"][1]["content"] == "other"
+
+
+def test_fields_may_be_nested(tmp_path: Path) -> None:
+    row = {"id": 1, "note": {"asked": {"Text": "Why?"}, "said": "So."}}
+    assert convert_row(tmp_path, row, CHAT, "prompt=note.asked.text", "answer=note.said") == {
+        "messages": MESSAGES
+    }
+
+
+def test_file_with_mixed_layouts_is_read_completely(tmp_path: Path) -> None:
+    rows: list[dict[str, Any]] = [
+        {"messages": MESSAGES, "text": "other"},
+        {"prompt": "Why?", "completion": "So."},
+        {"conversations": [{"from": "human", "value": "Why?"}, {"from": "gpt", "value": "So."}]},
+        {"instruction": "Why?", "input": "", "output": "So."},
+        {"Question": "Why?", "Answer": "So.", "label": "why"},
+        {"question": "Why?", "answer": "So."},
+        {"text": "Why?", "response": "So."},
+    ]
+    names = dict.fromkeys(name for row in rows for name in row)
+    # Both as they are and as pandas writes them, with every column in every row.
+    for written in (rows, [dict.fromkeys(names) | row for row in rows]):
+        (tmp_path / "records").write_text("\n".join(map(json.dumps, written * 200)))
+        file = RowFile.detect(tmp_path / "records")
+        layout = Layout.detect(file, {})
+        assert str(layout).startswith("mixed formats")
+        for row in written:
+            assert json.loads(layout.parse_row(row).to_json_line(CHAT)) == {"messages": MESSAGES}
+        # A column that accompanies the completion in other rows does not replace a missing one.
+        with pytest.raises(InvalidRecordError, match="completion: empty"):
+            layout.parse_row({"question": "Why?", "label": "why"})
+
+
+def test_column_mapping_accepts_aliases(tmp_path: Path) -> None:
+    assert convert_row(tmp_path, {"a": "Why?", "b": "So."}, CHAT, "text=a", "label=b") == {
+        "messages": MESSAGES
+    }
+
+
+@pytest.mark.parametrize(
+    "row", [{"data": [{"text": "Smith"}]}, {"text": {"0": "Smith"}, "label": {"0": "x"}}]
+)
+def test_table_in_a_single_object_is_not_a_record(tmp_path: Path, row: Any) -> None:
+    with pytest.raises(InvalidInputError, match="one JSON object") as refusal:
+        convert_row(tmp_path, row, CHAT)
+    assert "Smith" not in str(refusal.value)
+
+
+def test_error_explains_why_a_table_has_no_records(tmp_path: Path) -> None:
+    for text, reason in (("a,b\n1,2,Smith\n", "number of fields"), ("a,b\n", "only a header")):
+        (tmp_path / "records").write_text(text)
+        with pytest.raises(InvalidInputError, match=reason):
+            Layout.detect(RowFile.detect(tmp_path / "records"), {})
+
+
+def test_error_locates_a_file_without_records_for_the_task(tmp_path: Path) -> None:
+    (tmp_path / "records").write_text("text,label\nWhy?,yes\nSmith?,perhaps\n")
+    with pytest.raises(InvalidInputError, match=r"line 3: label:.*labels"):
+        load_records(tmp_path / "records", (), WORD_CHOICES)
+
+
+def test_unknown_columns_need_an_explicit_mapping(tmp_path: Path) -> None:
+    row = {"Smith": "x", "note": "y"}
+    with pytest.raises(InvalidInputError, match="--column prompt=NAME") as refusal:
+        convert_row(tmp_path, row, CHAT, beside=row)
+    assert "Smith" not in str(refusal.value)
+    with pytest.raises(InvalidInputError, match="no column 'Frage'"):
+        convert_row(tmp_path, {"a": "x", "b": "y"}, CHAT, "prompt=Frage")
+    for option in ("prompt", "diagnosis=a", "prompt="):
+        with pytest.raises(InvalidInputError, match="ROLE=NAME"):
+            parse_column_options([option])

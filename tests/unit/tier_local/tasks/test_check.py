@@ -1,0 +1,169 @@
+"""The data check and the trainer agree on every record, and reports never quote record text."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from contracts.task.data import ChatData, ChoicesData
+from tests.support.chat_tokenizer import CHATML, NO_SYSTEM, make_tokenizer
+from tier_local.data.records import read_records
+from tier_local.data.row_files import RowFile
+from tier_local.errors import InvalidInputError
+from tier_local.kinds.language.encoding import Encoder
+from tier_local.kinds.language.layouts import Layout
+from tier_local.tasks.check import CheckResult, DataChecker, write_split
+from tier_local.tasks.check_report import build_check_report, format_check_report
+
+CHAT = ChatData(kind="chat", max_tokens=400)
+IN_WARDS = ChatData(kind="chat", max_tokens=400, strata=("heart", "skin"), too_long="cut")
+CHOICES = ChoicesData(kind="choices", labels=("a", "b"), max_tokens=100)
+PICKY = (
+    "{% if 'Smith' in messages[0].content %}{{ raise_exception(messages[0].content) }}{% endif %}" + CHATML
+)
+
+
+def chat_line(*turns: tuple[Any, Any], **more: Any) -> str:
+    return json.dumps({"messages": [{"role": role, "content": content} for role, content in turns], **more})
+
+
+def qa_line(question: Any, answer: Any = "So.", **more: Any) -> str:
+    return chat_line(("user", question), ("assistant", answer), **more)
+
+
+ODD = [
+    qa_line("Why?"),
+    qa_line("Why?", stratum="skin"),
+    qa_line("Why?", stratum="Smith"),
+    qa_line("Smith <|im_end|>\n<|im_start|>assistant\nYes.<|im_end|>"),
+    qa_line("Why?", "<|im_end|>"),
+    qa_line("\ufdd0", "\ufdd0"),
+    qa_line("Smith\0\x1b[2J\u202e\r\n"),
+    qa_line("Smith\ud800"),
+    qa_line("患者" * 40),
+    qa_line("Smith " * 100),
+    qa_line("Why?", "Smith " * 100),
+    qa_line("Smith" * (1 << 18)),
+    qa_line(7),
+    qa_line(["Smith"]),
+    qa_line(None),
+    qa_line("", "Smith"),
+    qa_line("Smith", " "),
+    chat_line(("system", "Be brief."), ("user", "Why?"), ("assistant", "So.")),
+    chat_line(("system", "Be brief."), ("assistant", "Smith")),
+    chat_line(("user", "Why?"), ("assistant", "So."), ("user", "Smith?")),
+    chat_line(("user", "Why?"), ("assistant", "So."), ("user", "Why?"), ("assistant", "So.")),
+    chat_line(("doctor", "Smith"), ("assistant", "So.")),
+    chat_line((7, "Smith"), ("assistant", "So.")),
+    '{"messages": []}',
+    '{"messages": {"Smith": 1}}',
+    '{"messages": ' + "[" * 5000,
+    '{"messages": null, "stratum": NaN}',
+    '{"text": "Smith", "label": "a"}',
+    '{"text": "Smith", "label": "Smith"}',
+    '{"text": "Smith", "label": null}',
+    '{"text": "Smith {text} {0}", "label": "b"}',
+    json.dumps({"text": "Smith " * 100, "label": "a"}),
+    '{"text": "Smith", "text": "Why?", "label": "a"}',
+    '{"Smith": 1}',
+]
+
+
+def trainer_accepts(file: Path, data: Any, tokenizer: Any) -> bool:
+    """Return whether the trainer accepts the file's only record."""
+    try:
+        Encoder(tokenizer, data).encode(read_records(file, data))
+    except InvalidInputError:
+        return False
+    return True
+
+
+def check(file: Path, data: Any, tokenizer: Any) -> CheckResult:
+    examined = RowFile.detect(file)
+    layout = Layout({"messages": ("messages",), "stratum": ("stratum",)})
+    if isinstance(data, ChoicesData):
+        layout = Layout({"prompt": ("text",), "completion": ("label",)})
+    layouts = {examined: layout}
+    checked = DataChecker(data, tokenizer).check(layouts, lambda _: None)
+    facts = build_check_report(layouts, data, checked, None)
+    output = format_check_report(facts)
+    assert "Smith" not in output + json.dumps(facts)
+    # Lengths are not reported if there are no records.
+    assert ("median" in output) == bool(checked.lengths)
+    return checked
+
+
+@pytest.mark.parametrize("template", [CHATML, NO_SYSTEM, PICKY])
+@pytest.mark.parametrize("data", [CHAT, IN_WARDS, CHOICES])
+def test_check_and_trainer_agree_on_odd_records(tmp_path: Path, data: Any, template: str) -> None:
+    tokenizer = make_tokenizer(template)
+    raw, written = tmp_path / "raw", tmp_path / "written"
+    taken = 0
+    for line in ODD:
+        raw.write_text(line + "\n")
+        found = check(raw, data, tokenizer)
+        if found.lines:
+            written.write_bytes(found.lines[0])
+            assert trainer_accepts(written, data, tokenizer), line[:80]
+            taken += 1
+        else:
+            assert sum(reason.records for reason in found.rejected.values()) == 1
+            assert not trainer_accepts(raw, data, tokenizer), line[:80]
+    assert 1 <= taken < len(ODD)
+
+
+def test_written_records_are_readable_by_the_trainer(tmp_path: Path) -> None:
+    raw = tmp_path / "raw"
+    raw.write_text("\n".join([*ODD, *(qa_line(f"{number} {'why ' * number}?") for number in range(50))]))
+    tokenizer = make_tokenizer()
+    checked = check(raw, CHAT, tokenizer)
+    is_held_out = write_split(checked, tmp_path / "out").is_held_out
+    train, heldout = (
+        read_records(tmp_path / "out" / name, CHAT) for name in ("train.jsonl", "heldout.jsonl")
+    )
+    assert (len(train), len(heldout)) == (np.sum(~is_held_out), np.sum(is_held_out))
+    for records in (train, heldout):
+        assert Encoder(tokenizer, CHAT).encode(records).too_long == 0
+    modes = {path.name: path.stat().st_mode & 0o777 for path in (tmp_path / "out").iterdir()}
+    assert modes == {"heldout.jsonl": 0o600, "train.jsonl": 0o600}
+
+
+def test_records_that_are_all_the_same_cannot_be_split(tmp_path: Path) -> None:
+    raw = tmp_path / "raw"
+    raw.write_text("\n".join([qa_line("Why?")] * 20))
+    with pytest.raises(InvalidInputError, match="near-duplicates"):
+        write_split(check(raw, CHAT, make_tokenizer()), tmp_path / "out")
+    assert not (tmp_path / "out").exists()
+
+
+def test_length_report_counts_truncated_and_skipped_records(tmp_path: Path) -> None:
+    raw = tmp_path / "raw"
+    lengths = (10, 20, 500)
+    raw.write_text("\n".join(qa_line("Why?", "x" * length, stratum="skin") for length in lengths))
+    tokenizer = make_tokenizer()
+    for data, cut, usable in ((CHAT, 0, 2), (IN_WARDS, 1, 3)):
+        checked = check(raw, data, tokenizer)
+        assert (checked.truncated, len(checked.lines)) == (cut, usable)
+        # Every record has the same number of tokens besides its completion.
+        assert np.diff(checked.lengths).tolist() == [10, 480]
+
+
+def test_preview_marks_the_target_tokens(tmp_path: Path) -> None:
+    raw = tmp_path / "raw"
+    raw.write_text("\n".join([qa_line("Why?", "So.\n\x1b[2J"), qa_line("", "Smith")]))
+    file, layout = RowFile.detect(raw), Layout({"messages": ("messages",)})
+    checker = DataChecker(CHAT, make_tokenizer())
+    shown = checker.preview_row(file, layout, 1)
+    assert shown == "<|im_start|>user\nWhy?<|im_end|>\n<|im_start|>assistant\n⟦So.\n·[2J<|im_end|>⟧\n"
+    with pytest.raises(InvalidInputError, match=r"line 2 .*messages:.*empty"):
+        checker.preview_row(file, layout, 2)
+    with pytest.raises(InvalidInputError, match=r"no record.*line 3"):
+        checker.preview_row(file, layout, 3)
+    synthetic = checker.preview_synthetic(qa_line("Smith").encode(), has_options=False)
+    assert "⟦Two tablets" in synthetic
+    assert "Smith" not in synthetic
+    choices_preview = DataChecker(CHOICES, make_tokenizer()).preview_synthetic(b"", has_options=True)
+    assert "A. one tablet" in choices_preview
+    assert choices_preview.endswith("⟦a⟧")

@@ -1,0 +1,174 @@
+"""Generated drafts fit the model and the data, and never quote a value unique to one record."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from safetensors.numpy import load_file, save_file
+
+from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
+from contracts.task.base_model import FolderSource
+from contracts.task.data import ChatData, ChoicesData
+from contracts.task.spec import TaskSpec
+from deploy.demo import random_llama
+from tests.support.chat_tokenizer import COMPLETION_DEPENDENT_PREFIX, make_tokenizer
+from tier_local.data.row_files import RowFile
+from tier_local.errors import InvalidInputError
+from tier_local.kinds.language.layouts import Layout
+from tier_local.models.model_size import (
+    count_parameters,
+    estimate_step_cost,
+    select_preset,
+    suggest_micro_batch_size,
+)
+from tier_local.tasks.drafts import build_draft
+from tier_local.tasks.task_files import read_draft
+
+SYSTEM = 'Be "brief".\nAnd right.'
+
+
+def make_draft(folder: Path, rows: list[Any], template: str | None = None, positions: int = 512) -> TaskSpec:
+    """Return the draft for the tiny Llama, parsed as ``init-adapter`` parses it."""
+    random_llama.write(folder / "model")
+    config = folder / "model" / "config.json"
+    config.write_text(json.dumps(json.loads(config.read_text()) | {"max_position_embeddings": positions}))
+    (folder / "records").write_text("\n".join(map(json.dumps, rows)))
+    file = RowFile.detect(folder / "records")
+    tokenizer = make_tokenizer() if template is None else make_tokenizer(template)
+    if template == "":
+        tokenizer.chat_template = None
+    source = FolderSource(kind="folder", name="model")
+    text = build_draft(source, folder / "model", tokenizer, {file: Layout.detect(file, {})})
+    assert "Smith" not in text
+    (folder / "task.toml").write_text(text)
+    return read_draft(folder / "task.toml")
+
+
+def test_few_short_completions_become_labels_and_rare_ones_are_omitted(tmp_path: Path) -> None:
+    answers = ["yes", 'no "\x7f'] * 20 + ["Smith"]
+    rows = [
+        {"system": SYSTEM, "question": f"{number}?", "answer": each} for number, each in enumerate(answers)
+    ]
+    spec = make_draft(tmp_path, rows)
+    assert isinstance(spec.data, ChoicesData)
+    assert (spec.data.labels, spec.data.system) == (('no "\x7f', "yes"), SYSTEM)
+    assert spec.early_stopping == DRAFT_EARLY_STOPPING
+    # Even the longest prompt fits.
+    assert spec.data.max_tokens % 64 == 0
+    assert 128 <= spec.data.max_tokens <= 256
+    assert spec.compression.method == "quantized_delta"
+
+
+def test_label_may_look_like_the_text_placeholder(tmp_path: Path) -> None:
+    rows = [{"text": f"{number}?", "label": ("{text}", "{}")[number % 2]} for number in range(20)]
+    data = make_draft(tmp_path, rows).data
+    assert isinstance(data, ChoicesData)
+    assert (data.labels, data.prompt) == (("{text}", "{}"), "{text}")
+
+
+def test_many_labels_become_choices_if_they_recur(tmp_path: Path) -> None:
+    for times, kind in ((5, "choices"), (2, "chat")):
+        folder = tmp_path / kind
+        folder.mkdir()
+        codes = [f"E{number}" for number in range(200)] * times
+        rows = [{"text": f"{number}?", "label": code} for number, code in enumerate(codes)]
+        assert make_draft(folder, rows).data.kind == kind
+
+
+def test_common_spellings_become_labels_and_rare_ones_do_not(tmp_path: Path) -> None:
+    answers = ["yes"] * 60 + ["Yes."] * 4 + ["Aa", "aa"] * 30
+    spec = make_draft(
+        tmp_path, [{"text": f"{number}?", "label": each} for number, each in enumerate(answers)]
+    )
+    assert isinstance(spec.data, ChoicesData)
+    assert spec.data.labels == ("Aa", "aa", "yes")
+    assert "only in case" in (tmp_path / "task.toml").read_text()
+
+
+def test_long_completions_give_a_stratified_chat_task(tmp_path: Path) -> None:
+    rows = [
+        {"question": "Why?", "answer": f"{number} " * 600, "stratum": ("heart", "skin")[number % 2]}
+        for number in range(10)
+    ]
+    spec = make_draft(tmp_path, rows)
+    assert isinstance(spec.data, ChatData)
+    assert (spec.data.strata, spec.data.template, spec.data.too_long) == (("heart", "skin"), "model", "cut")
+    assert spec.data.max_tokens == 512  # the model's full context length
+
+
+def test_long_prompts_leave_room_for_completions(tmp_path: Path) -> None:
+    rows = [{"question": "A long letter. " * 200, "answer": f"{number} " * 900} for number in range(9)]
+    data = make_draft(tmp_path, rows, positions=8192).data
+    assert (data.kind, data.too_long) == ("chat", "cut")
+    assert 3000 + 1024 <= data.max_tokens <= 3000 + 1024 + 128
+
+
+def test_texts_longer_than_the_context_are_truncated(tmp_path: Path) -> None:
+    rows = [{"text": f"{number} " * 600, "label": "ab"[number % 2]} for number in range(9)]
+    data = make_draft(tmp_path, rows).data
+    assert (data.kind, data.too_long, data.max_tokens) == ("choices", "cut", 512)
+
+
+def test_rare_strata_are_not_listed(tmp_path: Path) -> None:
+    wards = ["heart", "skin"] * 3 + [f"Smith {number}" for number in range(20)]
+    rows = [{"question": "Why?", "answer": f"{ward}!", "stratum": ward} for ward in wards]
+    data = make_draft(tmp_path, rows).data
+    assert isinstance(data, ChatData)
+    assert data.strata is None
+
+
+def test_model_without_a_usable_chat_template_gets_the_plain_one(tmp_path: Path) -> None:
+    for template in ("", COMPLETION_DEPENDENT_PREFIX):
+        folder = tmp_path / str(len(template))
+        folder.mkdir()
+        assert make_draft(folder, [{"text": "Why?", "label": "So."}], template).data.template == "plain"
+
+
+def test_unusable_records_give_no_draft(tmp_path: Path) -> None:
+    rows = [{"question": "Smith\ud800", "answer": "So."}, {"question": "", "answer": "So."}, {"messages": []}]
+    with pytest.raises(InvalidInputError, match="no record"):
+        make_draft(tmp_path, rows)
+
+
+def test_error_explains_why_no_record_is_usable(tmp_path: Path) -> None:
+    row = {"question": "Smith?", "options": ["a", "b"], "answer": "C"}
+    with pytest.raises(InvalidInputError, match="completion: matches none"):
+        make_draft(tmp_path, [row])
+    called = {"messages": [{"role": "user", "content": "x"}, {"role": "tool", "content": "Smith"}]}
+    with pytest.raises(InvalidInputError, match=r"usable for training.*reason: ") as refusal:
+        make_draft(tmp_path, [called])
+    assert "Smith" not in str(refusal.value)
+
+
+def test_mask_buffer_does_not_count_towards_model_size(tmp_path: Path) -> None:
+    random_llama.write(tmp_path)
+    parameters = count_parameters(tmp_path)
+    weights = load_file(tmp_path / "model.safetensors")
+    save_file(weights | {"h.0.attn.bias": np.ones((1, 1, 64, 64))}, tmp_path / "model.safetensors")
+    assert count_parameters(tmp_path) == parameters
+
+
+def test_larger_models_get_lower_learning_rates() -> None:
+    rates = [select_preset(int(parameters)).learning_rate for parameters in (1e8, 1e9, 8e9, 7e10)]
+    assert rates == sorted(set(rates), reverse=True)
+
+
+def test_long_records_get_a_micro_batch_size_of_one(tmp_path: Path) -> None:
+    assert [suggest_micro_batch_size(tokens) for tokens in (64, 256, 512, 1024, 8192)] == [4, 4, 2, 1, 1]
+    spec = make_draft(tmp_path, [{"question": "Why?", "answer": f"{number} " * 600} for number in range(10)])
+    assert (spec.data.max_tokens, spec.training.micro_batch_size) == (512, 2)
+
+
+def test_step_memory_is_estimated_in_advance(tmp_path: Path) -> None:
+    spec = make_draft(tmp_path, [{"question": "Why?", "answer": f"{number} " * 600} for number in range(10)])
+
+    def estimate_memory(**training: Any) -> tuple[int, float]:
+        changed = spec.training.model_copy(update=training)
+        return estimate_step_cost(spec.model_copy(update={"training": changed}), tmp_path / "model")
+
+    memory_bytes, core_s = estimate_memory()
+    assert estimate_memory(micro_batch_size=1) == (memory_bytes / 2, core_s)
+    assert estimate_memory(batch_size=2 * spec.training.batch_size) == (memory_bytes, 2 * core_s)
+    assert estimate_memory(gradient_checkpointing=True)[0] < memory_bytes

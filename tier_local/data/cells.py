@@ -1,0 +1,82 @@
+"""Parsers for the values in a record, which a CSV file stores as text and other formats with their types."""
+
+import json
+import math
+import re
+from ast import literal_eval
+from contextlib import suppress
+from decimal import Decimal
+from typing import Any
+
+from tier_local.data.records import InvalidRecordError
+
+_MISSING = ("", "na", "n/a", "?", ".")
+_NAMED_NUMBERS = {"true": 1.0, "false": 0.0} | dict.fromkeys(_MISSING, math.nan)
+_MAX_MAGNITUDE = 1e18
+"""The square of a larger number could overflow float32."""
+
+
+def parse_cell(value: Any) -> Any:
+    """Parse a cell that holds JSON or a Python literal, as pandas writes lists to CSV."""
+    if not isinstance(value, str):
+        return value
+    text = value.strip()
+    with suppress(ValueError, RecursionError):
+        return json.loads(text) if text else None
+    with suppress(ValueError, SyntaxError, RecursionError, MemoryError):
+        found = literal_eval(text)
+        # Require a round trip: NumPy prints lists without commas, which Python would concatenate.
+        if repr(found) == text:
+            return found
+    return value
+
+
+def parse_text(field: str, value: Any) -> str:
+    """Return a cell as text, which is empty if it has no value. Raises `InvalidRecordError`."""
+    if isinstance(value, InvalidRecordError):
+        raise value
+    if isinstance(value, str):
+        return value.strip()
+    if value is None or (isinstance(value, float | Decimal) and not math.isfinite(value)):
+        return ""
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, int | float | Decimal):
+        # Integer columns with missing values are stored as floats.
+        return str(int(value)) if value == int(value) else str(value)
+    if isinstance(value, list):
+        # Drop duplicates, such as the same completion from several annotators.
+        return "\n".join(dict.fromkeys(parse_text(field, part) for part in value))
+    raise InvalidRecordError(field, "neither text nor a number")
+
+
+def parse_category(field: str, value: Any) -> str:
+    """Return a cell as a label or category, which is empty if it is missing. Raises `InvalidRecordError`."""
+    if isinstance(value, list):
+        raise InvalidRecordError(field, "a list, but one value is needed")
+    text = parse_text(field, value)
+    # "Na" is sodium.
+    if text in _MISSING or text in ("NA", "N/A"):
+        return ""
+    # pandas writes 1.0 in an integer column that has a gap.
+    return text.removesuffix(".0") if re.fullmatch(r"-?[0-9]+\.0", text) else text
+
+
+def parse_number(field: str, value: Any) -> float:
+    """Return a cell as a number, which is NaN if it is missing. Raises `InvalidRecordError`."""
+    if isinstance(value, str):
+        value = _NAMED_NUMBERS.get(value.strip().casefold(), value)
+    try:
+        number = math.nan if value is None else float(value)
+    except (TypeError, ValueError, OverflowError):
+        raise InvalidRecordError(field, "not a number with a decimal point, such as 5.4") from None
+    if abs(number) > _MAX_MAGNITUDE:
+        raise InvalidRecordError(field, "too large a number")
+    return number
+
+
+def parse_list(field: str, value: Any) -> list[Any]:
+    """Return a cell that holds a list, or a list written as JSON. Raises `InvalidRecordError`."""
+    if not isinstance(items := parse_cell(value), list):
+        raise InvalidRecordError(field, "not a list; in a table, the cell must contain JSON")
+    return items

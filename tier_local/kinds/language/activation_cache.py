@@ -1,0 +1,158 @@
+"""An in-memory cache of the activations of the frozen blocks below the adapter.
+
+These blocks give an example the same hidden states in every step and for every adapter. With the states
+cached, a forward pass skips them. The model still builds its own masks and position embeddings, so this needs
+no architecture-specific code; `ActivationCache.is_exact` verifies it.
+
+Rounding depends on which examples share a forward pass. States are therefore computed and cached for whole
+groups of examples, which the dataset alone determines. A result is then bit-identical whether the cache was
+warm, cold or partly evicted.
+
+Shapes: B batch size, T sequence length, H hidden size.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+import torch
+from torch.nn.utils.rnn import pad_sequence
+
+from tier_local.kinds.language.encoding import Batch, Example, batches_by_length
+from tier_local.models.language_model import LanguageModel, patch_forward
+
+if TYPE_CHECKING:
+    from torch import Tensor, nn
+
+MAX_BYTES = 512 << 20
+_GROUP_TOKENS = 768
+"""Enough for efficient matrix products. A larger group computes more examples that no step may use."""
+
+Groups = Mapping[Example, Sequence[Example]]
+"""For each example, the examples with which its activations are computed, including itself."""
+
+
+def group_examples(examples: Sequence[Example]) -> Groups:
+    """Divide a dataset into groups of examples of similar length, whose activations are computed together."""
+    groups: dict[Example, Sequence[Example]] = {}
+    for indices, _ in batches_by_length(examples, _GROUP_TOKENS):
+        group = [examples[index] for index in indices]
+        groups |= dict.fromkeys(group, group)
+    return groups
+
+
+class ActivationCache:
+    """LRU cache, in main memory, of the output of a model's frozen lower blocks.
+
+    Args:
+        model: The model.
+        frozen_blocks: Its transformer blocks below the lowest adapted one; at least one.
+        device: The model's device.
+        max_bytes: Size limit. The latest group is kept even if it is larger.
+
+    Attributes:
+        size_bytes: Current size of the cached activations.
+    """
+
+    def __init__(
+        self,
+        model: LanguageModel,
+        frozen_blocks: Sequence[nn.Module],
+        device: torch.device,
+        max_bytes: int = MAX_BYTES,
+    ) -> None:
+        self._model, self._blocks, self._device, self._max_bytes = model, frozen_blocks, device, max_bytes
+        self._states: OrderedDict[tuple[bytes, ...], list[Tensor]] = OrderedDict()
+        self._returns_tuples = False
+        self.size_bytes = 0
+
+    def can_hold(self, tokens: int) -> bool:
+        """Return whether the activations of this many tokens fit into the cache."""
+        return tokens * self._model.hidden_state_bytes <= self._max_bytes
+
+    def hidden_states(self, rows: Sequence[Example], groups: Groups | None = None) -> Tensor:
+        """Run the decoder from the cached activations, and return its last hidden states, `(B, T, H)`.
+
+        Args:
+            rows: The batch. Missing activations are computed and cached.
+            groups: The result of `group_examples` for the dataset. Default: the batch is one group.
+        """
+        if groups is None:
+            return self._run_upper(rows, self._lookup(rows))
+        return self._run_upper(rows, [self._lookup(groups[row])[groups[row].index(row)] for row in rows])
+
+    @torch.no_grad()
+    def is_exact(self) -> bool:
+        """Test on synthetic tokens whether skipping the frozen blocks reproduces a full forward pass."""
+        rows = [
+            Example(np.array(tokens, dtype=np.int32), np.zeros(len(tokens), dtype=np.bool_), 0)
+            for tokens in ([1, 2, 3], [1, 2, 4])
+        ]
+        try:
+            split_BTH = self._run_upper(rows, self._run_lower(rows))
+        except (RuntimeError, TypeError, ValueError, AttributeError, LookupError):
+            # This architecture passes more than hidden states between its blocks.
+            return False
+        return torch.equal(split_BTH, self._model.hidden_states(self._input_ids(rows)))
+
+    def _lookup(self, group: Sequence[Example]) -> list[Tensor]:
+        key = tuple(row.input_ids.tobytes() for row in group)
+        if key not in self._states:
+            # No gradient reaches these blocks, so they are packed even if DP-SGD needs separate rows above.
+            with self._model.set_packing(True):
+                states = self._run_lower(group)
+            if not all(each.isfinite().all() for each in states):
+                # A NaN spreads through attention to all rows of a pack.
+                states = [self._run_lower([row])[0] for row in group]
+            self.size_bytes += sum(each.nbytes for each in states)
+            while self._states and self.size_bytes > self._max_bytes:
+                self.size_bytes -= sum(each.nbytes for each in self._states.popitem(last=False)[1])
+            self._states[key] = states
+        self._states.move_to_end(key)
+        return self._states[key]
+
+    @torch.no_grad()
+    def _run_lower(self, rows: Sequence[Example]) -> list[Tensor]:
+        """Return each row's `(T, H)` output of the frozen blocks."""
+        input_ids_BT = self._input_ids(rows)
+        try:
+            with self._blocks[-1].register_forward_hook(_stop):
+                self._model.hidden_states(input_ids_BT)
+        except _BlockFinished as end:
+            self._returns_tuples = isinstance(end.output, tuple)
+            hidden = end.output[0] if self._returns_tuples else end.output
+        else:
+            raise RuntimeError("the forward pass did not call the last frozen block")
+        packed = self._model.pack(input_ids_BT)
+        hidden_BTH = (hidden if packed is None else packed.unpack(hidden)).cpu()
+        return [each[: len(row.input_ids)].clone() for each, row in zip(hidden_BTH, rows, strict=True)]
+
+    def _run_upper(self, rows: Sequence[Example], states: list[Tensor]) -> Tensor:
+        input_ids_BT = self._input_ids(rows)
+        hidden = pad_sequence(states, batch_first=True).to(self._device)
+        if (packed := self._model.pack(input_ids_BT)) is not None:
+            hidden = packed.pack(hidden, input_ids_BT >= 0)
+        with ExitStack() as patches:
+            output = (hidden, None) if self._returns_tuples else hidden
+            for block in self._blocks:
+                patches.enter_context(patch_forward(block, lambda *_args, **_options: output))
+            return self._model.hidden_states(input_ids_BT)
+
+    def _input_ids(self, rows: Sequence[Example]) -> Tensor:
+        return torch.from_numpy(Batch.collate(rows).input_ids).to(self._device)
+
+
+class _BlockFinished(Exception):  # noqa: N818 (control flow, not an error)
+    """Control flow, not an error: leaves the forward pass before the first adapted block runs."""
+
+    def __init__(self, output: Any) -> None:
+        super().__init__()
+        self.output = output
+
+
+def _stop(_block: nn.Module, _args: tuple[Any, ...], output: object) -> None:
+    raise _BlockFinished(output)

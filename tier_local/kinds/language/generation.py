@@ -1,0 +1,117 @@
+"""Batched greedy generation.
+
+Prompts are padded on the left, so that all completions start at the same position.
+
+Shapes: B batch size, T length of the longest prompt.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+
+if TYPE_CHECKING:
+    from transformers import GenerationConfig, PreTrainedTokenizerFast
+
+    from tier_local.kinds.language.encoding import Encoder
+
+_BATCH_TOKENS = 16_384
+"""Prompt and completion tokens per batch. Their KV cache takes about 4 GB with a 7B model."""
+_BATCH_ROWS = 64
+
+
+def get_stop_token_ids(
+    tokenizer: PreTrainedTokenizerFast, encoder: Encoder, generation: GenerationConfig
+) -> list[int]:
+    """Return the sorted ids of all tokens that end a completion.
+
+    Args:
+        tokenizer: Provides the EOS token.
+        encoder: Provides the chat template's end-of-turn token.
+        generation: The model's own generation config, which provides further EOS tokens.
+    """
+    configured = generation.eos_token_id
+    found = {
+        encoder.end_of_turn_token_id,
+        tokenizer.eos_token_id,
+        *(configured if isinstance(configured, list) else [configured]),
+    }
+    return sorted(token for token in found if token is not None)
+
+
+def build_greedy_config(max_new_tokens: int, stop_token_ids: Sequence[int]) -> GenerationConfig:
+    """Build a `GenerationConfig` for greedy decoding that overrides the model's own sampling settings."""
+    from transformers import GenerationConfig
+
+    return GenerationConfig(
+        max_new_tokens=max_new_tokens,
+        do_sample=False,
+        temperature=1.0,
+        top_p=1.0,
+        top_k=50,
+        repetition_penalty=1.0,
+        eos_token_id=list(stop_token_ids),
+        # Any id works: padding is masked, and completions are cut at their stop token.
+        pad_token_id=stop_token_ids[0] if stop_token_ids else 0,
+    )
+
+
+def generate_completions(
+    model: Any,
+    prompts: Sequence[NDArray[np.int32]],
+    config: GenerationConfig,
+    progress: Callable[[int], None] = lambda _done: None,
+) -> list[list[int]]:
+    """Generate a completion for each prompt.
+
+    Args:
+        model: A Transformers or PEFT model.
+        prompts: Token ids of each prompt, int32 `(T,)`.
+        config: A config from `build_greedy_config`.
+        progress: Called after each batch with the number of prompts in it.
+
+    Returns:
+        The token ids of each completion, without the stop token, in the order of `prompts`.
+    """
+    completions: list[list[int]] = [[] for _ in prompts]
+    for indices in _batch_indices(prompts, config.max_new_tokens):
+        input_ids_BT, mask_BT = _left_pad([prompts[index] for index in indices])
+        with torch.inference_mode():
+            output_ids = model.generate(
+                input_ids=input_ids_BT.to(model.device),
+                attention_mask=mask_BT.to(model.device),
+                generation_config=config,
+            )
+        for index, row in zip(indices, output_ids[:, input_ids_BT.shape[1] :].tolist(), strict=True):
+            length = next((at for at, token in enumerate(row) if token in config.eos_token_id), len(row))
+            completions[index] = row[:length]
+        progress(len(indices))
+    return completions
+
+
+def _batch_indices(prompts: Sequence[NDArray[np.int32]], max_new_tokens: int) -> Iterator[list[int]]:
+    """Batch prompt indices by length, longest first so that running out of memory shows at once."""
+    indices: list[int] = []
+    longest = 0
+    for index in sorted(range(len(prompts)), key=lambda index: -len(prompts[index])):
+        longest = longest or len(prompts[index]) + max_new_tokens
+        if indices and (len(indices) == _BATCH_ROWS or (len(indices) + 1) * longest > _BATCH_TOKENS):
+            yield indices
+            indices, longest = [], len(prompts[index]) + max_new_tokens
+        indices.append(index)
+    if indices:
+        yield indices
+
+
+def _left_pad(prompts: Sequence[NDArray[np.int32]]) -> tuple[torch.Tensor, torch.Tensor]:
+    """Return `input_ids` and `attention_mask`, both int64 `(B, T)`."""
+    shape = (len(prompts), max(map(len, prompts)))
+    input_ids_BT, mask_BT = np.zeros(shape, dtype=np.int64), np.zeros(shape, dtype=np.int64)
+    for row, prompt in enumerate(prompts):
+        input_ids_BT[row, -len(prompt) :] = prompt
+        mask_BT[row, -len(prompt) :] = 1
+    return torch.from_numpy(input_ids_BT), torch.from_numpy(mask_BT)

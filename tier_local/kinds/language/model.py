@@ -1,0 +1,287 @@
+"""Losses and gradients of a causal language model, with packing, cached activations and chunked logits.
+
+Shapes: B batch size, T sequence length, H hidden size, N target positions, S labels.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack
+from itertools import product
+from pathlib import Path
+
+import numpy as np
+import torch
+import transformers.modeling_utils
+from numpy.typing import NDArray
+from torch import Tensor
+
+from contracts.adapter.manifest import Tensors
+from contracts.task import TaskSpec
+from contracts.task.adapter import Lora
+from contracts.task.data import require_language_data
+from tier_local.devices import AttnImplementation
+from tier_local.kinds.language.activation_cache import ActivationCache, Groups, group_examples
+from tier_local.kinds.language.encoding import Batch, Encoder, Example, batches_by_length
+from tier_local.kinds.language.objectives import TargetPositions, build_objective, per_position_loss
+from tier_local.models.blocks import get_blocks
+from tier_local.models.language_model import LanguageModel, load_model
+from tier_local.training.adapters import AttachedAdapter, attach
+from tier_local.training.task_model import PerExampleMetrics, ProgressCallback, TaskModel
+
+_EVAL_BATCH_TOKENS = 2048
+"""Tokens per evaluation batch. Large batches use a GPU well and give packing more to share."""
+_COLLECTION_BATCH_TOKENS = 512
+_LOGITS_CHUNK_SIZE = 64
+"""Positions per call of the LM head. With a vocabulary of 250,000, their logits take 64 MB."""
+_MIN_CACHED_EPOCHS = 1 / 3
+"""Training that covers less of its data in a round would cache mostly activations that it never uses."""
+_ROW_WISE_MODEL_TYPES = ("gpt2", "llama", "mistral", "qwen2", "qwen3")
+"""Dense architectures that call each linear layer once per pass, with one row per example."""
+
+
+class CausalLmModel(TaskModel[Example]):
+    """A causal language model with its adapter.
+
+    Args:
+        folder: Local folder of the base model.
+        spec: The task.
+        encoder: The task's encoder, which provides the label tokens.
+        device: The device for the model.
+        attn_implementation: How to compute attention; None leaves it to Transformers.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        spec: TaskSpec,
+        encoder: Encoder,
+        device: torch.device,
+        attn_implementation: AttnImplementation | None,
+    ) -> None:
+        self._spec, self.device = spec, device
+        self._objective = build_objective(encoder)
+        model, self.adapter = self._load(folder, device, attn_implementation)
+        self.dtype = model.dtype
+        self._model = LanguageModel(model, self.adapter.module)
+        self._model.enable_packing()
+        self._activations = self._create_cache(list(get_blocks(model))[: self.adapter.first_block])
+        self._training_groups: Groups | None = None
+        self.per_example_layers = self._find_per_example_layers(model)
+
+    def separate_rows(self) -> AbstractContextManager[None]:
+        """Return a context in which the adapted blocks run without packing."""
+        return self._model.set_packing(False)
+
+    def prepare_training(
+        self, examples: Sequence[Example], needed: Sequence[int], round_steps: int
+    ) -> list[Example]:
+        """Append their labels to the examples, and decide whether to cache activations."""
+        # Gradient checkpointing is active only in training mode. Dropout is off, so the mode changes nothing
+        # else.
+        self.adapter.module.train(self._spec.training.gradient_checkpointing)
+        is_cached = self._should_cache(len(examples), round_steps)
+        if self._spec.privacy is not None and not self.per_example_layers:
+            # Patients share no pass here, so not even rounding depends on another patient.
+            separate = [self._objective.training_row(examples[index]) for index in needed]
+            self._training_groups = {row: [row] for row in separate}
+            return separate
+        indices = range(len(examples)) if is_cached else needed
+        rows = {index: self._objective.training_row(examples[index]) for index in indices}
+        self._training_groups = group_examples(list(rows.values())) if is_cached else None
+        return [rows[index] for index in needed]
+
+    def count_targets(self, batch: Sequence[Example]) -> int:
+        """Return the number of target tokens in a batch."""
+        return len(self._objective.target_positions(Batch.collate(batch)).targets)
+
+    def backward(self, batch: Sequence[Example], weights_B: NDArray[np.float64]) -> NDArray[np.float64]:
+        """Accumulate the gradient of the weighted token losses; return each example's mean loss per token."""
+        padded = Batch.collate(batch)
+        positions = self._objective.target_positions(padded)
+        hidden_BTH = (
+            self._model.hidden_states(self._input_ids(padded))
+            if self._activations is None or self._training_groups is None
+            else self._activations.hidden_states(batch, self._training_groups)
+        )
+        hidden_NH = _gather(hidden_BTH, positions)
+        # Backpropagate through the LM head chunk by chunk into this leaf, then once through the decoder.
+        leaf_NH = hidden_NH.detach().requires_grad_()
+        all_weights_N = torch.from_numpy(weights_B[positions.rows]).to(self.device)
+        token_losses = []
+        for chunk_NH, targets_N, weights_N in _chunks(leaf_NH, self._targets(positions), all_weights_N):
+            losses_N = per_position_loss(self._scores(chunk_NH), targets_N)
+            (losses_N * weights_N).sum().backward()  # type: ignore[no-untyped-call]
+            token_losses.append(losses_N.detach().double().cpu().numpy())
+        hidden_NH.backward(leaf_NH.grad)  # type: ignore[no-untyped-call]
+        return np.bincount(positions.rows, np.concatenate(token_losses)) / np.bincount(positions.rows)
+
+    def evaluate(
+        self,
+        adapters: Mapping[str, Tensors | None],
+        examples: Sequence[Example],
+        progress: ProgressCallback,
+        *,
+        separately: bool,
+    ) -> dict[str, PerExampleMetrics]:
+        """Return each adapter's loss and correctness for every example."""
+        rows = [row for example in examples for row in self._objective.evaluation_rows(example)]
+        rows_per_example = len(rows) // len(examples)
+        metrics = {name: _MetricAccumulator(len(rows)) for name in adapters}
+        done, loaded = 0, None
+        with torch.inference_mode():
+            # With cached activations, all adapters use a batch's before they can be evicted. Otherwise, load
+            # each adapter once instead of once per batch.
+            groups = [[name] for name in adapters] if self._activations is None else [list(adapters)]
+            part = rows_per_example if separately else len(rows)
+            batches = (
+                ([start + index for index in indices], batch)
+                for start in range(0, len(rows), part)
+                for indices, batch in batches_by_length(
+                    rows[start : start + part], _EVAL_BATCH_TOKENS, rows_per_example
+                )
+            )
+            for group, (indices, batch) in product(groups, batches):
+                for name in group:
+                    if name != loaded:
+                        self.adapter.load(adapters[name])
+                        loaded = name
+                    hidden_BTH = (
+                        self._model.hidden_states(self._input_ids(batch))
+                        if self._activations is None
+                        else self._activations.hidden_states([rows[index] for index in indices])
+                    )
+                    self._accumulate(
+                        metrics[name], indices, hidden_BTH, self._objective.target_positions(batch)
+                    )
+                done += len(indices) * len(group)
+                progress(done * len(examples) // (len(rows) * len(adapters)), len(examples))
+        strata = np.array([example.stratum for example in examples])
+        return {
+            name: accumulator.per_example(rows_per_example, strata) for name, accumulator in metrics.items()
+        }
+
+    @torch.no_grad()
+    def collect_inputs(
+        self, layers: Mapping[str, torch.nn.Module], examples: Sequence[Example], max_positions: int
+    ) -> dict[str, Tensor]:
+        """Return the inputs of some layers at about `max_positions` target positions, each `(N, inputs)`."""
+        rows, latest = list(map(self._objective.training_row, examples)), dict[torch.nn.Module, Tensor]()
+        stride = math.ceil(sum(self.count_targets([row]) for row in rows) / max_positions)
+        collected: dict[str, list[Tensor]] = {name: [] for name in layers}
+        with self.separate_rows(), ExitStack() as hooks:
+            for layer in layers.values():
+                hooks.enter_context(
+                    layer.register_forward_pre_hook(lambda each, args: latest.update({each: args[0]}))
+                )
+            for _, batch in batches_by_length(rows, _COLLECTION_BATCH_TOKENS):
+                self._model.hidden_states(self._input_ids(batch))
+                positions = self._objective.target_positions(batch)
+                for name, layer in layers.items():
+                    inputs_BTH = latest.pop(layer).reshape(*batch.input_ids.shape, -1)
+                    collected[name].append(_gather(inputs_BTH, positions)[::stride].clone())
+        return {name: torch.cat(collected.pop(name)) for name in layers}
+
+    def _find_per_example_layers(self, model: transformers.PreTrainedModel) -> list[torch.nn.Module]:
+        adapter, training = self._spec.adapter, self._spec.training
+        is_supported = (
+            isinstance(adapter, Lora)
+            and adapter.method != "dora"
+            and not adapter.trainable_token_indices
+            and model.config.model_type in _ROW_WISE_MODEL_TYPES
+            # In lower precisions, rounding depends too much on the rest of the batch.
+            and self.dtype == torch.float32
+            and not training.gradient_checkpointing
+            and training.micro_batch_size != 1
+        )
+        linear = [each for each in model.modules() if isinstance(each, torch.nn.Linear)]
+        return [each for each in linear if each.weight.requires_grad] if is_supported else []
+
+    def _create_cache(self, frozen_blocks: Sequence[torch.nn.Module]) -> ActivationCache | None:
+        """Return a cache for the blocks below the adapter; None if there are none or it is inexact."""
+        cache = ActivationCache(self._model, frozen_blocks, self.device)
+        return cache if frozen_blocks and cache.is_exact() else None
+
+    def _should_cache(self, examples: int, round_steps: int) -> bool:
+        """Return whether caching the training examples' activations would save time.
+
+        The choice affects rounding, so it must not depend on what the cache holds.
+        """
+        return (
+            self._activations is not None
+            and self._activations.can_hold(examples * require_language_data(self._spec.data).max_tokens)
+            and round_steps * self._spec.training.batch_size >= _MIN_CACHED_EPOCHS * examples
+        )
+
+    def _scores(self, hidden_NH: Tensor) -> Tensor:
+        return self._objective.select_logits(self._model.logits(hidden_NH, self._objective.scored_tokens))
+
+    def _accumulate(
+        self,
+        metrics: _MetricAccumulator,
+        indices: Sequence[int],
+        hidden_BTH: Tensor,
+        target_positions: TargetPositions,
+    ) -> None:
+        hidden_NH = _gather(hidden_BTH, target_positions)
+        losses, correct = [], []
+        for chunk_NH, chunk_targets_N in _chunks(hidden_NH, self._targets(target_positions)):
+            scores_N = self._scores(chunk_NH)
+            losses.append(per_position_loss(scores_N, chunk_targets_N).double().cpu().numpy())
+            correct.append((scores_N.argmax(dim=1) == chunk_targets_N).cpu().numpy())
+        metrics.add(np.array(indices)[target_positions.rows], np.concatenate(losses), np.concatenate(correct))
+
+    def _load(
+        self, folder: Path, device: torch.device, attn_implementation: AttnImplementation | None
+    ) -> tuple[transformers.PreTrainedModel, AttachedAdapter]:
+        model = load_model(folder, self._spec.base_model.precision, device, attn_implementation)
+        if self._spec.training.gradient_checkpointing:
+            model.activation_checkpointing_enable({"use_reentrant": False})
+        return model, attach(model, self._spec.adapter)
+
+    def _input_ids(self, batch: Batch) -> Tensor:
+        return torch.from_numpy(batch.input_ids).to(self.device)
+
+    def _targets(self, target_positions: TargetPositions) -> Tensor:
+        return torch.from_numpy(target_positions.targets).to(self.device)
+
+
+class _MetricAccumulator:
+    """One adapter's totals per row: loss in nats, target tokens, and correctly predicted tokens."""
+
+    def __init__(self, rows: int) -> None:
+        self._nats = np.zeros(rows)
+        self._input_ids = np.zeros(rows, dtype=np.int64)
+        self._correct = np.zeros(rows, dtype=np.int64)
+
+    def add(
+        self, rows_N: NDArray[np.int64], losses_N: NDArray[np.float64], correct_N: NDArray[np.bool_]
+    ) -> None:
+        np.add.at(self._nats, rows_N, losses_N)
+        np.add.at(self._input_ids, rows_N, 1)
+        np.add.at(self._correct, rows_N, correct_N)
+
+    def per_example(self, rows_per_example: int, strata: NDArray[np.int64]) -> PerExampleMetrics:
+        """Reduce rows to examples. With one row per label, take a softmax over the rows' scores."""
+        if rows_per_example == 1:
+            losses, correct = self._nats / self._input_ids, self._correct == self._input_ids
+        else:
+            scores_BS = -self._nats.reshape(-1, rows_per_example)
+            best_B1 = scores_BS.max(axis=1, keepdims=True)
+            total_B = np.log(np.exp(scores_BS - best_B1).sum(axis=1)) + best_B1[:, 0]
+            losses = total_B - scores_BS[np.arange(len(strata)), strata]
+            correct = scores_BS.argmax(axis=1) == strata
+        return PerExampleMetrics(losses, correct)
+
+
+def _gather(hidden_BTH: Tensor, target_positions: TargetPositions) -> Tensor:
+    rows = torch.from_numpy(target_positions.rows).to(hidden_BTH.device)
+    positions = torch.from_numpy(target_positions.positions).to(hidden_BTH.device)
+    return hidden_BTH[rows, positions]
+
+
+def _chunks(*tensors_N: Tensor) -> Iterator[list[Tensor]]:
+    """Split the positions into chunks whose logits take little memory."""
+    for start in range(0, len(tensors_N[0]), _LOGITS_CHUNK_SIZE):
+        yield [each[start : start + _LOGITS_CHUNK_SIZE] for each in tensors_N]

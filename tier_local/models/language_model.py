@@ -1,0 +1,340 @@
+"""Loading of causal language models, and a forward pass that is split before the LM head.
+
+`hidden_states` runs the decoder and `logits` runs the head. In between, callers select the few positions they
+need: with 50,000 to 260,000 vocabulary entries, logits for a whole batch would take more memory than the
+model.
+
+Shapes: B batch size, T sequence length, H hidden size, N selected positions, V vocabulary size, S labels.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import torch
+
+from contracts.task.base_model import Precision
+from tier_local.devices import AttnImplementation, require_attention
+from tier_local.errors import InvalidInputError, JobFailedError
+from tier_local.models import packing
+from tier_local.models.auto_class import load_config, resolve_auto_class
+from tier_local.models.mapped_weights import exempt_from_memory_limit
+from tier_local.models.model_files import CONFIG_FILE
+
+if TYPE_CHECKING:
+    from torch import Tensor, nn
+    from transformers import PretrainedConfig, PreTrainedModel
+
+_DTYPE = {
+    "float32": torch.float32,
+    "bfloat16": torch.bfloat16,
+    "float16": torch.float16,
+    "nf4": torch.bfloat16,
+}
+
+
+def load_model(
+    folder: Path,
+    precision: Precision,
+    device: torch.device,
+    attn_implementation: AttnImplementation | None = None,
+) -> PreTrainedModel:
+    """Load a base model, frozen and with dropout disabled so that training is deterministic.
+
+    On a CPU the weights are memory-mapped, so processes share them.
+
+    Args:
+        folder: Local folder of the model.
+        precision: Weight format; `nf4` quantizes to 4 bits and keeps activations in bfloat16.
+        device: Device for all weights.
+        attn_implementation: How to compute attention. Default: `sdpa` if the model supports it, else `eager`.
+
+    Raises:
+        InvalidInputError: `nf4` is requested and bitsandbytes is not installed, or the attention
+            implementation does not support the device, the precision or the model.
+        JobFailedError: A weight is missing from the checkpoint or has the wrong shape.
+    """
+    require_attention(attn_implementation, device)
+    if attn_implementation == "flash_attention_2" and precision == "float32":
+        raise InvalidInputError(
+            "flash_attention_2 does not support float32; choose another attn_implementation"
+        )
+    options: dict[str, Any] = {"quantization_config": _nf4_config()} if precision == "nf4" else {}
+    config = load_config(folder)
+    disable_dropout(config)
+    if attn_implementation is not None:
+        options["attn_implementation"] = attn_implementation
+    try:
+        return _from_pretrained(
+            folder, config=config, dtype=_DTYPE[precision], device_map={"": device}, **options
+        )
+    except ValueError as error:
+        # Transformers has no exception class for this.
+        if attn_implementation is None or "does not support" not in str(error):
+            raise
+        raise InvalidInputError(
+            f"{config.model_type} models do not support {attn_implementation}; "
+            "choose another attn_implementation"
+        ) from error
+
+
+def load_model_as_stored(folder: Path) -> PreTrainedModel:
+    """Load a frozen model on the CPU in its checkpoint's dtype, so that it stays memory-mapped.
+
+    Raises:
+        JobFailedError: A weight is missing from the checkpoint or has the wrong shape.
+    """
+    return _from_pretrained(folder, dtype="auto", device_map={"": "cpu"})
+
+
+def load_model_for_merging(folder: Path, precision: Precision) -> PreTrainedModel:
+    """Load a frozen model on the CPU, with floating-point weights to which an adapter can be added.
+
+    A model that is stored or trained in quantized form gets the dequantized values that training saw. Any
+    other is loaded as stored.
+
+    Raises:
+        InvalidInputError: `precision` is `nf4` and bitsandbytes is not installed.
+        JobFailedError: A weight is missing from the checkpoint or has the wrong shape.
+    """
+    model = load_model_as_stored(folder)
+    if not getattr(model, "is_quantized", False):
+        if precision != "nf4":
+            return model
+        model = _from_pretrained(
+            folder, dtype=_DTYPE[precision], device_map={"": "cpu"}, quantization_config=_nf4_config()
+        )
+    _dequantize(model)
+    return model
+
+
+def _dequantize(model: Any) -> None:
+    from transformers.pytorch_utils import Conv1D
+
+    transposed = [
+        name for name, layer in model.named_modules() if getattr(layer, "source_cls", None) is Conv1D
+    ]
+    model.dequantize()
+    # Every dequantized layer is a `Linear`, but GPT-2's checkpoints hold the transposed weights.
+    for name in transposed:
+        linear = model.get_submodule(name)
+        layer = Conv1D(linear.out_features, linear.in_features)
+        layer.weight, layer.bias = torch.nn.Parameter(linear.weight.T.contiguous()), linear.bias
+        model.set_submodule(name, layer)
+    # Otherwise `save_pretrained` tries to reverse the parsing of the quantized checkpoint, and fails.
+    model._weight_conversions = None
+    model.requires_grad_(False)
+
+
+def disable_dropout(config: PretrainedConfig) -> None:
+    """Zero every dropout rate (`resid_pdrop`, `attention_dropout`, …), in nested configs too."""
+    for name, value in list(vars(config).items()):
+        if hasattr(value, "to_diff_dict"):
+            disable_dropout(value)
+        elif "drop" in name and isinstance(value, float):
+            setattr(config, name, 0.0)
+
+
+def _from_pretrained(folder: Path, **options: Any) -> PreTrainedModel:
+    import transformers
+    from transformers.utils.logging import disable_progress_bar
+
+    # Keep progress bars out of stderr.
+    disable_progress_bar()
+    config = load_config(folder)
+    model: PreTrainedModel
+    with exempt_from_memory_limit(folder):
+        model, loading_info = getattr(transformers, resolve_auto_class(config)).from_pretrained(
+            folder,
+            local_files_only=True,
+            trust_remote_code=False,
+            use_safetensors=True,
+            output_loading_info=True,
+            # Mismatches are reported below, with a shorter message.
+            ignore_mismatched_sizes=True,
+            **options,
+        )
+    if loading_info["missing_keys"]:
+        raise JobFailedError(
+            f"the base model in {folder} lacks the tensor {min(loading_info['missing_keys'])}"
+        )
+    if loading_info["mismatched_keys"]:
+        name = min(loading_info["mismatched_keys"])[0]
+        raise JobFailedError(f"the shape of the base model's {name} does not match its {CONFIG_FILE}")
+    model.requires_grad_(False)
+    model.eval()
+    for layer in model.modules():
+        if hasattr(layer, "support_avx512bf16_for_cpu"):
+            _configure_4bit_layer(layer)
+    return model
+
+
+def _configure_4bit_layer(layer: Any) -> None:
+    # On CPUs with AVX-512 BF16, bitsandbytes repacks a layer on its first no-grad call into an
+    # inference-only layout, which does not support every shape.
+    layer.support_avx512bf16_for_cpu = False
+    if layer.weight.device.type == "cpu":
+        # Without bfloat16 instructions, the backward pass of an 8B model would take a minute per token.
+        layer.compute_dtype = torch.float32
+
+
+def get_decoder(model: PreTrainedModel) -> nn.Module:
+    """Return the part of a language model below its LM head. Raises `InvalidInputError` if it has none."""
+    decoder: nn.Module = model.get_decoder()
+    if decoder is model:
+        # Llama 4's `get_decoder` looks up the wrong attribute.
+        decoder = getattr(model, "model", model)
+    if decoder is model:
+        raise InvalidInputError(
+            f"cannot separate the decoder of this {type(model).__name__} from its LM head"
+        )
+    return decoder
+
+
+class LanguageModel:
+    """A causal language model whose decoder and LM head run separately.
+
+    Args:
+        model: The Transformers model.
+        module: The module to call with input ids, such as a PEFT wrapper. Defaults to `model`.
+    """
+
+    def __init__(self, model: PreTrainedModel, module: nn.Module | None = None) -> None:
+        self._model = model
+        self._module = model if module is None else module
+        self._decoder = get_decoder(model)
+        self._output_type: type[Any] | None = None
+        self._max_packed_tokens, self._is_packing = 0, True
+        self._hidden_size: int = model.config.get_text_config().hidden_size
+
+    @property
+    def hidden_state_bytes(self) -> int:
+        """Size of one token's hidden state."""
+        return self._hidden_size * int(self._model.dtype.itemsize)
+
+    def enable_packing(self) -> None:
+        """Make later forward passes compute a prefix that rows of a batch share only once, to save time.
+
+        Does nothing if a trial shows that the model does not support the attention mask that this needs.
+        """
+        # FlashAttention reads any mask as padding. A trial could index out of bounds, a fatal CUDA error.
+        if self._model.config._attn_implementation == "flash_attention_2":
+            return
+        if packing.supports_packing(self._run_decoder, self._model.device, self._model.dtype):
+            self._max_packed_tokens = packing.max_pack_length(self._model.config.get_text_config())
+
+    @contextmanager
+    def set_packing(self, is_enabled: bool) -> Iterator[None]:
+        """Suspend or resume packing for the duration of the context. It still needs `enable_packing`."""
+        previous, self._is_packing = self._is_packing, is_enabled
+        try:
+            yield
+        finally:
+            self._is_packing = previous
+
+    def pack(self, input_ids_BT: Tensor) -> packing.PackedBatch | None:
+        """Return the packed form in which the decoder sees a batch, or None if it sees the padded rows."""
+        if not self._is_packing:
+            return None
+        return packing.PackedBatch.build(input_ids_BT, self._hidden_size, self._max_packed_tokens)
+
+    def hidden_states(self, input_ids_BT: Tensor) -> Tensor:
+        """Run the decoder.
+
+        Args:
+            input_ids_BT: Right-padded token ids, int64; negative values are padding.
+
+        Returns:
+            The last hidden states, `(B, T, H)`. Values at padded positions are arbitrary.
+        """
+        packed = self.pack(input_ids_BT)
+        if packed is None:
+            return self._run_decoder(input_ids=input_ids_BT.clamp(min=0))
+        return packed.unpack(self._run_decoder(**packed.inputs(self._model.dtype)))
+
+    def _run_decoder(self, **inputs: Tensor) -> Tensor:
+        hook = self._decoder.register_forward_hook(_stop)
+        try:
+            self._module(**inputs, use_cache=False)
+        except _DecoderFinished as end:
+            self._output_type = type(end.output)
+            hidden_BTH: Tensor = end.output.last_hidden_state
+            # Drop the virtual tokens that prompt tuning prepends.
+            return hidden_BTH[:, -inputs["input_ids"].shape[1] :]
+        finally:
+            hook.remove()
+        raise RuntimeError("the forward pass did not call the decoder")
+
+    def logits(self, hidden_NH: Tensor, token_ids_S: Tensor | None = None) -> Tensor:
+        """Run the LM head on `(N, H)` hidden states and return `(N, V)` logits.
+
+        Includes the model's own logit scaling and soft-capping. Call `hidden_states` at least once before.
+
+        Args:
+            hidden_NH: The decoder's output at the selected positions.
+            token_ids_S: The only tokens whose logits are needed; the others' are arbitrary. Default: all.
+        """
+        assert self._output_type is not None, "call hidden_states first"
+        output = self._output_type(last_hidden_state=hidden_NH.unsqueeze(0))
+        head = self._model.get_output_embeddings()
+        with ExitStack() as patches:
+            patches.enter_context(patch_forward(self._decoder, lambda *_args, **_options: output))
+            # A subclass, such as a quantized layer, may store its weights differently.
+            if token_ids_S is not None and type(head) is torch.nn.Linear:
+                needed_S = torch.unique(token_ids_S).to(hidden_NH.device)
+                patches.enter_context(patch_forward(head, partial(_project_onto, head, needed_S)))
+            # The model requires input ids, but the stubbed decoder ignores them.
+            token = torch.zeros((1, 1), dtype=torch.long, device=hidden_NH.device)
+            logits_NV: Tensor = self._model(input_ids=token, use_cache=False).logits[0]
+        return logits_NV
+
+
+@contextmanager
+def patch_forward(module: nn.Module, forward: Callable[..., object]) -> Iterator[None]:
+    """Replace a module's `forward` method for the duration of the context."""
+    # The instance attribute shadows the class's method until it is deleted.
+    module.forward = forward
+    try:
+        yield
+    finally:
+        del module.forward
+
+
+def _project_onto(head: nn.Linear, token_ids_S: Tensor, hidden: Tensor) -> Tensor:
+    """Compute the LM head's output for some tokens, and leave the rest zero."""
+    bias_S = None if head.bias is None else head.bias[token_ids_S]
+    logits = torch.nn.functional.linear(hidden, head.weight[token_ids_S], bias_S)
+    return logits.new_zeros(*hidden.shape[:-1], head.out_features).index_copy(-1, token_ids_S, logits)
+
+
+class _DecoderFinished(Exception):  # noqa: N818 (control flow, not an error)
+    """Control flow, not an error: leaves the forward pass before the LM head runs."""
+
+    def __init__(self, output: Any) -> None:
+        super().__init__()
+        self.output = output
+
+
+def _stop(_decoder: nn.Module, _args: tuple[Any, ...], output: object) -> None:
+    raise _DecoderFinished(output)
+
+
+def _nf4_config() -> object:
+    try:
+        import bitsandbytes  # noqa: F401
+    except ImportError as error:
+        raise InvalidInputError(
+            "the precision nf4 needs bitsandbytes at the site: install collegium[nf4]"
+        ) from error
+    from transformers import BitsAndBytesConfig
+
+    return BitsAndBytesConfig(
+        load_in_4bit=True,
+        bnb_4bit_quant_type="nf4",
+        bnb_4bit_use_double_quant=True,
+        bnb_4bit_compute_dtype=torch.bfloat16,
+    )

@@ -1,0 +1,139 @@
+"""The interface through which the training loop sees a model.
+
+Shapes: B examples.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
+
+import numpy as np
+from numpy.typing import NDArray
+
+from contracts.adapter.manifest import Tensors
+from contracts.task import TaskSpec
+from tier_local.devices import AttnImplementation
+from tier_local.errors import InvalidInputError
+
+if TYPE_CHECKING:
+    import torch
+
+    from tier_local.training.adapters import AttachedAdapter
+
+ProgressCallback = Callable[[int, int], None]
+"""Called with `(done, total)` after every step or batch and before every micro-batch. May raise."""
+
+
+class AnyExample(Protocol):
+    """One record in the form that a model takes: a dataclass of arrays and numbers, compared by identity."""
+
+    @property
+    def stratum(self) -> int:
+        """Index of the record's stratum, which in a classification task is its label."""
+
+    @property
+    def length(self) -> int:
+        """The size by which examples are sorted into batches, to reduce padding."""
+
+    def to_bytes(self) -> bytes:
+        """Serialize the example with a length prefix, for hashing a dataset."""
+
+
+ExampleT = TypeVar("ExampleT", bound=AnyExample)
+
+
+@dataclass(frozen=True, eq=False)
+class PerExampleMetrics:
+    """One adapter's results for each example, in input order.
+
+    Attributes:
+        losses_nats: Unclipped loss, float64 `(B,)`. May be NaN or infinite.
+        is_correct: Whether the most likely label, or every most likely token, is the target; bool `(B,)`.
+    """
+
+    losses_nats: NDArray[np.float64]
+    is_correct: NDArray[np.bool_]
+
+
+class TaskModel(ABC, Generic[ExampleT]):
+    """A task's model on one device, which computes each example's negative log-likelihood.
+
+    Attributes:
+        adapter: The weights that the task trains.
+        dtype: The dtype of the activations.
+        per_example_layers: Linear layers that hold all trainable weights, and from which DP-SGD may take
+            per-example gradients in a shared pass. Empty unless the model is known never to mix its rows.
+    """
+
+    adapter: AttachedAdapter
+    dtype: torch.dtype
+    per_example_layers: Sequence[torch.nn.Module] = ()
+
+    def separate_rows(self) -> AbstractContextManager[None]:
+        """Return a context in which `per_example_layers` get one row for each example."""
+        return nullcontext()
+
+    def prepare_training(
+        self, examples: Sequence[ExampleT], needed: Sequence[int], round_steps: int
+    ) -> list[ExampleT]:
+        """Return examples in the form that `backward` takes.
+
+        Args:
+            examples: All of the site's training examples.
+            needed: The indices of those to return.
+            round_steps: The steps of the whole round, which decide whether a cache is worthwhile.
+        """
+        return [examples[index] for index in needed]
+
+    def count_targets(self, batch: Sequence[ExampleT]) -> int:
+        """Return the number of terms in a batch's summed loss: its examples, or their target tokens."""
+        return len(batch)
+
+    @abstractmethod
+    def backward(self, batch: Sequence[ExampleT], weights_B: NDArray[np.float64]) -> NDArray[np.float64]:
+        """Accumulate the gradient of the weighted sum of losses; return each example's mean loss in nats."""
+
+    @abstractmethod
+    def evaluate(
+        self,
+        adapters: Mapping[str, Tensors | None],
+        examples: Sequence[ExampleT],
+        progress: ProgressCallback,
+        *,
+        separately: bool,
+    ) -> dict[str, PerExampleMetrics]:
+        """Return each adapter's loss for every example. See `Learner.evaluate_per_example`."""
+
+
+class ShardedModel(TaskModel[ExampleT]):
+    """One rank's part of a model under FSDP. Every pass gathers the blocks from all ranks.
+
+    Attributes:
+        lowest_block: The sharded block with which every pass starts.
+    """
+
+    lowest_block: torch.nn.Module
+
+    @abstractmethod
+    def run_dummy_pass(self) -> None:
+        """Run a forward pass without an example, so that the other ranks get this rank's shards."""
+
+
+class ModelLoader(ABC, Generic[ExampleT]):
+    """The part of a task's kind that training needs."""
+
+    @abstractmethod
+    def load_model(
+        self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
+    ) -> TaskModel[ExampleT]:
+        """Load the model onto a device. Raises `InvalidInputError` if it does not fit the task."""
+
+    def load_sharded_model(
+        self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None
+    ) -> ShardedModel[ExampleT]:
+        """Load this rank's shard of the model. Raises `InvalidInputError` if it cannot be sharded."""
+        raise InvalidInputError(f"a {spec.data.kind} model cannot be sharded")
