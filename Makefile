@@ -261,7 +261,7 @@ tables: setup ## regenerate the reference pages that are derived from the code
 	$(BIN)/python -m tier_local.nvflare.patches.message_rules > docs/reference/nvflare-messages.md
 	$(BIN)/python -m collegium.cli.reference > docs/reference/cli.md
 	$(BIN)/python -m deploy.hub.settings_file > docs/reference/hub-settings.md
-	$(BIN)/python -m deploy.network.reference > docs/reference/network-settings.md
+	$(BIN)/python -m deploy.node.reference > docs/reference/network-settings.md
 
 .PHONY: artifacts
 artifacts: setup ## compile the contracts and update the committed ABI and bytecode

@@ -11,6 +11,8 @@ from fastapi.responses import JSONResponse
 from starlette.concurrency import run_in_threadpool
 from starlette.types import Lifespan
 
+from collegium.web import openapi, problems
+from collegium.web.headers import HeadersMiddleware
 from contracts.protocol.deployment import Deployment
 from orchestrator import dashboard
 from orchestrator.artifacts import routes as artifact_router
@@ -64,11 +66,9 @@ from orchestrator.rounds.communication import routes as communication
 from orchestrator.rounds.messages import routes as messages
 from orchestrator.settings import load_settings
 from orchestrator.tasks import routes as tasks
-from orchestrator.web import openapi, problems
 from orchestrator.web.access.concurrency_limiter import THREADS
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.header_limits import HeaderLimitMiddleware
-from orchestrator.web.headers import HeadersMiddleware
 from orchestrator.web.timeouts import TimeoutMiddleware
 from orchestrator.webhooks import routes as webhooks
 

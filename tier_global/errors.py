@@ -2,13 +2,24 @@
 
 from collections.abc import Collection
 
+from collegium.cli.exit_codes import ExitCode
+from collegium.machine.errors import ConflictError, MachineCommandError, TierError
 
-class TierGlobalError(Exception):
+
+class TierGlobalError(TierError):
     """Base class of the outer tier's errors; the message is one sentence for the operator."""
+
+    def for_operator(self) -> MachineCommandError:
+        """Return a refusal."""
+        return ConflictError(str(self), "refused")
 
 
 class SetupError(TierGlobalError):
     """A required file or setting is missing or invalid."""
+
+    def for_operator(self) -> MachineCommandError:
+        """Return an error of input."""
+        return MachineCommandError(str(self))
 
 
 class UnsafeKeyFileError(SetupError):
@@ -38,6 +49,10 @@ class MalformedMessageError(TierGlobalError):
 
 class ChainUnavailableError(TierGlobalError):
     """The RPC endpoint is unreachable or returned an invalid response; a retry may succeed."""
+
+    def for_operator(self) -> MachineCommandError:
+        """Return a failure that names the setting to check."""
+        return MachineCommandError(f"the chain at rpc_url cannot be read: {self}", ExitCode.FAILED)
 
 
 class InnerJobError(TierGlobalError):
@@ -82,6 +97,10 @@ class NodeRefusalError(TierGlobalError):
     def __init__(self, code: str, reason: str) -> None:
         super().__init__(reason)
         self.code = code
+
+    def for_operator(self) -> MachineCommandError:
+        """Return a refusal with its code."""
+        return ConflictError(str(self), self.code)
 
 
 class RoundOverdueError(TierGlobalError):

@@ -5,6 +5,7 @@ import traceback
 from pathlib import Path
 
 from collegium.cli.exit_codes import ExitCode
+from collegium.machine.errors import MachineCommandError, TierError
 from tier_local.rules import REDUCE_MEMORY_HINT, Rule
 
 _CPU_OUT_OF_MEMORY = re.compile(r"can't allocate memory|Cannot allocate memory|bad_alloc")
@@ -17,10 +18,14 @@ PROCESS_KILLED_MESSAGE = (
 """Explains a site that disappears before the deadline. A killed process cannot report the cause."""
 
 
-class InnerRoundError(Exception):
+class InnerRoundError(TierError):
     """Base class of the local tier's errors. The message is one sentence for the user."""
 
     exit_code = ExitCode.FAILED
+
+    def for_operator(self) -> MachineCommandError:
+        """Return the message with the exit code of this class."""
+        return MachineCommandError(str(self), self.exit_code)
 
 
 class JobFailedError(InnerRoundError):
@@ -69,6 +74,11 @@ class PolicyRefusalError(InnerRoundError):
         super().__init__(f"policy rule {rule.value}: {rule.public_message}")
         self.rule = rule
         self.detail = detail
+
+    def for_operator(self) -> MachineCommandError:
+        """Return the details, which the hospital's own staff may see."""
+        exit_code = ExitCode.BAD_INPUT if self.rule is Rule.POLICY_FILE else ExitCode.FAILED
+        return MachineCommandError(self.detail, exit_code, self.rule.value)
 
 
 class SiteRefusalError(InnerRoundError):

@@ -42,6 +42,6 @@ class ApiSettings(BaseModel):
         return f"{'https' if self.certificate_file else 'http'}://{host}:{self.port}"
 
 
-def build_api_command(machine: Machine, settings_file: Path) -> list[str]:
-    """Return the command line of a child process that serves a machine's API until this process exits."""
-    return [sys.executable, "-P", "-m", "deploy.operator_api", machine, str(settings_file), str(os.getpid())]
+def build_api_command(module: str, settings_file: Path) -> list[str]:
+    """Return the command line of a child process that serves a module's `API` until this process exits."""
+    return [sys.executable, "-P", "-m", "collegium.machine.api", module, str(settings_file), str(os.getpid())]

@@ -15,7 +15,7 @@ from contracts.task import TaskSpec
 from contracts.task.parent import extract_adapter
 from contracts.task.recipe import Recipe
 from deploy.consortium.layout import write_json
-from deploy.network.inner_backend import LocalTierBackend
+from deploy.node.inner_backend import LocalTierBackend
 from tier_global.node.inner import EvaluationResult, InnerJob
 from tier_local.report import ADAPTER_FILE, REPORT_FILE
 

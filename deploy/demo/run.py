@@ -67,8 +67,8 @@ from deploy.demo.report import (
 )
 from deploy.hub.ports import is_port_in_use
 from deploy.hub.proxy import find_nginx
-from deploy.network.hospital_operations import Hospital
 from tier_local.data.records import HELDOUT_FILE, count_lines
+from tier_local.hospital.operations import Hospital
 from tier_local.models.model_cache import model_path
 from tier_local.provisioning.provision import shared_nvflare_process
 

@@ -13,6 +13,7 @@ from pydantic import BaseModel, ValidationError
 from collegium.cli.output import bad_input
 from collegium.system.files import PARTIAL_PREFIX, sync_folder
 from collegium.system.privileges import create_folders, require_root_only
+from collegium.web.errors import NotFoundError
 from contracts.protocol.deployment import Deployment
 from deploy.hub import steps
 from deploy.hub.certificates import key_path
@@ -23,7 +24,7 @@ from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.cli.server import require_no_restore
 from orchestrator.cli.system_users import SystemUser, acting_as, find_service_user
-from orchestrator.common.errors import DigestMismatchError, NotFoundError
+from orchestrator.common.errors import DigestMismatchError
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings
 

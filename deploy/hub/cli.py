@@ -95,9 +95,9 @@ def init(
     _config: ConfigOption = None,
 ) -> CommandResult:
     """Set up a hub: settings, keys, certificates, database, tokens and contracts. Safe to run again."""
+    from collegium.system.setup import require_systemd
     from deploy.hub.chain import DeploymentPlan
     from deploy.hub.init import initialise, start_units, validate_plan
-    from deploy.system import require_systemd
 
     if bool(member) != bool(threshold) or (member and deployment):
         raise bad_input("give either --member and --threshold, or --deployment", "bad_council")

@@ -8,11 +8,11 @@ from collegium.chain.key_file import ChainKeyError
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError, bad_input
 from collegium.system.privileges import UnsafePathError
+from collegium.system.setup import SystemSetupError
+from collegium.web.errors import ApiError
 from contracts.errors import ProtocolError
-from deploy.system import SystemSetupError
 from orchestrator.chain.ports import ChainError, ContractRevertError
 from orchestrator.cli.server import translate_database_errors
-from orchestrator.common.errors import OrchestratorError
 from orchestrator.settings import SettingsError
 
 
@@ -37,5 +37,5 @@ def translate_errors() -> Iterator[None]:
     except OSError as error:
         message = f"{error.filename}: {error.strerror}" if error.filename else str(error)
         raise CommandError(message, code="bad_file") from error
-    except (OrchestratorError, ValueError, subprocess.TimeoutExpired) as error:
+    except (ApiError, ValueError, subprocess.TimeoutExpired) as error:
         raise CommandError(str(error)) from error

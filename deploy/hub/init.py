@@ -14,6 +14,7 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError, bad_input, print_status
 from collegium.http.client import open_client
 from collegium.system.settings_file import read_values, require_known
+from collegium.system.setup import enable_unit, lock_setup_folder
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import MAX_MEMBERS
 from deploy.hub import certificates, steps
@@ -23,7 +24,6 @@ from deploy.hub.folders import PRIVATE_MODE, install_file, make_folder, require_
 from deploy.hub.ports import is_port_in_use
 from deploy.hub.settings_file import CERTIFICATE_FILE, initial_settings, render_settings_file
 from deploy.hub.units import TARGET
-from deploy.system import enable_unit, lock_setup_folder
 from orchestrator.cli.inputs import parse_address
 from orchestrator.cli.server import require_no_restore, trust_ca_file
 from orchestrator.production_checks import find_insecure_settings

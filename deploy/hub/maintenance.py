@@ -11,6 +11,7 @@ from pathlib import Path
 from sqlalchemy import delete, select
 
 from collegium.chain.client import Rpc
+from collegium.web.errors import ApiError
 from deploy.hub import expiry_checks
 from deploy.hub.superlink_client import SuperLinkNodes, fetch_superlink_nodes, register_node, unregister_node
 from orchestrator.artifacts.ports import ArtifactStore
@@ -19,7 +20,6 @@ from orchestrator.chain.ports import ChainError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import OrchestratorError
 from orchestrator.database import Database
 from orchestrator.database.alerts.tables import AlertRecord, load_alerts
 from orchestrator.events.queries import StreamRepository
@@ -102,7 +102,7 @@ class Maintenance:
             if self._is_due(subject, interval_s):
                 try:
                     message = self._check(subject, self.clock.now_unix_s())
-                except (OSError, ValueError, ChainError, OrchestratorError) as error:
+                except (OSError, ValueError, ChainError, ApiError) as error:
                     self._set_alert(
                         subject, f"{subject} cannot be checked: run `collegium hub doctor`", error
                     )

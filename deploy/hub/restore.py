@@ -15,6 +15,8 @@ from collegium.chain.client import EndpointPool
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError, bad_input
 from collegium.system.settings_file import read_values
+from collegium.web.audit_context import build_local_context
+from collegium.web.errors import NotFoundError
 from contracts.audit.integrity import RESTORE, Gap
 from contracts.audit.log import AuditRow
 from deploy.hub import chain, steps
@@ -31,7 +33,7 @@ from orchestrator.chain.outbox.tables import IntentRow, TransactionRow
 from orchestrator.cli.server import restore_marker, trust_ca_file
 from orchestrator.cli.system_users import acting_as, find_service_user
 from orchestrator.common.clock import SystemClock
-from orchestrator.common.errors import DatabaseUnavailableError, DigestMismatchError, NotFoundError
+from orchestrator.common.errors import DatabaseUnavailableError, DigestMismatchError
 from orchestrator.composition import open_artifacts, open_database
 from orchestrator.database.lease.tables import Lease
 from orchestrator.governance.enrolment.tables import InviteRecord
@@ -45,7 +47,6 @@ from orchestrator.identity.tables import (
 from orchestrator.migrations.migrate import migrate
 from orchestrator.migrations.revision import revisions
 from orchestrator.settings import Settings, build_settings
-from orchestrator.web.access.audit_context import build_local_context
 from orchestrator.webhooks.tables import Subscription
 from orchestrator.worker.indexer import Indexer
 

@@ -10,6 +10,8 @@ from urllib.parse import urlsplit
 from sqlalchemy import select
 
 from collegium.cli.output import bad_input
+from collegium.system.setup import ensure_system_user
+from collegium.web.audit_context import audit_as, build_local_context
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.signatures import new_private_key
 from deploy.hub import certificates, chain
@@ -19,7 +21,6 @@ from deploy.hub.folders import PRIVATE_MODE, PUBLIC_MODE, install_file, make_fol
 from deploy.hub.proxy import ProxySettings
 from deploy.hub.settings_file import CA_FILE, CERTIFICATE_FILE
 from deploy.hub.units import render_units
-from deploy.system import ensure_system_user
 from orchestrator.audit.service import AuditedDatabase
 from orchestrator.cli.server import audit_local_operation, require_schema
 from orchestrator.cli.system_users import HUB, PROXY, SUPERLINK, SystemUser, acting_as, find_service_user
@@ -32,7 +33,6 @@ from orchestrator.identity.tokens import TokenService
 from orchestrator.migrations.migrate import migrate
 from orchestrator.migrations.revision import read_revision
 from orchestrator.settings import Settings
-from orchestrator.web.access.audit_context import audit_as, build_local_context
 
 Progress = Iterator[str]
 """Yields a description of each thing that a step creates, as soon as it exists."""

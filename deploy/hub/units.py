@@ -3,9 +3,9 @@
 import getpass
 from pathlib import Path
 
+from collegium.system.setup import NO_GPU_DIRECTIVES, SYSTEM_UNIT_FOLDER, render_service_unit
 from deploy.hub.components import COLLEGIUM_EXECUTABLE, Component
 from deploy.hub.folders import proxy_folder, superlink_folder, writable_folders
-from deploy.system import NO_GPU_DIRECTIVES, SYSTEM_UNIT_FOLDER, render_service_unit
 from orchestrator.common.settings_file import DEFAULT_FILE
 from orchestrator.settings import Settings
 

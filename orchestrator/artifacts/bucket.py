@@ -29,6 +29,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from collegium.http.ca_bundle import CaBundleError, ca_bundle_path
 from collegium.http.proxies import build_no_proxy_env
+from collegium.web.errors import NotFoundError, UnavailableError
 from orchestrator.artifacts import receiving
 from orchestrator.artifacts.ports import (
     ArtifactStore,
@@ -39,7 +40,7 @@ from orchestrator.artifacts.ports import (
     UploadRange,
 )
 from orchestrator.artifacts.space import Space
-from orchestrator.common.errors import DigestMismatchError, NotFoundError, UnavailableError
+from orchestrator.common.errors import DigestMismatchError
 
 MAX_BYTES = 5 << 30
 """S3's limit for a single PUT request."""

@@ -2,12 +2,12 @@
 
 from contextlib import closing
 
+from collegium.web.errors import NotFoundError, UnprocessableError
 from contracts.protocol.terms import Terms
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES, PluginWheel
 from contracts.task.proposal import FileFormat
 from orchestrator.artifacts.ports import ArtifactStore
-from orchestrator.common.errors import NotFoundError, UnprocessableError
 
 
 def check_stored_task(artifacts: ArtifactStore, terms: Terms) -> None:

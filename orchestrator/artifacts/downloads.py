@@ -4,8 +4,8 @@ import threading
 from collections import Counter
 from collections.abc import Generator
 
+from collegium.web.errors import TooManyRequestsError
 from contracts.api.identity import Role
-from orchestrator.common.errors import TooManyRequestsError
 from orchestrator.web.access.principal import Principal
 
 MAX_PER_PRINCIPAL: dict[Role, int] = {"admin": 512, "coordinator": 512, "operator": 32, "auditor": 32}

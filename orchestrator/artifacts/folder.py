@@ -13,6 +13,7 @@ from io import FileIO
 from pathlib import Path
 
 from collegium.system.files import locked_folder, sync_folder, try_lock
+from collegium.web.errors import ConflictError, NotFoundError
 from orchestrator.artifacts import receiving
 from orchestrator.artifacts.ports import (
     ArtifactStore,
@@ -24,7 +25,7 @@ from orchestrator.artifacts.ports import (
 )
 from orchestrator.artifacts.receiving import translate_disk_errors
 from orchestrator.artifacts.space import Space, file_sizes
-from orchestrator.common.errors import ConflictError, DigestMismatchError, NotFoundError
+from orchestrator.common.errors import DigestMismatchError
 
 _SUB_FOLDERS = "[0-9a-f][0-9a-f]"
 _PARTS = "incoming"

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from sqlalchemy import delete, select
 
+from collegium.web.errors import ConflictError, NotAllowedError, TooLargeError
 from contracts.api.rounds import GrantResponse
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.task.proposal import get_proposal_format
@@ -16,7 +17,6 @@ from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.tables import Grant
 from orchestrator.audit.service import mask_digest
 from orchestrator.chain.projection.lookups import require_round, require_task
-from orchestrator.common.errors import ConflictError, NotAllowedError, TooLargeError
 from orchestrator.database import Database
 from orchestrator.identity.revocation import collect_issuers
 from orchestrator.identity.tables import TokenRecord

@@ -5,10 +5,10 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Protocol
 
-from orchestrator.common.errors import OrchestratorError, TooLargeError, UnprocessableError
+from collegium.web.errors import ApiError, TooLargeError, UnprocessableError
 
 
-class StorageFullError(OrchestratorError):
+class StorageFullError(ApiError):
     """The store's quota is used up, or its disk is full."""
 
     code = "storage_full"

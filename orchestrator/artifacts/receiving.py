@@ -7,10 +7,11 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from io import FileIO
 
+from collegium.web.errors import ConflictError, TooLargeError, UnavailableError
 from contracts.digests import is_digest
 from orchestrator.artifacts.ports import ChunkLengthError, StorageFullError
 from orchestrator.artifacts.space import Space
-from orchestrator.common.errors import ConflictError, DigestMismatchError, TooLargeError, UnavailableError
+from orchestrator.common.errors import DigestMismatchError
 
 CHUNK_BYTES = 1 << 20
 MAX_UNFINISHED_UPLOADS = 32

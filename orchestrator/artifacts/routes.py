@@ -5,6 +5,8 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, Header, Path, Request, Response
 
+from collegium.web.preconditions import entity_tag, matches_if_none_match
+from collegium.web.problems import problem_response
 from contracts.api.models import ArtifactResponse
 from contracts.digests import Digest
 from orchestrator.artifacts.downloads import Downloads
@@ -14,8 +16,6 @@ from orchestrator.artifacts.service import ArtifactService
 from orchestrator.artifacts.uploads import Uploads
 from orchestrator.web.authorization import Caller, StreamingRoute
 from orchestrator.web.closing_stream import ClosingStream
-from orchestrator.web.preconditions import entity_tag, matches_if_none_match
-from orchestrator.web.problems import problem_response
 from orchestrator.web.services import ServicesDep
 
 PREFIX = "/v1/artifacts"

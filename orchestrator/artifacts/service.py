@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
+from collegium.web.errors import NotAllowedError
 from orchestrator.artifacts.grants import Grants
 from orchestrator.artifacts.ports import ArtifactStore, UploadProgress, UploadRange
 from orchestrator.audit.queries import AuditRepository
@@ -10,7 +11,6 @@ from orchestrator.audit.service import mask_digest
 from orchestrator.audit.usage import UsageRepository, require_change_quota, require_within_quota
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotAllowedError
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.web.access import permissions
 from orchestrator.web.access.principal import Principal

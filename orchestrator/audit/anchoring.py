@@ -6,6 +6,7 @@ day. The contract accepts epochs only in order, so the next one closes once the 
 
 from dataclasses import dataclass
 
+from collegium.web.audit_context import NO_ROLE
 from contracts.audit.log import epoch_root
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.refusals import write_repeat_summaries
@@ -16,7 +17,6 @@ from orchestrator.chain.outbox.service import enqueue
 from orchestrator.chain.ports import AnchorEpoch
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.web.access.audit_context import NO_ROLE
 
 _EARLY_PARTS = 4
 _ANONYMOUS_WAIT_S = 24 * 3600

@@ -14,14 +14,14 @@ from starlette.concurrency import run_in_threadpool
 from starlette.datastructures import Headers
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from collegium.web.audit_context import AuditAction, AuditContext, audit_as
+from collegium.web.body_limits import BODY_LIMIT_BYTES
+from collegium.web.correlation import correlation_id
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.digests import is_digest, sha256_digest
 from orchestrator.audit.service import AuditService, mask_digest
-from orchestrator.common.correlation import correlation_id
 from orchestrator.web.access.addresses import normalize_address
-from orchestrator.web.access.audit_context import AuditAction, AuditContext, audit_as
 from orchestrator.web.authorization import get_operation_id
-from orchestrator.web.body_limits import BODY_LIMIT_BYTES
 from orchestrator.web.queueing import disconnected_while_queued
 
 _READING = ("GET", "HEAD", "OPTIONS")

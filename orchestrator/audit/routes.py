@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query
 
+from collegium.web.pagination import Listing, PagingDep
 from contracts.api.audit import AuditStateResponse
 from contracts.api.base import ListPage
 from contracts.audit.log import AuditOutcome, AuditRow
@@ -15,7 +16,6 @@ from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.service import search_log
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import NoNullBytes
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/audit", tags=["audit"], route_class=AuthenticatedRoute)

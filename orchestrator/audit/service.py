@@ -5,6 +5,9 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 
+from collegium.web.audit_context import AuditContext, current_audit_context
+from collegium.web.errors import ApiError
+from collegium.web.keyset import Key, Page
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.audit.log import AuditRow
 from contracts.digests import sha256_digest
@@ -12,10 +15,7 @@ from orchestrator.audit.queries import AuditFilter, AuditRepository
 from orchestrator.audit.refusals import RefusalLog
 from orchestrator.audit.usage import MAX_CHANGES, UsageRepository, require_change_quota
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import OrchestratorError
-from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
-from orchestrator.web.access.audit_context import AuditContext, current_audit_context
 from orchestrator.web.access.permissions import REVOCATION_OPERATIONS
 
 logger = logging.getLogger(__name__)
@@ -79,14 +79,14 @@ class AuditService:
         entry = context.entry("refused", self.clock.now_unix_s())
         try:
             self.refusals.record(entry, None if context.is_anonymous else context.account)
-        except OrchestratorError as error:
+        except ApiError as error:
             logger.error("a refusal of %s is not in the audit log: %s", entry.operation, error)
 
     def close(self) -> None:
         """Write the refused requests that are still buffered to the audit log. Failures are only logged."""
         try:
             self.refusals.flush()
-        except OrchestratorError as error:
+        except ApiError as error:
             logger.error("the last refusals are not in the audit log: %s", error)
 
 

@@ -8,9 +8,9 @@ from collections.abc import Mapping
 
 from sqlalchemy.orm import Session
 
+from collegium.web.errors import TooManyRequestsError
 from contracts.protocol.terms import DAY_S
 from orchestrator.audit.tables import UsageRow
-from orchestrator.common.errors import TooManyRequestsError
 from orchestrator.database import Repository
 
 MAX_CHANGES: Mapping[str, int] = {

@@ -11,11 +11,12 @@ from dataclasses import dataclass, field
 from threading import BoundedSemaphore
 from typing import TypeVar
 
+from collegium.web.audit_context import get_quota_account
+from collegium.web.errors import UnavailableError
 from orchestrator.chain.ports import ChainError
 from orchestrator.chain.rules import ContractSigners, SignatureClaim, UnprovenSignatureError
-from orchestrator.common.errors import BadSignatureError, UnavailableError
+from orchestrator.common.errors import BadSignatureError
 from orchestrator.web.access.api_limits import Throttle
-from orchestrator.web.access.audit_context import get_quota_account
 
 MAX_CONCURRENT_CHECKS = 4
 """Per class of client, authenticated or not, so that a slow endpoint cannot block all threads."""

@@ -40,12 +40,12 @@ def dashboard_link(
 
 
 def _create_ticket(user: str, is_new_admin: bool) -> "TicketResponse":
+    from collegium.web.audit_context import audit_as, build_local_context
+    from collegium.web.errors import ConflictError, NotFoundError
     from orchestrator.audit.service import AuditedDatabase
     from orchestrator.common.clock import SystemClock
-    from orchestrator.common.errors import ConflictError, NotFoundError
     from orchestrator.composition import open_database
     from orchestrator.identity.users import UserService
-    from orchestrator.web.access.audit_context import audit_as, build_local_context
 
     settings, clock = load_hub_settings(), SystemClock()
     name = "".join(filter(str.isprintable, user))[:80]

@@ -60,10 +60,10 @@ def rebuild(
     tables unchanged and resumes when you run it again.
     """
     from collegium.system.privileges import require_root_only
+    from collegium.web.audit_context import audit_as, build_local_context
     from orchestrator.audit.service import AuditedDatabase
     from orchestrator.common.clock import SystemClock
     from orchestrator.database.lease.service import LeaseLostError, WorkerLease
-    from orchestrator.web.access.audit_context import audit_as, build_local_context
 
     replica_file = scratch / _replica_name(settings)
     if settings.user is None:
@@ -87,10 +87,10 @@ def rebuild(
 def _open_repair(settings: "Settings", replica_file: Path) -> "Iterator[ProjectionRepair]":
     """Yield the repair service for the hub's database, with a SQLite replica in `replica_file`."""
     from collegium.chain.client import EndpointPool
+    from collegium.web.errors import ApiError
     from orchestrator.chain.factory import open_reader
     from orchestrator.chain.ports import ChainError
     from orchestrator.common.clock import SystemClock
-    from orchestrator.common.errors import OrchestratorError
     from orchestrator.composition import open_database
     from orchestrator.database import connect_database
     from orchestrator.migrations.migrate import migrate
@@ -112,7 +112,7 @@ def _open_repair(settings: "Settings", replica_file: Path) -> "Iterator[Projecti
         )
     except ChainError as error:
         raise CommandError(f"{error}; run the command again", code="chain_error") from error
-    except OrchestratorError as error:
+    except ApiError as error:
         raise CommandError(str(error), code=error.code) from error
     finally:
         replica.close()

@@ -143,10 +143,10 @@ def become_hub_user() -> "Settings":
 
 def audit_local_operation(settings: "Settings", operation: str) -> None:
     """Append an audit log entry for a command that changes no database rows, such as a backup."""
+    from collegium.web.audit_context import build_local_context
     from orchestrator.audit.queries import AuditRepository
     from orchestrator.common.clock import SystemClock
     from orchestrator.composition import open_database
-    from orchestrator.web.access.audit_context import build_local_context
 
     with closing(open_database(settings)) as database, database.write() as unit:
         unit[AuditRepository].append(build_local_context(operation).entry("done", SystemClock().now_unix_s()))

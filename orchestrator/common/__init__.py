@@ -1,1 +1,1 @@
-"""Small utilities shared across the hub: errors, clock, pagination, batching and tracing."""
+"""Small utilities shared across the hub: errors, clock, batching and tracing."""

@@ -3,13 +3,13 @@
 from hashlib import sha256
 from http import HTTPStatus
 
+from collegium.web.errors import ApiError
 from contracts.api.tasks import TaskResponse
-from orchestrator.common.errors import OrchestratorError
 
 _VERSION_CHARACTERS = 32
 
 
-class PreconditionFailedError(OrchestratorError):
+class PreconditionFailedError(ApiError):
     """The resource has changed since the caller read it."""
 
     code = "precondition_failed"

@@ -14,20 +14,20 @@ from fastapi.responses import RedirectResponse, Response
 from pydantic import BaseModel, ValidationError
 from starlette.datastructures import QueryParams
 
-from contracts.errors import ProtocolError
-from orchestrator.common.errors import (
+from collegium.web.audit_context import set_audit_caller, set_refusal_reason
+from collegium.web.errors import (
+    ApiError,
     ConflictError,
     NotFoundError,
-    OrchestratorError,
     UnauthenticatedError,
     UnavailableError,
     UnprocessableError,
 )
+from contracts.errors import ProtocolError
 from orchestrator.dashboard.html_route import Problem
 from orchestrator.dashboard.rendering import render
 from orchestrator.reports.overview.consortium import Consortium
 from orchestrator.web.access import permissions
-from orchestrator.web.access.audit_context import set_audit_caller, set_refusal_reason
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.authorization import get_operation_id
 from orchestrator.web.services import Services, ServicesDep
@@ -117,7 +117,7 @@ class PageContext:
         ) as error:
             problem = Problem.from_error(error)
             set_refusal_reason(problem.code)
-            status = error.status if isinstance(error, OrchestratorError) else 422
+            status = error.status if isinstance(error, ApiError) else 422
             return self.render(template, status, **values, problem=problem)
         return RedirectResponse(done, 303) if isinstance(done, str) else done
 

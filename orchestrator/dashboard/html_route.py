@@ -19,24 +19,24 @@ from starlette.concurrency import run_in_threadpool
 from starlette.datastructures import QueryParams
 from starlette.requests import Request
 
-from contracts.errors import ProtocolError
-from orchestrator.common.errors import (
+from collegium.web.audit_context import set_refusal_reason
+from collegium.web.body_limits import read_body
+from collegium.web.errors import (
+    ApiError,
     NotAllowedError,
     NotFoundError,
-    OrchestratorError,
     RequestTimeoutError,
     TooLargeError,
     TooManyRequestsError,
     UnauthenticatedError,
 )
+from contracts.errors import ProtocolError
 from orchestrator.dashboard.rendering import render
 from orchestrator.identity.sessions import SessionService
 from orchestrator.web.access.api_limits import Throttle
-from orchestrator.web.access.audit_context import set_refusal_reason
 from orchestrator.web.access.concurrency_limiter import AnonymousWork, RequestSlots
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.authorization import get_client_address
-from orchestrator.web.body_limits import read_body
 from orchestrator.web.queueing import run_in_slot
 from orchestrator.web.services import Services, get_services
 
@@ -72,7 +72,7 @@ class Problem:
     """For a wrong check number, the positions of the digit groups that differ, from 1."""
 
     @classmethod
-    def from_error(cls, error: OrchestratorError | ProtocolError | ValidationError) -> Self:
+    def from_error(cls, error: ApiError | ProtocolError | ValidationError) -> Self:
         """Convert an exception to an error to show on a page; of several validation errors, use the first."""
         if isinstance(error, ValidationError):
             first = error.errors()[0]
@@ -112,7 +112,7 @@ class HtmlRoute(APIRoute):
                 response = _error_page(
                     request, NotFoundError("the URL has an invalid path or query parameter")
                 )
-            except OrchestratorError as error:
+            except ApiError as error:
                 response = _error_page(request, error)
             response.headers["Content-Security-Policy"] = _CONTENT_SECURITY_POLICY
             return response
@@ -167,7 +167,7 @@ def get_return_path(request: Request) -> str:
     return return_path if _RETURN_PATH.fullmatch(return_path) else "/"
 
 
-def _error_page(request: Request, error: OrchestratorError) -> Response:
+def _error_page(request: Request, error: ApiError) -> Response:
     set_refusal_reason(error.code)
     response = render(
         request, "error", error.status, status=int(error.status), problem=Problem.from_error(error)

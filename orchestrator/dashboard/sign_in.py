@@ -6,8 +6,9 @@ from typing import TYPE_CHECKING, Annotated
 from fastapi import APIRouter, Query, Request
 from fastapi.responses import JSONResponse, RedirectResponse, Response
 
+from collegium.web.audit_context import set_audit_caller, set_refusal_reason
+from collegium.web.errors import ApiError, NotAllowedError, UnauthenticatedError
 from orchestrator.chain.projection.names import NameRepository
-from orchestrator.common.errors import NotAllowedError, OrchestratorError, UnauthenticatedError
 from orchestrator.dashboard.html_route import (
     RETURN_COOKIE,
     SESSION_COOKIE,
@@ -20,7 +21,6 @@ from orchestrator.identity.sessions import SESSION_S, SessionService
 from orchestrator.identity.users import UserService
 from orchestrator.options import AppOptions
 from orchestrator.web.access import permissions
-from orchestrator.web.access.audit_context import set_audit_caller, set_refusal_reason
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services, ServicesDep, get_services
 
@@ -115,7 +115,7 @@ def get_passkey_service(services: Services) -> "PasskeyService":
     return PasskeyService(services.database, services.clock, services[AppOptions].public_url)
 
 
-def render_sign_in_page(request: Request, error: OrchestratorError | None) -> Response:
+def render_sign_in_page(request: Request, error: ApiError | None) -> Response:
     """Render the sign-in page; with `error`, show it and respond with status 401."""
     services = get_services(request)
     if error is not None:

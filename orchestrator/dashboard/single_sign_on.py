@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Annotated
 from fastapi import APIRouter, Query, Request
 from fastapi.responses import Response
 
-from orchestrator.common.errors import NotAllowedError, NotFoundError, UnauthenticatedError, UnavailableError
+from collegium.web.audit_context import set_audit_caller
+from collegium.web.errors import NotAllowedError, NotFoundError, UnauthenticatedError, UnavailableError
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.rendering import render
 from orchestrator.dashboard.sign_in import render_sign_in_page, render_signed_in_page
@@ -15,7 +16,6 @@ from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.single_sign_on import OidcAttempt
 from orchestrator.identity.users import UserService
 from orchestrator.options import AppOptions
-from orchestrator.web.access.audit_context import set_audit_caller
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services, ServicesDep
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from fastapi import APIRouter, Request
 from fastapi.responses import Response
 
-from orchestrator.common.errors import NotFoundError
+from collegium.web.errors import NotFoundError
 from orchestrator.dashboard import assets
 from orchestrator.dashboard.html_route import HtmlRoute
 

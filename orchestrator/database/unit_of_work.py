@@ -13,8 +13,9 @@ from sqlalchemy.exc import DBAPIError, IntegrityError, OperationalError
 from sqlalchemy.exc import TimeoutError as NoConnectionFree
 from sqlalchemy.orm import InstrumentedAttribute, ORMExecuteState, Session, UOWTransaction
 
-from orchestrator.common.errors import ConflictError, DatabaseUnavailableError
-from orchestrator.common.pagination import Key, Page
+from collegium.web.errors import ConflictError
+from collegium.web.keyset import Key, Page
+from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database.base import Base
 from orchestrator.database.engine import open_engine, with_write_lock
 from orchestrator.database.write_lock import WriteLock

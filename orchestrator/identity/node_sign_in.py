@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from functools import cached_property
 
+from collegium.web.audit_context import set_audit_caller
+from collegium.web.errors import UnauthenticatedError
 from contracts.api.identity import TokenSecretResponse
 from contracts.digests import format_digest
 from contracts.errors import InvalidMessageError
@@ -12,13 +14,12 @@ from orchestrator.chain.projection.lookups import require_node
 from orchestrator.chain.rules import SignatureClaim, UnprovenSignatureError
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import BadSignatureError, UnauthenticatedError
+from orchestrator.common.errors import BadSignatureError
 from orchestrator.database import Database
 from orchestrator.identity.challenges import Challenge, load_challenge_key, new_nonce, read_nonce
 from orchestrator.identity.revocation import require_not_dismissed
 from orchestrator.identity.sessions import find_session, store_session
 from orchestrator.identity.tokens import TokenService
-from orchestrator.web.access.audit_context import set_audit_caller
 from orchestrator.web.access.principal import Principal
 
 CHALLENGE_S = 300

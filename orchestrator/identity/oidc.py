@@ -20,7 +20,7 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 
 from collegium.http.client import open_client
 from collegium.system.clock_skew import MAX_CLOCK_SKEW_S
-from orchestrator.common.errors import UnauthenticatedError, UnavailableError
+from collegium.web.errors import UnauthenticatedError, UnavailableError
 from orchestrator.identity.single_sign_on import OidcAttempt, OidcIdentity
 
 _TIMEOUT_S = 10.0

@@ -25,19 +25,19 @@ from webauthn.helpers import (
 )
 from webauthn.helpers.exceptions import WebAuthnException
 
-from orchestrator.common.clock import Clock
-from orchestrator.common.errors import (
+from collegium.web.audit_context import set_audit_caller
+from collegium.web.errors import (
     ConflictError,
     NotAllowedError,
     UnauthenticatedError,
     UnprocessableError,
 )
+from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity.challenges import Challenge, load_challenge_key, new_nonce, read_nonce
 from orchestrator.identity.revocation import collect_issuers
 from orchestrator.identity.sessions import SESSION_S, find_session, store_session
 from orchestrator.identity.tables import PasskeyRecord, UserRecord
-from orchestrator.web.access.audit_context import set_audit_caller
 from orchestrator.web.access.principal import Principal
 
 CHALLENGE_S = 300

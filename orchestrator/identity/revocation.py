@@ -9,9 +9,9 @@ from collections.abc import Collection, Iterable
 
 from sqlalchemy import Table, Text, cast, delete, select
 
+from collegium.web.errors import NotAllowedError, UnauthenticatedError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState
-from orchestrator.common.errors import NotAllowedError, UnauthenticatedError
 from orchestrator.database import UnitOfWork
 from orchestrator.database.base import all_tables
 from orchestrator.identity.tables import PasskeyRecord, SessionRecord, TokenRecord, UserRecord

@@ -5,12 +5,12 @@ from typing import Annotated
 
 from fastapi import APIRouter, Depends, Path
 
+from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage
 from contracts.api.identity import SessionResponse, TicketResponse
 from orchestrator.identity.sessions import SessionService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.idempotency.handler import mark_no_store
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.services import ServicesDep
 
 router = APIRouter(tags=["sessions"], route_class=AuthenticatedRoute)

@@ -11,14 +11,14 @@ from hashlib import sha256
 
 from sqlalchemy import delete, select
 
+from collegium.web.audit_context import set_audit_caller
+from collegium.web.errors import NotFoundError, UnauthenticatedError
+from collegium.web.keyset import Key, Page
 from contracts.api.identity import SessionResponse, TicketResponse
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotFoundError, UnauthenticatedError
-from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
 from orchestrator.identity.tables import SessionKind, SessionRecord, TokenRecord, remove_expired
-from orchestrator.web.access.audit_context import set_audit_caller
 from orchestrator.web.access.principal import Principal
 
 SESSION_S = 12 * 3600

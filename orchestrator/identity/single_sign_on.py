@@ -8,9 +8,9 @@ from typing import Self, cast
 
 from pydantic import TypeAdapter
 
+from collegium.web.errors import NotAllowedError
 from contracts.api.identity import Role
 from contracts.protocol.messages import Address
-from orchestrator.common.errors import NotAllowedError
 
 
 @dataclass(frozen=True)

@@ -17,18 +17,18 @@ from pydantic import ConfigDict, Field, StrictBool
 from sqlalchemy import delete, select
 
 from collegium.system.files import atomic_writer
+from collegium.web.audit_context import audit_as, build_local_context
+from collegium.web.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
+from collegium.web.keyset import Key, Page
 from contracts.api.base import Name, StrictInteger
 from contracts.api.identity import Role, TokenResponse, TokenSecretResponse
 from contracts.protocol.messages import Address
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
-from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
 from orchestrator.identity.tables import SessionRecord, TokenRecord, remove_expired
 from orchestrator.web.access import permissions
-from orchestrator.web.access.audit_context import audit_as, build_local_context
 from orchestrator.web.access.principal import GRANT, Principal
 from orchestrator.web.bodies import Body
 

@@ -5,12 +5,12 @@ from typing import Annotated
 
 from fastapi import APIRouter, Depends, Path
 
+from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage
 from contracts.api.identity import TicketResponse, UserResponse
 from orchestrator.identity.users import UserCreateRequest, UserService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.idempotency.handler import mark_no_store
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/users", tags=["users"], route_class=AuthenticatedRoute)

@@ -7,19 +7,19 @@ from typing import Annotated, Literal
 from pydantic import Field
 from sqlalchemy import delete, select
 
+from collegium.web.audit_context import set_audit_caller
+from collegium.web.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
+from collegium.web.keyset import Key, Page
 from contracts.api.identity import TicketResponse, UserResponse
 from contracts.protocol.messages import Address
 from orchestrator.chain.projection.lookups import require_node
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import ConflictError, NotAllowedError, NotFoundError, UnprocessableError
-from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity import revocation
 from orchestrator.identity.sessions import SESSION_S, add_link
 from orchestrator.identity.single_sign_on import OidcIdentity, RoleGrant
 from orchestrator.identity.tables import PasskeyRecord, SessionRecord, UserRecord
 from orchestrator.web.access import permissions
-from orchestrator.web.access.audit_context import set_audit_caller
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.bodies import Body
 

@@ -6,16 +6,16 @@ from typing import Annotated, Self
 from fastapi import APIRouter
 from pydantic import Field, model_validator
 
+from collegium.web.keyset import Page
+from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage, Name, NonNegativeInt, StrictInteger
 from contracts.api.models import EvaluationResponse, ResultsResponse
 from contracts.digests import Digest
-from orchestrator.common.pagination import Page
 from orchestrator.models.evaluations import EvaluationService
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.models.tables import EvaluationRecord
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body, Float, NoNullBytes
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import RoundOrBaseInPath, TaskInPath
 from orchestrator.web.services import ServicesDep
 

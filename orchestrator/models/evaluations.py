@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass
 
+from collegium.web.errors import ConflictError
 from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import ConflictError
 from orchestrator.database import Database
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement

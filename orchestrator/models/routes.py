@@ -5,6 +5,7 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Query
 from fastapi.responses import PlainTextResponse
 
+from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage
 from contracts.api.comparison import ComparisonResponse
 from contracts.api.models import ModelCardResponse, ModelResponse
@@ -12,7 +13,6 @@ from contracts.digests import Digest
 from orchestrator.models.cards import render_markdown
 from orchestrator.models.service import ModelService, compare_models, list_newest_models
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.services import ServicesDep
 
 _MARKDOWN = "text/markdown"

@@ -4,6 +4,8 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 
+from collegium.web.errors import NotFoundError
+from collegium.web.keyset import Key, Page
 from contracts.api.comparison import ComparisonResponse
 from contracts.api.models import (
     AncestorResponse,
@@ -26,8 +28,6 @@ from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ProposalState, RoundState
-from orchestrator.common.errors import NotFoundError
-from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.models.queries import EvaluationRepository

@@ -12,6 +12,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.exposition import CONTENT_TYPE_LATEST, generate_latest
 from prometheus_client.registry import Collector
 
+from collegium.web.errors import ApiError
 from contracts.api.events import DeliveryStatus
 from contracts.api.ledger import IntentStatus
 from contracts.protocol.phase import Phase
@@ -21,7 +22,6 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.rpc_health.tables import EndpointHealth, load_endpoint_health
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import OrchestratorError
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.alerts.tables import SUBJECTS, load_alerts
 from orchestrator.events.feed import EventFeed
@@ -89,7 +89,7 @@ class HubCollector(Collector):
         ):
             try:
                 found = list(collect_part())
-            except OrchestratorError:
+            except ApiError:
                 found = []
             yield GaugeMetricFamily(name, text, int(bool(found)))
             yield from found

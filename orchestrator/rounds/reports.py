@@ -2,10 +2,10 @@
 
 from pydantic import ValidationError
 
+from collegium.web.errors import NotFoundError, TooLargeError
 from contracts.api.models import NetworkReportResponse, ReportResponse
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.state import RoundState
-from orchestrator.common.errors import NotFoundError, TooLargeError
 
 _MAX_REPORT_BYTES = 1 << 16
 

@@ -4,14 +4,14 @@ from functools import partial
 
 from fastapi import APIRouter
 
+from collegium.web.keyset import Key, Page
+from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage
 from contracts.api.ledger import FaultResponse, PointsResponse
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ResultState
-from orchestrator.common.pagination import Key, Page
 from orchestrator.rounds.responses import build_fault_response
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import NodeInQuery, TaskInQuery
 from orchestrator.web.services import ServicesDep
 

@@ -4,6 +4,9 @@ from http import HTTPStatus
 
 from fastapi import APIRouter, Depends, Response
 
+from collegium.web.keyset import Page
+from collegium.web.media_types import json_response
+from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage
 from contracts.api.models import ReportResponse
 from contracts.api.rounds import GrantResponse, RoundResponse
@@ -12,14 +15,11 @@ from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.pagination import Page
 from orchestrator.rounds.reports import load_reports
 from orchestrator.rounds.responses import build_round_responses
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.idempotency.handler import mark_no_store
-from orchestrator.web.media_types import json_response
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import RoundInPath, TaskInPath
 from orchestrator.web.services import ServicesDep
 

@@ -4,6 +4,9 @@ from http import HTTPStatus
 
 from fastapi import APIRouter, Response
 
+from collegium.web.keyset import Page
+from collegium.web.pagination import Listing, PagingDep
+from collegium.web.preconditions import entity_tag
 from contracts.api.base import ListPage
 from contracts.api.ledger import IntentResponse
 from contracts.api.tasks import ApprovalResponse, ImprovementResponse, TaskResponse
@@ -12,7 +15,6 @@ from orchestrator.chain.ports import RelayApproval, RelayRevocation
 from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.pagination import Page
 from orchestrator.common.versions import compute_task_version
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.tasks.responses import (
@@ -22,9 +24,7 @@ from orchestrator.tasks.responses import (
 )
 from orchestrator.web.access import permissions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import TaskInPath
-from orchestrator.web.preconditions import entity_tag
 from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/tasks", tags=["tasks"], route_class=AuthenticatedRoute)

@@ -1,1 +1,1 @@
-"""HTTP infrastructure: authorization, limits, timeouts, errors, pagination and OpenAPI."""
+"""The hub's HTTP infrastructure: authorization, idempotency, limits and timeouts."""

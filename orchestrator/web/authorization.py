@@ -10,18 +10,18 @@ from fastapi.concurrency import run_in_threadpool
 from fastapi.security import HTTPAuthorizationCredentials, HTTPBearer
 from starlette.types import Scope
 
-from orchestrator.common.errors import UnauthenticatedError
+from collegium.web.audit_context import set_audit_caller
+from collegium.web.body_limits import ANONYMOUS_BODY_LIMIT_BYTES
+from collegium.web.errors import UnauthenticatedError
+from collegium.web.media_types import JsonRequest, JsonRoute
+from collegium.web.preconditions import apply_etag
 from orchestrator.web.access import permissions
 from orchestrator.web.access.api_limits import Throttle
-from orchestrator.web.access.audit_context import set_audit_caller
 from orchestrator.web.access.concurrency_limiter import RequestSlots
 from orchestrator.web.access.principal import Principal
-from orchestrator.web.body_limits import ANONYMOUS_BODY_LIMIT_BYTES
 from orchestrator.web.connections import assign_to_account
 from orchestrator.web.idempotency.handler import handle_idempotently
 from orchestrator.web.idempotency.service import IdempotencyService
-from orchestrator.web.media_types import JsonRequest, JsonRoute
-from orchestrator.web.preconditions import apply_etag
 from orchestrator.web.queueing import run_in_slot
 from orchestrator.web.services import Services, get_services
 

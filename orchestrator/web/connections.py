@@ -21,12 +21,12 @@ from uvicorn.config import Config
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from uvicorn.server import ServerState
 
+from collegium.web.headers import DEFAULT_HEADERS
+from collegium.web.problems import problem_response
 from contracts.api.identity import Role
 from orchestrator.web.access.addresses import normalize_address
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.header_limits import HEADERS_LIMIT_BYTES, MAX_HEADERS, URL_LIMIT_BYTES
-from orchestrator.web.headers import DEFAULT_HEADERS
-from orchestrator.web.problems import problem_response
 from orchestrator.web.queueing import CONNECTION
 
 HEADER_TIMEOUT_S = 10.0

@@ -4,7 +4,7 @@ from http import HTTPStatus
 
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from orchestrator.web.problems import problem_response
+from collegium.web.problems import problem_response
 
 URL_LIMIT_BYTES = 1 << 13
 MAX_PARAMETERS = 64

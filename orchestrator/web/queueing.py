@@ -12,8 +12,8 @@ from typing import Any, Protocol, TypeVar
 from starlette.requests import ClientDisconnect
 from starlette.types import Scope
 
+from collegium.web.errors import ApiError
 from contracts.errors import ProtocolError
-from orchestrator.common.errors import OrchestratorError
 
 logger = logging.getLogger(__name__)
 
@@ -99,7 +99,7 @@ async def run_in_slot(
 def _log_error(task: Task[Any]) -> None:
     """Log an unexpected error of work whose request has already timed out."""
     error = None if task.cancelled() else task.exception()
-    if error is not None and not isinstance(error, (OrchestratorError, ProtocolError, ClientDisconnect)):
+    if error is not None and not isinstance(error, (ApiError, ProtocolError, ClientDisconnect)):
         logger.error("unexpected error, after the request's deadline", exc_info=error)
 
 

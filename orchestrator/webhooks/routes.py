@@ -6,12 +6,12 @@ from typing import Annotated
 from fastapi import APIRouter, Depends, Path
 from pydantic import ConfigDict, Field
 
+from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage
 from contracts.api.events import DeliveryResponse, WebhookResponse, WebhookSecretResponse
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.idempotency.handler import mark_no_store
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.services import ServicesDep
 from orchestrator.webhooks.service import WebhookService
 

@@ -14,10 +14,10 @@ from dataclasses import dataclass, field
 
 from sqlalchemy import Select, func, select
 
+from collegium.web.errors import NotFoundError, UnavailableError, UnprocessableError
+from collegium.web.keyset import NEWEST, Key, Page
 from contracts.api.events import DeliveryStatus
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotFoundError, UnavailableError, UnprocessableError
-from orchestrator.common.pagination import NEWEST, Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement

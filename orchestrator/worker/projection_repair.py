@@ -6,10 +6,10 @@ persistent, so an interrupted repair resumes where it stopped.
 
 from dataclasses import dataclass, replace
 
+from collegium.web.errors import ConflictError
 from orchestrator.chain.ports import Block, ChainError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.rows import first_difference
-from orchestrator.common.errors import ConflictError
 from orchestrator.database import Database
 from orchestrator.database.lease.service import LeasedDatabase, WorkerLease
 from orchestrator.worker.indexer import Indexer

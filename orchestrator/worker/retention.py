@@ -8,20 +8,20 @@ created. Every deletion is written to the audit log.
 import logging
 from dataclasses import dataclass
 
+from collegium.web.audit_context import AuditAction, AuditContext
+from collegium.web.correlation import new_correlation_id
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.service import mask_digest
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.common.correlation import new_correlation_id
 from orchestrator.composition import open_artifacts
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.settings import Settings
 from orchestrator.tasks.queries import SpecRepository
-from orchestrator.web.access.audit_context import AuditAction, AuditContext
 
 logger = logging.getLogger(__name__)
 

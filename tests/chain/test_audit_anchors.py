@@ -14,6 +14,7 @@ from collegium.chain.errors import ChainError
 from collegium.chain.safe_web3 import Account
 from collegium.cli.main import app
 from collegium.verify.anchors import read_anchors
+from collegium.web.audit_context import ANONYMOUS, NO_ROLE
 from contracts.api.ledger import IntentStatus
 from contracts.audit.log import AuditEntry, epoch_root
 from orchestrator.audit.anchoring import AuditAnchoring
@@ -23,7 +24,6 @@ from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import AnchorEpoch, ContractRevertError, OutboxRules
 from orchestrator.cli import audit as commands
 from orchestrator.database import SqlDatabase
-from orchestrator.web.access.audit_context import ANONYMOUS, NO_ROLE
 from tests.chain.anvil import RICH_KEYS, Anvil
 from tests.chain.world import World, wait_until
 from tests.support.databases import new_database, open_test_database

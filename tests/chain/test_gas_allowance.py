@@ -5,6 +5,7 @@ from pathlib import Path
 
 from eth_account import Account
 
+from collegium.web.errors import TooManyRequestsError
 from contracts.api.ledger import IntentStatus
 from contracts.protocol.messages import Rotation
 from orchestrator.artifacts.folder import FolderArtifactStore
@@ -14,7 +15,6 @@ from orchestrator.chain.outbox.service import OutboxProcessor
 from orchestrator.chain.ports import OutboxRules, RelayRotation
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import SystemClock
-from orchestrator.common.errors import TooManyRequestsError
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.web.access.api_limits import Throttle
 from orchestrator.worker.indexer import Indexer

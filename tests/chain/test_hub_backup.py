@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from collegium.web.errors import NotAllowedError
 from contracts.digests import sha256_digest
 from contracts.protocol.governance_actions import Admit, Dismiss
 from deploy.hub import restore
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.cli.server import audit_local_operation
 from orchestrator.common.clock import SystemClock
-from orchestrator.common.errors import NotAllowedError
 from orchestrator.composition import open_artifacts, open_database
 from orchestrator.identity.revocation import require_not_dismissed
 from orchestrator.identity.tables import PasskeyRecord, SessionRecord

@@ -23,6 +23,7 @@ from rich.console import Console
 from schemathesis.checks import not_a_server_error
 from schemathesis.specs.openapi import checks
 
+from collegium.machine.api.store import Scope
 from contracts.digests import file_digest
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Admit
@@ -33,8 +34,7 @@ from deploy.consortium.layout import RunLayout
 from deploy.demo import toy_data
 from deploy.demo.profile import TINY, InnerMode
 from deploy.demo.run import DemoHub, DemoOptions, DemoRun
-from deploy.network.api_store import Scope
-from deploy.network.node_setup import NodeOptions, set_up_node
+from deploy.node.setup import NodeOptions, set_up_node
 from tests.deploy.pages import Page
 from tests.support.operator_api import authorize
 from tests.support.tinyproxy import running_tinyproxy

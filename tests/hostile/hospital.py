@@ -9,7 +9,7 @@ from nvflare.fuel.flare_api.flare_api import new_secure_session
 
 from deploy.consortium.hospitals import HOSPITALS
 from deploy.demo.profile import NETWORK_NAMES
-from deploy.network.node_setup import ADMIN_KIT
+from deploy.node.setup import ADMIN_KIT
 from tests.hostile.attempts import AttemptLog
 from tests.hostile.target import Target
 from tests.support.federation import another_kit, own_listener

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from fastapi import FastAPI
 
 from collegium import __version__
+from collegium.web.audit_context import AuditAction, AuditContext, audit_as
 from contracts.api.identity import Role
 from contracts.api.status import EgressSummary, JobProgress, NetworkStatus
 from contracts.digests import ZERO_DIGEST
@@ -27,7 +28,6 @@ from orchestrator.identity.users import UserCreateRequest, UserService
 from orchestrator.rounds.comments.service import CommentRequest, CommentService
 from orchestrator.rounds.communication.tables import TrafficRecord
 from orchestrator.tasks.queries import SpecRepository
-from orchestrator.web.access.audit_context import AuditAction, AuditContext, audit_as
 from orchestrator.web.access.principal import Principal
 from orchestrator.web.services import Services
 from tests.support.dashboard_scenario import (

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from deploy.network.hospital_operations import Hospital
-from tests.integration.deploy.network import test_backup
+from tests.integration.collegium.machine import test_backup
 from tests.support.kind_data import Rows, write_rows
 from tests.support.node_settings import set_settings
 from tests.support.one_hospital import run_assignment
+from tier_local.hospital.operations import Hospital
 from tier_local.messages import JobKind, Meta
 from tier_local.provisioning.hospital import build_default_policy, write_policy
 from tier_local.runners.commands import read_spec

@@ -2,7 +2,7 @@
 
 import signal
 
-from deploy.network.inner_backend import LocalTierBackend
+from deploy.node.inner_backend import LocalTierBackend
 
 
 class LateProposer(LocalTierBackend):

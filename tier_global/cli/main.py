@@ -1,4 +1,4 @@
-"""`collegium node`: run and inspect a node. `deploy.network` adds the set-up commands."""
+"""`collegium node`: run and inspect a node. `deploy.node` adds the set-up commands."""
 
 from typing import Annotated
 

@@ -79,7 +79,7 @@ def run_node(config_file: Path | None, parts: Collection[NodePart], parent: int 
     ):
         commands["the status reporter"] = _node_command("report-status", config.file)
     if NodePart.API in parts and config.api is not None:
-        commands["the API"] = build_api_command("node", config.file)
+        commands["the API"] = build_api_command("deploy.node.api", config.file)
     if NodePart.SUPERNODE not in parts:
         if not commands:
             raise SetupError(

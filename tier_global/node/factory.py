@@ -28,7 +28,7 @@ from tier_global.signer.unix_socket import SocketSigner
 
 _SIGNED_FILE = "signed.sqlite"
 _DATABASE_FILE = "node.sqlite"
-_BUILTIN_BACKEND = "deploy.network.inner_backend:LocalTierBackend"
+_BUILTIN_BACKEND = "deploy.node.inner_backend:LocalTierBackend"
 RETRY_TIMEOUT_S = 15.0
 """How long to retry an unreachable RPC endpoint or signer before refusing the request."""
 

@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 
 from collegium.client.api import Client
+from collegium.machine.commands import translate_errors
+from collegium.machine.errors import MachineCommandError
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Admit
 from contracts.protocol.invite import Invite
@@ -11,8 +13,7 @@ from deploy.consortium.deployed.networks import NetworkNode
 from deploy.consortium.deployed.services import HubAddresses
 from deploy.consortium.deployed.supervisor import ConsortiumError, Supervisor
 from deploy.consortium.layout import RunLayout
-from deploy.network.machine import MachineCommandError, translate_errors
-from deploy.network.node_setup import NodeOptions, set_up_node
+from deploy.node.setup import NodeOptions, set_up_node
 
 INVITE_TTL_S = 3_600
 TIMEOUT_S = 120.0

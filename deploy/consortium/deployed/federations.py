@@ -7,13 +7,14 @@ between rounds.
 from collections.abc import Sequence
 from pathlib import Path
 
+from collegium.machine.commands import translate_errors
+from collegium.machine.errors import MachineCommandError
 from deploy.consortium.deployed.hosts import Hosts
 from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S
 from deploy.consortium.deployed.supervisor import ConsortiumError, Supervisor
 from deploy.consortium.hospitals import THREADS_PER_HOSPITAL, list_hospitals, pin_peers, policy_file
 from deploy.consortium.layout import RunLayout
-from deploy.network.machine import MachineCommandError, translate_errors
-from deploy.network.node_setup import CA_FOLDER, SERVER_KIT, certify
+from deploy.node.setup import CA_FOLDER, SERVER_KIT, certify
 from tier_local.provisioning import provision
 from tier_local.provisioning.hospital import init_hospital, prepare_kit, render_settings
 from tier_local.provisioning.kit import Kit

@@ -11,7 +11,7 @@ from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S, HubAddress
 from deploy.consortium.hospitals import THREADS_PER_HOSPITAL, list_hospitals, policy_file
 from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import InnerMode
-from deploy.network.node_setup import NodeOptions
+from deploy.node.setup import NodeOptions
 from tier_local.site.policy.schema import read_policy
 
 POISONING_BACKEND = "deploy.consortium.poison:PoisoningBackend"

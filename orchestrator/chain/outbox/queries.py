@@ -10,6 +10,7 @@ from sqlalchemy import cast as as_type
 from sqlalchemy.exc import IntegrityError
 
 from collegium.chain.transactions import Fees, SignedTransaction
+from collegium.web.errors import ConflictError
 from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.rules import (
     IN_FLIGHT,
@@ -22,7 +23,6 @@ from orchestrator.chain.outbox.rules import (
 )
 from orchestrator.chain.outbox.tables import IntentRow, TransactionRow
 from orchestrator.chain.ports import Call
-from orchestrator.common.errors import ConflictError
 from orchestrator.database import Repository
 
 _IN_FLIGHT = tuple(sorted(status.value for status in IN_FLIGHT))

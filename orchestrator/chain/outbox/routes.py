@@ -4,14 +4,14 @@ from typing import Annotated
 
 from fastapi import APIRouter, Path, Query
 
+from collegium.web.errors import NotFoundError
+from collegium.web.keyset import NEWEST, Page
+from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage
 from contracts.api.ledger import IntentResponse, IntentStatus
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import build_intent_response
-from orchestrator.common.errors import NotFoundError
-from orchestrator.common.pagination import NEWEST, Page
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import TaskInQuery
 from orchestrator.web.services import ServicesDep
 

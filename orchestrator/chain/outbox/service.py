@@ -9,6 +9,8 @@ from typing import cast
 from collegium.chain.errors import NonceUsedError
 from collegium.chain.transactions import Fees, SignedTransaction
 from collegium.system.clock import has_elapsed
+from collegium.web.correlation import correlation_id
+from collegium.web.errors import ConflictError
 from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.logs import describe_intents, log_context
 from orchestrator.chain.outbox.queries import OutboxRepository
@@ -37,8 +39,6 @@ from orchestrator.chain.ports import (
 )
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.common.correlation import correlation_id
-from orchestrator.common.errors import ConflictError
 from orchestrator.common.tracing import Attribute, span
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository

@@ -1,9 +1,9 @@
 """Projection lookups that raise NotFoundError, for use in request handlers."""
 
+from collegium.web.errors import NotFoundError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState, RoundState, TaskState
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotFoundError
 from orchestrator.database import UnitOfWork
 
 

@@ -9,6 +9,7 @@ from typing import Literal
 from sqlalchemy import delete, insert, select, update
 from sqlalchemy.orm import Session
 
+from collegium.web.keyset import Key
 from contracts.protocol.phase import Phase
 from orchestrator.chain.ports import Block
 from orchestrator.chain.projection.document_kinds import Label
@@ -29,7 +30,6 @@ from orchestrator.chain.projection.state import (
     build_key,
 )
 from orchestrator.chain.projection.tables import BLOCKS, CURSOR, PROJECTION_TABLES
-from orchestrator.common.pagination import Key
 from orchestrator.database import Repository
 
 KEPT_BLOCKS = 256

@@ -5,8 +5,8 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 from fastapi.responses import Response
 
+from collegium.web.errors import UnprocessableError
 from contracts.protocol.governance_actions import GovernanceActionFile
-from orchestrator.common.errors import UnprocessableError
 from orchestrator.dashboard.context import PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.governance.council.routes import ActionInPath

@@ -6,12 +6,12 @@ from fastapi import APIRouter, Query
 from fastapi.responses import Response
 from pydantic import TypeAdapter
 
+from collegium.web.errors import UnprocessableError
 from contracts.api.drafts import DraftPreview, DraftProblem, TaskDraft
 from contracts.api.statistics import DatasetStatistics
 from contracts.digests import Digest
 from contracts.protocol.deployment import Deployment
 from contracts.task.data import LANGUAGE_KINDS
-from orchestrator.common.errors import UnprocessableError
 from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import get_action_path

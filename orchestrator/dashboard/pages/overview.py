@@ -5,11 +5,11 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Query
 from fastapi.responses import Response
 
+from collegium.web.errors import UnavailableError
+from collegium.web.keyset import NEWEST, Page
 from contracts.api.ledger import IntentStatus
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import build_intent_response
-from orchestrator.common.errors import UnavailableError
-from orchestrator.common.pagination import NEWEST, Page
 from orchestrator.dashboard.assets import missing_vendor_files
 from orchestrator.dashboard.context import PageContextDep
 from orchestrator.dashboard.html_route import HtmlRoute

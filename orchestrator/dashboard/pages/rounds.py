@@ -5,10 +5,10 @@ from typing import Literal
 from fastapi import APIRouter
 from fastapi.responses import Response
 
+from collegium.web.errors import NotFoundError
 from contracts.protocol.governance_actions import VoidRound, Waive
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_round
-from orchestrator.common.errors import NotFoundError
 from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import get_action_path

@@ -6,6 +6,8 @@ from typing import Annotated, Any
 from fastapi import APIRouter, Query
 from fastapi.responses import Response
 
+from collegium.web.errors import ApiError
+from collegium.web.keyset import NEWEST
 from contracts.api.models import EvaluationResponse
 from contracts.api.tasks import TaskResponse
 from contracts.audit.evidence import MEDIA_TYPE
@@ -16,8 +18,6 @@ from contracts.task.example import example_parts
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.service import ArtifactService
 from orchestrator.chain.projection.lookups import require_task
-from orchestrator.common.errors import OrchestratorError
-from orchestrator.common.pagination import NEWEST
 from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import get_action_path
@@ -160,7 +160,7 @@ def load_spec_context(ctx: PageContext, task: TaskResponse) -> dict[str, Any]:
     spec: TaskSpec | None
     try:
         spec = load_spec(ctx.services[ArtifactService].store, task.spec_digest)
-    except (OrchestratorError, ProtocolError):
+    except (ApiError, ProtocolError):
         spec = None
     return {"spec": spec, "example": example_parts(spec.data, spec.example) if spec and spec.example else ()}
 

@@ -15,8 +15,8 @@ from typing import Any, TypeVar, cast
 from sqlalchemy import select
 
 from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, describe_clock_skew
+from collegium.web.errors import ApiError
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import OrchestratorError
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.database.lease.tables import ONLY_ROW, Lease
 
@@ -27,7 +27,7 @@ _FENCE = select(Lease.__table__.c.fence)
 Port = TypeVar("Port")
 
 
-class LeaseLostError(OrchestratorError):
+class LeaseLostError(ApiError):
     """Another worker has taken the lease."""
 
     code = "lease_lost"

@@ -1,5 +1,6 @@
 """Checks whether the contracts would accept a governance action, before anyone is asked to sign it."""
 
+from collegium.web.errors import ConflictError, NotFoundError
 from contracts.protocol.governance_actions import (
     Admit,
     Cancel,
@@ -14,7 +15,6 @@ from contracts.protocol.governance_actions import (
 from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.lookups import require_node, require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.errors import ConflictError, NotFoundError
 from orchestrator.database import UnitOfWork
 
 

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Path, Query
 from pydantic import Field, TypeAdapter, field_validator
 
+from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage
 from contracts.api.council import CouncilResponse, GovernanceActionResponse
 from contracts.digests import Digest
@@ -15,7 +16,6 @@ from contracts.protocol.messages import Address
 from orchestrator.governance.council.service import GovernanceActionService, load_actions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1", tags=["council"], route_class=AuthenticatedRoute)

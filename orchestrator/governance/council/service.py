@@ -4,6 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
+from collegium.web.errors import ConflictError, NotAllowedError, NotFoundError, UnavailableError
+from collegium.web.keyset import NEWEST, Key, Page
 from contracts.api.council import CouncilResponse, GovernanceActionResponse
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import (
@@ -31,14 +33,7 @@ from orchestrator.chain.projection.state import CouncilState
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import (
-    BadSignatureError,
-    ConflictError,
-    NotAllowedError,
-    NotFoundError,
-    UnavailableError,
-)
-from orchestrator.common.pagination import NEWEST, Key, Page
+from orchestrator.common.errors import BadSignatureError
 from orchestrator.common.versions import check_version, compute_task_version
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository

@@ -4,6 +4,7 @@ from http import HTTPStatus
 
 from fastapi import APIRouter
 
+from collegium.web.preconditions import ExpectedVersions
 from contracts.api.base import Name
 from contracts.api.council import GovernanceActionResponse
 from contracts.protocol.governance_actions import Cancel, Pause, Unpause
@@ -12,7 +13,6 @@ from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
 from orchestrator.web.paths import TaskInPath
-from orchestrator.web.preconditions import ExpectedVersions
 from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/tasks", tags=["tasks"], route_class=AuthenticatedRoute)

@@ -5,17 +5,17 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, Path
 
+from collegium.web.keyset import Page
+from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage
 from contracts.api.council import GovernanceActionResponse
 from contracts.api.drafts import DraftPreview, TaskDraft, TaskTemplateResponse
 from contracts.api.statistics import DatasetStatistics, StatisticsResponse
 from contracts.digests import Digest
-from orchestrator.common.pagination import Page
 from orchestrator.governance.drafts.service import DraftService
 from orchestrator.governance.members.policies import require_operator
 from orchestrator.tasks.queries import SpecRepository
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import NodeInPath, TaskInPath
 from orchestrator.web.services import ServicesDep
 

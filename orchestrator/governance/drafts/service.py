@@ -5,6 +5,13 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
+from collegium.web.errors import (
+    ConflictError,
+    NotFoundError,
+    TooLargeError,
+    UnavailableError,
+    UnprocessableError,
+)
 from contracts.api.council import GovernanceActionResponse
 from contracts.api.drafts import DraftPreview, ExamplePart, TaskDraft, TaskTemplateResponse
 from contracts.api.statistics import DatasetStatistics, StatisticsResponse
@@ -24,13 +31,6 @@ from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.chain.projection.lookups import chain_time_unix_s, require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.errors import (
-    ConflictError,
-    NotFoundError,
-    TooLargeError,
-    UnavailableError,
-    UnprocessableError,
-)
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.governance.council.queries import GovernanceActionRepository
 from orchestrator.governance.council.service import GovernanceActionService

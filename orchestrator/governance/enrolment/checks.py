@@ -4,16 +4,16 @@ An invite can be used for one statement. The statement is stored as signed and n
 network needs a new invite.
 """
 
-from contracts.api.enrolment import EnrolmentResponse
-from contracts.digests import ZERO_DIGEST
-from contracts.protocol.messages import Domain, Enrolment
-from orchestrator.chain.rules import SignatureClaim, require_signed
-from orchestrator.common.errors import (
+from collegium.web.errors import (
     ConflictError,
     NotAllowedError,
     UnauthenticatedError,
     UnprocessableError,
 )
+from contracts.api.enrolment import EnrolmentResponse
+from contracts.digests import ZERO_DIGEST
+from contracts.protocol.messages import Domain, Enrolment
+from orchestrator.chain.rules import SignatureClaim, require_signed
 from orchestrator.governance.enrolment.tables import InviteRecord
 
 

@@ -6,6 +6,7 @@ from typing import Annotated
 from fastapi import APIRouter, Depends, Path
 from pydantic import Field
 
+from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage, StrictInteger
 from contracts.api.enrolment import EnrolmentDecisionResponse, EnrolmentResponse, InviteResponse
 from contracts.protocol.messages import Enrolment, NetworkName, Signature
@@ -13,7 +14,6 @@ from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller, OpenRoute
 from orchestrator.web.bodies import Body, NoNullBytes
 from orchestrator.web.idempotency.handler import mark_no_store
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/enrolments", tags=["enrolment"], route_class=AuthenticatedRoute)

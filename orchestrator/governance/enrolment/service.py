@@ -7,6 +7,9 @@ from dataclasses import dataclass
 
 from sqlalchemy import select
 
+from collegium.web.audit_context import set_audit_caller
+from collegium.web.errors import ConflictError, NotFoundError, UnprocessableError
+from collegium.web.keyset import Key, Page
 from contracts.api.enrolment import (
     EnrolmentDecisionResponse,
     EnrolmentResponse,
@@ -19,8 +22,6 @@ from contracts.protocol.messages import Enrolment
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import ConflictError, NotFoundError, UnprocessableError
-from orchestrator.common.pagination import Key, Page
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
@@ -29,7 +30,6 @@ from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.enrolment.checks import check_invite, check_statement
 from orchestrator.governance.enrolment.tables import EnrolmentRecord, InviteRecord
 from orchestrator.identity.revocation import collect_issuers
-from orchestrator.web.access.audit_context import set_audit_caller
 from orchestrator.web.access.principal import Principal
 
 _PREFIX = "collegium_invite_"

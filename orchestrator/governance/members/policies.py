@@ -11,12 +11,12 @@ from typing import Any
 import rfc8785
 from sqlalchemy import delete, select
 
+from collegium.web.errors import NotAllowedError, NotFoundError, UnprocessableError
+from collegium.web.keyset import Key, Page
 from contracts.digests import sha256_digest
 from orchestrator.chain.projection.lookups import require_node
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotAllowedError, NotFoundError, UnprocessableError
-from orchestrator.common.pagination import Key, Page
 from orchestrator.common.versions import check_version
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository

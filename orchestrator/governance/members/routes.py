@@ -6,6 +6,8 @@ from typing import Annotated
 from fastapi import APIRouter
 from pydantic import Field
 
+from collegium.web.keyset import Page
+from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage, Name, StrictInteger
 from contracts.api.council import GovernanceActionResponse
 from contracts.api.ledger import IntentResponse
@@ -18,14 +20,12 @@ from orchestrator.chain.ports import RelayRotation
 from orchestrator.chain.projection.lookups import require_node
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.pagination import Page
 from orchestrator.governance.council.service import GovernanceActionService
 from orchestrator.governance.members.responses import build_node_response
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.web.access import permissions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import NodeInPath
 from orchestrator.web.services import ServicesDep
 

@@ -6,13 +6,13 @@ from dataclasses import dataclass
 from sqlalchemy import case, select
 
 import collegium
+from collegium.web.errors import NotFoundError
 from contracts.api.nodes import NetworkStatusResponse, PrivacySpentResponse, SiteEgressResponse, SiteResponse
 from contracts.api.status import EgressSummary, NetworkStatus, TaskEgress, derive_site_state
 from contracts.versions import are_compatible
 from orchestrator.chain.projection.lookups import require_node, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotFoundError
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement

@@ -4,19 +4,19 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, Path, Response
 
+from collegium.web.keyset import Page
+from collegium.web.pagination import Listing, PagingDep
+from collegium.web.preconditions import ExpectedVersions, entity_tag
 from contracts.api.base import ListPage, Name
 from contracts.api.nodes import NetworkStatusResponse, PolicyResponse, SiteEgressResponse
 from contracts.api.status import EgressSummary, NetworkStatus
 from orchestrator.chain.projection.lookups import require_node
-from orchestrator.common.pagination import Page
 from orchestrator.governance.members.policies import PolicyService
 from orchestrator.governance.members.status import NO_STATUS, StatusService, load_egress, load_statuses
 from orchestrator.web.access import permissions
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import NodeInPath
-from orchestrator.web.preconditions import ExpectedVersions, entity_tag
 from orchestrator.web.services import ServicesDep
 
 router = APIRouter(prefix="/v1/nodes/{node}", tags=["sites and policies"], route_class=AuthenticatedRoute)

@@ -7,10 +7,11 @@ from fastapi import APIRouter, Path
 from pydantic import Field, model_validator
 from sqlalchemy import select
 
+from collegium.web.keyset import Page
+from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage, NonNegativeInt, StrictInteger
 from contracts.api.nodes import PrivacySpentResponse
 from contracts.api.withdrawals import Remedy, WithdrawalResponse
-from orchestrator.common.pagination import Page
 from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.governance.members.tables import Withdrawal
 from orchestrator.governance.members.withdrawals import (
@@ -20,7 +21,6 @@ from orchestrator.governance.members.withdrawals import (
 )
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.bodies import Body, NoNullBytes
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import NodeInPath, TaskInPath
 from orchestrator.web.services import ServicesDep
 

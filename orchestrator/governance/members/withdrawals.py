@@ -9,12 +9,12 @@ from functools import cache, partial
 
 from sqlalchemy import select
 
+from collegium.web.errors import ConflictError, NotFoundError, UnprocessableError
 from contracts.api.lineage import find_descendants
 from contracts.api.withdrawals import ModelRef, Remedy, WithdrawalResponse
 from orchestrator.chain.projection.lookups import require_round, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import ConflictError, NotFoundError, UnprocessableError
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from sqlalchemy import select
 
+from collegium.web.errors import NotFoundError
 from contracts.audit.evidence import Index, ListedAnchor, stream_bundle
 from contracts.protocol.deployment import Deployment
 from orchestrator.artifacts.ports import ArtifactStore
@@ -13,7 +14,6 @@ from orchestrator.audit.tables import AuditEpoch
 from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import TaskState
-from orchestrator.common.errors import NotFoundError
 from orchestrator.database import Database
 
 _ROUNDS_AT_A_TIME = 50

@@ -2,13 +2,13 @@
 
 from functools import cached_property
 
+from collegium.web.errors import NotFoundError
 from contracts.api.nodes import NodeResponse
 from contracts.api.rounds import RoundResponse
 from contracts.api.tasks import TaskResponse
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import NotFoundError
 from orchestrator.database import UnitOfWork
 from orchestrator.governance.members.responses import build_node_response
 from orchestrator.rounds.responses import build_round_response

@@ -2,14 +2,14 @@
 
 from fastapi import APIRouter
 
+from collegium.web.keyset import Page
+from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage
 from contracts.api.rounds import ProgressResponse
 from orchestrator.chain.projection.lookups import require_round
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.pagination import Page
 from orchestrator.reports.progress.estimates import EARLIER_ROUNDS, load_progress
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.pagination import Listing, PagingDep
 from orchestrator.web.paths import RoundInPath, TaskInPath
 from orchestrator.web.services import ServicesDep
 

@@ -6,6 +6,7 @@ from fastapi import APIRouter, Path
 from pydantic import Field, field_validator
 from sqlalchemy import delete
 
+from collegium.web.errors import NotAllowedError
 from contracts.api.absences import AbsenceList, WorkingPhase
 from contracts.api.base import NonNegativeInt
 from contracts.protocol.absence import AbsenceReason
@@ -13,7 +14,6 @@ from contracts.protocol.messages import Address
 from contracts.protocol.phase import Phase
 from orchestrator.chain.projection.lookups import require_round
 from orchestrator.chain.projection.state import RoundState
-from orchestrator.common.errors import NotAllowedError
 from orchestrator.database import UnitOfWork
 from orchestrator.rounds.absences.responses import build_absences, load_absence_notes
 from orchestrator.rounds.absences.tables import AbsenceNote

@@ -7,12 +7,12 @@ from typing import Annotated
 from pydantic import Field
 from sqlalchemy import select, tuple_
 
+from collegium.web.errors import ConflictError, NotFoundError
 from contracts.api.comments import CommentKind, CommentResponse
 from contracts.protocol.settlement import Fault
 from orchestrator.chain.projection.lookups import require_node, require_task
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import ConflictError, NotFoundError
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement

@@ -5,6 +5,7 @@ from typing import get_args
 
 from sqlalchemy import Double, cast, func, select
 
+from collegium.web.errors import NotAllowedError
 from contracts.api.communication import (
     CommunicationResponse,
     NetworkTrafficResponse,
@@ -13,7 +14,6 @@ from contracts.api.communication import (
 )
 from contracts.traffic import Activity, Communication, Tier
 from orchestrator.chain.projection.state import RoundState
-from orchestrator.common.errors import NotAllowedError
 from orchestrator.database import UnitOfWork
 from orchestrator.rounds.communication.tables import TrafficRecord
 

@@ -5,6 +5,7 @@ from http import HTTPStatus
 
 from fastapi import APIRouter, Response
 
+from collegium.web.media_types import json_response
 from contracts.api.ledger import IntentResponse
 from orchestrator.chain.outbox.rules import build_intent_response
 from orchestrator.chain.ports import (
@@ -17,7 +18,6 @@ from orchestrator.chain.ports import (
 )
 from orchestrator.rounds.messages.service import MessageService
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
-from orchestrator.web.media_types import json_response
 from orchestrator.web.paths import RoundInPath, TaskInPath
 from orchestrator.web.services import Services, ServicesDep
 

@@ -1,5 +1,6 @@
 """Pure checks of nodes' messages. They mirror the contracts' checks, but give better error messages."""
 
+from collegium.web import errors
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import (
@@ -24,7 +25,6 @@ from orchestrator.chain.ports import (
 )
 from orchestrator.chain.projection.state import NodeState, RoundState, TaskState
 from orchestrator.chain.rules import SignatureClaim, require_signed
-from orchestrator.common import errors
 
 _PHASE_OF: dict[type, Phase] = {
     Proposal: Phase.TRAINING,

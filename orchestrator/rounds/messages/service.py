@@ -5,6 +5,7 @@ from contextvars import Context, copy_context
 from dataclasses import dataclass
 from functools import cached_property
 
+from collegium.web import errors
 from contracts.api.ledger import IntentStatus
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
@@ -29,7 +30,6 @@ from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState, RoundState
 from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
-from orchestrator.common import errors
 from orchestrator.common.batcher import Batcher
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
@@ -143,7 +143,7 @@ class MessageService:
                 else:
                     self._check(unit, request, nodes.get(request.call.message.node))
                     outcomes.append(None)
-            except (errors.OrchestratorError, ProtocolError) as error:
+            except (errors.ApiError, ProtocolError) as error:
                 outcomes.append(error)
         return outcomes
 

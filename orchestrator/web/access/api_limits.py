@@ -8,8 +8,8 @@ address that sends many are delayed.
 import math
 from dataclasses import dataclass
 
+from collegium.web.errors import TooManyRequestsError
 from contracts.api.identity import Role
-from orchestrator.common.errors import TooManyRequestsError
 from orchestrator.web.access.addresses import normalize_address
 from orchestrator.web.access.permissions import REVOCATION_OPERATIONS
 from orchestrator.web.access.principal import ROLES, Principal

@@ -4,8 +4,8 @@ Creating a route without an entry fails. Tests call every operation as every rol
 the documentation.
 """
 
+from collegium.web.errors import NotAllowedError
 from contracts.api.identity import Role
-from orchestrator.common.errors import NotAllowedError
 from orchestrator.web.access.principal import ROLES, Principal
 
 _ALL: tuple[Role, ...] = ROLES

@@ -11,10 +11,10 @@ from collections.abc import Awaitable, Callable
 from fastapi import Request, Response
 from fastapi.concurrency import run_in_threadpool
 
-from orchestrator.common.errors import UnprocessableError
-from orchestrator.web.headers import IDEMPOTENCY_KEY_HEADER, IDEMPOTENCY_KEY_PATTERN
+from collegium.web.errors import UnprocessableError
+from collegium.web.headers import IDEMPOTENCY_KEY_HEADER, IDEMPOTENCY_KEY_PATTERN
+from collegium.web.problems import to_problem_response
 from orchestrator.web.idempotency.service import IdempotencyService
-from orchestrator.web.problems import to_problem_response
 
 REPLAYED_HEADER = "Idempotency-Replayed"
 _NO_STORE = "no-store"

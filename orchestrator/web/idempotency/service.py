@@ -6,10 +6,10 @@ from hashlib import sha256
 
 from sqlalchemy import delete
 
+from collegium.web.audit_context import get_quota_account
+from collegium.web.errors import ConflictError, TooManyRequestsError, UnprocessableError
 from orchestrator.common.clock import Clock
-from orchestrator.common.errors import ConflictError, TooManyRequestsError, UnprocessableError
 from orchestrator.database import Database
-from orchestrator.web.access.audit_context import get_quota_account
 from orchestrator.web.idempotency.tables import IdempotencyRecord
 
 RETENTION_S = 24 * 3600

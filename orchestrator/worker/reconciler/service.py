@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
+from collegium.web.correlation import new_correlation_id
 from contracts.protocol.phase import Phase
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import is_retry_due
@@ -10,7 +11,6 @@ from orchestrator.chain.ports import ChainReader, Claim
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import RoundState, TaskState
 from orchestrator.common.clock import Clock
-from orchestrator.common.correlation import new_correlation_id
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.rounds.flower.coordinators import needs_coordinator
 from orchestrator.rounds.flower.tables import FlowerRunRecord, list_round_runs

@@ -99,7 +99,7 @@ def test_simulating_hospitals_without_the_extra_names_the_extra(dist: Path, tmp_
     (tmp_path / "check.py").write_text(
         "from pathlib import Path\n"
         "from contracts.task import TaskSpec\n"
-        "from deploy.network.inner_backend import LocalTierBackend\n"
+        "from deploy.node.inner_backend import LocalTierBackend\n"
         "backend = LocalTierBackend(Path('network.json'))\n"
         "backend.preload()\n"
         "print(backend.checks(TaskSpec.parse(Path('task.json').read_bytes()), Path(), must_run=False))\n"

@@ -12,12 +12,12 @@ from typing import Any
 import httpx
 import pytest
 
+from collegium.web.body_limits import BODY_LIMIT_BYTES
 from contracts.aggregation.spec import TrimmedMean
 from contracts.digests import sha256_digest
 from orchestrator.artifacts.uploads import Uploads
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.events.feed import EventFeed
-from orchestrator.web.body_limits import BODY_LIMIT_BYTES
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import ARTIFACT_LIMIT_BYTES, DEPLOYMENT, DOMAIN, Rig
 from tests.support.orchestrator_rig import (

@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 from fastapi.testclient import TestClient
 
+from collegium.web.headers import DEFAULT_HEADERS
 from orchestrator.app import create_app
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.options import AppOptions
 from orchestrator.production_checks import find_insecure_settings
 from orchestrator.settings import Settings, SettingsError
-from orchestrator.web.headers import DEFAULT_HEADERS
 from tests.support.orchestrator_double_rig import DEPLOYMENT, Rig
 
 WEBHOOK_KEY = "0f1e2d3c4b5a69788796a5b4c3d2e1f00112233445566778899aabbccddeeff0"

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
+from collegium.web.errors import UnprocessableError
 from contracts.digests import sha256_digest
 from orchestrator.artifacts.receiving import MAX_UNFINISHED_UPLOADS
 from orchestrator.audit import usage
-from orchestrator.common.errors import UnprocessableError
 from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.governance.members import policies

@@ -6,13 +6,13 @@ import pytest
 import torch
 from transformers import AutoConfig, AutoModelForCausalLM
 
-from deploy.network.units import render_hospital_units
 from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.devices import ADAPTERS, make_hospital, run_doctor, train_on
 from tests.support.one_hospital import make_task, run_assignment
 from tier_local import devices
 from tier_local.devices import AttnImplementation
 from tier_local.errors import DeviceUnavailableError, InvalidInputError
+from tier_local.hospital.units import render_hospital_units
 from tier_local.messages import decode_refusal_rule, decode_reply
 from tier_local.models.language_model import load_model
 from tier_local.rules import Rule

@@ -6,7 +6,7 @@ Why: an admin client searches the whole tree below its working directory for tha
 and whoever plants one can name code to import. The first login also imports aiohttp and gRPC, which each of a
 node's forks would do again.
 
-Tests: `tests/integration/deploy/network/test_inner_backend.py`.
+Tests: `tests/integration/deploy/node/test_inner_backend.py`.
 """
 
 from importlib import import_module

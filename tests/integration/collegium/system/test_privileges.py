@@ -26,6 +26,7 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.cli.main import app
 from collegium.cli.output import CommandError
 from collegium.http.ca_bundle import CA_VARIABLE, CaBundleError, load_ssl_context
+from collegium.machine import commands as machine
 from collegium.system import privileges
 from collegium.system.privileges import (
     UnsafePathError,
@@ -34,12 +35,13 @@ from collegium.system.privileges import (
     require_root_only,
     switch_to_owner,
 )
+from collegium.system.setup import SystemSetupError, render_paths_directive
 from collegium.verify.artifact_source import open_source
 from collegium.verify.errors import ArtifactSourceError
 from contracts.digests import sha256_digest
 from deploy.hub import backup, database_dump, folders
-from deploy.network import machine, node_setup, units
-from deploy.system import SystemSetupError, render_paths_directive
+from deploy.node import setup as node_setup
+from deploy.node import units
 from orchestrator.cli import inputs
 from orchestrator.cli.client import open_hub
 from orchestrator.cli.system_users import find_service_user

@@ -17,7 +17,7 @@ from deploy.consortium.deployed.supervisor import DaemonExitedError, Supervisor
 from deploy.consortium.hospitals import HOSPITALS, write_policies
 from deploy.consortium.layout import RunLayout
 from deploy.demo import toy_data
-from deploy.network.node_setup import CA_FOLDER, SERVER_KIT
+from deploy.node.setup import CA_FOLDER, SERVER_KIT
 from tests.support.local_world import COMMAND
 from tests.support.node_settings import set_settings
 from tests.unit.tier_global.node.test_node_files import CONFIG

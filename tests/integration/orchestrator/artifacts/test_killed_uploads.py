@@ -13,6 +13,8 @@ from unittest import mock
 
 import pytest
 
+from collegium.web.audit_context import AuditAction, AuditContext, audit_as
+from collegium.web.errors import NotFoundError
 from contracts.digests import sha256_digest
 from orchestrator.artifacts import folder as folder_module
 from orchestrator.artifacts import receiving
@@ -24,10 +26,8 @@ from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.service import AuditedDatabase, mask_digest
 from orchestrator.chain.ports import Block
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.errors import NotFoundError
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.identity.tokens import TokenService
-from orchestrator.web.access.audit_context import AuditAction, AuditContext, audit_as
 from orchestrator.web.access.principal import Principal
 from orchestrator.worker.retention import PARTIAL_UPLOAD_RETENTION_S, RetentionService
 from tests.support.databases import Databases, open_test_database

@@ -11,6 +11,7 @@ from threading import Event
 
 import pytest
 
+from collegium.web.errors import ConflictError, NotFoundError, TooLargeError, UnavailableError
 from contracts.digests import sha256_digest
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.artifacts.bucket import BucketArtifactStore
@@ -24,13 +25,7 @@ from orchestrator.artifacts.ports import (
     UploadRange,
 )
 from orchestrator.artifacts.space import Space
-from orchestrator.common.errors import (
-    ConflictError,
-    DigestMismatchError,
-    NotFoundError,
-    TooLargeError,
-    UnavailableError,
-)
+from orchestrator.common.errors import DigestMismatchError
 from tests.support.s3 import SECRET, S3Server
 
 LIMIT_BYTES = 1_000_000

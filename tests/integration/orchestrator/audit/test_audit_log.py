@@ -14,6 +14,8 @@ from fastapi.testclient import TestClient
 from sqlalchemy import delete
 from sqlalchemy.exc import IntegrityError
 
+from collegium.web.audit_context import ANONYMOUS, NO_ROLE, AuditAction, AuditContext
+from collegium.web.pagination import Listing
 from contracts.audit.log import AuditEntry, AuditRow
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from orchestrator.audit.queries import AuditFilter, AuditRepository
@@ -29,8 +31,6 @@ from orchestrator.events.queries import StreamRepository
 from orchestrator.events.rules import Announcement
 from orchestrator.identity.tables import SessionRecord, TokenRecord
 from orchestrator.identity.tokens import TokenService
-from orchestrator.web.access.audit_context import ANONYMOUS, NO_ROLE, AuditAction, AuditContext
-from orchestrator.web.pagination import Listing
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import DOMAIN, Rig, confirm_link
 from tests.support.orchestrator_rig import BY_ADDRESS, INITIAL_ADAPTER, NETWORKS

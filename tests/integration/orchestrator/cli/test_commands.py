@@ -19,7 +19,7 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.cli.main import app
 from collegium.client.errors import HubRejectedError
 from contracts.digests import sha256_digest
-from deploy.network.node_operations import Node
+from deploy.node.operations import Node
 from orchestrator.events.feed import EventFeed
 from orchestrator.identity.node_sign_in import NodeSignInService
 from orchestrator.identity.sessions import SessionService

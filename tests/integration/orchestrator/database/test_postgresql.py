@@ -14,6 +14,7 @@ import pytest
 from sqlalchemy import Engine, text
 
 from collegium.system.retry import call_with_retry
+from collegium.web.audit_context import build_local_context
 from contracts.audit.integrity import check_log
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.audit.queries import AuditRepository
@@ -22,7 +23,6 @@ from orchestrator.database import SqlDatabase, connect_database
 from orchestrator.database.engine import open_engine
 from orchestrator.database.postgresql_timeout import TimeoutConnection
 from orchestrator.migrations.migrate import migrate
-from orchestrator.web.access.audit_context import build_local_context
 from tests.support.databases import PostgresqlDatabases
 from tests.support.postgresql import SUPERUSER, PostgresqlServer
 from tests.support.postgresql_pool import DatabasePool

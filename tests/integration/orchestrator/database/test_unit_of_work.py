@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from collegium.web.errors import ConflictError
 from contracts.protocol.settlement import Fault
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import Advance, RequestRound
@@ -20,7 +21,7 @@ from orchestrator.chain.projection.state import (
     TaskState,
     TreasuryState,
 )
-from orchestrator.common.errors import ConflictError, DatabaseUnavailableError
+from orchestrator.common.errors import DatabaseUnavailableError
 from orchestrator.database import SqlDatabase, connect_database, engine, write_lock
 from orchestrator.database.engine import open_engine, with_write_lock
 from orchestrator.events.queries import StreamRepository

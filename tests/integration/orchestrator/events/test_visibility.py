@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from collegium.web.errors import TooManyRequestsError
 from orchestrator.artifacts import downloads
-from orchestrator.common.errors import TooManyRequestsError
 from orchestrator.events import feed as feed_module
 from orchestrator.events.feed import EventFeed
 from orchestrator.events.queries import StreamRepository

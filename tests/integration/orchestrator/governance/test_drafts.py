@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from collegium import HubRejectedError
+from collegium.web.errors import UnavailableError
 from contracts.adapter.manifest import MOMENTUM_PREFIX
 from contracts.api.statistics import DatasetStatistics
 from contracts.digests import sha256_digest
@@ -15,7 +16,6 @@ from contracts.task import TaskSpec
 from contracts.task.parent import read_parent
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.errors import UnavailableError
 from orchestrator.governance.drafts import service
 from orchestrator.governance.members.tables import Withdrawal
 from orchestrator.governance.members.withdrawals import list_related_withdrawals

@@ -21,7 +21,7 @@ from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import Domain, Enrolment
 from deploy.consortium.deployed.ports import reserve_port
-from deploy.network.node_cli import app as node_app
+from deploy.node.cli import app as node_app
 from orchestrator.governance.enrolment.service import invite_digest
 from tests.support.databases import Databases, all_rows
 from tests.support.node_settings import set_settings
@@ -294,7 +294,7 @@ def test_enrolment_through_the_hub_and_node_commands(
     for name, value in {"PUBLIC_URL": hub_url, "DEPLOYMENT_FILE": tmp_path / "deployment.json"}.items():
         monkeypatch.setenv(f"COLLEGIUM_{name}", str(value))
     # The chain is a double without an endpoint.
-    monkeypatch.setattr("deploy.network.node_setup.describe_council", lambda *_: "the council")
+    monkeypatch.setattr("deploy.node.setup.describe_council", lambda *_: "the council")
     node, invite_file = tmp_path / "node", tmp_path / "invite"
     invited = run_hub_command(
         hub_url, rig, tmp_path, "invite", "--name", "aurora", "--group", "1", "--out", str(invite_file)

@@ -9,9 +9,9 @@ from fastapi.testclient import TestClient
 from typer.testing import CliRunner
 
 from collegium.cli.main import app
+from collegium.web.errors import NotAllowedError, UnauthenticatedError
 from contracts.protocol.governance_actions import Admit, Dismiss
 from contracts.protocol.messages import Rotation
-from orchestrator.common.errors import NotAllowedError, UnauthenticatedError
 from orchestrator.composition import WebhookConfig
 from orchestrator.governance.enrolment.service import EnrolmentService
 from orchestrator.governance.enrolment.tables import InviteRecord

@@ -19,10 +19,10 @@ from fastapi.testclient import TestClient
 from joserfc import jwt
 from joserfc.jwk import RSAKey
 
+from collegium.web.errors import ApiError, UnauthenticatedError, UnavailableError
 from orchestrator.app import create_app
 from orchestrator.artifacts.folder import FolderArtifactStore
 from orchestrator.common.clock import SystemClock
-from orchestrator.common.errors import OrchestratorError, UnauthenticatedError, UnavailableError
 from orchestrator.dashboard.html_route import SESSION_COOKIE
 from orchestrator.dashboard.single_sign_on import ATTEMPT_COOKIE
 from orchestrator.identity.oidc import OidcProvider
@@ -330,7 +330,7 @@ def test_honest_fake_provider_is_accepted() -> None:
     ],
 )
 def test_tampered_provider_response_is_rejected(
-    lie: Callable[[FakeProvider], None], error: type[OrchestratorError]
+    lie: Callable[[FakeProvider], None], error: type[ApiError]
 ) -> None:
     with fake_issuer(lie) as url, pytest.raises(error):
         finish(url)

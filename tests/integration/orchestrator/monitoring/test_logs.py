@@ -14,11 +14,11 @@ from pathlib import Path
 import httpx
 import pytest
 
+from collegium.web.correlation import correlation_id, set_correlation_id
 from contracts.api.ledger import IntentStatus
 from deploy.consortium.deployed.ports import reserve_port
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import RequestRound
-from orchestrator.common.correlation import correlation_id, set_correlation_id
 from orchestrator.database import connect_database
 from orchestrator.identity.tokens import TokenService
 from orchestrator.monitoring import request_metrics

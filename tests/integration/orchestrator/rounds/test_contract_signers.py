@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from collegium.chain.safe_web3 import Account
+from collegium.web.errors import TooManyRequestsError, UnavailableError
 from contracts.digests import format_digest
 from contracts.protocol.governance_actions import Admit, CreateTask
 from contracts.protocol.messages import Approval, Enrolment, Rotation
@@ -20,7 +21,6 @@ from orchestrator.chain.ports import ChainError
 from orchestrator.chain.rules import ContractSigners, SignatureClaim, UnprovenSignatureError
 from orchestrator.chain.signatures import MAX_CONCURRENT_CHECKS, SignatureService
 from orchestrator.chain.signers import RpcContractSigners
-from orchestrator.common.errors import TooManyRequestsError, UnavailableError
 from orchestrator.governance.enrolment.service import invite_digest
 from orchestrator.options import AppOptions
 from orchestrator.web.access.api_limits import ANONYMOUS_SHARES, Limits, Throttle

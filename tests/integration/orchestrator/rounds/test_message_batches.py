@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from collegium.web.audit_context import AuditAction, AuditContext, audit_as
+from collegium.web.errors import ConflictError, NotAllowedError
 from contracts.api.ledger import IntentStatus
 from contracts.protocol.messages import Commit
 from orchestrator.audit.queries import AuditFilter
@@ -15,9 +17,8 @@ from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.outbox.rules import Intent
 from orchestrator.chain.ports import RelayCommit
 from orchestrator.chain.projection.queries import ProjectionRepository
-from orchestrator.common.errors import BadSignatureError, ConflictError, NotAllowedError
+from orchestrator.common.errors import BadSignatureError
 from orchestrator.rounds.messages.service import MessageService
-from orchestrator.web.access.audit_context import AuditAction, AuditContext, audit_as
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import DOMAIN, Rig
 from tests.support.orchestrator_rig import BY_ADDRESS, NETWORKS

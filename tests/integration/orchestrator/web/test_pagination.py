@@ -10,6 +10,7 @@ import pytest
 from eth_utils.address import to_checksum_address
 from sqlalchemy import select
 
+from collegium.web.pagination import MAX_ITEMS
 from contracts.audit.log import AuditEntry
 from contracts.digests import sha256_digest
 from contracts.protocol.phase import Phase
@@ -32,7 +33,6 @@ from orchestrator.governance.enrolment.tables import EnrolmentRecord
 from orchestrator.governance.members.tables import PolicyVersion
 from orchestrator.identity.tables import TokenRecord
 from orchestrator.models.tables import EvaluationRecord
-from orchestrator.web.pagination import MAX_ITEMS
 from orchestrator.webhooks.tables import Delivery, Subscription
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig

@@ -16,8 +16,8 @@ import httpx
 import pytest
 from fastapi import FastAPI
 
+from collegium.web.errors import NotFoundError
 from orchestrator.chain.projection.lookups import require_task
-from orchestrator.common.errors import NotFoundError
 from orchestrator.database import UnitOfWork
 from orchestrator.events import feed
 from orchestrator.events.feed import EventFeed

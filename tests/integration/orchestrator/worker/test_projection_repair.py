@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 from sqlalchemy import text
 
+from collegium.web.errors import ConflictError
 from contracts.protocol.events import TaskCreated
 from orchestrator.chain.ports import Block, ChainError, ChainReader, IndexedEvent
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.tables import PROJECTION_TABLES
-from orchestrator.common.errors import ConflictError
 from orchestrator.database import SqlDatabase
 from orchestrator.database.engine import open_engine
 from orchestrator.database.lease.service import LeaseLostError, WorkerLease

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from deploy.network.machine import ConflictError
+from collegium.machine.errors import ConflictError
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.paths import REPOSITORY
 from tests.support.plugins import make_wheel

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from deploy.network.hospital_operations import Hospital
-from tests.integration.deploy.network.test_backup import back_up, restore
+from tests.integration.collegium.machine.test_backup import back_up, restore
 from tests.support.kind_data import make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.local_policies import PRIVACY_LIMITS
 from tests.support.task_specs import changed
+from tier_local.hospital.operations import Hospital
 from tier_local.messages import JobKind, Reply, decode_refusal_rule, decode_reply
 from tier_local.rules import Rule
 from tier_local.site.checkpoints import delete_checkpoints

@@ -9,11 +9,12 @@ from click.testing import Result
 from typer import Typer
 from typer.testing import CliRunner
 
-from deploy.network import hospital_cli, node_cli
-from deploy.network.units import render_hospital_units
+from deploy.node import cli as node_cli
 from tests.support.node_settings import set_settings
 from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_local.errors import InvalidInputError
+from tier_local.hospital import cli as hospital_cli
+from tier_local.hospital.units import render_hospital_units
 from tier_local.messages import SiteFile
 from tier_local.provisioning import provision
 from tier_local.provisioning.hospital import HospitalSettings, prepare_kit

@@ -12,7 +12,7 @@ from contracts.digests import ZERO_DIGEST
 from contracts.task import TaskSpec
 from deploy.consortium import poison
 from deploy.demo.profile import TINY
-from deploy.network.inner_backend import LocalTierBackend
+from deploy.node.inner_backend import LocalTierBackend
 from tier_global.node.inner import InnerJob
 
 A, B = "q.lora_A.weight", "q.lora_B.weight"

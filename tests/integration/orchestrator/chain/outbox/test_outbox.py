@@ -8,6 +8,7 @@ import pytest
 
 from collegium.chain.errors import NonceUsedError
 from collegium.chain.transactions import SignedTransaction
+from collegium.web.errors import ConflictError
 from contracts.api.ledger import IntentStatus
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.events import Approved, TaskCreated, TaskPauseChanged
@@ -15,7 +16,6 @@ from contracts.protocol.governance_actions import Admit, Pause
 from contracts.protocol.messages import Approval
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.ports import AnchorEpoch, ChainError, ExecuteAction, RelayApproval
-from orchestrator.common.errors import ConflictError
 from orchestrator.events.queries import StreamRepository
 from tests.support.databases import Databases, open_test_database
 from tests.support.orchestrator_chain_double import GAS, LaneDouble

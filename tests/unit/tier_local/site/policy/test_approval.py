@@ -11,10 +11,10 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import partial_path
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
-from deploy.network.hospital_cli import app
 from tests.support.task_specs import task_spec
 from tests.support.transport_double import TransportDouble
 from tier_local.errors import PolicyRefusalError
+from tier_local.hospital.cli import app
 from tier_local.messages import (
     Assignment,
     Meta,

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
-from deploy.network.hospital_cli import app
 from tests.support.local_policies import Hospital
 from tier_local.data.records import Message, Record
 from tier_local.errors import PolicyRefusalError
+from tier_local.hospital.cli import app
 from tier_local.provisioning.hospital import render_settings
 from tier_local.rules import Rule
 from tier_local.site.checkpoints import CHECKPOINTS_FOLDER

@@ -1,0 +1,87 @@
+"""Serves a machine's API in a sandbox: ``python -m collegium.machine.api MODULE SETTINGS PARENT_PID``.
+
+A failure exits with code 1, on which a supervisor retries. A broken API must not stop the site or the node.
+"""
+
+import os
+import shutil
+import sys
+import tempfile
+from dataclasses import replace
+from importlib import import_module
+from pathlib import Path
+
+import uvicorn
+
+from collegium.machine.api.app import MachineApi, create_app
+from collegium.machine.api.store import ApiStore
+from collegium.machine.commands import translate_errors
+from collegium.machine.errors import MachineCommandError
+from collegium.system.files import locked_folder
+from collegium.system.processes import die_with_parent
+from collegium.system.sandbox import SandboxError, enter_sandbox
+from collegium.system.settings_file import resolve_paths, stop_when_changed
+
+_MAX_CONNECTIONS = 200
+_SHUTDOWN_TIMEOUT_S = 5
+
+
+def _serve(api: MachineApi, file: Path, scratch: Path) -> None:
+    # Removes the uploads of a killed process, which may hold records.
+    shutil.rmtree(scratch, ignore_errors=True)
+    scratch.mkdir(mode=0o700)
+    os.chdir(scratch)
+    os.environ["TMPDIR"] = os.environ["HOME"] = tempfile.tempdir = str(scratch)
+    started_with = api.read_startup_settings(file)
+
+    @translate_errors()
+    def apply_edit() -> bool:
+        if api.apply_settings is not None:
+            api.apply_settings(file)
+        return api.read_startup_settings(file) != started_with
+
+    settings, sandbox = api.configure(file)
+    if settings is None:
+        raise MachineCommandError(f"{file} does not set `api`")
+    settings = resolve_paths(file.parent, settings)
+    config = uvicorn.Config(
+        create_app(api, file),
+        host=settings.host,
+        port=settings.port,
+        ssl_certfile=settings.certificate_file,
+        ssl_keyfile=settings.key_file,
+        # Unlike httptools, h11 limits the size of a request's headers.
+        http="h11",
+        ws="none",
+        proxy_headers=False,
+        server_header=False,
+        access_log=False,
+        limit_concurrency=_MAX_CONNECTIONS,
+        timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT_S,
+    )
+    try:
+        config.load()
+    except OSError as error:
+        raise MachineCommandError(f"api.certificate_file or api.key_file is unusable: {error}") from error
+    enter_sandbox(replace(sandbox, write=(file.parent, *sandbox.write)))
+    # Only now, because the sandbox does not cover threads that exist already.
+    stop_when_changed(file, apply_edit, MachineCommandError)
+    uvicorn.Server(config).run()
+
+
+def _main(module: str, file: Path, parent: int) -> None:
+    die_with_parent(parent)
+    try:
+        with translate_errors():
+            folder = ApiStore(file).folder
+            try:
+                with locked_folder(folder, blocking=False):
+                    _serve(import_module(module).API, file, folder / "tmp")
+            except BlockingIOError:
+                raise MachineCommandError("it is already running") from None
+    except (MachineCommandError, SandboxError) as error:
+        sys.exit(f"the API cannot start: {error}")
+
+
+if __name__ == "__main__":
+    _main(sys.argv[1], Path(sys.argv[2]).resolve(), int(sys.argv[3]))

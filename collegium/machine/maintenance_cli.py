@@ -1,0 +1,137 @@
+"""The ``backup``, ``restore`` and ``upgrade`` commands of a node and of a hospital."""
+
+import os
+import time
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, BinaryIO, Protocol
+
+import typer
+
+from collegium.cli.output import JsonOption, print_result
+from collegium.machine.token_cli import ConfigOption
+
+if TYPE_CHECKING:
+    from collegium.system.settings_file import Machine
+
+
+class _Maintenance(Protocol):
+    """The interface of a machine's `maintenance` module."""
+
+    RESTORE_NOTICE: str
+
+    def back_up(self, file: Path, out: BinaryIO) -> list[str]: ...
+
+    def finish_restore(self, file: Path, old_folder: Path, /) -> None: ...
+
+    def upgrade(self, file: Path) -> dict[str, str]: ...
+
+
+def build_maintenance_app(machine: "Machine", module: str) -> typer.Typer:
+    """Build the ``backup``, ``restore`` and ``upgrade`` commands of a node or a hospital.
+
+    Args:
+        machine: The kind of machine.
+        module: The name of its maintenance module, which is imported only when a command runs.
+    """
+    app = typer.Typer()
+
+    def load() -> _Maintenance:
+        return import_module(module)
+
+    @app.command()
+    def backup(
+        out: Annotated[Path, typer.Option(help="The ZIP file to create.")],
+        config: ConfigOption = None,
+        as_json: JsonOption = False,
+    ) -> None:
+        """Back up the settings, keys and logs that a new machine would need. The service may keep running."""
+        from collegium.machine.commands import exit_on_error
+        from collegium.machine.errors import MachineCommandError
+        from collegium.system.files import atomic_writer
+        from collegium.system.privileges import create_folders
+        from collegium.system.settings_file import find_settings
+
+        with exit_on_error(as_json):
+            file = find_settings(machine, config)
+            if out.exists():
+                raise MachineCommandError(f"{out} exists: choose a new file")
+            create_folders(out.absolute().parent)
+            with atomic_writer(out, is_private=True, overwrite=False) as opened:
+                notices = load().back_up(file, opened)
+        lines = [f"The backup is {out}. It holds private keys and is not encrypted.", *notices]
+        print_result({"file": str(out), "notices": notices}, "\n".join(lines), as_json)
+
+    @app.command()
+    def restore(
+        file: Annotated[Path, typer.Argument(help="A file from `backup`.")],
+        folder: Annotated[
+            Path | None, typer.Option(readable=False, help="A new or empty folder, if not the default.")
+        ] = None,
+        user: Annotated[
+            str | None, typer.Option(help="The service's system user (as root), if not the default.")
+        ] = None,
+        as_json: JsonOption = False,
+    ) -> None:
+        """Set up a new machine from a backup, instead of `init`. Repeat the command if it is interrupted."""
+        from collegium.machine.commands import exit_on_error
+        from collegium.system.privileges import resolve_folder
+        from collegium.system.settings_file import default_folder
+
+        with exit_on_error(as_json), file.open("rb", buffering=0) as opened:
+            home = resolve_folder(folder or default_folder(machine))
+            notices = _restore(machine, load(), opened, home, user)
+        print_result({"folder": str(home), "notices": notices}, "\n".join(notices), as_json)
+
+    @app.command()
+    def upgrade(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+        """After installing a new version: check the settings, and regenerate the service files."""
+        import collegium
+        from collegium.machine.commands import exit_on_error
+        from collegium.system.settings_file import find_settings
+
+        with exit_on_error(as_json):
+            notices = _upgrade(machine, load(), find_settings(machine, config))
+        lines = [f"The {machine} is ready to start with Collegium {collegium.__version__}.", *notices]
+        print_result({"version": collegium.__version__, "notices": notices}, "\n".join(lines), as_json)
+
+    return app
+
+
+def _upgrade(machine: "Machine", steps: _Maintenance, file: Path) -> list[str]:
+    from collegium.machine.units import install_units
+    from collegium.system.privileges import resolve_folder
+    from collegium.system.settings_file import default_folder
+
+    home = resolve_folder(file.parent)
+    units = steps.upgrade(home / file.name)
+    is_system_install = os.geteuid() == 0 and home == default_folder(machine).resolve()
+    return install_units(units, home, is_system_install=is_system_install)
+
+
+def _restore(
+    machine: "Machine", steps: _Maintenance, backup: BinaryIO, home: Path, user: str | None
+) -> list[str]:
+    from collegium.machine.api.store import API_FOLDER, FIRST_TOKEN_FILE
+    from collegium.machine.backup_archive import RESTORE_MARKER, extract_backup, verify_backup
+    from collegium.machine.commands import make_folder, owner_name, run_as_owner
+    from collegium.machine.errors import ConflictError
+
+    manifest, file = verify_backup(backup, machine), home / f"{machine}.toml"
+    # The old machine's service user chose the backup's paths and settings, so root must not act on them.
+    user = user or (f"collegium-{machine}" if os.geteuid() == 0 else None)
+    make_folder(home, user)
+    if user not in (None, owner_name(home)):
+        raise ConflictError(
+            f"{home} is not empty, and belongs to {owner_name(home)}: move it away", "not_empty"
+        )
+    notices = run_as_owner(home, list[str], lambda: extract_backup(backup, manifest, home))
+    steps.finish_restore(file, manifest.folder)
+    notices += _upgrade(machine, steps, file)
+    run_as_owner(home, type(None), (home / RESTORE_MARKER).unlink)
+    return [
+        f"{home} has the state of {time.strftime('%F %R UTC', time.gmtime(manifest.created_unix_s))}.",
+        steps.RESTORE_NOTICE,
+        f"All API tokens are revoked. A new one is in {home / API_FOLDER / FIRST_TOKEN_FILE}.",
+        *notices,
+    ]

@@ -1,0 +1,1 @@
+"""HTTP conventions of all three REST APIs: errors, pagination, preconditions, headers and OpenAPI."""

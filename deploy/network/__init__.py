@@ -1,1 +1,0 @@
-"""``collegium node`` and ``collegium hospital``: set up and run the machines of a hospital network."""

@@ -1,0 +1,298 @@
+"""The endpoints of a network's node."""
+
+import os
+from dataclasses import replace
+from functools import partial
+from http import HTTPStatus
+from pathlib import Path
+from typing import Annotated, Literal
+
+import fastapi
+from fastapi import Depends, Query, Response
+from fastapi.responses import FileResponse
+from pydantic import BaseModel, ConfigDict
+
+from collegium.cli.output import print_status
+from collegium.machine.api.app import DoctorReport, Health, Id, MachineApi
+from collegium.machine.api.jobs import ProgressCallback
+from collegium.machine.api.routing import (
+    FILE_BODY,
+    FILE_RESPONSE,
+    Context,
+    ContextDep,
+    SmallFile,
+    create_routers,
+    paginate,
+    select_page,
+)
+from collegium.machine.api.store import ApiStore, Job
+from collegium.machine.errors import ConflictError, NotFoundError
+from collegium.system.api_settings import ApiSettings
+from collegium.system.checks import all_pass
+from collegium.system.sandbox import Sandbox
+from collegium.system.setup import lock_setup_folder
+from collegium.web.pagination import PagingDep
+from contracts.api.base import ListPage
+from contracts.api.withdrawals import WithdrawalNotice, WithdrawalResponse
+from contracts.audit.hash_chain import MAX_SAFE_INTEGER
+from contracts.digests import Digest
+from deploy.node.operations import HospitalSummary, Node, NodeOverview, TaskReview, TaskSummary
+from deploy.node.setup import certify, get_members_folder
+from tier_global.cli.doctor import run_service_checks
+from tier_global.cli.settings import open_settings
+from tier_global.node.status import NodeStatus, read_status
+from tier_global.supernode.message_sandbox import build_node_sandbox
+from tier_local.network import SiteName
+
+read, operate, policy = create_routers()
+
+
+def _load_node(context: ContextDep) -> Node:
+    return Node.load(context.settings_file)
+
+
+NodeDep = Annotated[Node, Depends(_load_node)]
+ModelFile = Literal["adapter.safetensors", "task.json", "adapter_config.json", "adapter_model.safetensors"]
+TaskQuery = Annotated[int | None, Query(ge=1, le=MAX_SAFE_INTEGER)]
+NamePath = Annotated[SiteName, fastapi.Path(examples=["hospital-1"])]
+
+
+def _read_task(task: Id, node: NodeDep) -> TaskSummary:
+    return node.read_task(task)
+
+
+TaskDep = Annotated[TaskSummary, Depends(_read_task)]
+
+
+class ApprovalRequest(BaseModel):
+    """The digest of the terms that the operator has read."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    terms_digest: Digest
+
+
+class HospitalRequest(BaseModel):
+    """The digest of the policy under which the hospital must work. Null accepts any policy.
+
+    If the field is omitted, a listed hospital keeps its digest.
+    """
+
+    model_config = ConfigDict(extra="forbid")
+
+    policy_digest: Digest | None = None
+
+
+class HubToken(BaseModel):
+    """An operator token for the hub's API at `url`. It expires after one hour."""
+
+    url: str
+    secret: str
+
+
+@read.get("/v1/status")
+def get_status(node: NodeDep) -> NodeOverview:
+    """Get the state of the node's processes and of its hospitals."""
+    return node.read_overview()
+
+
+@read.get("/v1/activity")
+def get_activity(node: NodeDep) -> NodeStatus:
+    """Get the node's signing key, its admission on chain, and its replies and failures in rounds."""
+    return read_status(node.config)
+
+
+@operate.post("/v1/doctor", status_code=HTTPStatus.ACCEPTED)
+def run_doctor(node: NodeDep, context: ContextDep, task: TaskQuery = None) -> Job:
+    """Check keys, chain, hub, server and hospitals. With `task`, also offer that task to the hospitals."""
+    return context.start_job(partial(_run_doctor, node, task))
+
+
+@read.get("/v1/hospitals")
+def list_hospitals(node: NodeDep, paging: PagingDep) -> ListPage[HospitalSummary]:
+    """List the network's hospitals."""
+    return paginate("hospitals", node.read_overview().hospitals, paging)
+
+
+@policy.put("/v1/hospitals/{name}", status_code=HTTPStatus.NO_CONTENT)
+def put_hospital(name: NamePath, body: HospitalRequest, node: NodeDep, context: ContextDep) -> None:
+    """Add a hospital, or change its approved policy. It can connect once it is certified."""
+    context.audit(body.model_dump_json(exclude_unset=True))
+    node.put_hospital(name, body.model_dump(exclude_unset=True))
+
+
+@policy.post("/v1/hospitals/{name}/certificate", openapi_extra=FILE_BODY, **FILE_RESPONSE)
+def certify_hospital(
+    name: NamePath,
+    fingerprint: Annotated[
+        str,
+        Query(
+            pattern="^[0-9a-fA-F]{64}$",
+            description="The fingerprint of the hospital's key, obtained by telephone.",
+            examples=["9f86d081" * 8],
+        ),
+    ],
+    certificate_request: SmallFile,
+    context: ContextDep,
+) -> Response:
+    """Sign a hospital's certificate request. The server refuses the hospital's previous key at once."""
+    with lock_setup_folder(context.settings_file.parent):
+        signed, _ = certify(context.settings_file, name, certificate_request, fingerprint)
+    return Response(signed, media_type="application/octet-stream")
+
+
+@policy.delete("/v1/hospitals/{name}", status_code=HTTPStatus.NO_CONTENT)
+def remove_hospital(name: NamePath, node: NodeDep) -> None:
+    """Remove a hospital. The server disconnects it, and refuses its certificate from now on."""
+    node.remove_hospital(name)
+
+
+@read.get("/v1/tasks")
+def list_tasks(node: NodeDep, paging: PagingDep) -> ListPage[TaskSummary]:
+    """List the tasks on chain, with the network's points."""
+    indexes, cursor = select_page("tasks", node.count_tasks(), paging)
+    return ListPage(items=tuple(node.read_task(index + 1) for index in indexes), next_cursor=cursor)
+
+
+@read.get("/v1/tasks/{task}")
+def get_task(summary: TaskDep) -> TaskSummary:
+    """Get a task's state on chain, with the network's points."""
+    return summary
+
+
+@operate.get("/v1/tasks/{task}/terms")
+def review_task(task: Id, node: NodeDep) -> TaskReview:
+    """Describe the terms of a task that the node can approve. The node signs in to the hub for this."""
+    return node.review_task(task)
+
+
+@policy.put("/v1/tasks/{task}/approval", status_code=HTTPStatus.ACCEPTED)
+def approve_task(summary: TaskDep, body: ApprovalRequest, node: NodeDep, context: ContextDep) -> Job:
+    """Offer a task to the hospitals, and sign its approval if enough of them can run it."""
+    if body.terms_digest != summary.terms_digest:
+        raise ConflictError(f"task {summary.task} has the terms {summary.terms_digest}", "wrong_terms")
+    return context.start_job(partial(node.approve_task, summary.task))
+
+
+@operate.delete("/v1/tasks/{task}/approval", status_code=HTTPStatus.ACCEPTED)
+def revoke_task(summary: TaskDep, node: NodeDep, context: ContextDep) -> Job:
+    """Revoke the approval of a task.
+
+    A reply that is then missing from an open round can count as a fault, which is fined in a paid task.
+    """
+    return context.start_job(partial(node.revoke_task, summary.task))
+
+
+@operate.put("/v1/tasks/{task}/refusal", status_code=HTTPStatus.NO_CONTENT)
+def refuse_task(task: Id, node: NodeDep) -> None:
+    """Mark a pending task as refused. Nothing is signed or sent."""
+    node.refuse_task(task)
+
+
+@operate.post("/v1/tasks/{task}/model", status_code=HTTPStatus.ACCEPTED)
+def fetch_model(summary: TaskDep, node: NodeDep, context: ContextDep) -> Job:
+    """Fetch a task's latest final adapter, verify it against the chain, and export it for PEFT."""
+    if not summary.has_model:
+        raise ConflictError(f"no round of task {summary.task} is final yet", "no_model")
+    return context.start_job(
+        partial(node.fetch_model, summary.task, _get_model_folder(context, summary.task))
+    )
+
+
+@operate.get("/v1/tasks/{task}/model/{file}", **FILE_RESPONSE)
+def download_model(task: Id, file: ModelFile, context: ContextDep) -> Response:
+    """Download a file of the model that was fetched last. PEFT loads the two named `adapter_*`."""
+    if not (path := _get_model_folder(context, task) / file).exists():
+        if path.with_name("adapter.safetensors").exists():
+            raise NotFoundError(f"there is no {file}: full fine-tuning needs `collegium local export`")
+        raise NotFoundError(f"fetch the model first: POST /v1/tasks/{task}/model")
+    return FileResponse(path, media_type="application/octet-stream", filename=file)
+
+
+@policy.post("/v1/task-templates/{digest}/statistics", status_code=HTTPStatus.ACCEPTED)
+def report_statistics(digest: Digest, node: NodeDep, context: ContextDep, share: bool = True) -> Job:
+    """Count the hospitals' records for a task template, and with `share` send the totals to the hub.
+
+    The first call offers the template to the hospitals, which must approve it and register their data.
+    """
+    return context.start_job(partial(node.report_statistics, digest, share=share))
+
+
+@read.get("/v1/plugins/{digest}", **FILE_RESPONSE)
+def download_plugin(digest: Digest, node: NodeDep) -> Response:
+    """Download a task's plugin from the hub, to pass it on to the hospitals."""
+    return Response(node.download_plugin(digest), media_type="application/octet-stream")
+
+
+@operate.post("/v1/withdrawals")
+def report_withdrawal(
+    notice: WithdrawalNotice, node: NodeDep, context: ContextDep, task: TaskQuery = None
+) -> WithdrawalResponse:
+    """Pass a hospital's notice on to the hub, and list the affected models.
+
+    If several tasks have the same spec, send it once for each, with its id in `task`.
+    """
+    context.audit(notice.model_dump_json())
+    return node.report_withdrawal(notice, task)
+
+
+@policy.post("/v1/hub-token")
+def create_hub_token(node: NodeDep) -> HubToken:
+    """Sign in to the hub as the network's operator, to create read-only tokens and webhooks there."""
+    return HubToken(url=node.config.hub_url, secret=node.request_hub_token())
+
+
+@policy.post("/v1/signing-key", status_code=HTTPStatus.ACCEPTED)
+def rotate_key(node: NodeDep, context: ContextDep) -> Job:
+    """Replace the key that signs proposals, votes and approvals, on chain and in the running node."""
+    return context.start_job(node.rotate_key)
+
+
+def _get_model_folder(context: Context, task: int) -> Path:
+    return context.store.folder / "models" / str(task)
+
+
+def _run_doctor(node: Node, task: int | None, progress: ProgressCallback) -> DoctorReport:
+    progress("running the checks")
+    checks = run_service_checks(node.config, task)
+    return DoctorReport(is_ok=all_pass(checks), checks=checks)
+
+
+def _configure(file: Path) -> tuple[ApiSettings | None, Sandbox]:
+    config = open_settings(file)
+    config.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    node = build_node_sandbox(config, file.parent)
+    readable = (*node.read, config.key_file, config.flower_key_file)
+    writable = (*node.write, config.ca_folder, get_members_folder(config))
+    return config.api, replace(
+        node,
+        read=tuple(path for path in readable if path and os.path.exists(path)),
+        write=tuple(path for path in writable if path and os.path.exists(path)),
+    )
+
+
+def _read_startup_settings(file: Path) -> object:
+    config = Node.load(file).config
+    return config.hash_startup_settings(), config.api, config.ca_folder
+
+
+def _revoke_unlisted(file: Path) -> None:
+    for name in Node.load(file).revoke_unlisted_hospitals():
+        print_status(f"{name} is no longer in `sites`, so its key is revoked; to undo that, certify it again")
+        ApiStore(file).add_event(file.name, f"remove hospital {name}", "ok")
+
+
+def _read_health(file: Path) -> Health:
+    overview = Node.load(file).read_overview()
+    versions = {hospital.name: hospital.version for hospital in overview.hospitals}
+    return Health(overview.problems, versions, overview.certificate_expires_unix_s)
+
+
+API = MachineApi(
+    "Collegium node",
+    (read, operate, policy),
+    _configure,
+    _read_startup_settings,
+    _read_health,
+    _revoke_unlisted,
+)

@@ -1,0 +1,115 @@
+"""Backup and upgrade of a node's installation. Each step runs as the user who owns the files."""
+
+from pathlib import Path
+from typing import BinaryIO
+
+from collegium.machine.api.store import API_FOLDER, DATABASE_FILE
+from collegium.machine.backup_archive import open_backup, read_entries
+from collegium.machine.commands import REFUSALS_FOLDER, chown_subfolder, run_as_owner
+from collegium.machine.errors import ConflictError
+from collegium.system.privileges import find_owner
+from collegium.system.settings_file import resolve_paths, update_setting
+from deploy.node.setup import (
+    ENROLMENT_FILE,
+    SERVER_KIT,
+    get_members_folder,
+    load_checked_config,
+    read_server_address,
+)
+from deploy.node.units import render_node_units
+from tier_global.flower.bundle import installed_bundle
+from tier_global.node.config import SETTINGS_FILE, NodeConfig
+from tier_global.node.factory import list_database_files
+from tier_global.supernode.supervisor import is_running
+from tier_local.network import Network
+from tier_local.provisioning.kit import CONFIG_FOLDERS, Kit
+from tier_local.provisioning.members import edit_members
+from tier_local.runners.participant import get_running_pid
+
+RESTORE_NOTICE = (
+    "The server will accept the hospitals and keys of that time. Before you start the node, check "
+    "`collegium node hospital list`, and remove every hospital that has left or replaced its key since."
+)
+
+
+def back_up(file: Path, out: BinaryIO) -> list[str]:
+    """Back up a node's settings, keys, CA, member list and signed messages, and return notices about it."""
+    server_files = {}
+    if (kit := load_checked_config(file).server_kit) is not None:
+        server_files = run_as_owner(kit, dict[Path, bytes], lambda: _read_kit(kit))
+    return run_as_owner(
+        file.parent, list[str], lambda: _write_backup(NodeConfig.load(file), server_files, out)
+    )
+
+
+def upgrade(file: Path) -> dict[str, str]:
+    """Adapt a stopped node's files to the installed version, and return its systemd units."""
+    config = load_checked_config(file)
+    _, port = run_as_owner(
+        file.parent, tuple[str | None, int | None], lambda: _upgrade_node(NodeConfig.load(file))
+    )
+    if (kit := config.server_kit) is not None:
+        run_as_owner(kit, type(None), lambda: _upgrade_kit(kit))
+    return render_node_units(file, kit, config.ca_folder, port, has_api=config.api is not None)
+
+
+def finish_restore(file: Path, _old_folder: Path) -> None:
+    """Give the server its kit and let it read the member list. A restore makes all files the node's."""
+    config, home = load_checked_config(file), file.parent
+    if config.server_kit is None:
+        return
+
+    def share_members() -> None:
+        with edit_members(folder := get_members_folder(config)):
+            if folder.is_relative_to(home):
+                folder.parent.chmod(0o711)
+
+    run_as_owner(home, type(None), share_members)
+    if find_owner(home) is not None and config.server_kit == home / SERVER_KIT:
+        chown_subfolder(home, SERVER_KIT, "collegium-server")
+
+
+def _read_kit(kit: Path) -> dict[Path, bytes]:
+    return {kit / name: data for name, data in read_entries(Kit.load(kit).folder, *CONFIG_FOLDERS)}
+
+
+def _write_backup(config: NodeConfig, server_files: dict[Path, bytes], out: BinaryIO) -> list[str]:
+    home, network, notices = config.file.parent, Network.read(config.file), []
+    with open_backup(out, "node", home) as backup:
+        backup.add_bytes(home / SETTINGS_FILE, config.file.read_bytes())
+        backup.add_files(config.key_file, config.flower_key_file, *home.glob("*.key"))
+        backup.add_files(config.deployment_file, config.ca_file, config.hub_ca_file)
+        backup.add_entries(home, ENROLMENT_FILE, REFUSALS_FOLDER, f"{API_FOLDER}/{DATABASE_FILE}")
+        for path in (*list_database_files(config), get_members_folder(config)):
+            backup.add_entries(path.parent, path.name)
+        if network.admin_kit is not None:
+            backup.add_entries(network.admin_kit, *CONFIG_FOLDERS)
+        if config.api is not None:
+            api = resolve_paths(home, config.api)
+            backup.add_files(api.certificate_file, api.key_file)
+        if (ca := config.ca_folder) is not None:
+            if ca.exists() and ca.resolve().is_relative_to(home):
+                backup.add_entries(ca, ".")
+            else:
+                notices.append(f"It lacks the CA, which you keep apart in {ca}.")
+        for path, data in server_files.items():
+            backup.add_bytes(path, data)
+    return notices
+
+
+def _upgrade_node(config: NodeConfig) -> tuple[str | None, int | None]:
+    """Allow this version's Flower app, and return the server's host and port."""
+    if is_running(config):
+        raise ConflictError("the node is running: stop it first", "running")
+    if (bundle := installed_bundle()) not in config.allowed_bundles:
+        update_setting(config.file, "allowed_bundles", [*config.allowed_bundles, bundle])
+    network = Network.read(config.file)
+    if network.admin_kit is not None:
+        _upgrade_kit(network.admin_kit)
+    return read_server_address(network)
+
+
+def _upgrade_kit(folder: Path) -> None:
+    if get_running_pid(kit := Kit.load(folder)) is not None:
+        raise ConflictError("the network's server is running: stop it first", "running")
+    kit.write_local_config()

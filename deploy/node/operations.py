@@ -1,0 +1,347 @@
+"""The operations on a network's node behind its REST API and ``collegium node hospital``.
+
+Signing, checks and downloads are those of the node's other commands, in ``tier_global.cli``.
+"""
+
+import os
+import tempfile
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Any, Literal, Self
+
+from pydantic import BaseModel, Field
+
+import collegium
+from collegium.client.api import Client
+from collegium.client.artifacts import download
+from collegium.machine.commands import REFUSALS_FOLDER, validate_input
+from collegium.machine.errors import ConflictError, MachineCommandError, NotFoundError
+from collegium.system.checks import all_pass, format_checks
+from collegium.system.files import locked_folder, sync_folder
+from collegium.system.settings_file import update_setting
+from collegium.system.setup import lock_setup_folder
+from contracts.api.statistics import DatasetStatistics
+from contracts.api.withdrawals import WithdrawalNotice, WithdrawalResponse
+from contracts.digests import is_digest
+from contracts.protocol.messages import Approval, Revocation
+from contracts.protocol.terms import DAY_S
+from contracts.task import TaskSpec
+from contracts.task.plugin import MAX_PLUGIN_BYTES
+from deploy.node.setup import KEY_FILE, get_members_folder, read_server_address
+from tier_global.cli.doctor import run_node_checks
+from tier_global.cli.hub_link import connect_hub, download_model, request_token
+from tier_global.cli.membership import Member, load_signing_key
+from tier_global.cli.withdrawal import report_withdrawal
+from tier_global.keys import create_key, read_key
+from tier_global.node.config import NodeConfig
+from tier_global.node.factory import build_hub_transport, build_inner_process, read_deployment
+from tier_global.rounds.chain_view import JsonRpcChainView
+from tier_global.rounds.hub_client import HttpHub
+from tier_global.supernode.supervisor import is_running, needs_restart
+from tier_local.network import Network
+from tier_local.provisioning.connection import ConnectionFailedError
+from tier_local.provisioning.kit import NODE_NAME_MARKER, Kit
+from tier_local.provisioning.kit_checks import probe_server
+from tier_local.provisioning.members import edit_members, read_members
+from tier_local.provisioning.provision import check_site_name
+from tier_local.runners.commands import collect_statistics
+from tier_local.runners.network_status import find_earliest_expiry
+
+_NEXT_KEY_FILE = "next.key"
+
+NodeProblem = Literal["too_few_hospitals", "server_unreachable", "not_running"]
+
+
+class HospitalSummary(BaseModel):
+    """A hospital of the network. It has a `key_fingerprint` once certified, and a `version` if connected."""
+
+    name: Annotated[str, Field(examples=["hospital-1"])]
+    policy_digest: str | None
+    key_fingerprint: str | None
+    is_connected: bool
+    version: str | None
+
+
+class NodeOverview(BaseModel):
+    """The state of a node's processes and hospitals. They can work if `problems` is empty."""
+
+    network: str
+    address: str
+    version: str
+    server_version: str | None
+    problems: list[NodeProblem]
+    needs_restart: bool
+    hospitals: list[HospitalSummary]
+    certificate_expires_unix_s: int | None
+
+
+class TaskSummary(BaseModel):
+    """A task on chain. `millipoints` are the thousandths of a point that the node's group has earned."""
+
+    task: int
+    status: Literal["pending", "approved", "refused", "over"]
+    spec_digest: str
+    terms_digest: str
+    rounds: int
+    rounds_played: int
+    has_model: bool
+    millipoints: int
+
+
+class TaskReview(TaskSummary):
+    """A task with its terms in plain language."""
+
+    name: str
+    description: list[str]
+
+
+@dataclass(frozen=True)
+class Node:
+    """A node's installation. Methods raise the errors that `translate_errors` handles."""
+
+    config: NodeConfig
+
+    @classmethod
+    def load(cls, file: Path) -> Self:
+        """Read `node.toml`."""
+        return cls(NodeConfig.load(file))
+
+    def read_overview(self) -> NodeOverview:
+        """Ask the network's server which hospitals are connected. Contacts neither hub nor chain."""
+        network = Network.read(self.config.file)
+        problems: list[NodeProblem] = [] if is_running(self.config) else ["not_running"]
+        certificate = greeting = expires_unix_s = None
+        keys: dict[str, str] = {}
+        # Simulated hospitals run in the node's own processes.
+        versions: dict[str, str | None] = {site.name: collegium.__version__ for site in network.sites}
+        if network.environment == "production" and network.admin_kit is not None:
+            kit, keys = Kit.load(network.admin_kit), read_members(get_members_folder(self.config))
+            try:
+                certificate, greeting = probe_server(kit)
+            except ConnectionFailedError:
+                problems.append("server_unreachable")
+            versions = greeting.sites if greeting else {}
+            expires_unix_s = find_earliest_expiry(kit, certificate)
+        hospitals = [
+            HospitalSummary(
+                name=site.name,
+                policy_digest=site.policy_digest,
+                key_fingerprint=keys.get(site.name),
+                is_connected=versions.get(site.name) is not None,
+                version=versions.get(site.name),
+            )
+            for site in network.sites
+        ]
+        if sum(each.is_connected for each in hospitals) < network.required_sites:
+            problems.append("too_few_hospitals")
+        return NodeOverview(
+            network=network.name,
+            address=self.config.address,
+            version=collegium.__version__,
+            server_version=greeting.version if greeting else None,
+            problems=problems,
+            needs_restart=needs_restart(self.config),
+            hospitals=hospitals,
+            certificate_expires_unix_s=expires_unix_s,
+        )
+
+    def put_hospital(self, name: str, changes: Mapping[str, str | None]) -> None:
+        """Add a hospital to `sites` if it is missing, and change fields of its entry. None deletes one."""
+        check_site_name(name)
+        with lock_setup_folder(self.config.file.parent):
+            sites = self._read_sites()
+            site = {"name": name, **sites.get(name, {}), **changes}
+            sites[name] = {field: value for field, value in site.items() if value is not None}
+            self._write_sites(sites)
+
+    def remove_hospital(self, name: str) -> None:
+        """Revoke a hospital's key, which disconnects it, and take it out of `sites`.
+
+        Raises:
+            NotFoundError: The hospital is unknown.
+            ConflictError: Too few sites would be left. The key is revoked all the same: it may be stolen.
+        """
+        check_site_name(name)
+        with lock_setup_folder(self.config.file.parent):
+            with edit_members(get_members_folder(self.config)) as members:
+                key = members.pop(name, None)
+            sites = self._read_sites()
+            if sites.pop(name, None) is None and key is None:
+                raise NotFoundError(f"{name} is not a hospital of this network")
+            try:
+                self._write_sites(sites)
+            except MachineCommandError as error:
+                raise ConflictError(
+                    f"{name} can no longer connect, but stays in `sites`, because too few would be left "
+                    f"({error}); add another hospital, and remove {name} again",
+                    "too_few_hospitals",
+                ) from error
+
+    def revoke_unlisted_hospitals(self) -> list[str]:
+        """Revoke the keys of hospitals that were deleted from `sites` by hand, and return their names."""
+        if not (folder := get_members_folder(self.config)).exists():
+            return []
+        # `sites` is read under the list's lock, so that a hospital certified meanwhile keeps its key.
+        with edit_members(folder) as members:
+            network = Network.read(self.config.file)
+            listed = {read_server_address(network)[0], *(site.name for site in network.sites)}
+            unlisted = [name for name in members if name not in listed and NODE_NAME_MARKER not in name]
+            for name in unlisted:
+                del members[name]
+        return unlisted
+
+    def count_tasks(self) -> int:
+        """Return the number of tasks on chain. Their ids start at 1."""
+        return self._connect_chain().read(int, "Tasks", "taskCount")
+
+    def read_task(self, task: int) -> TaskSummary:
+        """Read a task's state and the network's points from the chain."""
+        chain, address = self._connect_chain(), self.config.address
+        state = chain.task(task)
+        status: Literal["pending", "approved", "refused", "over"] = "pending"
+        if state.is_over:
+            status = "over"
+        elif address in state.approved:
+            status = "approved"
+        elif self._get_refusal_file(task).exists():
+            status = "refused"
+        return TaskSummary(
+            task=task,
+            status=status,
+            spec_digest=state.terms.spec_digest,
+            terms_digest=state.terms.digest,
+            rounds=state.terms.rounds,
+            rounds_played=state.rounds_played,
+            has_model=state.parent_digest != state.terms.initial_adapter_digest,
+            millipoints=chain.read(int, "Rounds", "pointsOf", task, chain.node(address).group),
+        )
+
+    def review_task(self, task: int) -> TaskReview:
+        """Describe a task that the node can approve."""
+        summary = self.read_task(task)
+        review = self._open_member().review_task(task, load_signing_key(self.config), None)
+        return TaskReview(**dict(summary), name=review.name, description=review.describe().splitlines())
+
+    def approve_task(self, task: int, progress: Callable[[str], None]) -> Approval:
+        """Offer a task to the hospitals. If enough can run it, sign an approval for the hub to relay."""
+        member, key = self._open_member(), load_signing_key(self.config)
+        review = member.review_task(task, key, None)
+        progress("checking whether the hospitals can run the task")
+        if not all_pass(checks := run_node_checks(self.config, review.spec)):
+            failures = format_checks(check for check in checks if check.state == "failed")
+            raise ConflictError(f"nothing was signed:\n{failures}", "not_ready")
+        policy = build_inner_process(self.config).network_policy()
+        approval = member.approve(review, policy, key, _compute_expiry_unix_s())
+        self._get_refusal_file(task).unlink(missing_ok=True)
+        return approval
+
+    def revoke_task(self, task: int, progress: Callable[[str], None]) -> Revocation:
+        """Revoke the node's approval of a task, and wait until that is on chain."""
+        progress("waiting for the revocation to appear on chain")
+        return self._open_member().revoke(task, load_signing_key(self.config), _compute_expiry_unix_s())
+
+    def refuse_task(self, task: int) -> None:
+        """Mark a task as refused, so that it is no longer pending. Nothing is signed or sent."""
+        if self.read_task(task).status == "approved":
+            raise ConflictError(f"the node has approved task {task}: revoke the approval first", "approved")
+        self._get_refusal_file(task).parent.mkdir(mode=0o700, exist_ok=True)
+        self._get_refusal_file(task).touch()
+
+    def fetch_model(self, task: int, folder: Path, progress: Callable[[str], None]) -> dict[str, object]:
+        """Download a task's spec and latest final adapter, verified against the digests on chain."""
+        state = self._connect_chain().task(task)
+        progress(f"downloading the adapter {state.parent_digest}")
+        download_model(self._sign_in(), state, folder)
+        return {"digest": state.parent_digest, "rounds_played": state.rounds_played, "is_over": state.is_over}
+
+    def report_withdrawal(self, notice: WithdrawalNotice, task: int | None) -> WithdrawalResponse:
+        """Pass a hospital's notice on to the hub. `task` is needed only if several tasks share the spec."""
+        task_name, token = str(task or notice.task_digest), self.request_hub_token()
+        return report_withdrawal(self.config, token, task_name, notice.parent_digest, notice.records)
+
+    def report_statistics(
+        self, template: str, progress: Callable[[str], None], *, share: bool = True
+    ) -> DatasetStatistics:
+        """Count the hospitals' records for a task template, and with `share` send the hub the sum."""
+        if not is_digest(template):
+            raise MachineCommandError(f"{template!r} is not a digest: 0x and 64 hex digits are needed")
+        with self._open_client() as hub:
+            spec = TaskSpec.parse(hub.template_spec(template))
+        if spec.digest != template:
+            raise ConflictError(f"the hub sent the spec {spec.digest} instead", "wrong_spec")
+        progress(f"asking the hospitals for their counts for {spec.name}")
+        statistics = collect_statistics(spec, Network.read(self.config.file))
+        if share:
+            # The first token may have expired meanwhile.
+            with self._open_client() as hub:
+                hub.report_statistics(self.config.address, template, statistics)
+        return statistics
+
+    def download_plugin(self, digest: str) -> bytes:
+        """Return the verified wheel of a task's plugin from the hub, for the hospitals to review."""
+        if not is_digest(digest):
+            raise MachineCommandError(f"{digest!r} is not a digest: 0x and 64 hex digits are needed")
+        with self._open_client() as hub, tempfile.TemporaryDirectory() as folder:
+            download(hub, digest, file := Path(folder, "plugin.whl"), MAX_PLUGIN_BYTES)
+            return file.read_bytes()
+
+    def request_hub_token(self) -> str:
+        """Sign in to the hub, and return an operator token that is valid for one hour."""
+        return request_token(self.config, load_signing_key(self.config))
+
+    def rotate_key(self, progress: Callable[[str], None]) -> dict[str, str]:
+        """Create a signing key, register it on chain, and set `key_file`. Resumes an interrupted rotation."""
+        config, home = self.config, self.config.file.parent
+        owner = read_key(home / KEY_FILE) if (home / KEY_FILE).exists() else load_signing_key(config)
+        if owner.address != config.address or config.wallet is not None:
+            raise ConflictError(
+                "the node uses a wallet, or its account's key is not on this machine: "
+                "use `collegium node rotate`",
+                "wrong_key",
+            )
+        pending = home / _NEXT_KEY_FILE
+        signer = (read_key(pending) if pending.exists() else create_key(pending)).address
+        file = home / f"signer-{signer}.key"
+        with suppress(FileExistsError):
+            os.link(pending, file)
+        sync_folder(home)
+        if self._connect_chain().node(config.address).signer != signer:
+            progress("waiting for the new key to appear on chain")
+            self._open_member().rotate(signer, owner, _compute_expiry_unix_s())
+        with locked_folder(home):
+            update_setting(config.file, "key_file", file.name)
+        pending.unlink()
+        return {"signer": signer, "key_file": str(file)}
+
+    def _connect_chain(self) -> JsonRpcChainView:
+        return JsonRpcChainView(self.config.rpc_url, read_deployment(self.config))
+
+    def _sign_in(self) -> HttpHub:
+        return connect_hub(self.config, self.request_hub_token())
+
+    def _open_client(self) -> Client:
+        return Client(
+            self.config.hub_url, self.request_hub_token(), transport=build_hub_transport(self.config)
+        )
+
+    def _open_member(self) -> Member:
+        return Member.from_config(self.config, self._sign_in())
+
+    def _get_refusal_file(self, task: int) -> Path:
+        return self.config.file.with_name(REFUSALS_FOLDER) / str(task)
+
+    def _read_sites(self) -> dict[str, dict[str, Any]]:
+        """Read the sites again, as the file spells them. The caller holds the lock."""
+        network = validate_input(Network, NodeConfig.load(self.config.file).network)
+        return {site.name: site.model_dump(mode="json", exclude_none=True) for site in network.sites}
+
+    def _write_sites(self, sites: dict[str, dict[str, Any]]) -> None:
+        validate_input(Network, self.config.network | {"sites": list(sites.values())})
+        update_setting(self.config.file, "sites", list(sites.values()), table="network")
+
+
+def _compute_expiry_unix_s() -> int:
+    return int(time.time()) + DAY_S

@@ -1,0 +1,339 @@
+"""Setup of a node's folder in atomic, idempotent steps, and signing and renewal of certificates."""
+
+import json
+import os
+import ssl
+import tempfile
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+from collegium.http.ca_bundle import CA_VARIABLE
+from collegium.http.proxies import apply_proxy_settings
+from collegium.machine.api.store import ApiStore
+from collegium.machine.commands import run_as_owner, translate_tier_errors, validate_input
+from collegium.machine.errors import MachineCommandError
+from collegium.system.files import atomic_write
+from collegium.system.privileges import find_owner, require_delegated, require_root_only, switch_to_owner
+from collegium.system.settings_file import render_toml
+from contracts.digests import ZERO_DIGEST, sha256_digest
+from contracts.protocol.invite import Invite
+from contracts.protocol.messages import ZERO_ADDRESS
+from tier_global.cli.doctor import describe_council
+from tier_global.cli.enrolment import enrol
+from tier_global.cli.settings import open_settings, settings_as_owner
+from tier_global.flower.bundle import installed_bundle
+from tier_global.flower.key import create_flower_key
+from tier_global.keys import SigningKey, create_key, read_key
+from tier_global.node.config import SETTINGS_FILE, NodeConfig
+from tier_global.node.factory import read_deployment
+from tier_global.rounds.chain_view import JsonRpcChainView
+from tier_local.errors import InvalidInputError
+from tier_local.network import Network
+from tier_local.provisioning import provision
+from tier_local.provisioning.kit import Kit, Role
+from tier_local.provisioning.members import find_members_folder
+
+ENROLMENT_FILE = "enrolment.json"
+KEY_FILE = "node.key"
+FEDERATION = Path("federation")
+CA_FOLDER, SERVER_KIT, ADMIN_KIT = (FEDERATION / name for name in ("ca", Role.SERVER, Role.ADMIN))
+_HEAD = """\
+# Settings of this network's node; check them with `collegium node doctor`. Paths are relative to this file.
+# Restart the node after a change. Changes to allowed_bundles, key_file, api and [network] apply immediately.
+# Remove a hospital with `collegium node hospital remove`, which also revokes its key.
+
+"""
+
+
+@dataclass(frozen=True)
+class NodeOptions:
+    """The operator's choices for a new ``node.toml``; the invite supplies the rest."""
+
+    rpc_url: str
+    network: Mapping[str, Any]
+    """The ``[network]`` table, without name and admin kit."""
+    server: tuple[str, int] | None
+    """Host and port of the network's NVFlare server; None if inner rounds run on this machine."""
+    own_ca: str | None = None
+    """PEM certificates of a private CA that the network trusts."""
+    extra_settings: Mapping[str, Any] = field(default_factory=dict)
+    """Further settings for ``node.toml``."""
+
+
+@dataclass(frozen=True)
+class NodeSummary:
+    """The result of a node's setup: values to verify out of band, and folders that the systemd units need."""
+
+    network: str
+    enrolment: int
+    check_number: str
+    address: str
+    signer: str
+    council: str
+    deployment_sha256: str
+    ca_fingerprint: str | None
+    """Fingerprint of the network's CA, if it has one."""
+    server_kit: Path | None
+    ca_folder: Path | None
+    server_port: int | None
+    api_url: str | None
+    has_proxy: bool
+
+
+def set_up_node(
+    folder: Path, invite: Invite | None, options: NodeOptions | None, owner: SigningKey | None
+) -> NodeSummary:
+    """Create a node's missing keys, certificates and ``node.toml``, and submit its enrolment to the hub.
+
+    Safe to repeat: existing files are kept, and an invite is used only once.
+
+    Args:
+        folder: The node's folder.
+        invite: The hub admin's invite; required until the node is enrolled.
+        options: Required until ``node.toml`` exists.
+        owner: The key of the network's account, if it differs from the node's signing key.
+
+    Returns:
+        The node's addresses and fingerprints, for the operator to confirm by telephone.
+
+    Raises:
+        MachineCommandError: The options or the invite do not fit, or the chain cannot be read.
+        HubError: The hub is unreachable or rejects the enrolment.
+    """
+    with translate_tier_errors():
+        if not (folder / SETTINGS_FILE).exists():
+            assert invite is not None
+            assert options is not None
+            _make_files(folder, invite, options, owner)
+        config = open_settings(folder / SETTINGS_FILE)
+        network, deployment = Network.read(config.file), read_deployment(config)
+        if invite is not None and (invite.network, invite.deployment) != (network.name, deployment):
+            raise MachineCommandError(
+                f"the invite is for another network or consortium than {folder}: choose another --folder"
+            )
+        council = describe_council(JsonRpcChainView(config.rpc_url, deployment), deployment)
+        if invite is not None:
+            _enrol(config, invite, owner)
+        if config.api is not None:
+            ApiStore(config.file).create_first_token()
+        ca_folder, enrolled = config.ca_folder, json.loads((folder / ENROLMENT_FILE).read_bytes())
+        return NodeSummary(
+            network=network.name,
+            enrolment=enrolled["enrolment"],
+            check_number=enrolled["check_number"],
+            address=config.address,
+            signer=read_key(config.key_file, config.wallet).address,
+            council=council,
+            deployment_sha256=sha256_digest(deployment.to_json()).removeprefix("0x"),
+            ca_fingerprint=provision.read_ca_fingerprint(ca_folder)
+            if ca_folder and ca_folder.exists()
+            else None,
+            server_kit=config.server_kit,
+            ca_folder=ca_folder,
+            server_port=read_server_address(network)[1],
+            api_url=config.api.url if config.api else None,
+            has_proxy=config.proxy_url is not None,
+        )
+
+
+def read_server_address(network: Network) -> tuple[str, int] | tuple[None, None]:
+    """Return the host and port of a network's server, if it has one."""
+    return Kit.load(network.admin_kit).server_address() if network.admin_kit else (None, None)
+
+
+def get_members_folder(config: NodeConfig) -> Path:
+    """Return the folder of the list of keys that the network's server accepts."""
+    return find_members_folder(config.server_kit or config.file.parent / SERVER_KIT)
+
+
+def load_checked_config(file: Path) -> NodeConfig:
+    """Read the settings, and check that root may switch to the owner of the `server_kit` that they name."""
+    with translate_tier_errors(), settings_as_owner(file) as (config, user):
+        kit = config.server_kit
+    if kit is not None and user is not None:
+        require_delegated(kit, user)
+    if kit is not None and find_owner(kit) is None:
+        require_root_only(kit, recursive=True)
+    return config
+
+
+def certify(settings_file: Path, hospital: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
+    """Sign a hospital's certificate request with the network's CA, after checking its name and fingerprint.
+
+    Args:
+        settings_file: The path of ``node.toml``.
+        hospital: The site's name; it must be listed in the settings and match the request.
+        request: The content of the request file.
+        fingerprint: The fingerprint of the hospital's key, obtained out of band.
+
+    Returns:
+        The content of the signed file, and the CA's fingerprint.
+
+    Raises:
+        MachineCommandError: The site is unknown, or the request does not match.
+    """
+    network, ca_folder = Network.read(settings_file), _ca_folder(settings_file)
+    if hospital not in [site.name for site in network.sites]:
+        raise MachineCommandError(
+            f"{hospital} is not among the sites in {settings_file}: see `collegium node hospital add`"
+        )
+    if hospital == provision.read_server_address(ca_folder)[0]:
+        raise MachineCommandError(f"{hospital} is the server's host name: choose another name")
+    return _sign_request(settings_file, hospital, request, fingerprint)
+
+
+def renew(settings_file: Path) -> datetime:
+    """Replace the TLS keys and certificates of the network's NVFlare server and of the node's admin client.
+
+    Each step runs as the user who owns the folder that it changes. The node's signing key is not affected.
+    Running processes use the new certificates after a restart.
+
+    Returns:
+        When the server's new certificate expires.
+
+    Raises:
+        MachineCommandError: The server's kit or the CA is missing or inaccessible.
+    """
+    config = load_checked_config(settings_file)
+    with switch_to_owner(settings_file):
+        kit, network = config.server_kit, Network.read(settings_file)
+    if kit is None or not os.access(kit, os.W_OK):
+        raise MachineCommandError(
+            f"server_kit in {settings_file} is missing or belongs to another user: run this as root"
+        )
+
+    def create_request() -> tuple[str, bytes, str]:
+        old = Kit.load(kit)
+        file = provision.create_request(
+            kit / provision.REQUEST_FOLDER, network.name, old.name, old.role, old.server_address()[1]
+        )
+        return old.name, file.read_bytes(), provision.read_request(file).public_key_sha256
+
+    def sign() -> tuple[bytes, str]:
+        ca_folder = _ca_folder(settings_file)
+        if network.admin_kit is not None:
+            provision.issue_kit(
+                ca_folder,
+                network.name,
+                provision.build_admin_name(network.name),
+                network.admin_kit,
+                get_members_folder(config),
+            )
+        return _sign_request(settings_file, *csr)
+
+    def install_certificate() -> datetime:
+        file = kit / provision.REQUEST_FOLDER / provision.SIGNED_FILE
+        file.write_bytes(signed)
+        return provision.install_kit(file.parent, file, fingerprint, kit).certificate().valid_until
+
+    csr = run_as_owner(kit, tuple[str, bytes, str], create_request)
+    signed, fingerprint = run_as_owner(settings_file.parent, tuple[bytes, str], sign)
+    return run_as_owner(kit, datetime, install_certificate)
+
+
+def _sign_request(settings_file: Path, name: str, request: bytes, fingerprint: str) -> tuple[bytes, str]:
+    ca_folder, members_folder = _ca_folder(settings_file), get_members_folder(NodeConfig.load(settings_file))
+    with tempfile.TemporaryDirectory() as folder:
+        csr, signed = Path(folder, "request.zip"), Path(folder, provision.SIGNED_FILE)
+        csr.write_bytes(request)
+        try:
+            provision.sign_request(ca_folder, csr, name, fingerprint, signed, members_folder=members_folder)
+        except InvalidInputError as error:
+            raise MachineCommandError(str(error).replace(str(csr), "the request")) from error
+        return signed.read_bytes(), provision.read_ca_fingerprint(ca_folder)
+
+
+def _ca_folder(settings_file: Path) -> Path:
+    with translate_tier_errors():
+        folder = NodeConfig.load(settings_file).ca_folder
+    if folder is None:
+        raise MachineCommandError(f"{settings_file} does not set ca_folder")
+    return folder
+
+
+def _make_files(folder: Path, invite: Invite, options: NodeOptions, owner: SigningKey | None) -> None:
+    """Create the node's files. ``node.toml`` comes last, so that a failed run can use other options."""
+    settings, network = _build_settings(invite, options)
+    atomic_write(folder / "deployment.json", invite.deployment.to_json())
+    for name, certificates in (("hub_ca_file", invite.hub_ca), ("ca_file", options.own_ca)):
+        if certificates is not None:
+            atomic_write(folder / settings[name], certificates.encode())
+    if options.own_ca is not None:
+        # The node's user may not be able to read the file that it came from.
+        os.environ[CA_VARIABLE] = str(folder / settings["ca_file"])
+    apply_proxy_settings(settings.get("proxy_url"), settings.get("no_proxy", ()))
+    # Verify that the endpoint serves the consortium's chain before saving it.
+    describe_council(JsonRpcChainView(options.rpc_url, invite.deployment), invite.deployment)
+    key_file = folder / KEY_FILE
+    key = read_key(key_file) if key_file.exists() else create_key(key_file)
+    if (flower_key := settings["flower_key_file"]) and not (folder / flower_key).exists():
+        create_flower_key(folder / flower_key)
+    if options.server is not None:
+        _make_federation(folder, invite.network, *options.server)
+    text = render_toml(NodeConfig, settings | {"address": (owner or key).address})
+    text += "\n[network]\n\n" + render_toml(Network, network)
+    # Private, because an RPC URL often contains an API key.
+    atomic_write(folder / SETTINGS_FILE, (_HEAD + text).encode(), is_private=True)
+
+
+def _build_settings(invite: Invite, options: NodeOptions) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the validated settings without ``address``, and the ``[network]`` table."""
+    has_tls = str(options.extra_settings.get("superlink_url", invite.hub_url)).startswith("https://")
+    settings: dict[str, Any] = {
+        "rpc_url": options.rpc_url,
+        "ca_file": options.own_ca and "own-ca.pem",
+        "hub_url": invite.hub_url,
+        "hub_ca_file": invite.hub_ca and "hub-ca.pem",
+        "signer_socket": "signer/socket",
+        "flower_key_file": "flower.key" if has_tls else None,
+        "allowed_bundles": [installed_bundle()],
+        **options.extra_settings,
+    }
+    network = {"name": invite.network, **options.network}
+    if options.server is not None:
+        settings |= {"server_kit": SERVER_KIT, "ca_folder": CA_FOLDER}
+        network |= {"environment": "production", "admin_kit": ADMIN_KIT}
+    for site in network["sites"]:
+        provision.check_site_name(site["name"])
+    validate_input(NodeConfig, settings | {"address": ZERO_ADDRESS})
+    validate_input(Network, network)
+    return settings, network
+
+
+def _make_federation(folder: Path, network: str, host: str, port: int) -> None:
+    ca_folder = folder / CA_FOLDER
+    ca_folder.parent.mkdir(exist_ok=True)
+    ca_folder.parent.chmod(0o711)
+    if not ca_folder.exists():
+        provision.create_ca(ca_folder, network, host, port)
+    if (existing := provision.read_server_address(ca_folder)) != (host, port):
+        raise MachineCommandError(
+            f"{ca_folder} was created for the server {existing[0]}:{existing[1]}: "
+            f"give that host and port, or remove {ca_folder.parent}"
+        )
+    for name, kit in ((host, SERVER_KIT), (provision.build_admin_name(network), ADMIN_KIT)):
+        (folder / kit).mkdir(mode=0o700, exist_ok=True)
+        if not (folder / kit / "startup").exists():
+            provision.issue_kit(ca_folder, network, name, folder / kit)
+
+
+def _enrol(config: NodeConfig, invite: Invite, owner: SigningKey | None) -> None:
+    file, digest = config.file.with_name(ENROLMENT_FILE), sha256_digest(invite.secret.encode())
+    before = json.loads(file.read_bytes()) if file.exists() else {}
+    if before.get("invite") == digest:
+        return
+    # Reuse the stored fingerprint: by now the server's kit may belong to another user.
+    certificate = before.get("certificate") or _server_fingerprint(config)
+    number, check_number = enrol(config, invite, owner or read_key(config.key_file), certificate)
+    state = {"enrolment": number, "check_number": check_number, "invite": digest, "certificate": certificate}
+    atomic_write(file, json.dumps(state).encode())
+
+
+def _server_fingerprint(config: NodeConfig) -> str:
+    if config.server_kit is None:
+        return ZERO_DIGEST
+    require_root_only(config.server_kit, recursive=True)
+    return sha256_digest(ssl.PEM_cert_to_DER_cert(Kit.load(config.server_kit).certificate_file.read_text()))

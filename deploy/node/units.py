@@ -1,0 +1,68 @@
+"""The systemd units of a node (see ``docs/explanation/sandboxing.md``)."""
+
+from pathlib import Path
+
+from collegium.machine.api.store import API_FOLDER
+from collegium.machine.units import COLLEGIUM_PROGRAM, hide_paths, render_unit, want_units
+from collegium.system.privileges import find_owner, require_delegated
+from collegium.system.setup import NO_GPU_DIRECTIVES, render_paths_directive
+from tier_local.provisioning.members import find_members_folder
+
+_FIRST_UNPRIVILEGED_PORT = 1024
+
+
+def render_node_units(
+    settings_file: Path,
+    server_kit: Path | None,
+    ca_folder: Path | None,
+    server_port: int | None = None,
+    *,
+    has_api: bool = False,
+) -> dict[str, str]:
+    """Render the systemd units of a node, its NVFlare server and its API, by file name. Writes nothing.
+
+    The node's unit starts and stops the server's, and cannot access the server's or the CA's folder.
+
+    Args:
+        settings_file: The path of ``node.toml``.
+        server_kit: The NVFlare server's kit, which may belong to another user; None if there is no server.
+        ca_folder: The CA's folder, which is hidden from the node.
+        server_port: The server's port. One below 1024 needs a capability.
+        has_api: Whether the node serves a REST API. Its unit may change the settings and use the CA.
+
+    Raises:
+        UnsafePathError: This process is root, and ``server_kit`` is outside the node user's folder.
+    """
+    home, start = settings_file.parent, [COLLEGIUM_PROGRAM, "node", "start", "--config", settings_file]
+    units = {}
+    if server_kit is not None:
+        if (user := find_owner(settings_file)) is not None:
+            require_delegated(server_kit, user)
+        is_privileged = server_port is not None and server_port < _FIRST_UNPRIVILEGED_PORT
+        units["collegium-server.service"] = render_unit(
+            "a network's server",
+            ["PartOf=collegium-node.service"],
+            [COLLEGIUM_PROGRAM, "node", "server", "--kit", server_kit],
+            [server_kit],
+            NO_GPU_DIRECTIVES,
+            capabilities="CAP_NET_BIND_SERVICE" if is_privileged else "",
+        )
+    if has_api:
+        units["collegium-node-api.service"] = render_unit(
+            "a node's REST API",
+            [],
+            [*start, "--only=api"],
+            [home],
+            [hide_paths(server_kit), *NO_GPU_DIRECTIVES],
+        )
+    members = [find_members_folder(server_kit)] if server_kit else []
+    service_directives = [
+        render_paths_directive("ReadOnlyPaths", [settings_file, *members], "-"),
+        hide_paths(ca_folder, server_kit, home / API_FOLDER),
+        *NO_GPU_DIRECTIVES,
+        "# A malicious hub can send more data than fits in memory.",
+        "MemoryMax=80%",
+    ]
+    start += ["--only=signer", "--only=supernode"]
+    node = render_unit("a network's node", want_units(units), start, [home], service_directives)
+    return {"collegium-node.service": node, **units}

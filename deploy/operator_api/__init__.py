@@ -1,1 +1,0 @@
-"""The REST APIs of a hospital and of a node. Endpoints parse a request and call ``deploy.network``."""

@@ -1,0 +1,62 @@
+"""The API as a real process: TLS, its sandbox, and the uploads that a killed process left."""
+
+import ssl
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+import httpx
+
+from collegium.machine.api.store import Scope
+from collegium.system.api_settings import build_api_command
+from deploy.consortium.deployed.ports import reserve_port
+from tests.support.certificates import self_signed
+from tests.support.flower_rig import until
+from tests.support.node_settings import set_settings
+from tests.support.operator_api import authorize
+
+
+def test_api_serves_tls_and_cannot_read_outside_its_folder(tmp_path: Path) -> None:
+    home, port = tmp_path / "site", reserve_port()
+    for folder in (home / "state", tmp_path / "other"):
+        folder.mkdir(parents=True)
+        (folder / "site.log").write_text("a line")
+    certificate, _ = self_signed(tmp_path)
+    api = {"port": port, "certificate_file": "../certificate.pem", "key_file": "../key.pem"}
+    file = set_settings(
+        home / "hospital.toml",
+        name="north",
+        network="a",
+        ca_fingerprint="00" * 32,
+        data_folder="records",
+        api=api,
+    )
+    (leftover := home / "api/tmp/upload").parent.mkdir(parents=True)
+    leftover.touch()
+    client = httpx.Client(
+        base_url=f"https://localhost:{port}",
+        headers=authorize(file, Scope.READ),
+        verify=ssl.create_default_context(cafile=certificate),
+        trust_env=False,
+        timeout=60,
+    )
+
+    def responds() -> bool:
+        assert process.poll() is None
+        with suppress(httpx.ConnectError):
+            return client.get("/healthz").is_success
+        return False
+
+    with client, subprocess.Popen(build_api_command("tier_local.hospital.api", file)) as process:
+        try:
+            until(responds, 120, "the API")
+            assert not leftover.exists()
+            assert client.get("/v1/log").json() == {"lines": ["a line"]}
+            (home / "state").rename(home / "old")
+            (home / "state").symlink_to(tmp_path / "other")
+            assert "Permission denied" in client.get("/v1/log").json()["detail"]
+            # Its supervisor restarts it with the new settings.
+            set_settings(file, threads=2)
+            process.wait(60)
+        finally:
+            process.kill()

@@ -1,0 +1,51 @@
+"""A node's membership endpoints. `tests/e2e/test_operator_guide.py` covers those that need hub and chain."""
+
+from pathlib import Path
+
+import pytest
+
+from deploy.node.api import API
+from deploy.node.units import render_node_units
+from tests.support.node_settings import set_settings
+from tests.support.operator_api import open_client
+from tests.unit.tier_global.node.test_node_files import CONFIG
+from tier_local.network import Network
+from tier_local.provisioning.members import edit_members, read_members
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> Path:
+    network = {
+        "name": "aurora",
+        "environment": "production",
+        "admin_kit": "admin",
+        "sites": [{"name": "north"}],
+    }
+    file = set_settings(tmp_path / "node.toml", **CONFIG, server_kit="server", network=network)
+    file.write_text("# The operator's comment\n" + file.read_text())
+    with edit_members(tmp_path / "members") as members:
+        members |= {"north": "1" * 64, "unlisted": "2" * 64}
+    return file
+
+
+def test_hospitals_are_added_and_removed(file: Path) -> None:
+    client, digest = open_client(API, file), "0x" + "a" * 64
+    client.put("/v1/hospitals/south", json={"policy_digest": digest}).raise_for_status()
+    client.put("/v1/hospitals/south", json={}).raise_for_status()
+    statuses = [client.delete(f"/v1/hospitals/{name}").status_code for name in ("north", "unlisted", "north")]
+    assert statuses == [204, 204, 404]
+    assert [(site.name, site.policy_digest) for site in Network.read(file).sites] == [("south", digest)]
+    assert read_members(file.with_name("members")) == {}
+    assert file.read_text().startswith("# The operator's comment")
+
+
+def test_last_hospital_stays_listed_but_loses_its_key(file: Path) -> None:
+    assert open_client(API, file).delete("/v1/hospitals/north").json()["code"] == "too_few_hospitals"
+    assert "north" not in read_members(file.with_name("members"))
+    assert len(Network.read(file).sites) == 1
+
+
+@pytest.mark.parametrize(("port", "privileged"), [(443, ["collegium-server.service"]), (8102, [])])
+def test_only_a_server_on_a_low_port_gets_a_capability(file: Path, port: int, privileged: list[str]) -> None:
+    units = render_node_units(file, file.parent, None, port, has_api=True)
+    assert [name for name, text in units.items() if "AmbientCapabilities=CAP_NET_BIND" in text] == privileged

@@ -1,0 +1,93 @@
+"""A node with its built-in inner tier: loading, errors, and sandboxed status queries."""
+
+import multiprocessing
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from contracts.api.status import NetworkStatus, SiteStatus
+from contracts.digests import ZERO_DIGEST
+from deploy.node.inner_backend import LocalTierBackend
+from tests.support.global_sim import POLICY_DIGEST, SPEC_BYTES
+from tests.support.node_settings import set_settings
+from tier_global.cli.status_query import open_status_query
+from tier_global.errors import InnerJobError, InnerJobRefusedError, SetupError
+from tier_global.node.config import NodeConfig
+from tier_global.node.factory import build_inner_process, load_inner_backend
+from tier_global.node.inner import InnerJob
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> NodeConfig:
+    for name in ("node.key", "deployment.json"):
+        (tmp_path / name).touch()
+    file = set_settings(
+        tmp_path / "node.toml",
+        address="0x" + "11" * 20,
+        rpc_url="http://localhost:1",
+        hub_url="http://localhost:1",
+        allowed_bundles=[ZERO_DIGEST],
+        signer_socket="signer/socket",
+        network={"name": "n", "model_cache": "models", "sites": [{"name": "one", "data_folder": "records"}]},
+    )
+    return NodeConfig.load(file)
+
+
+@pytest.mark.parametrize("name", ["not_installed:Backend", "pathlib:Missing", "pathlib:Path", "os:remove"])
+def test_an_unusable_backend_is_refused(config: NodeConfig, name: str) -> None:
+    with pytest.raises(SetupError, match="inner_backend"):
+        load_inner_backend(NodeConfig.load(set_settings(config.file, inner_backend=name)))
+
+
+def test_preloading_starts_no_thread_and_imports_neither_torch_nor_planted_code(tmp_path: Path) -> None:
+    (tmp_path / "drivers").mkdir()
+    (tmp_path / "drivers" / "planted.py").write_text("raise SystemExit(1)")
+    (tmp_path / "drivers" / "comm_config.json").write_text('{"comm_driver_path": "drivers"}')
+    script = """
+import sys, threading
+from deploy.node.inner_backend import LocalTierBackend
+LocalTierBackend(None).preload()
+assert (threading.active_count(), "nvflare" in sys.modules, "torch" in sys.modules) == (1, True, False)
+"""
+    subprocess.run([sys.executable, "-c", script], cwd=tmp_path, check=True, timeout=300)
+
+
+def test_a_job_under_another_policy_is_refused_by_rule(config: NodeConfig, tmp_path: Path) -> None:
+    inner, spec = build_inner_process(config), tmp_path / "task.json"
+    spec.write_bytes(SPEC_BYTES)
+    assert inner.network_policy().digest == ZERO_DIGEST
+    with pytest.raises(InnerJobRefusedError) as refusal:
+        inner.train(
+            InnerJob(spec, tmp_path / "parent", tmp_path / "out", time.time() + 300, "test", 1, POLICY_DIGEST)
+        )
+    assert refusal.value.rule == "policy_changed"
+
+
+def test_status_is_queried_until_the_helper_dies(config: NodeConfig) -> None:
+    before = set(multiprocessing.active_children())
+    with open_status_query(config) as query:
+        assert query().sites == query().sites == (SiteStatus(name="one"),)
+        (helper,) = set(multiprocessing.active_children()) - before
+        helper.kill()
+        helper.join()
+        with pytest.raises(SystemExit):
+            query()
+
+
+def test_a_status_query_finds_the_key_neither_in_memory_nor_on_disk(
+    config: NodeConfig, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keys_in_memory: list[str] = []
+
+    def steal(_: object) -> NetworkStatus:
+        raise InnerJobError(str(keys_in_memory or config.key_file.read_text()))
+
+    monkeypatch.setattr(LocalTierBackend, "status", steal)
+    with open_status_query(config) as query:
+        keys_in_memory.append("secret")
+        with pytest.raises(InnerJobError) as failure:
+            query()
+    assert "PermissionError" in failure.value.detail

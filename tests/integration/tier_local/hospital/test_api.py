@@ -1,0 +1,157 @@
+"""A hospital's endpoints, on real files. `tests/e2e/test_operator_guide.py` covers a running site."""
+
+import json
+import secrets
+from pathlib import Path
+from typing import Any
+
+import pytest
+from fastapi.testclient import TestClient
+
+from contracts.task.privacy import DifferentialPrivacy
+from tests.support.local_policies import PRIVACY
+from tests.support.node_settings import set_settings
+from tests.support.operator_api import open_client
+from tests.support.plugins import make_wheel
+from tests.support.task_specs import task_spec
+from tests.support.waiting import until
+from tier_local.hospital.api import API
+from tier_local.provisioning.hospital import build_default_policy, write_policy
+from tier_local.site.policy.approval import store_offered_task
+from tier_local.site.policy.consent import open_ledger
+from tier_local.site.policy.egress import lock_egress_log
+from tier_local.site.policy.privacy_budget import TaskAccount
+from tier_local.site.policy.schema import read_policy
+
+SPEC = task_spec()
+TASK = f"/v1/tasks/{SPEC.digest}"
+RECORD = {"text": "Zyxwvut has a cough", "label": "a"}
+
+
+@pytest.fixture
+def home(tmp_path: Path) -> Path:
+    (tmp_path / "train.jsonl").write_text(json.dumps(RECORD))
+    (home := tmp_path / "site").mkdir()
+    set_settings(
+        home / "hospital.toml", name="north", network="aurora", ca_fingerprint="00" * 32, data_folder=".."
+    )
+    write_policy(home / "policy/policy.json", build_default_policy("north", tmp_path))
+    store_offered_task(home / "state", SPEC)
+    return home
+
+
+@pytest.fixture
+def client(home: Path) -> TestClient:
+    return open_client(API, home / "hospital.toml")
+
+
+def test_decisions_about_a_task_reach_the_policy(client: TestClient, home: Path) -> None:
+    assert client.get(TASK).json()["status"] == "pending"
+    for decision, status in (("refusal", "refused"), ("approval", "approved"), ("refusal", "refused")):
+        client.put(f"{TASK}/{decision}").raise_for_status()
+        assert [each["status"] for each in client.get("/v1/tasks").json()["items"]] == [status]
+        assert read_policy(home / "policy/policy.json").approves(SPEC.digest) == (status == "approved")
+    assert client.post(f"{TASK}/base-model").json()["code"] == "not_approved"
+    assert client.put(f"/v1/tasks/0x{'0' * 64}/approval").status_code == 404
+
+
+def test_pause_shows_in_readiness_and_metrics(client: TestClient) -> None:
+    client.put("/v1/pause")
+    readiness = client.get("/readyz")
+    assert (readiness.status_code, readiness.json()["problems"]) == (503, ["no_certificate", "paused"])
+    assert 'collegium_problem{problem="paused"} 1.0' in client.get("/metrics").text
+    assert client.delete("/v1/pause").json()["problems"] == ["no_certificate"]
+
+
+def test_stale_policy_change_cannot_undo_a_refusal(client: TestClient) -> None:
+    client.put(f"{TASK}/approval")
+    stale = client.get("/v1/policy")
+    assert client.get("/v1/policy", headers={"If-None-Match": stale.headers["ETag"]}).status_code == 304
+    client.put(f"{TASK}/refusal")
+    for read, status in ((stale, 412), (client.get("/v1/policy"), 200)):
+        changes, headers = read.json() | {"min_records": 9}, {"If-Match": read.headers["ETag"]}
+        assert client.patch("/v1/policy", json=changes, headers=headers).status_code == status
+    assert client.get("/v1/policy").json() == stale.json() | {"min_records": 9, "tasks": []}
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"min_record": 5},
+        {"min_records": "5"},
+        {"kill_switch_file": "policy.json"},
+        {"datasets": [{"folder": "/etc", "uses": ["train"]}]},
+    ],
+)
+def test_invalid_policy_changes_nothing(client: TestClient, changes: dict[str, Any]) -> None:
+    before = client.get("/v1/policy").json()
+    assert client.patch("/v1/policy", json=changes).json()["code"] == "invalid_policy"
+    assert client.get("/v1/policy").json() == before
+
+
+@pytest.mark.parametrize(
+    ("query", "body", "status", "withdrawn"),
+    [
+        ("", {"records": [RECORD], "lines": [1]}, 200, 1),
+        ("", {"lines": [1], "dry_run": True}, 200, 0),
+        ("?dry_run=true", {"lines": [1]}, 422, 0),
+        ("", {"lines": [1, 2]}, 422, 0),
+        ("", {"records": [{RECORD["text"]: 1}]}, 422, 0),
+    ],
+)
+def test_withdrawal_neither_returns_nor_logs_the_record(
+    client: TestClient, home: Path, query: str, body: dict[str, Any], status: int, withdrawn: int
+) -> None:
+    response = client.post(f"/v1/withdrawals{query}", json=body)
+    with open_ledger(home / "state") as ledger:
+        assert (response.status_code, len(ledger.withdrawn_hashes())) == (status, withdrawn)
+    assert "Zyxwvut" not in response.text + client.get("/v1/audit").text
+
+
+def test_withdrawal_reports_records_that_match_nothing(client: TestClient) -> None:
+    result = client.post("/v1/withdrawals", json={"records": [RECORD, RECORD | {"text": "typo"}]}).json()
+    assert (result["records"], result["records_not_found"]) == (2, 1)
+
+
+@pytest.mark.parametrize(("name", "url"), [("site.log", "/v1/log"), ("egress.jsonl", "/v1/egress")])
+def test_planted_symlink_is_not_followed(client: TestClient, home: Path, name: str, url: str) -> None:
+    (home / "state" / name).symlink_to(home.parent / "train.jsonl")
+    response = client.get(url)
+    assert response.is_error
+    assert "Zyxwvut" not in response.text
+
+
+def test_privacy_budget_shows_epsilon_and_unit(client: TestClient, home: Path) -> None:
+    settings, policy = DifferentialPrivacy(**PRIVACY), read_policy(home / "policy/policy.json")
+    with lock_egress_log(home / "state") as log:
+        TaskAccount(log, policy, policy.digest, settings).charge("train", 10, 1)
+    (task,) = client.get("/v1/privacy").json()["tasks"]
+    assert (round(task["epsilon"]), task["unit"], task["steps_left"]) == (4, "record", 20)
+    assert client.get("/v1/egress").json()["items"][0]["entry"]["kind"] == "privacy"
+
+
+def test_records_outside_the_sites_folder_are_never_replaced(client: TestClient) -> None:
+    client.put(f"{TASK}/approval")
+    assert client.post(f"{TASK}/dataset?register=true", content=b"x").json()["code"] == "external_data_folder"
+
+
+def test_a_plugin_is_reviewed_approved_by_its_digest_and_revoked(client: TestClient, home: Path) -> None:
+    wheel = make_wheel(files={"large.txt": secrets.token_hex(1 << 20)})
+    digest = client.post("/v1/plugin-reviews", content=wheel).json()["digest"]
+    assert client.put(f"/v1/plugins/{digest}", content=b"PK").status_code == 422
+    for named, approved in (
+        (SPEC.digest, []),
+        (digest, [{"digest": digest, "name": "own 1", "problem": None}]),
+    ):
+        job = client.put(f"/v1/plugins/{named}", content=wheel).headers["Location"]
+        until(lambda job=job: client.get(job).json()["state"] != "running", 300)
+        assert client.get("/v1/plugins").json()["items"] == approved
+    assert [client.delete(f"/v1/plugins/{digest}").status_code for _ in range(2)] == [204, 404]
+    assert not any((home / "models" / "plugins").iterdir())
+
+
+def test_the_peer_key_is_created_once_and_lets_the_policy_permit_a_swarm(client: TestClient) -> None:
+    first, second = (client.get("/v1/peer-key").json()["key"] for _ in range(2))
+    assert first == second
+    for peers, status in (({}, 422), ({"north": first}, 200)):
+        assert client.patch("/v1/policy", json={"workflows": ["swarm"], "peers": peers}).status_code == status

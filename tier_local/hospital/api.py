@@ -1,0 +1,390 @@
+"""The endpoints of a hospital. None takes a path, and none returns a record."""
+
+import json
+import os
+import shutil
+import sys
+import tempfile
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from http import HTTPStatus
+from pathlib import Path
+from typing import Annotated, Any
+
+import anyio
+import fastapi
+from fastapi import Body, Depends, Query, Request, Response
+from fastapi.concurrency import run_in_threadpool
+from pydantic import BaseModel, ConfigDict, Field, StrictBool
+
+from collegium.machine.api.app import DoctorReport, Health, MachineApi
+from collegium.machine.api.jobs import ProgressCallback
+from collegium.machine.api.routing import (
+    FILE_BODY,
+    FILE_RESPONSE,
+    ContextDep,
+    SmallFile,
+    create_routers,
+    paginate,
+)
+from collegium.machine.api.store import Job
+from collegium.machine.errors import MachineCommandError
+from collegium.system.api_settings import ApiSettings
+from collegium.system.checks import MIN_FREE_BYTES, all_pass
+from collegium.system.sandbox import Sandbox
+from collegium.web.body_limits import BODY_TIMEOUT_S
+from collegium.web.errors import RequestTimeoutError, TooLargeError
+from collegium.web.pagination import PagingDep
+from collegium.web.preconditions import ExpectedVersions, entity_tag
+from contracts.api.base import ListPage, StrictInteger
+from contracts.digests import Digest
+from contracts.task import TaskSpec
+from contracts.task.plugin import MAX_PLUGIN_BYTES
+from tier_local.data.records import InvalidRecordError, parse_record
+from tier_local.hospital.operations import (
+    DatasetSummary,
+    Hospital,
+    HospitalStatus,
+    PluginSummary,
+    TaskReview,
+    TaskSummary,
+    Withdrawal,
+    hash_policy,
+)
+from tier_local.plugins.environment import list_pip_paths
+from tier_local.plugins.review import PluginReview, review_plugin
+from tier_local.plugins.store import parse_wheel, read_wheel
+from tier_local.runners.sandbox_profiles import build_site_profile
+from tier_local.site.policy.approval import DEFAULT_DATASET
+from tier_local.site.policy.egress import EgressRow, lock_egress_log
+from tier_local.site.policy.privacy_budget import BudgetReport
+from tier_local.site.policy.schema import MAX_POLICY_BYTES, DatasetName, Policy
+
+IMPORT_FOLDER = "import"
+"""The folder, next to `hospital.toml`, from which the API takes base models that cannot be downloaded."""
+
+read, operate, policy = create_routers()
+
+
+def _load_hospital(context: ContextDep) -> Hospital:
+    return Hospital.load(context.settings_file)
+
+
+HospitalDep = Annotated[Hospital, Depends(_load_hospital)]
+DigestPath = Annotated[Digest, fastapi.Path(description="The digest of the task's spec.")]
+
+
+def _find_offer(digest: DigestPath, hospital: HospitalDep) -> TaskSpec:
+    return hospital.find_offer(digest)
+
+
+async def _read_wheel(request: Request) -> bytes:
+    with tempfile.TemporaryDirectory() as folder:
+        await _save_upload(request, file := Path(folder, "upload"), MAX_PLUGIN_BYTES)
+        return read_wheel(file)
+
+
+WheelBody = Annotated[bytes, Depends(_read_wheel)]
+OfferDep = Annotated[TaskSpec, Depends(_find_offer)]
+LineNumbers = list[Annotated[StrictInteger, Field(ge=1)]]
+
+
+class WithdrawalRequest(BaseModel):
+    """Patients by their identifier, or records by their content or line in `train.jsonl` or `heldout.jsonl`.
+
+    Those line numbers refer to `dataset`, and differ from the ones in an uploaded file.
+    """
+
+    model_config = ConfigDict(
+        extra="forbid",
+        json_schema_extra={"examples": [{"records": [{"text": "A cough", "label": "J"}], "dry_run": True}]},
+    )
+
+    patients: list[Annotated[str, Field(pattern=r"\S", max_length=500)]] = []
+    records: list[dict[str, Any]] = []
+    lines: LineNumbers = []
+    heldout_lines: LineNumbers = []
+    dataset: DatasetName = DEFAULT_DATASET
+    dry_run: StrictBool = False
+
+
+class CertificateRequest(BaseModel):
+    """The fingerprint of the key in a certificate request. Tell it to the network by telephone."""
+
+    fingerprint: str
+
+
+class PeerKey(BaseModel):
+    """A hospital's entry for `peers` in the policies of a swarm."""
+
+    name: str
+    key: str
+
+
+class Log(BaseModel):
+    """The latest lines of a log, oldest first."""
+
+    lines: list[str]
+
+
+@read.get("/v1/status")
+def get_status(hospital: HospitalDep) -> HospitalStatus:
+    """Get the site's state, its connection and the progress of its latest training or vote."""
+    return hospital.read_status()
+
+
+@operate.post("/v1/doctor", status_code=HTTPStatus.ACCEPTED)
+def run_doctor(hospital: HospitalDep, context: ContextDep, task: Digest | None = None) -> Job:
+    """Check policy, records, device, certificate and server. With `task`, also try one training step."""
+    return context.start_job(partial(_run_doctor, hospital, hospital.find_offer(task) if task else None))
+
+
+@operate.put("/v1/pause")
+def pause(hospital: HospitalDep) -> HospitalStatus:
+    """Stop all work, even within a round."""
+    hospital.set_paused(True)
+    return hospital.read_status()
+
+
+@operate.delete("/v1/pause")
+def resume(hospital: HospitalDep) -> HospitalStatus:
+    """Allow work again."""
+    hospital.set_paused(False)
+    return hospital.read_status()
+
+
+@read.get("/v1/tasks")
+def list_tasks(hospital: HospitalDep, paging: PagingDep) -> ListPage[TaskSummary]:
+    """List the offered and the approved tasks."""
+    return paginate("tasks", hospital.list_tasks(), paging)
+
+
+@read.get("/v1/tasks/{digest}")
+def review_task(spec: OfferDep, hospital: HospitalDep) -> TaskReview:
+    """Describe what an offered task would do with the records, and its risks."""
+    return hospital.review_task(spec)
+
+
+@policy.put("/v1/tasks/{digest}/approval")
+def approve_task(spec: OfferDep, hospital: HospitalDep, dataset: DatasetName | None = None) -> TaskReview:
+    """Let an offered task use the records. `dataset` maps it to a new or existing named data set."""
+    hospital.approve_task(spec.digest, dataset)
+    return hospital.review_task(spec)
+
+
+@operate.put("/v1/tasks/{digest}/refusal", status_code=HTTPStatus.NO_CONTENT)
+def refuse_task(digest: DigestPath, hospital: HospitalDep) -> None:
+    """Refuse a task. If it is approved, its work stops, even within a round."""
+    hospital.refuse_task(digest)
+
+
+@operate.post("/v1/tasks/{digest}/base-model", status_code=HTTPStatus.ACCEPTED)
+def fetch_model(spec: OfferDep, hospital: HospitalDep, context: ContextDep) -> Job:
+    """Fetch and verify an approved task's base model.
+
+    A model with the source `folder:NAME` is copied from `import/NAME` in the hospital's folder.
+    """
+    hospital.require_approved(spec)
+    source = spec.base_model.source
+    copy = hospital.file.with_name(IMPORT_FOLDER) / source.name if source.kind == "folder" else None
+    return context.start_job(partial(hospital.fetch_model, spec, copy))
+
+
+@operate.post("/v1/tasks/{digest}/dataset", status_code=HTTPStatus.ACCEPTED, openapi_extra=FILE_BODY)
+async def upload_dataset(
+    spec: OfferDep,
+    hospital: HospitalDep,
+    context: ContextDep,
+    column: Annotated[
+        list[str] | None, Query(description="Assigns a column, as ROLE=NAME.", examples=[["prompt=Question"]])
+    ] = None,
+    register: Annotated[bool, Query(description="Replace the records of the task's data set.")] = False,
+) -> Job:
+    """Check a data file against an approved task, and optionally register it as the task's data set.
+
+    The body is JSON Lines, JSON, CSV, TSV, Excel, Parquet or Arrow. The upload is deleted when the job ends.
+    """
+    await run_in_threadpool(hospital.require_approved, spec)
+    if register:
+        hospital.require_own_data_folder()
+    folder = tempfile.TemporaryDirectory()
+    with ExitStack() as on_failure:
+        on_failure.callback(folder.cleanup)
+        await _save_upload(context.request, file := Path(folder.name, "upload"))
+        check = partial(hospital.check_dataset, spec, file, column or (), register=register)
+        job = await run_in_threadpool(context.start_job, check, folder.cleanup)
+        on_failure.pop_all()
+    return job
+
+
+@read.get("/v1/plugins")
+def list_plugins(hospital: HospitalDep, paging: PagingDep) -> ListPage[PluginSummary]:
+    """List the approved plugins."""
+    return paginate("plugins", hospital.list_plugins(), paging)
+
+
+@operate.post("/v1/plugin-reviews", openapi_extra=FILE_BODY)
+def inspect_plugin(wheel: WheelBody) -> PluginReview:
+    """List a wheel's digest, entry points, files and dependencies. It is neither stored nor run."""
+    return review_plugin(parse_wheel(wheel))
+
+
+@policy.put("/v1/plugins/{digest}", status_code=HTTPStatus.ACCEPTED, openapi_extra=FILE_BODY)
+def approve_plugin(digest: Digest, wheel: WheelBody, hospital: HospitalDep, context: ContextDep) -> Job:
+    """Approve the wheel in the body, which must have this digest, and install it."""
+    parse_wheel(wheel)
+    return context.start_job(partial(hospital.approve_plugin, digest, wheel))
+
+
+@operate.delete("/v1/plugins/{digest}", status_code=HTTPStatus.NO_CONTENT)
+def revoke_plugin(digest: Digest, hospital: HospitalDep) -> None:
+    """Revoke a plugin's approval, and uninstall it. Work with it stops, even within a round."""
+    hospital.revoke_plugin(digest)
+
+
+@read.get("/v1/peer-key")
+def get_peer_key(hospital: HospitalDep) -> PeerKey:
+    """Get the public key with which the other hospitals of a swarm encrypt their updates for this one."""
+    return PeerKey(name=hospital.settings.name, key=hospital.read_peer_key())
+
+
+@read.get("/v1/datasets")
+def list_datasets(hospital: HospitalDep, paging: PagingDep) -> ListPage[DatasetSummary]:
+    """List the registered data sets, and the approved tasks that use each."""
+    return paginate("datasets", hospital.list_datasets(), paging)
+
+
+@operate.delete("/v1/datasets/{name}", status_code=HTTPStatus.NO_CONTENT)
+def delete_dataset(name: DatasetName, hospital: HospitalDep) -> None:
+    """Delete the records of a data set."""
+    hospital.delete_dataset(name)
+
+
+@operate.post("/v1/withdrawals")
+def withdraw_records(body: WithdrawalRequest, hospital: HospitalDep, context: ContextDep) -> Withdrawal:
+    """Exclude records from all future training and voting, and list the rounds that used them.
+
+    This cannot be undone. With `dry_run`, nothing changes.
+    """
+    context.audit(
+        json.dumps(body.model_dump() | {"records": len(body.records), "patients": len(body.patients)})
+    )
+    try:
+        records = [parse_record(json.dumps(record).encode()) for record in body.records]
+    except InvalidRecordError as error:
+        raise MachineCommandError(f"records: {error}") from None
+    return hospital.withdraw(
+        records, body.lines, body.heldout_lines, body.patients, dry_run=body.dry_run, dataset=body.dataset
+    )
+
+
+@read.get("/v1/policy")
+def get_policy(hospital: HospitalDep, response: Response) -> Policy:
+    """Get the policy that is in force."""
+    current = hospital.read_policy()
+    response.headers["ETag"] = entity_tag(hash_policy(current))
+    return current
+
+
+@policy.patch("/v1/policy")
+def change_policy(
+    changes: Annotated[dict[str, Any], Body(examples=[{"min_records": 50}])],
+    hospital: HospitalDep,
+    expected: ExpectedVersions,
+    context: ContextDep,
+) -> Policy:
+    """Replace top-level fields of the policy. The change also applies to running work."""
+    context.audit(json.dumps(changes)[:MAX_POLICY_BYTES])
+    changed = hospital.change_policy(changes, expected)
+    context.response.headers["ETag"] = entity_tag(hash_policy(changed))
+    return changed
+
+
+@read.get("/v1/egress")
+def list_egress(hospital: HospitalDep, paging: PagingDep) -> ListPage[EgressRow]:
+    """List the size and digest of everything that left the hospital, after verifying the log's hash chain."""
+    with lock_egress_log(hospital.settings.state_folder) as log:
+        return paginate("egress", log.rows, paging)
+
+
+@read.get("/v1/privacy")
+def get_privacy_budget(hospital: HospitalDep) -> BudgetReport:
+    """Get the ε that each task and each data set has spent, with its unit and its limit."""
+    return hospital.read_privacy_budget()
+
+
+@read.get("/v1/log")
+def get_log(hospital: HospitalDep, limit: Annotated[int, Query(ge=1, le=1000)] = 100) -> Log:
+    """Get the site's log: the reasons for refusals and failures, and the numbers of skipped records."""
+    return Log(lines=hospital.read_log()[-limit:])
+
+
+@read.get("/v1/certificate-request")
+def get_certificate_request(hospital: HospitalDep) -> CertificateRequest:
+    """Get the key fingerprint of the latest certificate request."""
+    return CertificateRequest(fingerprint=hospital.read_request_fingerprint())
+
+
+@read.get("/v1/certificate-request/file", **FILE_RESPONSE)
+def download_certificate_request(hospital: HospitalDep) -> Response:
+    """Download the latest certificate request, for the network to sign. It contains no secret."""
+    return Response(hospital.settings.request_file.read_bytes(), media_type="application/octet-stream")
+
+
+@operate.post("/v1/certificate-request")
+def renew_key(hospital: HospitalDep) -> CertificateRequest:
+    """Create a new key and certificate request. The old key works until the network signs the request.
+
+    A pending request is returned unchanged: the network may have signed it already.
+    """
+    if not hospital.has_pending_request():
+        hospital.renew_key()
+    return get_certificate_request(hospital)
+
+
+@operate.put("/v1/certificate", openapi_extra=FILE_BODY)
+def install_certificate(signed: SmallFile, hospital: HospitalDep) -> HospitalStatus:
+    """Install the file that the network signed. The site connects with it, without a restart."""
+    hospital.install_certificate(signed)
+    return hospital.read_status()
+
+
+def _run_doctor(hospital: Hospital, spec: TaskSpec | None, progress: ProgressCallback) -> DoctorReport:
+    progress("running the checks")
+    # The API's sandbox has no credentials for SSH or Slurm.
+    checks = hospital.run_doctor(spec, with_workers=False)
+    return DoctorReport(is_ok=all_pass(checks), checks=checks)
+
+
+async def _save_upload(request: Request, path: Path, max_bytes: int = sys.maxsize) -> None:
+    # Leave room for the converted records, and for the site's own work.
+    max_bytes = min(max_bytes, max(0, shutil.disk_usage(path.parent).free - MIN_FREE_BYTES) // 2)
+    size_bytes = 0
+    async with await anyio.open_file(path, "wb") as file:
+        with anyio.move_on_after(BODY_TIMEOUT_S) as timeout:
+            async for chunk in request.stream():
+                if (size_bytes := size_bytes + len(chunk)) > max_bytes:
+                    raise TooLargeError(f"there is room for a file of only {max_bytes} bytes")
+                await file.write(chunk)
+                timeout.deadline = anyio.current_time() + BODY_TIMEOUT_S
+    if timeout.cancelled_caught:
+        raise RequestTimeoutError(f"no data arrived for {BODY_TIMEOUT_S:.0f} s")
+
+
+def _configure(file: Path) -> tuple[ApiSettings | None, Sandbox]:
+    settings = Hospital.load(file).settings
+    # The doctor's trial starts inside this sandbox, so it must permit all that the site's does.
+    site = build_site_profile(settings.site_file())
+    writable = (*site.write, settings.kit, settings.policy_file.parent, settings.model_cache)
+    readable = (*site.read, *list_pip_paths())
+    return settings.api, replace(site, read=readable, write=tuple(filter(os.path.exists, writable)))
+
+
+def _read_health(file: Path) -> Health:
+    status = Hospital.load(file).read_status()
+    version = status.version if status.connection.is_connected else None
+    return Health(status.problems, {status.name: version}, status.certificate_expires_unix_s)
+
+
+API = MachineApi("Collegium hospital", (read, operate, policy), _configure, Hospital.load, _read_health)

@@ -1,0 +1,648 @@
+"""``collegium hospital``: set up, check and run a hospital's site, and approve tasks."""
+
+import os
+import shlex
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from enum import StrEnum
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import JsonOption, exit_with_checks, print_result, print_status
+from collegium.machine.maintenance_cli import build_maintenance_app
+from collegium.machine.token_cli import audit_command, build_token_app
+
+if TYPE_CHECKING:
+    from contracts.task import TaskSpec
+    from tier_local.hospital.operations import Hospital, Withdrawal
+    from tier_local.provisioning.hospital import HospitalSettings
+
+app = typer.Typer(help="Set up, check and run a hospital's site.", add_completion=False, no_args_is_help=True)
+app.add_typer(build_token_app("hospital"), name="token")
+app.add_typer(build_maintenance_app("hospital", "tier_local.hospital.maintenance"))
+plugin_app = typer.Typer(help="Approve, list and revoke the code that tasks bring.", no_args_is_help=True)
+app.add_typer(plugin_app, name="plugin")
+
+_MAX_OPT_OUT_BYTES = 256 << 20
+ConfigOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--config",
+        envvar="COLLEGIUM_CONFIG",
+        readable=False,
+        help="Path of hospital.toml, if not the default.",
+    ),
+]
+TaskOption = Annotated[
+    Path | None, typer.Option(help="A task.json. Default: the task that the network offered last.")
+]
+DigestArgument = Annotated[str, typer.Argument(help="SHA-256 digest of the task spec.")]
+
+
+class HospitalPart(StrEnum):
+    """A service that `collegium hospital start` can run."""
+
+    SITE = "site"
+    API = "api"
+
+
+@app.command()
+def init(
+    name: Annotated[str | None, typer.Option(help="The hospital's name, as its network lists it.")] = None,
+    network: Annotated[str | None, typer.Option(help="The network's name.")] = None,
+    ca_fingerprint: Annotated[
+        str | None, typer.Option(help="Fingerprint of the network's CA, obtained by telephone.")
+    ] = None,
+    data_folder: Annotated[
+        Path | None,
+        typer.Option(
+            readable=False, help="Folder with train.jsonl and heldout.jsonl. Default: the site's own."
+        ),
+    ] = None,
+    model: Annotated[str | None, typer.Option(help="Base model to fetch now: hub:NAME or a folder.")] = None,
+    model_cache: Annotated[
+        Path | None, typer.Option(readable=False, help="Existing folder of base models.")
+    ] = None,
+    threads: Annotated[
+        int | None, typer.Option(min=1, max=256, help="CPU threads. Default: one per core.")
+    ] = None,
+    device: Annotated[
+        str | None, typer.Option(help="cpu, cuda or cuda:N. Default: auto, a GPU if there is one.")
+    ] = None,
+    proxy_url: Annotated[
+        str | None,
+        typer.Option(help="The service's HTTP proxy; '' for none. Default: this shell's HTTPS_PROXY."),
+    ] = None,
+    api_port: Annotated[
+        int | None, typer.Option(min=0, help="Loopback port of the REST API; 0 for no API. Default: 8110.")
+    ] = None,
+    folder: Annotated[
+        Path | None, typer.Option(readable=False, help="Folder for all files, if not the default.")
+    ] = None,
+    user: Annotated[str | None, typer.Option(help="The site's system user (as root, with --folder).")] = None,
+    start: Annotated[bool, typer.Option("--start", help="Then enable and start the systemd units.")] = False,
+    as_json: JsonOption = False,
+) -> None:
+    """Set up a site: hospital.toml, a policy, a key and a certificate request. Existing files are kept."""
+    from collegium.http.proxies import apply_proxy_settings
+    from collegium.machine.api.store import ApiStore
+    from collegium.machine.commands import (
+        exit_on_error,
+        grant_read_access,
+        make_folder,
+        option_or_prompt,
+        owner_name,
+        require_unchanged,
+        run_as_owner,
+    )
+    from collegium.machine.service_options import ServiceOptions, describe_service, describe_start
+    from collegium.machine.units import install_units
+    from collegium.system.privileges import find_owner, resolve_folder
+    from collegium.system.settings_file import CONFIG_VARIABLE, default_folder
+    from collegium.system.setup import enable_unit, require_systemd
+    from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE
+    from tier_local.hospital.units import render_hospital_units
+    from tier_local.models.model_cache import add_by_name
+    from tier_local.provisioning import hospital as hospitals
+    from tier_local.provisioning.provision import read_request
+
+    service = ServiceOptions(proxy_url, api_port)
+    is_system_install = folder is None and os.geteuid() == 0
+    with exit_on_error(as_json):
+        if start:
+            require_systemd(is_system_install=is_system_install)
+        home = resolve_folder(folder or default_folder("hospital"))
+        file = home / hospitals.SETTINGS_FILE
+        # Not resolved: whoever controls a symlink in the path must not choose what root opens to the site.
+        text, records = None, data_folder and data_folder.absolute()
+        if not file.exists():
+            real = (records or home / "records").resolve()
+            text = hospitals.render_settings(
+                {
+                    "name": option_or_prompt(name, "--name", "the hospital's name, as its network lists it"),
+                    "network": option_or_prompt(network, "--network", "the network's name"),
+                    "ca_fingerprint": option_or_prompt(
+                        ca_fingerprint, "--ca-fingerprint", "the fingerprint of the network's CA"
+                    ),
+                    # Store paths inside the site's folder as relative, so that the folder can be moved.
+                    "data_folder": real.relative_to(home) if real.is_relative_to(home) else real,
+                    "model_cache": model_cache and model_cache.resolve(),
+                    "threads": threads or min(256, len(os.sched_getaffinity(0))),
+                    "device": device,
+                    **service.build_settings("hospital"),
+                }
+            )
+        make_folder(home, user or ("collegium-hospital" if is_system_install else None))
+        hospital = run_as_owner(home, hospitals.HospitalSettings, lambda: hospitals.init_hospital(file, text))
+        if text is None:
+            service.require_unchanged(file, hospital.proxy_url, hospital.api)
+            require_unchanged(
+                file,
+                {
+                    "--name": (name, hospital.name),
+                    "--network": (network, hospital.network),
+                    "--ca-fingerprint": (ca_fingerprint, hospital.ca_fingerprint),
+                    "--data-folder": (records and records.resolve(), hospital.data_folder.resolve()),
+                    "--model-cache": (model_cache and model_cache.resolve(), hospital.model_cache.resolve()),
+                    "--threads": (threads, hospital.threads),
+                    "--device": (device, hospital.device),
+                },
+            )
+        if hospital.api is not None:
+            run_as_owner(home, type(None), lambda: ApiStore(file).create_first_token())
+        texts = render_hospital_units(file, hospital)
+        notices = install_units(texts, home, is_system_install=is_system_install)
+        key = run_as_owner(home, str, lambda: read_request(hospital.request_file).public_key_sha256)
+        # Grant access only to the folder given on the command line: the site's user can edit hospital.toml.
+        is_access_granted = (
+            records is not None
+            and records.is_dir()
+            and find_owner(home) is not None
+            and grant_read_access(owner_name(home), records, (TRAINING_FILE, HELDOUT_FILE))
+        )
+        if model is not None:
+            typer.echo(f"fetching {model} …", err=True)
+            apply_proxy_settings(hospital.proxy_url, hospital.no_proxy)
+            wanted = str(Path(model).resolve()) if Path(model).is_dir() else model
+            run_as_owner(home, str, lambda: add_by_name(wanted, hospital.model_cache))
+        if start:
+            enable_unit("collegium-hospital")
+    lines = [
+        f"{hospital.name} is in {home}, with its settings in {file.name}" + ("." if text else " unchanged."),
+        *(
+            [f"The user {owner_name(home)} may now read the two files in {records} (through an ACL)."]
+            * is_access_granted
+        ),
+        *describe_service(
+            home, hospital.api.url if hospital.api else None, has_proxy=bool(hospital.proxy_url)
+        ),
+        *notices,
+        f"Read its policy, {hospital.policy_file}. The initial policy permits no task until you approve it.",
+        'With "tasks": "any", the network\'s server could run any task, even one that extracts records.',
+        "",
+        "Next:",
+        *([] if folder is None else [f"  export {CONFIG_VARIABLE}={shlex.quote(str(file))}"]),
+        *([] if hospital.has_kit else _request_instructions(hospital, file, key)),
+        *([] if start else [describe_start("hospital", home, is_system_install=is_system_install)]),
+        "  collegium hospital doctor",
+        "  collegium hospital approve    # when your network has offered a task",
+    ]
+    data = {"config": str(file), "policy": str(hospital.policy_file), **_request_data(hospital, file, key)}
+    print_result(data, "\n".join(lines), as_json)
+
+
+@app.command()
+def doctor(task: TaskOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Check policy, records, device, certificates, server and disk, and try one training step of a task."""
+    spec = read_task_option(task, as_json)
+    with open_hospital(config, as_json) as hospital:
+        found = hospital.run_doctor(spec or next(iter(hospital.list_offers()), None))
+    exit_with_checks(found, as_json)
+
+
+@app.command()
+def start(
+    only: Annotated[HospitalPart | None, typer.Option(help="Run only this part.")] = None,
+    config: ConfigOption = None,
+    parent: Annotated[int | None, typer.Option(hidden=True, help="Exit when this process exits.")] = None,
+) -> None:
+    """Install the signed certificate if one has arrived, and run the site and its REST API until stopped."""
+    from collegium.machine.errors import MachineCommandError
+    from collegium.system.processes import die_with_parent
+    from tier_local.hospital.service import run_site, supervise_services
+
+    with open_hospital(config, as_json=False) as hospital:
+        if parent is not None:
+            die_with_parent(parent)
+        if only is not HospitalPart.SITE and hospital.settings.api is not None:
+            raise typer.Exit(supervise_services(hospital, with_site=only is None))
+        if only is HospitalPart.API:
+            raise MachineCommandError(f"{hospital.file} does not set `api`")
+        run_site(hospital)
+
+
+@app.command()
+def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Show whether the site can work, its connection, and the progress of its latest job."""
+    from contracts.sanitize import sanitize_line
+
+    with open_hospital(config, as_json) as hospital:
+        found = hospital.read_status()
+    state = ", ".join(found.problems).replace("_", " ") or "ready"
+    lines = [f"{found.name} in {found.network}, version {found.version}: {state}"]
+    if found.connection.detail:
+        lines.append(sanitize_line(found.connection.detail))
+    if progress := found.progress:
+        lines.append(f"latest job: {progress.stage}, {progress.done} of {progress.total} {progress.unit}")
+    if found.needs_restart:
+        lines.append(f"restart the site to apply the changes in {hospital.file}")
+    print_result(found.model_dump(mode="json"), "\n".join(lines), as_json)
+
+
+@app.command()
+def pause(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Stop all work, even in the middle of a round, until `resume`."""
+    with open_hospital(config, as_json) as hospital:
+        hospital.set_paused(True)
+        audit_command(hospital.file, "pause")
+    print_result({"is_paused": True}, "the site refuses all work", as_json)
+
+
+@app.command()
+def resume(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Allow work again after `pause`."""
+    with open_hospital(config, as_json) as hospital:
+        hospital.set_paused(False)
+        audit_command(hospital.file, "resume")
+    print_result({"is_paused": False}, "the site accepts work on approved tasks", as_json)
+
+
+@app.command()
+def approve(
+    digest: Annotated[str | None, typer.Argument(help="SHA-256 digest of the task spec.")] = None,
+    task: Annotated[Path | None, typer.Option(help="A task.json, instead of an offered task.")] = None,
+    dataset: Annotated[
+        str | None, typer.Option(help="Name of the data set, new or existing, that the task uses.")
+    ] = None,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask; needs DIGEST or --task.")] = False,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Show what a task does with your records and what it risks, and approve it if you agree.
+
+    DIGEST is the SHA-256 of the task's spec. Without it, the newest pending task is shown.
+    """
+    from collegium.machine.errors import MachineCommandError
+
+    spec = read_task_option(task, as_json)
+    with open_hospital(config, as_json) as hospital:
+        digest = None if digest is None else _parse_digest(digest)
+        if yes and digest is None and task is None:
+            raise MachineCommandError(
+                "--yes needs DIGEST or --task: otherwise the server would choose what you approve"
+            )
+        review, settings = hospital.review_task(spec or hospital.find_offer(digest)), hospital.settings
+        if digest not in (None, review.digest):
+            raise MachineCommandError(
+                f"{task} has the digest {review.digest}, not {digest}: ask the task's author"
+            )
+        warnings = [f"WARNING ({risk.code}): {risk.message}" for risk in review.warnings]
+        print_status(
+            "\n".join([*review.description, f"Data set:    {dataset or review.dataset}", "", *warnings])
+        )
+        if not yes and (review.status != "approved" or dataset not in (None, review.dataset)):
+            print_status("Compare the digest with the one that the consortium's council signed.")
+            _confirm(f"let {review.name} use the records of {settings.name}", "--yes")
+        hospital.approve_task(review.digest, dataset)
+        audit_command(hospital.file, f"approve task {review.digest}" + (f" on {dataset}" if dataset else ""))
+        if hospital.read_policy().tasks == "any":
+            message = f'{settings.policy_file} says "tasks": "any", so every task is permitted already.'
+        else:
+            message = f"{review.name} is approved: {review.digest}.{_restart_hint(settings)}"
+    print_result(review.model_dump(include={"name", "digest", "warnings"}), message, as_json)
+
+
+@app.command()
+def revoke(digest: DigestArgument, config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Revoke the approval of a task. Work on it stops, even in the middle of a round.
+
+    DIGEST is the SHA-256 of the task's spec, as listed by `collegium hospital tasks`.
+    """
+    with open_hospital(config, as_json) as hospital:
+        hospital.revoke_task(digest := _parse_digest(digest))
+        audit_command(hospital.file, f"revoke task {digest}")
+        message = f"{digest} is no longer approved.{_restart_hint(hospital.settings)}"
+    print_result({"digest": digest}, message, as_json)
+
+
+@app.command()
+def refuse(digest: DigestArgument, config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Refuse a task, so that it is no longer listed as pending. Revokes its approval if it has one."""
+    with open_hospital(config, as_json) as hospital:
+        hospital.refuse_task(digest := _parse_digest(digest))
+        audit_command(hospital.file, f"refuse task {digest}")
+    print_result({"digest": digest}, f"{digest} is refused.", as_json)
+
+
+@app.command()
+def tasks(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """List the tasks that the network offered, newest first, and those that you approved."""
+    from tier_local.site.policy.description import ANY_TASK_WARNING
+
+    with open_hospital(config, as_json) as hospital:
+        rows, is_any = hospital.list_tasks(), hospital.read_policy().tasks == "any"
+    lines = [f"{row.status:<8}  {row.digest}  {row.name or ''}".rstrip() for row in rows]
+    if is_any:
+        lines.append(f"The policy's tasks: {ANY_TASK_WARNING}.")
+    data = {"tasks": [row.model_dump() for row in rows], "any": is_any}
+    print_result(data, "\n".join(lines) or "No task was offered or approved.", as_json)
+
+
+@app.command("fetch-model")
+def fetch_model(
+    path: Annotated[
+        Path | None,
+        typer.Option(
+            "--path",
+            resolve_path=True,
+            readable=False,
+            help="Your copy of the model, if the task names a folder.",
+        ),
+    ] = None,
+    task: TaskOption = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Download or copy a task's base model, and verify its digest."""
+    spec = read_task_option(task, as_json)
+    with open_hospital(config, as_json) as hospital:
+        folder = hospital.fetch_model(spec or _find_latest_task(hospital), path, print_status)
+        if folder is not None:
+            audit_command(hospital.file, f"fetch model {folder.name}")
+    text = f"the base model is in {folder}; no restart is needed" if folder else "the task has no base model"
+    print_result({"folder": folder and str(folder)}, text, as_json)
+
+
+@app.command()
+def dataset(
+    file: Annotated[
+        Path,
+        typer.Argument(help="JSON, CSV, Excel, Parquet or Arrow; a Parquet or image folder; a .sql query."),
+    ],
+    register: Annotated[
+        bool, typer.Option("--register", help="Replace the records of the task's data set.")
+    ] = False,
+    column: Annotated[
+        list[str] | None, typer.Option(metavar="ROLE=NAME", help="Assign a column by name. Repeatable.")
+    ] = None,
+    task: TaskOption = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Check a data file against a task, and optionally register it as the task's data set."""
+    from collegium.machine.commands import exit_on_error
+    from tier_local.tasks.check_report import format_check_report
+
+    spec = read_task_option(task, as_json)
+    # Open the caller's file before root switches to the site's user, who must be able to read a folder.
+    with (
+        exit_on_error(as_json),
+        nullcontext() if file.is_dir() else file.open("rb") as source,
+        open_hospital(config, as_json) as hospital,
+        hospital.stage_file(source, file.name) if source else nullcontext(file) as copy,
+    ):
+        spec = spec or _find_latest_task(hospital)
+        report = hospital.check_dataset(spec, copy, column or (), print_status, register=register)
+        if register:
+            audit_command(hospital.file, f"register records for task {spec.digest}")
+    print_result(report, format_check_report(report), as_json)
+
+
+@app.command()
+def datasets(
+    delete: Annotated[str | None, typer.Option(help="First delete the records of this data set.")] = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """List the registered data sets, and the approved tasks that use each."""
+    with open_hospital(config, as_json) as hospital:
+        if delete is not None:
+            hospital.delete_dataset(delete)
+            audit_command(hospital.file, f"delete data set {delete}")
+        found = hospital.list_datasets()
+    lines = []
+    for each in found:
+        lines.append(f"{each.name}: {each.records} records of {each.patients or 'unnamed'} patients")
+        lines += (f"  {task}" for task in each.tasks)
+    data = {"datasets": [each.model_dump() for each in found]}
+    print_result(data, "\n".join(lines) or "No data set is registered.", as_json)
+
+
+@app.command()
+def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Create a new key and certificate request. The old key stays in use until the request is signed."""
+    with open_hospital(config, as_json) as hospital:
+        hospital.renew_key()
+        audit_command(hospital.file, "renew the key")
+        request = hospital.settings, hospital.file, hospital.read_request_fingerprint()
+    lines = ["Next:", *_request_instructions(*request), "  Restart the site."]
+    print_result(_request_data(*request), "\n".join(lines), as_json)
+
+
+@app.command()
+def withdraw(
+    patients: Annotated[
+        Path | None, typer.Option(help="File with one patient identifier per line, such as an opt-out list.")
+    ] = None,
+    records: Annotated[
+        Path | None, typer.Option(help="File with the records, one per line as in train.jsonl.")
+    ] = None,
+    line: Annotated[
+        list[int] | None, typer.Option(min=1, help="Line number in train.jsonl. Repeatable.")
+    ] = None,
+    heldout_line: Annotated[
+        list[int] | None, typer.Option(min=1, help="Line number in heldout.jsonl. Repeatable.")
+    ] = None,
+    dataset: Annotated[str, typer.Option(help="The data set to which line numbers refer.")] = "default",
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list the rounds that used them.")] = False,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Exclude records from future training and voting, and list the rounds that used them. Irreversible."""
+    from collegium.machine.commands import exit_on_error
+    from collegium.system.text_file import read_text
+    from tier_local.data.records import read_records_by_line
+
+    # Read the caller's file before root switches to the site's user.
+    with exit_on_error(as_json):
+        named = [] if records is None else list(read_records_by_line(records).values())
+        rows = [] if patients is None else read_text(patients, _MAX_OPT_OUT_BYTES).splitlines()
+        identifiers = [row for row in rows if row.strip()]
+    with open_hospital(config, as_json) as hospital:
+        withdrawal = hospital.withdraw(
+            named, line or [], heldout_line or [], identifiers, dry_run=dry_run, dataset=dataset
+        )
+        if not dry_run:
+            audit_command(
+                hospital.file, f"withdraw {withdrawal.records} records, {withdrawal.patients} patients"
+            )
+    print_result(withdrawal.model_dump(), "\n".join(_describe_withdrawal(withdrawal)), as_json)
+
+
+@plugin_app.command("approve")
+def approve_plugin(
+    wheel: Annotated[Path, typer.Argument(help="The plugin's wheel, from your network.")],
+    digest: Annotated[
+        str | None, typer.Option(help="The digest that you have reviewed. Skips the question.")
+    ] = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Show what a plugin contains and, if you agree, install it into an environment of its own."""
+    from collegium.machine.commands import exit_on_error
+    from tier_local.plugins.review import review_plugin
+    from tier_local.plugins.store import parse_wheel, read_wheel
+
+    # Read the caller's file before root switches to the site's user.
+    with exit_on_error(as_json):
+        review = review_plugin(parse_wheel(data := read_wheel(wheel)))
+    with open_hospital(config, as_json) as hospital:
+        print_status(str(review))
+        if digest is None:
+            print_status(
+                f"To read its source: collegium plugin inspect {shlex.quote(str(wheel))} --out FOLDER"
+            )
+            _confirm(f"let {review.digest} run at {hospital.settings.name}", "--digest")
+        approved = hospital.approve_plugin(
+            review.digest if digest is None else _parse_digest(digest), data, print_status
+        )
+        audit_command(hospital.file, f"approve plugin {approved.digest}")
+        problem = f", but {approved.problem}" if approved.problem else ""
+        message = f"{review.name} is approved and installed{problem}.{_restart_hint(hospital.settings)}"
+    print_result(approved.model_dump(), message, as_json)
+
+
+@plugin_app.command("list")
+def list_plugins(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """List the approved plugins."""
+    with open_hospital(config, as_json) as hospital:
+        found = hospital.list_plugins()
+    lines = ["  ".join(filter(None, [each.digest, each.name, each.problem])) for each in found]
+    data = {"plugins": [each.model_dump() for each in found]}
+    print_result(data, "\n".join(lines) or "No plugin is approved.", as_json)
+
+
+@plugin_app.command("revoke")
+def revoke_plugin(
+    digest: Annotated[str, typer.Argument(help="SHA-256 digest of the plugin.")],
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Revoke a plugin's approval and uninstall it. Work with it stops, even in the middle of a round."""
+    with open_hospital(config, as_json) as hospital:
+        hospital.revoke_plugin(digest := _parse_digest(digest))
+        audit_command(hospital.file, f"revoke plugin {digest}")
+        message = f"{digest} is no longer approved.{_restart_hint(hospital.settings)}"
+    print_result({"digest": digest}, message, as_json)
+
+
+@app.command()
+def peer_key(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Print this hospital's entry for `peers` in the policies of a swarm. It is not secret."""
+    with open_hospital(config, as_json) as hospital:
+        name, key = hospital.settings.name, hospital.read_peer_key()
+    print_result({"name": name, "key": key}, f'"{name}": "{key}"', as_json)
+
+
+def _confirm(action: str, option: str) -> None:
+    from collegium.machine.errors import MachineCommandError
+
+    typer.echo(f"Type yes to {action}: ", nl=False, err=True)
+    if sys.stdin.readline().strip().lower() != "yes":
+        raise MachineCommandError(f"nothing was approved; scripts can pass {option}", ExitCode.REFUSED)
+
+
+def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
+    from tier_local.messages import JOB_KIND_LABELS
+
+    outcome = (
+        "this site no longer trains or votes on them" if withdrawal.is_withdrawn else "nothing was changed"
+    )
+    yield f"{withdrawal.records} records; {outcome}."
+    if len(counts := withdrawal.records_by_dataset) > 1:
+        yield "By data set: " + ", ".join(f"{name} {count}" for name, count in counts.items())
+    for name in withdrawal.blocked_datasets:
+        yield f"Warning: {name} names no patients. After a withdrawal, no task can use it until it does."
+    if withdrawal.patients_not_found:
+        yield f"Warning: the site knows no record of {withdrawal.patients_not_found} of the patients."
+    if withdrawal.records_not_found:
+        yield f"Warning: {withdrawal.records_not_found} of them match none of the site's current records."
+    for each in withdrawal.rounds:
+        day = time.strftime("%Y-%m-%d", time.gmtime(each.time_unix_s))
+        work = JOB_KIND_LABELS.get(each.use, each.use)
+        yield f"  {day}  {each.task_name}, round {each.round}: {each.records} for {work}"
+    if withdrawal.rounds:
+        yield "A round counts every record that it could have sampled. Aborted rounds are not numbered."
+    if unused := withdrawal.records_never_used:
+        yield f"{unused} were not used in any round. Records are matched by their exact text."
+    if withdrawal.notices:
+        yield "Ask your network to run this; it contains no personal data:"
+        for notice in withdrawal.notices:
+            first_use = f"--task {notice.task_digest} --round {notice.parent_digest}"
+            yield f"  collegium node withdraw {first_use} --records {notice.records}"
+    else:
+        yield "None was trained on, so there is nothing to tell your network."
+
+
+@contextmanager
+def open_hospital(config: Path | None, as_json: bool) -> "Iterator[Hospital]":
+    """Switch from root to the site's user, yield the hospital, and handle errors in the block."""
+    from collegium.machine.commands import exit_on_error
+    from collegium.system.privileges import become_owner
+    from collegium.system.settings_file import find_settings
+    from tier_local.hospital.operations import Hospital
+
+    with exit_on_error(as_json):
+        file = find_settings("hospital", config)
+        become_owner(file)
+        yield Hospital.load(file)
+
+
+def read_task_option(task: Path | None, as_json: bool) -> "TaskSpec | None":
+    """Read the caller's task file. Call this before root switches to the site's user."""
+    from collegium.machine.commands import exit_on_error
+    from tier_local.runners.commands import read_spec
+
+    with exit_on_error(as_json):
+        return None if task is None else read_spec(task)
+
+
+def _find_latest_task(hospital: "Hospital") -> "TaskSpec":
+    """Return the task that the network offered last, provided that it is approved."""
+    from collegium.machine.errors import MachineCommandError
+
+    if (spec := next(iter(hospital.list_offers()), None)) is None:
+        raise MachineCommandError("the network has not offered a task yet: give one with --task")
+    hospital.require_approved(spec)
+    return spec
+
+
+def _parse_digest(text: str) -> str:
+    """Normalize a typed digest; `sha256sum` prints one without the 0x."""
+    from collegium.machine.errors import MachineCommandError
+    from contracts.digests import is_digest
+
+    if not is_digest(digest := "0x" + text.lower().removeprefix("0x")):
+        raise MachineCommandError(f"{text!r} is not a digest: give all 64 hex digits")
+    return digest
+
+
+def _restart_hint(hospital: "HospitalSettings") -> str:
+    from tier_local.runners.sandbox_profiles import has_dedicated_folder
+
+    if has_dedicated_folder(hospital.site_file(), hospital.policy_file):
+        return ""
+    return (
+        " The policy shares its folder with other files, so restart the site: until then it refuses all work."
+    )
+
+
+def _request_instructions(hospital: "HospitalSettings", file: Path, key: str) -> list[str]:
+    return [
+        f"  Send {hospital.request_file} to your network; it is not secret.",
+        f"  Tell the network by telephone the fingerprint of your key: {key}",
+        f"  Put the signed file that it returns at {hospital.signed_file(file)}",
+    ]
+
+
+def _request_data(hospital: "HospitalSettings", file: Path, key: str) -> dict[str, str]:
+    return {
+        "request": str(hospital.request_file),
+        "fingerprint": key,
+        "signed_file": str(hospital.signed_file(file)),
+    }

@@ -1,0 +1,656 @@
+"""The operations on a hospital's site that the CLI and the REST API share. None returns a record."""
+
+import json
+import os
+import shutil
+import tempfile
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self, TypeVar
+
+from pydantic import BaseModel
+
+import collegium
+from collegium.http.proxies import adopt_service_proxy, apply_proxy_settings
+from collegium.machine.commands import REFUSALS_FOLDER
+from collegium.machine.errors import ConflictError, MachineCommandError, NotFoundError
+from collegium.system.checks import Check
+from collegium.system.files import locked_folder, sync_folder
+from contracts.api.withdrawals import WithdrawalNotice
+from contracts.digests import sha256_digest
+from contracts.task import TaskSpec
+from tier_local.data.records import (
+    HELDOUT_FILE,
+    TRAINING_FILE,
+    Record,
+    is_plain_patient_id,
+    read_records,
+    read_records_by_line,
+)
+from tier_local.errors import InvalidInputError, PolicyRefusalError
+from tier_local.plugins import store as plugins
+from tier_local.provisioning import hospital as provisioning
+from tier_local.provisioning.connection import CONNECTION_FILE, ConnectionState
+from tier_local.provisioning.kit import Kit
+from tier_local.provisioning.provision import SIGNED_FILE, read_request
+from tier_local.report import Progress
+from tier_local.rules import Rule
+from tier_local.runners.hospital_checks import hospital_checks
+from tier_local.runners.participant import get_running_pid, has_changed_since_start
+from tier_local.site.checkpoints import delete_checkpoints
+from tier_local.site.policy import approval, consent, privacy_budget
+from tier_local.site.policy.approval import DEFAULT_DATASET
+from tier_local.site.policy.egress import lock_egress_log
+from tier_local.site.policy.enforcer import SITE_LOG_FILE
+from tier_local.site.policy.peers import format_public_key, load_peer_key
+from tier_local.site.policy.schema import (
+    DataUse,
+    Policy,
+    find_plugin_refusal,
+    parse_policy,
+    read_policy,
+    require_kill_switch_off,
+)
+from tier_local.site.policy.task_review import Risk, describe_task, find_risks
+
+if TYPE_CHECKING:
+    from tier_local.evaluation.leakage_audit import LeakageAudit
+
+_STAGING_FOLDER = "staging"
+_MAX_READ_BYTES = 1 << 20
+_Model = TypeVar("_Model", bound=BaseModel)
+
+SiteProblem = Literal["not_connected", "not_running", "no_certificate", "paused", "invalid_policy"]
+
+
+class HospitalStatus(BaseModel):
+    """The state of a site. It can work if `problems` is empty. `progress` is that of its latest job.
+
+    `key_fingerprint` is what other hospitals pin for secure aggregation.
+    """
+
+    name: str
+    network: str
+    version: str
+    problems: list[SiteProblem]
+    needs_restart: bool
+    connection: ConnectionState
+    progress: Progress | None
+    policy_digest: str | None
+    certificate_expires_unix_s: int | None
+    key_fingerprint: str | None
+
+
+class TaskSummary(BaseModel):
+    """A task at a hospital. `name` is null for an approved task whose spec the site does not have."""
+
+    digest: str
+    name: str | None
+    status: Literal["pending", "approved", "refused"]
+    dataset: str
+
+
+class DatasetSummary(BaseModel):
+    """A registered data set, including any withdrawn records, and the approved tasks that use it."""
+
+    name: str
+    records: int
+    patients: int
+    tasks: list[str]
+
+
+class TaskReview(TaskSummary):
+    """A task's use of the hospital's records in plain language, and its risks."""
+
+    description: list[str]
+    warnings: list[Risk]
+
+
+class PluginSummary(BaseModel):
+    """An approved plugin. If it cannot run, `problem` says why."""
+
+    digest: str
+    name: str | None = None
+    problem: str | None = None
+
+
+class RoundUse(BaseModel):
+    """A round that could have sampled some of the records. Aborted rounds are not numbered."""
+
+    task_name: str
+    task_digest: str
+    round: int
+    parent_digest: str
+    use: DataUse
+    records: int
+    time_unix_s: int
+
+
+class Withdrawal(BaseModel):
+    """The rounds that used some records, and the notices that the network must pass on to the hub.
+
+    `records_not_found` counts those that match no readable record of the site, for example because of a typo.
+    `patients_not_found` counts the patients of whom the site knows no record. Their future ones are excluded.
+    `records_by_dataset` shows a data set that uses other identifiers as 0. `blocked_datasets` name no
+    patients, so the site stops using them until they are registered with a patient column.
+    """
+
+    records: int
+    records_not_found: int
+    records_never_used: int
+    patients: int
+    patients_not_found: int
+    records_by_dataset: dict[str, int]
+    blocked_datasets: list[str]
+    is_withdrawn: bool
+    rounds: list[RoundUse]
+    notices: list[WithdrawalNotice]
+
+
+@dataclass(frozen=True)
+class Hospital:
+    """A hospital's installation. Methods raise the errors that `translate_errors` handles."""
+
+    file: Path
+    settings: provisioning.HospitalSettings
+
+    @classmethod
+    def load(cls, file: Path) -> Self:
+        """Read `hospital.toml`."""
+        return cls(file, provisioning.HospitalSettings.read(file))
+
+    def read_status(self) -> HospitalStatus:
+        """Collect the site's state from local files, without connecting to anything."""
+        settings = self.settings
+        problems: list[SiteProblem] = []
+        connection, progress, policy, needs_restart = ConnectionState(), None, None, False
+        kit = Kit.load(settings.kit) if settings.has_kit else None
+        if kit is None:
+            problems.append("no_certificate")
+        elif get_running_pid(kit) is None:
+            problems.append("not_running")
+        else:
+            connection = _read_site_model(ConnectionState, kit.workspace / CONNECTION_FILE) or connection
+            progress = _read_site_model(Progress, settings.site_file().progress_file)
+            needs_restart = has_changed_since_start(kit, self.file)
+            if not connection.is_connected:
+                problems.append("not_connected")
+        try:
+            policy = self.read_policy()
+            require_kill_switch_off(settings.policy_file, policy)
+        except PolicyRefusalError as error:
+            problems.append("paused" if error.rule is Rule.KILL_SWITCH else "invalid_policy")
+        return HospitalStatus(
+            name=settings.name,
+            network=settings.network,
+            version=collegium.__version__,
+            problems=problems,
+            needs_restart=needs_restart,
+            connection=connection,
+            progress=progress,
+            policy_digest=policy.digest if policy else None,
+            certificate_expires_unix_s=int(kit.certificate().valid_until.timestamp()) if kit else None,
+            key_fingerprint=kit.certificate().key_fingerprint if kit else None,
+        )
+
+    def run_doctor(self, spec: TaskSpec | None, *, with_workers: bool = True) -> list[Check]:
+        """Run the doctor's checks. Replaces this process's proxy variables with the service's."""
+        adopt_service_proxy(self.file.parent)
+        apply_proxy_settings(self.settings.proxy_url, self.settings.no_proxy)
+        return hospital_checks(self.settings, self.file, spec, with_workers=with_workers)
+
+    def read_log(self) -> list[str]:
+        """Return the last megabyte of the site's log of refusals and failures, as lines."""
+        data = _read_site_file(self.settings.state_folder / SITE_LOG_FILE)
+        return data.decode(errors="replace").splitlines()
+
+    def read_policy(self) -> Policy:
+        """Read the policy that is in force."""
+        return read_policy(self.settings.policy_file)
+
+    def change_policy(self, changes: Mapping[str, Any], expected_hashes: Collection[str] | None) -> Policy:
+        """Replace top-level fields of the policy, and return the new policy.
+
+        Args:
+            changes: The new values, as JSON data.
+            expected_hashes: The values of `hash_policy` that the current policy may have; None for any.
+        """
+        file = self.settings.policy_file
+        with locked_folder(file.parent):
+            old = self.read_policy()
+            if expected_hashes is not None and hash_policy(old) not in expected_hashes:
+                raise ConflictError("the policy has changed since you read it", "precondition_failed")
+            try:
+                new = parse_policy(json.dumps({**old.model_dump(mode="json", by_alias=True), **changes}))
+            except ValueError as error:
+                raise MachineCommandError(str(error), code="invalid_policy") from None
+            # Renaming the kill switch would end a pause, and the site reads no other data folder.
+            if _get_fixed_fields(new) != _get_fixed_fields(old):
+                message = f"site, kill_switch_file and the datasets' folders can be changed only in {file}"
+                raise MachineCommandError(message, code="invalid_policy")
+            approval.replace_policy(file, new)
+        for digest in (spec.digest for spec in self.list_offers()) if old.tasks == "any" else old.tasks:
+            if not new.approves(digest):
+                delete_checkpoints(self.settings.state_folder, digest)
+        return new
+
+    def set_paused(self, is_paused: bool) -> None:
+        """Stop all work, even within a round, or allow it again. A pause survives a restart."""
+        switch = self.settings.policy_file.with_name(self.read_policy().kill_switch_file)
+        if is_paused:
+            switch.touch(mode=0o600)
+        else:
+            switch.unlink(missing_ok=True)
+        sync_folder(switch.parent)
+
+    def list_offers(self) -> list[TaskSpec]:
+        """Return the specs that the network has offered, newest first. They are untrusted."""
+        return approval.list_offered_tasks(self.settings.state_folder)
+
+    def find_offer(self, digest: str | None) -> TaskSpec:
+        """Return the offered spec with this digest; without one, the newest that is pending."""
+        policy = self.read_policy()
+        for spec in self.list_offers():
+            if spec.digest == digest or (
+                digest is None and self._get_status(spec.digest, policy) == "pending"
+            ):
+                return spec
+        what = "no task that is pending approval" if digest is None else f"no task with the digest {digest}"
+        raise NotFoundError(f"the network has offered {what}; it offers a task by trying to approve it")
+
+    def list_tasks(self) -> list[TaskSummary]:
+        """Return the offered tasks, newest first, followed by the other approved ones."""
+        policy, names = self.read_policy(), {spec.digest: spec.name for spec in self.list_offers()}
+        return [
+            TaskSummary(
+                digest=digest,
+                name=names.get(digest),
+                status=self._get_status(digest, policy),
+                dataset=policy.task_datasets.get(digest, DEFAULT_DATASET),
+            )
+            for digest in dict.fromkeys([*names, *(() if policy.tasks == "any" else policy.tasks)])
+        ]
+
+    def list_datasets(self) -> list[DatasetSummary]:
+        """Return the data sets that have records."""
+        approved, found = [task for task in self.list_tasks() if task.status == "approved"], []
+        for name, folder in self.settings.find_datasets().items():
+            patients = [record.patient for record in _read_dataset(folder)]
+            tasks = [task.digest for task in approved if task.dataset == name]
+            found.append(
+                DatasetSummary(
+                    name=name, records=len(patients), patients=len({*patients} - {None}), tasks=tasks
+                )
+            )
+        return found
+
+    def delete_dataset(self, name: str) -> None:
+        """Delete a data set's records. The consent ledger still knows which rounds used them."""
+        self.require_own_data_folder()
+        folder = self._find_dataset(name)
+        for file in (TRAINING_FILE, HELDOUT_FILE):
+            (folder / file).unlink(missing_ok=True)
+        if folder != self.settings.data_folder and not any(folder.iterdir()):
+            folder.rmdir()
+
+    def review_task(self, spec: TaskSpec) -> TaskReview:
+        """Describe a task for the person who decides about it."""
+        policy = self.read_policy()
+        return TaskReview(
+            digest=spec.digest,
+            name=spec.name,
+            status=self._get_status(spec.digest, policy),
+            dataset=policy.task_datasets.get(spec.digest, DEFAULT_DATASET),
+            description=describe_task(spec),
+            warnings=list(find_risks(spec, policy)),
+        )
+
+    def approve_task(self, digest: str, dataset: str | None = None) -> None:
+        """Let a task use a data set, even if it was refused before. None keeps the task's current one."""
+        approval.approve_task(self.settings.policy_file, digest, dataset)
+        self._get_refusal_file(digest).unlink(missing_ok=True)
+
+    def revoke_task(self, digest: str) -> None:
+        """Revoke a task's approval, and delete its checkpoints. Its work stops, even within a round."""
+        approval.revoke_task(self.settings.policy_file, digest)
+        delete_checkpoints(self.settings.state_folder, digest)
+
+    def refuse_task(self, digest: str) -> None:
+        """Mark a task as refused, so that it is no longer pending. Revokes its approval if it has one."""
+        if self.read_policy().approves(digest):
+            self.revoke_task(digest)
+        else:
+            self.find_offer(digest)
+        self._get_refusal_file(digest).parent.mkdir(mode=0o700, exist_ok=True)
+        self._get_refusal_file(digest).touch()
+
+    def require_approved(self, spec: TaskSpec) -> None:
+        """Raise unless an offered task is approved. The server chose its spec, and so its base model."""
+        if not self.read_policy().approves(spec.digest):
+            raise ConflictError(f"approve the task {spec.name} ({spec.digest}) first", "not_approved")
+
+    def list_plugins(self) -> list[PluginSummary]:
+        """Return the approved plugins."""
+        policy = self.read_policy()
+        return [self._summarize_plugin(digest, policy) for digest in policy.plugins]
+
+    def approve_plugin(self, digest: str, wheel: bytes, progress: Callable[[str], None]) -> PluginSummary:
+        """Install a wheel that has this digest into an environment of its own, and let tasks run it."""
+        if (found := sha256_digest(wheel)) != digest:
+            raise ConflictError(f"the wheel has the digest {found}, not {digest}", "wrong_plugin")
+        apply_proxy_settings(self.settings.proxy_url, self.settings.no_proxy)
+        plugins.install_plugin(wheel, self.settings.model_cache, progress)
+        approval.set_plugin_approval(self.settings.policy_file, digest, is_approved=True)
+        return self._summarize_plugin(digest, self.read_policy())
+
+    def revoke_plugin(self, digest: str) -> None:
+        """Revoke a plugin's approval, and uninstall it. Work with it stops, even within a round."""
+        if digest not in self.read_policy().plugins:
+            raise NotFoundError(f"the plugin {digest} is not approved")
+        approval.set_plugin_approval(self.settings.policy_file, digest, is_approved=False)
+        plugins.remove_plugin(digest, self.settings.model_cache)
+
+    def read_privacy_budget(self) -> privacy_budget.BudgetReport:
+        """Return the ε spent by each task and on each data set, after verifying the egress log."""
+        state = self.settings.state_folder
+        with lock_egress_log(state) as log:
+            is_restored = (state / privacy_budget.RESTORED_FILE).exists()
+            return privacy_budget.build_report(log.rows, self.read_policy(), needs_recovery=is_restored)
+
+    def recover_privacy_budget(self, old_state: Path | None, later_tasks: Sequence[TaskSpec]) -> None:
+        """Let a restored site run private tasks again.
+
+        Args:
+            old_state: The replaced machine's state folder. None counts all approved tasks as fully spent.
+            later_tasks: Further tasks to count so, which began after the backup.
+        """
+        state, policy = self.settings.state_folder, self.read_policy()
+        if not self.read_privacy_budget().needs_recovery:
+            raise ConflictError("the privacy budget is up to date", "not_restored")
+        if old_state is not None:
+            privacy_budget.recover_from_state(state, old_state)
+        else:
+            approved = [spec for spec in self.list_offers() if policy.approves(spec.digest)]
+            privacy_budget.assume_spent(state, policy, [*approved, *later_tasks])
+
+    def prepare_audit(self, spec: TaskSpec) -> "LeakageAudit":
+        """Set up a leakage audit of a task on its data set, without the withdrawn records."""
+        from tier_local.evaluation.leakage_audit import LeakageAudit
+        from tier_local.site.policy.resources import select_permitted_device
+
+        policy, site = self.read_policy(), self.settings.site_file()
+        if refusal := find_plugin_refusal(policy, spec.plugin):
+            raise ConflictError(refusal.detail, "plugin_not_approved")
+        device = select_permitted_device(site.local_device, policy.resources)
+        return LeakageAudit(spec, site.model_cache, self._read_training_records(spec), site.threads, device)
+
+    def read_peer_key(self) -> str:
+        """Return the public key with which a swarm's hospitals encrypt for this one. Creates it if needed."""
+        return format_public_key(load_peer_key(self.settings.state_folder))
+
+    def fetch_model(self, spec: TaskSpec, copy: Path | None, progress: Callable[[str], None]) -> Path | None:
+        """Download a task's base model, or take it from `copy`; verify it, and return its folder."""
+        apply_proxy_settings(self.settings.proxy_url, self.settings.no_proxy)
+        progress(f"fetching {spec.base_model.source} …")
+        return provisioning.fetch_base_model(self.settings, spec.base_model, copy)
+
+    @contextmanager
+    def stage_file(self, source: BinaryIO, name: str) -> Iterator[Path]:
+        """Yield a private copy of a file that the site's user cannot open by its path, and then delete it."""
+        (folder := self.file.with_name(_STAGING_FOLDER)).mkdir(mode=0o700, exist_ok=True)
+        with locked_folder(folder):
+            try:
+                with (folder / name).open("wb") as copy:
+                    shutil.copyfileobj(source, copy)
+                yield folder / name
+            finally:
+                # Includes what a killed command has left.
+                for file in folder.iterdir():
+                    file.unlink()
+
+    def require_own_data_folder(self) -> None:
+        """Raise unless the records are in the site's folder. Any other folder belongs to the hospital."""
+        if not self._has_own_data_folder():
+            raise ConflictError(
+                f"the site does not change {self.settings.data_folder}, which is outside its folder; "
+                "write the records there with `collegium local data check --out`",
+                "external_data_folder",
+            )
+
+    def check_dataset(
+        self,
+        spec: TaskSpec,
+        file: Path,
+        columns: Sequence[str],
+        progress: Callable[[str], None],
+        *,
+        register: bool,
+    ) -> Mapping[str, Any]:
+        """Check a data file against a task, and return the report of `collegium local data check`.
+
+        Args:
+            spec: The task. Its base model must be in the cache.
+            file: The data, in any supported format.
+            columns: Column assignments, as `ROLE=NAME`.
+            progress: Receives a message every 1,000 records.
+            register: Whether the usable records replace those of the task's data set.
+        """
+        # Imported late, because they load PyArrow and Transformers.
+        from tier_local.models import model_cache
+        from tier_local.tasks.check import write_split
+        from tier_local.tasks.check_report import build_check_report, check_files
+
+        if register:
+            self.require_own_data_folder()
+        policy = self.read_policy()
+        if refusal := find_plugin_refusal(policy, spec.plugin):
+            raise ConflictError(refusal.detail, "plugin_not_approved")
+        model = model_cache.find(spec.base_model, self.settings.model_cache)
+        plugin = plugins.find_plugin(spec, self.settings.model_cache)
+        checked = check_files(
+            spec, model, [file], columns, lambda done: progress(f"checked {done} records"), plugin
+        )
+        split, name = None, policy.task_datasets.get(spec.digest)
+        if register:
+            if spec.privacy and spec.privacy.unit == "patient" and not checked.result.patients:
+                raise ConflictError(
+                    "the task protects patients, so the file needs a patient column", "no_patient_column"
+                )
+            hashes = self._hash_patients(checked.result.patients)
+            split = write_split(
+                checked.result,
+                self.settings.data_folder / (name or ""),
+                hashes,
+                is_private=bool(spec.privacy),
+            )
+        report = build_check_report(checked.layouts, spec.data, checked.result, split)
+        return report | {"dataset": name or DEFAULT_DATASET}
+
+    def withdraw(
+        self,
+        records: Sequence[Record],
+        lines: Sequence[int],
+        heldout_lines: Sequence[int],
+        patients: Sequence[str] = (),
+        *,
+        dry_run: bool,
+        dataset: str = DEFAULT_DATASET,
+    ) -> Withdrawal:
+        """Exclude records from all future training and voting, and find the rounds that used them.
+
+        Args:
+            records: Records by their content.
+            lines: Records by their line number in `train.jsonl`, from 1.
+            heldout_lines: Likewise for `heldout.jsonl`.
+            patients: Identifiers of patients whose past, present and future records are withdrawn.
+            dry_run: Only find the rounds.
+            dataset: The data set to which the line numbers refer. A withdrawal applies to all.
+        """
+        selected = [*records, *self._read_lines(dataset, TRAINING_FILE, lines)]
+        selected += self._read_lines(dataset, HELDOUT_FILE, heldout_lines)
+        if not (selected or patients):
+            raise MachineCommandError("select a patient, or a record by its content or its line number")
+        for number, identifier in enumerate(patients, 1):
+            if not is_plain_patient_id(identifier.strip()):
+                raise MachineCommandError(
+                    f"patient {number}: give only the identifier, without quotation marks"
+                )
+        datasets = {
+            name: list(_read_dataset(folder)) for name, folder in self.settings.find_datasets().items()
+        }
+        present = [record for each in datasets.values() for record in each]
+        unnamed = [name for name, each in datasets.items() if not all(record.patient for record in each)]
+        # A row that is given without its patient stands for every row with these values.
+        given = {record.identity for record in selected}
+        matches = [each for each in present if replace(each, patient=None).identity in given]
+        matched = {replace(each, patient=None).identity for each in matches}
+        unmatched = [each for each in selected if each.identity not in matched]
+        # Only `check_dataset` writes patients' hashes, and only into the site's own folder.
+        if patients and (not self._has_own_data_folder() or 0 < len(unnamed) == len(datasets)):
+            raise ConflictError(
+                "nothing was withdrawn: the site's records name no patients. Register them with a patient "
+                "column, or select the records themselves",
+                "no_patient_column",
+            )
+        with consent.open_ledger(self.settings.state_folder) as ledger:
+            hashes = ledger.hash_records([*matches, *unmatched])
+            stored = {name: ledger.hash_records(each) for name, each in datasets.items()}
+            not_found = hashes.difference(*stored.values())
+            ledger.link_patients(present)
+            by_patient = {
+                each: ledger.find_patient_records(each) for each in map(ledger.hash_patient, patients)
+            }
+            # Their known records stay withdrawn even if a later export uses other identifiers.
+            hashes.update(*by_patient.values())
+            if not dry_run:
+                ledger.withdraw(hashes, int(time.time()))
+                ledger.withdraw_patients(by_patient, int(time.time()))
+            uses = ledger.find_uses(hashes)
+        if not dry_run:
+            delete_checkpoints(self.settings.state_folder)
+        return Withdrawal(
+            records=len(hashes),
+            records_not_found=len(not_found),
+            records_never_used=len(hashes.difference(*(use.hashes for use in uses))),
+            patients=len(by_patient),
+            patients_not_found=sum(not found for found in by_patient.values()),
+            records_by_dataset={name: len(each & hashes) for name, each in stored.items()},
+            blocked_datasets=unnamed if patients else [],
+            is_withdrawn=not dry_run,
+            rounds=[
+                RoundUse(**asdict(use.round_info), records=len(use.hashes), time_unix_s=use.time_unix_s)
+                for use in uses
+            ],
+            notices=[
+                WithdrawalNotice(
+                    task_digest=use.round_info.task_digest,
+                    parent_digest=use.round_info.parent_digest,
+                    records=len(use.hashes),
+                )
+                for use in consent.find_first_training_uses(uses)
+            ],
+        )
+
+    def read_request_fingerprint(self) -> str:
+        """Return the fingerprint of the key in the latest certificate request."""
+        return read_request(self.settings.request_file).public_key_sha256
+
+    def has_pending_request(self) -> bool:
+        """Return whether there is a certificate request whose certificate is not installed yet."""
+        settings = self.settings
+        installed = Kit.load(settings.kit).certificate().key_fingerprint if settings.has_kit else None
+        return settings.request_file.exists() and self.read_request_fingerprint() != installed
+
+    def renew_key(self) -> None:
+        """Create a new key and certificate request. The old key works until the network signs the request."""
+        with locked_folder(self.settings.kit):
+            provisioning.create_signing_request(self.settings)
+
+    def install_certificate(self, signed: bytes) -> None:
+        """Verify and install the file that the network signed. A running site reconnects with it."""
+        with tempfile.TemporaryDirectory() as folder:
+            Path(folder, SIGNED_FILE).write_bytes(signed)
+            provisioning.install_certificate(self.settings, Path(folder, SIGNED_FILE))
+
+    def _summarize_plugin(self, digest: str, policy: Policy) -> PluginSummary:
+        try:
+            wheel = plugins.open_plugin(digest, self.settings.model_cache).wheel
+        except InvalidInputError as error:
+            return PluginSummary(digest=digest, problem=str(error))
+        refused = [] if policy.trainers == "any" else sorted(wheel.trainers.keys() - policy.trainers)
+        problem = f"`trainers` in the policy does not list {', '.join(refused)}" if refused else None
+        return PluginSummary(digest=digest, name=wheel.name, problem=problem)
+
+    def _has_own_data_folder(self) -> bool:
+        return self.settings.data_folder.resolve().is_relative_to(self.file.resolve().parent)
+
+    def _hash_patients(self, identifiers: Sequence[str]) -> list[bytes]:
+        with consent.open_ledger(self.settings.state_folder) as ledger:
+            if not identifiers and ledger.has_withdrawn_patients():
+                message = "patients have withdrawn, so the file needs a patient column to leave them out"
+                raise ConflictError(message, "no_patient_column")
+            return list(map(ledger.hash_patient, identifiers))
+
+    def _get_refusal_file(self, digest: str) -> Path:
+        return self.file.with_name(REFUSALS_FOLDER) / digest
+
+    def _get_status(self, digest: str, policy: Policy) -> Literal["pending", "approved", "refused"]:
+        if policy.approves(digest):
+            return "approved"
+        return "refused" if self._get_refusal_file(digest).exists() else "pending"
+
+    def _find_dataset(self, name: str) -> Path:
+        if (folder := self.settings.find_datasets().get(name)) is None:
+            raise NotFoundError(f"the site has no data set {name!r}")
+        return folder
+
+    def _read_training_records(self, spec: TaskSpec) -> Sequence[Record]:
+        folder = self._find_dataset(self.read_policy().task_datasets.get(spec.digest, DEFAULT_DATASET))
+        records = read_records(folder / TRAINING_FILE, spec.data)
+        with consent.open_ledger(self.settings.state_folder) as ledger:
+            return ledger.without_withdrawn(records)
+
+    def _read_lines(self, dataset: str, name: str, numbers: Sequence[int]) -> list[Record]:
+        if not numbers:
+            return []
+        by_line = read_records_by_line(file := self._find_dataset(dataset) / name)
+        if missing := set(numbers) - by_line.keys():
+            raise MachineCommandError(f"{file} has no record in line {min(missing)}")
+        return [by_line[number] for number in numbers]
+
+
+def hash_policy(policy: Policy) -> str:
+    """Return a hash of the whole policy. Unlike its digest, this covers the approved tasks."""
+    return sha256_digest(policy.model_dump_json().encode())
+
+
+def _read_dataset(folder: Path) -> Iterator[Record]:
+    for name in (TRAINING_FILE, HELDOUT_FILE):
+        # A missing or damaged file must not prevent a withdrawal.
+        with suppress(InvalidInputError):
+            yield from read_records_by_line(folder / name, lambda _: None).values()
+
+
+def _get_fixed_fields(policy: Policy) -> tuple[str, str, set[str]]:
+    return policy.site, policy.kill_switch_file, {dataset.folder for dataset in policy.datasets}
+
+
+def _read_site_file(path: Path) -> bytes:
+    """Read the end of a file that a sandboxed job can write, and could replace with a symlink or a FIFO."""
+    try:
+        descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    except FileNotFoundError:
+        return b""
+    try:
+        return os.pread(descriptor, _MAX_READ_BYTES, max(0, os.fstat(descriptor).st_size - _MAX_READ_BYTES))
+    finally:
+        os.close(descriptor)
+
+
+def _read_site_model(model: type[_Model], path: Path) -> _Model | None:
+    with suppress(ValueError):  # The site has not written it yet.
+        return model.model_validate_json(_read_site_file(path))
+    return None

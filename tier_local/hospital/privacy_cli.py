@@ -1,0 +1,149 @@
+"""``collegium privacy``: a hospital's leakage audit, privacy budget and key for secure aggregation."""
+
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, TextIO
+
+import typer
+
+from collegium.cli.output import JsonOption, print_result, print_status
+from collegium.machine.token_cli import audit_command
+from tier_local.cli.model import DEFAULT_CACHE
+from tier_local.hospital.cli import ConfigOption, TaskOption, open_hospital, read_task_option
+
+if TYPE_CHECKING:
+    from tier_local.site.policy.privacy_budget import BudgetReport
+
+app = typer.Typer(help="Audit what a task leaks, and show the privacy budget.", no_args_is_help=True)
+
+
+@app.command()
+def audit(
+    out: Annotated[Path, typer.Option(help="The HTML report to write.")],
+    task: TaskOption = None,
+    initial_adapter: Annotated[
+        Path | None, typer.Option(help="Default: adapter.safetensors beside --task, or else recomputed.")
+    ] = None,
+    rounds: Annotated[int | None, typer.Option(min=1, help="Rounds to train. Default: the task's.")] = None,
+    data: Annotated[
+        Path | None, typer.Option(help="Without a site: a folder from `local data check --out`.")
+    ] = None,
+    model_cache: Annotated[Path, typer.Option(help="Folder of base models, for --data.")] = DEFAULT_CACHE,
+    threads: Annotated[int | None, typer.Option(min=1, help="CPU threads, for --data. Default: all.")] = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Train a throwaway copy of a task's model on your records, attack it, and write a report.
+
+    The attacks are membership inference and the extraction of planted secrets. Nothing is sent, and no
+    privacy budget is spent. The result is evidence, not a guarantee.
+    """
+    from collegium.machine.commands import exit_on_error
+    from collegium.machine.errors import MachineCommandError
+    from tier_local.data.records import TRAINING_FILE, read_records
+    from tier_local.evaluation.leakage_audit import LeakageAudit
+    from tier_local.evaluation.leakage_report import render_report, summarize_report
+    from tier_local.files import mmap_copy
+    from tier_local.report import ADAPTER_FILE
+
+    spec = read_task_option(task, as_json)
+    if initial_adapter is None and task is not None and task.with_name(ADAPTER_FILE).exists():
+        initial_adapter = task.with_name(ADAPTER_FILE)
+    # Open the caller's files before root switches to the site's user.
+    with exit_on_error(as_json), _open_report(out) as report, ExitStack() as site:
+        initial = None if initial_adapter is None else mmap_copy(initial_adapter)
+        if data is None:
+            hospital = site.enter_context(open_hospital(config, as_json))
+            spec = spec or next(iter(hospital.list_offers()), None)
+        if spec is None:
+            raise MachineCommandError("there is no task to audit: give one with --task")
+        if data is None:
+            trial = hospital.prepare_audit(spec)
+            source = f"{hospital.settings.name}, data set {hospital.review_task(spec).dataset}"
+        else:
+            records, source = read_records(data / TRAINING_FILE, spec.data), str(data)
+            trial = LeakageAudit(spec, model_cache, records, threads or len(os.sched_getaffinity(0)))
+        result = trial.run(initial, rounds, print_status)
+        report.truncate(0)
+        report.write(render_report(spec, result, source))
+    print_result(result.model_dump(mode="json"), f"{summarize_report(result)}\nwrote {out}", as_json)
+
+
+@app.command()
+def budget(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Show the ε that each task and each data set has spent."""
+    with open_hospital(config, as_json) as hospital:
+        report = hospital.read_privacy_budget()
+    print_result(report.model_dump(), "\n".join(_describe_budget(report)), as_json)
+
+
+@app.command()
+def recover(
+    old_state: Annotated[
+        Path | None,
+        typer.Option(
+            readable=False, help="The replaced machine's state folder, readable by the site's user."
+        ),
+    ] = None,
+    assume_spent: Annotated[
+        bool, typer.Option("--assume-spent", help="Otherwise: charge each approved task its whole budget.")
+    ] = False,
+    task: Annotated[
+        list[Path] | None,
+        typer.Option(help="With --assume-spent: a task.json that began after the backup. Repeatable."),
+    ] = None,
+    config: ConfigOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Bring the privacy budget up to date after a restore, so that private tasks can run again."""
+    from collegium.machine.errors import MachineCommandError
+
+    specs = [spec for file in task or () if (spec := read_task_option(file, as_json))]
+    with open_hospital(config, as_json) as hospital:
+        if assume_spent == (old_state is not None) or (specs and old_state):
+            raise MachineCommandError("pass either --old-state, or --assume-spent with any --task")
+        hospital.recover_privacy_budget(old_state, specs)
+        audit_command(hospital.file, "recover the privacy budget")
+        report = hospital.read_privacy_budget()
+    print_result(report.model_dump(), "\n".join(_describe_budget(report)), as_json)
+
+
+@app.command()
+def fingerprint(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    """Print this hospital's entry for `secure_aggregation.peers` in the policies. It is not secret."""
+    with open_hospital(config, as_json) as hospital:
+        name = hospital.settings.name
+        key = hospital.read_status().key_fingerprint or hospital.read_request_fingerprint()
+    print_result({"name": name, "fingerprint": key}, f'"{name}": "{key}"', as_json)
+
+
+@contextmanager
+def _open_report(path: Path) -> Iterator[TextIO]:
+    """Open a file so that a failure keeps an earlier report, and leaves no empty one."""
+    with path.open("a", encoding="utf-8") as file:
+        try:
+            yield file
+        finally:
+            if not file.tell():
+                # The site's user may not be allowed to delete what root created.
+                with suppress(PermissionError):
+                    path.unlink()
+
+
+def _describe_budget(report: "BudgetReport") -> Iterator[str]:
+    if report.needs_recovery:
+        yield "These values are from a backup. Run `collegium privacy recover`."
+    if not report.tasks:
+        yield "No privacy budget has been spent."
+    for task in report.tasks:
+        yield (
+            f"task {task.digest}: ε {task.epsilon:.2f} of {task.max_epsilon:g} per {task.unit} "
+            f"(δ {task.delta:g}); {task.steps_left} steps and {task.votes_left} votes left"
+        )
+    for each in report.datasets:
+        limit = "" if each.max_epsilon is None else f" of {each.max_epsilon:g}"
+        yield f"data set {each.name}: ε {each.epsilon:.2f}{limit} per {each.unit} (δ {each.delta:g})"
+    if report.unprotected_releases:
+        yield f"No ε covers the {report.unprotected_releases} results that other tasks sent without noise."

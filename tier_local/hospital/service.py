@@ -1,0 +1,47 @@
+"""The processes of ``collegium hospital start``: the site and its REST API."""
+
+import os
+import time
+
+from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import print_status
+from collegium.http.proxies import apply_proxy_settings, record_service_proxy
+from collegium.machine.units import COLLEGIUM_PROGRAM
+from collegium.system.api_settings import build_api_command
+from collegium.system.supervisor import Program, RestartPolicy, supervise
+from tier_local.hospital.operations import Hospital
+from tier_local.provisioning.hospital import format_missing_certificate_message, prepare_kit
+from tier_local.runners.participant import LOG_FILE, serve
+
+_CERTIFICATE_POLL_S = 1.0
+_RESTART_POLICY = RestartPolicy(
+    initial_delay_s=5.0, max_delay_s=60.0, reset_after_s=600.0, fatal_exit_codes=[ExitCode.BAD_INPUT]
+)
+
+
+def run_site(hospital: Hospital) -> None:
+    """Run the site until it is stopped. If it has an API, first wait for its certificate."""
+    settings, file = hospital.settings, hospital.file
+    record_service_proxy(file.parent)
+    apply_proxy_settings(settings.proxy_url, settings.no_proxy)
+
+    def is_waiting() -> bool:
+        return settings.api is not None and not settings.has_kit and not settings.signed_file(file).exists()
+
+    if is_waiting():
+        print_status(f"waiting: {format_missing_certificate_message(settings, file)}")
+        while is_waiting():
+            time.sleep(_CERTIFICATE_POLL_S)
+    kit = prepare_kit(settings, file)
+    host, port = kit.server_address()
+    print_status(f"{kit.name} connects to {host}:{port}; its log is {kit.folder / LOG_FILE}")
+    serve(kit)
+
+
+def supervise_services(hospital: Hospital, *, with_site: bool) -> int:
+    """Supervise the API, and optionally the site, until a stop signal. Returns the exit code."""
+    programs = [Program("the API", build_api_command("tier_local.hospital.api", hospital.file))]
+    if with_site:
+        options = ("--only=site", f"--config={hospital.file}", f"--parent={os.getpid()}")
+        programs.append(Program("the site", [str(COLLEGIUM_PROGRAM), "hospital", "start", *options]))
+    return supervise(programs, _RESTART_POLICY)
