@@ -2,7 +2,7 @@
 
 NVFlare would put an adapter in the message itself, so the server would hold every site's adapter in memory.
 Instead a message carries only a `FileReference`, and the receiver downloads the file in chunks, from disk to
-disk. `tier_local.nvflare.patches.file_transfer` implements the transport.
+disk. `tier_local.nvflare.file_transfer` implements the transport.
 """
 
 import tempfile

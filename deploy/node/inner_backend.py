@@ -33,7 +33,7 @@ class LocalTierBackend:
 
     def preload(self) -> None:
         """Import NVFlare's admin API, so that no job has to."""
-        from tier_local.nvflare.patches.admin_client import preload_admin_api
+        from tier_local.nvflare.admin_session import preload_admin_api
 
         preload_admin_api()
 

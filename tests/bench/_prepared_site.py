@@ -1,7 +1,7 @@
 """A site that replies without a model; everything else is real.
 
 ``install`` copies this file into a site's kit. ``Launcher`` starts it as a script, which runs
-``tier_local.nvflare.patches.job_process`` with the trainer replaced.
+``tier_local.nvflare.job_process`` with the trainer replaced.
 """
 
 import json
@@ -19,8 +19,8 @@ from contracts.adapter.slices import iter_named_slices
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
 from tier_local.messages import PARENT, LossSums, Meta, Reply, SiteFile, decode_assignment, encode_reply
-from tier_local.nvflare.patches import job_process
-from tier_local.nvflare.patches.launchers import SiteJobLauncher
+from tier_local.nvflare import job_process
+from tier_local.nvflare.launchers import SiteJobLauncher
 from tier_local.site import trainer
 from tier_local.site.adapters import AdapterLoader
 from tier_local.site.cache import SiteCache
@@ -33,7 +33,7 @@ class Launcher(SiteJobLauncher):
     def get_command(self, job_meta: dict[str, Any], fl_ctx: FLContext) -> str:
         """Return the job's command line with the module replaced."""
         return str(super().get_command(job_meta, fl_ctx)).replace(
-            "-m tier_local.nvflare.patches.job_process", shlex.quote(__file__)
+            "-m tier_local.nvflare.job_process", shlex.quote(__file__)
         )
 
 

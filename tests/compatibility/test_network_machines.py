@@ -305,9 +305,7 @@ def test_invite_to_round_works_after_moving_the_folders(
         until(
             lambda old=old, word=word: set(find_children(running, word)) - {old}, TIMEOUT_S, f"a new {word}"
         )
-    until(
-        lambda: find_children(running, "tier_local.nvflare.patches.filtered_process"), TIMEOUT_S, "the server"
-    )
+    until(lambda: find_children(running, "tier_local.nvflare.main_process"), TIMEOUT_S, "the server")
     everything = running.children(recursive=True)
     running.kill()
     until(lambda: are_gone(everything), TIMEOUT_S, "all processes of the node to end")
@@ -393,7 +391,7 @@ def test_init_as_root_gives_each_component_its_own_user(
     output = machine.collegium("node", "doctor")
     assert "ok     node: running" in output
     assert re.search("ok +hospitals: all .*nord", output)
-    nvflare = "tier_local.nvflare.patches.filtered_process"
+    nvflare = "tier_local.nvflare.main_process"
     parts = (
         *find_children(running, "signer"),
         *find_children(running, nvflare),

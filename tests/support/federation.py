@@ -20,7 +20,7 @@ from deploy.consortium.deployed.ports import reserve_port
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import COMMAND, REPOSITORY, LocalWorld
 from tier_local.messages import SiteFile
-from tier_local.provisioning.admin_session import admin_session
+from tier_local.nvflare.admin_session import admin_session
 from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.provision import issue_kit, provision_locally, read_ca_fingerprint
@@ -131,7 +131,7 @@ class Federation:
     def find_job_process(self, name: str) -> int:
         """Return the process in which a kit runs its newest job."""
         processes = map(psutil.Process, self.find_processes(name))
-        jobs = [each for each in processes if "tier_local.nvflare.patches.job_process" in each.cmdline()]
+        jobs = [each for each in processes if "tier_local.nvflare.job_process" in each.cmdline()]
         return max(jobs, key=psutil.Process.create_time).pid
 
     def find_processes(self, name: str) -> list[int]:

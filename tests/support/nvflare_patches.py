@@ -13,7 +13,7 @@ from nvflare.fuel.utils.fobs import fobs, lobs
 from nvflare.fuel.utils.fobs.decomposer import Internalizer
 from nvflare.private.fed.server.client_manager import ClientManager
 
-from tier_local.nvflare.patches.listener import QueuedConnection
+from tier_local.nvflare.listener import QueuedConnection
 
 _CHANGED = (
     *((cell_module, name) for name in ("CoreCell", "_is_server_job_cell")),

@@ -46,9 +46,9 @@ from tier_local.messages import (
     is_failure,
     update_heartbeat,
 )
-from tier_local.nvflare.job_folder import EVALUATE_TASK, TRAIN_TASK
-from tier_local.nvflare.patches.dispatcher_rpc import connect_dispatcher
-from tier_local.nvflare.patches.file_transfer import CellTransport
+from tier_local.nvflare.dispatcher_rpc import connect_dispatcher
+from tier_local.nvflare.file_transfer import CellTransport
+from tier_local.provisioning.job_folder import EVALUATE_TASK, TRAIN_TASK
 from tier_local.report import SPEC_FILE
 from tier_local.rules import Rule
 from tier_local.server.dispatcher import INPUTS_FOLDER, LONG_POLL_S, SubmittedJob

@@ -12,7 +12,7 @@ from nvflare.app_common.utils.fl_model_utils import FLModelUtils
 
 from tier_local.errors import InvalidInputError
 from tier_local.messages import Meta, encode_failure, load_site_file
-from tier_local.nvflare.patches.file_transfer import CellTransport
+from tier_local.nvflare.file_transfer import CellTransport
 from tier_local.site import trainer
 from tier_local.site.cache import SiteCache
 from tier_local.site.policy.enforcer import strip_error_details

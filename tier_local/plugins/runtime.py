@@ -97,7 +97,7 @@ def _train_flock_model(target: str, context: TrainingContext) -> Any:
 
 def _train(interface: str, target: str, context: TrainingContext) -> Any:
     if interface == "nvflare_script":
-        from tier_local.nvflare.patches.client_api import run_script
+        from tier_local.plugins.nvflare_script import run_script
 
         return run_script(target, context)
     if interface == "flock_model":

@@ -23,7 +23,7 @@ from collegium.system.files import atomic_write
 from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder, read_input, read_user_text
 from tier_local.messages import SiteFile
-from tier_local.nvflare.job_folder import CONTROLLER_CLASS, EXECUTOR_CLASS
+from tier_local.provisioning.job_folder import CONTROLLER_CLASS, EXECUTOR_CLASS
 from tier_local.server.dispatcher import MAX_STANDING_JOBS
 
 _T = TypeVar("_T")
@@ -50,8 +50,8 @@ _RIGHTS = {
 """The node's permissions. Nobody may submit code, run shell commands or stop a hospital's processes."""
 _LOG_STREAMER = "site_log_streamer"
 _LAUNCHER = "process_launcher"
-_SCHEDULER_CLASS = "tier_local.nvflare.patches.scheduler.InnerJobScheduler"
-_DISPATCHER_CLASS = "tier_local.nvflare.patches.dispatcher_rpc.DispatcherService"
+_SCHEDULER_CLASS = "tier_local.nvflare.scheduler.InnerJobScheduler"
+_DISPATCHER_CLASS = "tier_local.nvflare.dispatcher_rpc.DispatcherService"
 _REQUEST_TIMEOUT_SECONDS = 45.0
 """Timeout of a site's task request, in case the response is lost; NVFlare's default is 300 s."""
 _ADMIN_TIMEOUT_SECONDS = 5.0
@@ -82,8 +82,8 @@ RENEWAL_HINTS = {
 
 _STARTUP_FILE = {Role.SERVER: "fed_server.json", Role.SITE: "fed_client.json", Role.ADMIN: "fed_admin.json"}
 _LAUNCHER_CLASS = {
-    Role.SERVER: "tier_local.nvflare.patches.launchers.ServerJobLauncher",
-    Role.SITE: "tier_local.nvflare.patches.launchers.SiteJobLauncher",
+    Role.SERVER: "tier_local.nvflare.launchers.ServerJobLauncher",
+    Role.SITE: "tier_local.nvflare.launchers.SiteJobLauncher",
 }
 _CERTIFICATE = {Role.SERVER: "server", Role.SITE: "client", Role.ADMIN: "client"}
 

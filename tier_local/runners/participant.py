@@ -35,7 +35,7 @@ LOG_FILE = "collegium.log"
 MAX_LOG_BYTES = 64 << 20
 
 _LOCK_FILE = "running"
-_MODULE = "tier_local.nvflare.patches.filtered_process"
+_MODULE = "tier_local.nvflare.main_process"
 _GRACE_SECONDS = 5.0
 _STARTUP_SECONDS = 20.0
 """An exit this soon after the first start indicates a permanent problem, such as a port in use."""

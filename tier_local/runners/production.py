@@ -20,8 +20,8 @@ from contracts.digests import sha256_digest
 from tier_local.errors import DeadlineExceededError, InvalidInputError, JobFailedError, ServerUnavailableError
 from tier_local.files import mmap_chunks
 from tier_local.messages import Outcome
-from tier_local.nvflare.job_folder import write_job_folder
-from tier_local.provisioning.admin_session import CONNECT_SECONDS, admin_session
+from tier_local.nvflare.admin_session import CONNECT_SECONDS, admin_session
+from tier_local.provisioning.job_folder import write_job_folder
 from tier_local.provisioning.kit import Kit
 from tier_local.report import PROGRESS_FILE, SPEC_FILE, Progress, Stage
 from tier_local.runners.request import JobRequest
@@ -64,7 +64,7 @@ def connect(request: JobRequest) -> Iterator[tuple[Any, Dispatcher]]:
         JobFailedError: The server is unreachable or rejects the login. Calls in the block raise this too.
     """
     # Imported late, because NVFlare takes a second to import and reporting invalid input does not need it.
-    from tier_local.nvflare.patches.dispatcher_rpc import connect_dispatcher
+    from tier_local.nvflare.dispatcher_rpc import connect_dispatcher
     from tier_local.nvflare.patches.stream_overhead import reduce_stream_overhead
 
     if request.network.admin_kit is None:

@@ -6,7 +6,7 @@ the model. A *standing job* pays for that once: it stays up and runs a task's jo
 The dispatcher lives in the server's main process. The node calls `upload`, `submit`, `wait`, `download` and
 `cancel`; a standing job calls `next_job`, `report_progress` and `finish`. Every call may be repeated. Files
 stay on disk, and successful results survive a restart. This module does not import NVFlare;
-`tier_local.nvflare.patches.dispatcher_rpc` carries the calls.
+`tier_local.nvflare.dispatcher_rpc` carries the calls.
 """
 
 import os

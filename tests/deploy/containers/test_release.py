@@ -87,7 +87,7 @@ def test_the_commands_of_a_node_work(dist: Path, tmp_path: Path) -> None:
     assert "--invite is missing" in shell.attempt("collegium node init --folder node")[1]
     shell.run(
         "python -c 'import tier_local.cli.jobs, tier_local.nvflare.controller, "
-        "tier_local.nvflare.patches.job_process'"
+        "tier_local.nvflare.job_process'"
     )
 
 

@@ -41,6 +41,7 @@ from nvflare.private.admin_defs import ReturnCode as AdminReturnCode
 from nvflare.private.defs import ERROR_MSG_PREFIX, CellChannel, new_cell_message
 
 from contracts.sanitize import sanitize_excerpt, sanitize_line, truncate_middle
+from tier_local.nvflare.listener import ConcurrentHandshakeServer, QueuedConnection
 from tier_local.nvflare.patches.admin_commands import check_admin_command
 from tier_local.nvflare.patches.drivers import load_only_tcp_driver
 from tier_local.nvflare.patches.inbound_limiter import (
@@ -51,7 +52,6 @@ from tier_local.nvflare.patches.inbound_limiter import (
     process_frame_with_limit,
     restrict_handshakes,
 )
-from tier_local.nvflare.patches.listener import ConcurrentHandshakeServer, QueuedConnection
 from tier_local.nvflare.patches.log_escaping import escape_log_records
 from tier_local.nvflare.patches.message_filter import (
     FederationNames,

@@ -14,7 +14,7 @@ Why: by default a message can
 Collegium uses none of these features; adapters travel through `file_transfer`.
 
 Tests: `tests/unit/tier_local/nvflare/patches/test_payload_checks.py` and
-`tests/integration/tier_local/nvflare/patches/test_file_transfer.py`.
+`tests/integration/tier_local/nvflare/test_file_transfer.py`.
 """
 
 from typing import Any, NoReturn

@@ -6,7 +6,7 @@ Why: NVFlare remembers each received reply for a minute, to recognize a retransm
 thread for it. A download would need 2,000 threads per gigabyte, whose stacks count towards a site's memory
 limit. NVFlare also formats each request's whole payload for a debug message, even if it does not log that.
 
-Tests: `tests/integration/tier_local/nvflare/patches/test_file_transfer.py`.
+Tests: `tests/integration/tier_local/nvflare/test_file_transfer.py`.
 """
 
 import sched

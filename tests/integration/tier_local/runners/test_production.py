@@ -41,9 +41,9 @@ from tier_local.errors import InvalidInputError
 from tier_local.kinds import load_kind
 from tier_local.models import model_cache
 from tier_local.network import Network
-from tier_local.nvflare.job_folder import write_job_folder
 from tier_local.nvflare.patches.message_rules import is_listed
 from tier_local.plugins.store import install_plugin
+from tier_local.provisioning.job_folder import write_job_folder
 from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.kit_checks import check_server
 from tier_local.provisioning.provision import (

@@ -136,7 +136,7 @@ def test_site_runs_only_our_executor_and_keeps_its_logs(site: Kit) -> None:
     assert resources["allow_log_streaming"] is False
     paths = {component["id"]: component["path"] for component in resources["components"]}
     assert "site_log_streamer" not in paths
-    assert paths["process_launcher"] == "tier_local.nvflare.patches.launchers.SiteJobLauncher"
+    assert paths["process_launcher"] == "tier_local.nvflare.launchers.SiteJobLauncher"
 
 
 def test_server_runs_only_our_controller_and_keeps_its_jobs(tmp_path: Path) -> None:
@@ -146,8 +146,8 @@ def test_server_runs_only_our_controller_and_keeps_its_jobs(tmp_path: Path) -> N
     assert resources["class_allow_list"] == ["tier_local.nvflare.controller.InnerRoundController"]
     assert "/shared" not in json.dumps(resources)
     paths = {component["id"]: component["path"] for component in resources["components"]}
-    assert paths["process_launcher"] == "tier_local.nvflare.patches.launchers.ServerJobLauncher"
-    assert paths["job_scheduler"] == "tier_local.nvflare.patches.scheduler.InnerJobScheduler"
+    assert paths["process_launcher"] == "tier_local.nvflare.launchers.ServerJobLauncher"
+    assert paths["job_scheduler"] == "tier_local.nvflare.scheduler.InnerJobScheduler"
 
 
 def test_a_hospitals_doctor_names_what_is_missing(hospital: HospitalSettings) -> None:

@@ -2,7 +2,7 @@
 
 In another version a patch could silently stop applying and leave a security hole open.
 
-Tests: `tests/unit/tier_local/nvflare/patches/test_version.py`.
+Tests: `tests/unit/tier_local/nvflare/test_version.py`.
 """
 
 from importlib import metadata

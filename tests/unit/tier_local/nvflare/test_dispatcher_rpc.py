@@ -8,7 +8,7 @@ from nvflare.apis.client import Client
 from nvflare.apis.fl_constant import RunProcessKey
 from nvflare.apis.job_def import JobMetaKey
 
-from tier_local.nvflare.patches.dispatcher_rpc import _includes_sites
+from tier_local.nvflare.dispatcher_rpc import _includes_sites
 
 
 @pytest.mark.parametrize(

@@ -15,9 +15,9 @@ from pathlib import Path
 
 from nvflare.fuel.f3.mpm import MainProcessMonitor
 
+from tier_local.nvflare.driver import use_server_connection
+from tier_local.nvflare.member_listener import enforce_membership
 from tier_local.nvflare.patches.filtered_cell import apply_patches
-from tier_local.nvflare.patches.member_listener import enforce_membership
-from tier_local.nvflare.patches.site_connection import use_server_connection
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.provisioning.members import MEMBERS_VARIABLE
 

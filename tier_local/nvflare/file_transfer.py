@@ -5,7 +5,7 @@ Extends: `Downloadable` and `Consumer` of `nvflare.fuel.f3.streaming.download_se
 Why: NVFlare's public API sends model weights inside messages, which the server holds in memory. This
 transport copies files from disk to disk, and holds only a few chunks per download.
 
-Tests: `tests/integration/tier_local/nvflare/patches/test_file_transfer.py`.
+Tests: `tests/integration/tier_local/nvflare/test_file_transfer.py`.
 """
 
 import os

@@ -18,8 +18,8 @@ from typing import Any
 from nvflare.fuel.f3.drivers import tcp_driver
 
 from tier_local.errors import InvalidInputError
-from tier_local.nvflare.patches.listener import ConcurrentHandshakeServer, shut_down
-from tier_local.nvflare.patches.site_connection import close_when_silent
+from tier_local.nvflare.driver import close_when_silent
+from tier_local.nvflare.listener import ConcurrentHandshakeServer, shut_down
 from tier_local.provisioning.connection import ALPN_PROTOCOL, ClientGreeting, Refusal, ServerGreeting
 from tier_local.provisioning.kit import NODE_NAME_MARKER, Certificate, Kit
 from tier_local.provisioning.members import read_members

@@ -6,7 +6,7 @@ Why: each job process needs the patches too. This also saves seconds per task: i
 three-second sleep at exit, and a site imports torch while it connects. On the server it blocks the import of
 torch and collects garbage more often, to keep memory small.
 
-Tests: `tests/unit/tier_local/nvflare/patches/test_server_memory.py` and
+Tests: `tests/unit/tier_local/nvflare/test_server_memory.py` and
 `tests/integration/tier_local/runners/test_production.py`.
 """
 
@@ -23,9 +23,9 @@ from nvflare.fuel.utils import waiter_utils
 from collegium.system.garbage_collection import reduce_full_collections, restore_full_collections
 from tier_local.errors import InnerRoundError
 from tier_local.messages import load_site_file
+from tier_local.nvflare.driver import use_server_connection
+from tier_local.nvflare.main_process import load_kit_from_arguments, tune_garbage_collector
 from tier_local.nvflare.patches.filtered_cell import apply_patches
-from tier_local.nvflare.patches.filtered_process import load_kit_from_arguments, tune_garbage_collector
-from tier_local.nvflare.patches.site_connection import use_server_connection
 from tier_local.site.policy.resources import hide_gpus
 from tier_local.site.policy.schema import read_policy
 

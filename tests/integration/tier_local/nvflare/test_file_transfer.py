@@ -24,7 +24,7 @@ from deploy.consortium.deployed.ports import reserve_port
 from tests.support.transport_double import TransportDouble
 from tier_local.errors import JobFailedError
 from tier_local.messages import FileReference
-from tier_local.nvflare.patches.file_transfer import CHUNK_BYTES, CellTransport, _ChunkProducer
+from tier_local.nvflare.file_transfer import CHUNK_BYTES, CellTransport, _ChunkProducer
 from tier_local.nvflare.patches.payload_checks import disable_array_downloads
 from tier_local.nvflare.patches.stream_overhead import reduce_stream_overhead
 

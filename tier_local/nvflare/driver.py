@@ -23,7 +23,7 @@ from nvflare.fuel.f3.sfm.constants import Types
 from nvflare.fuel.f3.sfm.heartbeat_monitor import HEARTBEAT_TICK, HeartbeatMonitor
 
 from tier_local.files import atomic_write_unsynced
-from tier_local.nvflare.patches.listener import shut_down
+from tier_local.nvflare.listener import shut_down
 from tier_local.provisioning.connection import (
     CONNECTION_FILE,
     ClientGreeting,

@@ -7,7 +7,7 @@ Why: NVFlare ends a job when any one site fails, even if enough others remain. C
 required site or server was restarted runs forever. Here such a job fails promptly, so that it can be
 resubmitted.
 
-Tests: `tests/unit/tier_local/nvflare/patches/test_scheduler.py` and
+Tests: `tests/unit/tier_local/nvflare/test_scheduler.py` and
 `tests/integration/tier_local/runners/test_production.py`.
 """
 

@@ -8,7 +8,7 @@ from nvflare.apis.shareable import Shareable
 from nvflare.private.admin_defs import Message
 from nvflare.private.fed.server import job_runner
 
-from tier_local.nvflare.patches.scheduler import (
+from tier_local.nvflare.scheduler import (
     InnerJobScheduler,
     _remove_stale_sessions,
     _tolerate_missing_sites_at_start,

@@ -4,6 +4,7 @@ import contextlib
 import io
 import logging
 from collections.abc import Iterator
+from importlib import import_module
 from typing import Any
 
 from tier_local.errors import InvalidInputError, JobFailedError, ServerUnavailableError
@@ -16,6 +17,20 @@ _COMMAND_SECONDS = 30.0
 
 # NVFlare logs every failed connection attempt. Without a handler, Python would print those to stderr.
 logging.getLogger("nvflare").addHandler(logging.NullHandler())
+
+
+def preload_admin_api() -> None:
+    """Import NVFlare's admin API and TCP driver, and the client of standing jobs. Starts no thread.
+
+    Otherwise each of a node's forks would import them again, along with aiohttp and gRPC.
+    """
+    from tier_local.nvflare.patches.admin_client import skip_config_search
+    from tier_local.nvflare.patches.drivers import load_only_tcp_driver
+
+    skip_config_search()
+    import_module("nvflare.fuel.flare_api.flare_api")
+    import_module("tier_local.nvflare.dispatcher_rpc")
+    load_only_tcp_driver()
 
 
 @contextlib.contextmanager

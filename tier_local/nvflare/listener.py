@@ -6,7 +6,7 @@ Why: NVFlare performs the TLS handshake in its accept loop without a timeout, so
 new connections. Here each handshake has its own thread and a timeout. NVFlare also sends from shared threads,
 which block on a peer that does not read. Here each of the server's connections has its own writer thread.
 
-Tests: `tests/unit/tier_local/nvflare/patches/test_listener.py`.
+Tests: `tests/unit/tier_local/nvflare/test_listener.py`.
 """
 
 import contextlib

@@ -6,7 +6,7 @@ cannot.
 Why: NVFlare's launchers would start unpatched processes, do not quote paths, and let a server start any
 number of jobs at a site.
 
-Tests: `tests/unit/tier_local/nvflare/patches/test_launchers.py`.
+Tests: `tests/unit/tier_local/nvflare/test_launchers.py`.
 """
 
 import shlex
@@ -23,7 +23,7 @@ from nvflare.app_common.job_launcher.server_process_launcher import ServerProces
 MAX_JOBS = 8
 """Concurrent jobs per site. An honest server schedules four, and finished ones linger briefly."""
 
-_MODULE = "tier_local.nvflare.patches.job_process"
+_MODULE = "tier_local.nvflare.job_process"
 _PATHS = (JobProcessArgs.WORKSPACE, JobProcessArgs.STARTUP_DIR, JobProcessArgs.APP_ROOT)
 
 

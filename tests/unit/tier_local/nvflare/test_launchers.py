@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 from nvflare.app_common.job_launcher.client_process_launcher import ClientProcessJobLauncher
 
-from tier_local.nvflare.patches.launchers import MAX_JOBS, SiteJobLauncher
+from tier_local.nvflare.launchers import MAX_JOBS, SiteJobLauncher
 
 
 def test_concurrent_jobs_per_site_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,7 +15,7 @@ from nvflare.fuel.f3.drivers import socket_conn, tcp_driver
 
 from tests.chain.world import wait_until
 from tests.support.certificates import self_signed
-from tier_local.nvflare.patches import listener
+from tier_local.nvflare import listener
 
 TIMEOUT_S = 30.0
 

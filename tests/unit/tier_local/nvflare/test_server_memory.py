@@ -13,7 +13,7 @@ from tier_local.runners.participant import build_environment
 
 _GARBAGE = """
 import collections, gc, json, weakref
-from tier_local.nvflare.patches.filtered_process import tune_garbage_collector
+from tier_local.nvflare.main_process import tune_garbage_collector
 
 class Message:
     def __init__(self):

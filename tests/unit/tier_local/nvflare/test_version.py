@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.paths import REPOSITORY
-from tier_local.nvflare.patches.version import (
+from tier_local.nvflare.version import (
     SUPPORTED_NVFLARE_VERSION,
     UnsupportedNvflareError,
     require_supported_nvflare,
@@ -35,14 +35,14 @@ def test_a_missing_nvflare_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         require_supported_nvflare()
 
 
-@pytest.mark.parametrize("entry_point", ["filtered_process", "job_process"])
+@pytest.mark.parametrize("entry_point", ["main_process", "job_process"])
 def test_every_patched_process_refuses_another_version(entry_point: str, tmp_path: Path) -> None:
     # `python -m` puts the working directory first on the path, so this shadows the real metadata.
     (tmp_path / "nvflare-99.0.0.dist-info").mkdir()
     (tmp_path / "nvflare-99.0.0.dist-info" / "METADATA").write_text("Name: nvflare\nVersion: 99.0.0\n")
 
     done = subprocess.run(
-        [sys.executable, "-m", f"tier_local.nvflare.patches.{entry_point}"],
+        [sys.executable, "-m", f"tier_local.nvflare.{entry_point}"],
         cwd=tmp_path,
         env={"PYTHONPATH": str(REPOSITORY)},
         capture_output=True,
@@ -58,9 +58,8 @@ def test_every_patched_process_refuses_another_version(entry_point: str, tmp_pat
     assert f"nvflare=={SUPPORTED_NVFLARE_VERSION}" in error
 
 
-def test_only_the_patches_import_nvflare_internals() -> None:
+def test_only_one_package_imports_nvflare_internals() -> None:
     internal = re.compile(r"^\s*(from|import) nvflare\.(private|fuel\.(?!flare_api))", re.MULTILINE)
-    folders = {
-        file.parent for file in (REPOSITORY / "tier_local").rglob("*.py") if internal.search(file.read_text())
-    }
-    assert folders == {REPOSITORY / "tier_local" / "nvflare" / "patches"}
+    root = REPOSITORY / "tier_local"
+    files = {file.relative_to(root) for file in root.rglob("*.py") if internal.search(file.read_text())}
+    assert {str(file) for file in files if file.parts[0] != "nvflare"} == {"plugins/nvflare_script.py"}
