@@ -44,7 +44,6 @@ class Rule(Enum):
     PRIVACY = "privacy"
     PRIVACY_BUDGET = "privacy_budget"
     SECURE_AGGREGATION = "secure_aggregation"
-    LEAKAGE = "leakage"
     EGRESS_LOG = "egress_log"
     CONSENT = "consent"
 
@@ -89,7 +88,6 @@ _PUBLIC_MESSAGES = {
     Rule.PRIVACY_BUDGET: "the privacy budget of the task or data set is spent, or unknown after a restore",
     Rule.SECURE_AGGREGATION: "the task, the hospitals or their keys do not meet the policy's conditions for "
     "secure aggregation",
-    Rule.LEAKAGE: "the update failed, or the task excludes, the hospital's membership inference test",
     Rule.EGRESS_LOG: "the hospital cannot read or write its egress log",
     Rule.CONSENT: "records used by this job were withdrawn, or the hospital cannot check for withdrawals",
 }

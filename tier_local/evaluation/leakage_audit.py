@@ -115,9 +115,7 @@ class LeakageAudit:
         canary_copies: Sequence[int] = DEFAULT_CANARY_COPIES,
     ) -> None:
         if spec.training.trainer != BUILTIN_TRAINER:
-            raise InvalidInputError(
-                "an audit cannot run a plugin's trainer; set max_attack_auc in the policy"
-            )
+            raise InvalidInputError("an audit cannot run a plugin's trainer")
         if spec.privacy is not None and (problem := find_epsilon_violation(spec.privacy)):
             raise InvalidInputError(problem)
         self._spec, self._random = spec, random.Random(seed)

@@ -11,11 +11,10 @@ logged locally.
 import hashlib
 import json
 import logging
-import random
 import tempfile
 import time
 import traceback
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
@@ -69,7 +68,6 @@ from tier_local.plugins.context import TrainingContext
 from tier_local.plugins.store import find_kind_plugin, find_plugin
 from tier_local.plugins.trainers import export_record, run_trainer
 from tier_local.privacy.accounting import find_epsilon_violation
-from tier_local.privacy.attacks import compute_roc, score_membership
 from tier_local.privacy.noise import sample_patients
 from tier_local.privacy.votes import release_loss_sums
 from tier_local.report import Progress, Stage
@@ -112,8 +110,6 @@ _SECONDS_BETWEEN_PROGRESS = 0.5
 _MAX_LOGGED_REASONS = 3
 _DEVICE_TYPES: Mapping[float | None, DeviceType] = {0: "cpu", 1: "cuda"}
 """The device by the value of the metric `on_gpu`, which a private task withholds."""
-_MAX_ATTACKED_RECORDS = 500
-"""Records of each side that `max_attack_auc` tests. Chance then stays within ±0.04."""
 _log = logging.getLogger(__name__)
 
 
@@ -199,7 +195,6 @@ class _SiteJob:
             self._begin_work(len(records))
             if self._assignment.kind == "train":
                 result = self._train(parent, encoded, len(records))
-                self._check_leakage(result, encoded.examples)
             else:
                 selected = self._enforcer.select_for_vote(records, self._spec.data)
                 result, records = self._evaluate(encoded, selected), [records[index] for index in selected]
@@ -222,31 +217,6 @@ class _SiteJob:
             return SiteResult(adapter=trained.adapter, result_id=trained.result_id), encoded.records
         self._enforcer.charge_privacy()
         return self._evaluate_privately(encoded, privacy), encoded.records
-
-    def _check_leakage(self, result: SiteResult, members: Sequence[AnyExample]) -> None:
-        """Refuse an update that tells training from held-out records better than the policy permits."""
-        if (limit := self._enforcer.max_attack_auc()) is None:
-            return
-        heldout = self._encode_records(self._assignment.model_copy(update={"kind": "evaluate"}))
-        others = heldout.filter(self._enforcer.trainable_mask(heldout.completion_lengths)).examples
-        if not others:
-            raise PolicyRefusalError(Rule.LEAKAGE, "max_attack_auc needs usable held-out records")
-        # Always the same sample, so that retries cannot wait for a lucky one.
-        inside, outside = (
-            random.Random(0).sample(each, min(len(each), _MAX_ATTACKED_RECORDS)) for each in (members, others)
-        )
-        metrics = (self._learner or self._load_learner(None)).evaluate_per_example(
-            {"base": None, "trained": result.adapter},
-            inside + outside,
-            lambda *_: self._enforcer.check_still_permitted(),
-        )
-        is_member_N = np.arange(len(inside + outside)) < len(inside)
-        attacks = score_membership(metrics["base"].losses_nats, metrics["trained"].losses_nats)
-        auc = max(compute_roc(scores_N, is_member_N).auc for scores_N in attacks)
-        outcome = f"membership inference reaches AUC {auc:.3f} on the update; max_attack_auc is {limit:g}"
-        if auc > limit:
-            raise PolicyRefusalError(Rule.LEAKAGE, outcome)
-        self._enforcer.log_locally(outcome)
 
     def _begin_work(self, records: int) -> None:
         """Check the policy for this many records, and charge the steps unless an earlier attempt has."""

@@ -75,7 +75,6 @@ def _describe_privacy(policy: Policy) -> Iterator[str]:
     else:
         yield f"secure aggregation: required, in sums of at least {masking.min_sites} hospitals"
         yield from (f"secure aggregation: {name} with the key {key}" for name, key in masking.peers.items())
-    yield f"AUC of membership inference on an update: {_format_limit(policy.max_attack_auc)}"
 
 
 def _format_names(names: tuple[str, ...] | str) -> str:

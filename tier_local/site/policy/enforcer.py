@@ -168,9 +168,6 @@ class Enforcer(Protocol):
     def claim_units(self, unit_ids: Sequence[bytes]) -> Sequence[bool]:
         """Return which patients a private job may use: the task never both trains and votes on one."""
 
-    def max_attack_auc(self) -> float | None:
-        """Return the AUC of membership inference above which an update must not be sent, if there is one."""
-
     def secure_aggregation(self) -> SecureAggregation | None:
         """Return the peers that the hospital's policy pins for masking, or None if there is no policy."""
 
@@ -268,10 +265,6 @@ class AllowAllEnforcer:
     def claim_units(self, unit_ids: Sequence[bytes]) -> Sequence[bool]:
         """Return True for every patient; a site without a policy does not track their use."""
         return [True] * len(unit_ids)
-
-    def max_attack_auc(self) -> float | None:
-        """Return None; a site without a policy does not test its updates."""
-        return None
 
     def secure_aggregation(self) -> SecureAggregation | None:
         """Return None; a site without a policy pins no peers."""
@@ -518,10 +511,6 @@ class PolicyEnforcer:
         """Reserve patients for this job's use; return False for those that the other use has taken."""
         with consent.open_ledger(self._state_folder) as ledger:
             return ledger.claim_units(self._admitted().digest, self._job_context.use, unit_ids)
-
-    def max_attack_auc(self) -> float | None:
-        """Return the policy's limit on the AUC of membership inference, if it has one."""
-        return self._permitting_policy(self._admitted()).max_attack_auc
 
     def secure_aggregation(self) -> SecureAggregation | None:
         """Return the policy's peers for masking. It has them whenever it permits a task that needs them."""

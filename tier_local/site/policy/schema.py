@@ -1,8 +1,8 @@
 """Schema and loader of a hospital's policy file, and the rules that need no stored state.
 
 The policy is a JSON file at the hospital (`collegium.policy/1`, see `docs/reference/hospital-policy.md`).
-Limits are required, and `null` means "no limit". Only three may be omitted, which equals `null`:
-`work.max_epochs_per_task`, `secure_aggregation` and `max_attack_auc`.
+Limits are required, and `null` means "no limit". Only two may be omitted, which equals `null`:
+`work.max_epochs_per_task` and `secure_aggregation`.
 The file is never cached.
 
 `enforcer` applies the policy, and `budgets` counts usage against its limits.
@@ -200,8 +200,6 @@ class Policy(_PolicyModel):
     """Limit on replies that depend on records, in any 24 hours."""
     privacy: PrivacyLimits | None
     secure_aggregation: SecureAggregation | None = Field(None, exclude_if=not_)
-    max_attack_auc: Annotated[float, Field(gt=0.5, lt=1)] | None = Field(None, exclude_if=not_)
-    """Blocks an update on which membership inference does better than this."""
     share_gradients: bool
     """Whether a task may use gradient averaging, which sends the server the gradient of every batch."""
     share_error_messages: bool
@@ -222,10 +220,8 @@ class Policy(_PolicyModel):
 
     @model_validator(mode="after")
     def _check_gradients_and_noise(self) -> Self:
-        if self.share_gradients and (self.privacy or self.max_attack_auc):
-            raise ValueError("share_gradients: must be false, because gradients get neither noise nor a test")
-        if self.privacy and self.max_attack_auc:
-            raise ValueError("max_attack_auc: omit it if privacy is set, because ε would not cover a refusal")
+        if self.share_gradients and self.privacy:
+            raise ValueError("share_gradients: must be false, because gradients get no noise")
         return self
 
     @model_validator(mode="after")
@@ -392,8 +388,6 @@ def find_privacy_refusals(policy: Policy, request: WorkRequest) -> Iterator[Refu
                 f"the task has ε = {offered.epsilon:g} and δ = {offered.delta:g}, but the policy permits "
                 f"{limits.max_epsilon_per_task:g} and {limits.delta:g}",
             )
-    if offered is not None and policy.max_attack_auc is not None:
-        yield Refusal(Rule.LEAKAGE, "max_attack_auc cannot test a private task; replace it with privacy")
     if policy.secure_aggregation is not None and not request.secure_aggregation:
         yield Refusal(
             Rule.SECURE_AGGREGATION, "the policy requires secure aggregation, but the task has none"

@@ -127,11 +127,6 @@ def test_a_weaker_or_overstated_guarantee_is_refused(site: Site, task: DraftedTa
     assert {work_anew(site, weaker, kind) for kind in ("train", "evaluate", "statistics")} == {Rule.PRIVACY}
 
 
-def test_a_private_task_cannot_bypass_the_attack_limit(site: Site, task: DraftedTask) -> None:
-    site.hospital.change_policy({"privacy": None, "max_attack_auc": 0.6}, None)
-    assert work_anew(site, task) is Rule.LEAKAGE
-
-
 def test_records_without_patients_are_refused(site: Site, task: DraftedTask) -> None:
     write_rows(site.home / "records/train.jsonl", ({"fields": row} for row in make_table(20)))
     assert work_anew(site, task) is Rule.PRIVACY

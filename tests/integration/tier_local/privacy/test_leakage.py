@@ -55,16 +55,6 @@ def test_an_audit_finds_memorization_and_sends_nothing(
     assert not (site.home / "state/egress.jsonl").exists()
 
 
-@pytest.mark.parametrize(("limit", "rule"), [(0.55, Rule.LEAKAGE), (0.99, None)])
-def test_a_policy_blocks_an_update_that_leaks(
-    site: Site, overfitting: DraftedTask, limit: float, rule: Rule | None
-) -> None:
-    site.hospital.change_policy({"max_attack_auc": limit}, None)
-    for _attempt in range(2):
-        meta = site.request(overfitting, "train")
-        assert (decode_refusal_rule(meta), "reply" in meta) == (rule, rule is None)
-
-
 def test_a_policy_limits_the_epochs_of_all_rounds(site: Site, overfitting: DraftedTask) -> None:
     work = site.hospital.read_policy().work.model_dump() | {"max_epochs_per_task": 30}
     site.hospital.change_policy({"work": work}, None)
