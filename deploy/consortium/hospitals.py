@@ -7,8 +7,8 @@ from contracts.task.privacy import DifferentialPrivacy
 from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import DEMO
 from tier_local.privacy.masking import Identity
-from tier_local.provisioning.hospital import build_default_policy, write_policy
 from tier_local.site.policy.approval import approve_task
+from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.site.policy.schema import read_policy
 
 HOSPITALS = DEMO.hospitals

@@ -21,7 +21,8 @@ from tier_local.errors import InnerRoundError, InvalidInputError, PolicyRefusalE
 from tier_local.models import model_cache
 from tier_local.models.model_files import compute_model_digest
 from tier_local.network import Network
-from tier_local.provisioning.hospital import HospitalSettings, build_default_policy, render_settings
+from tier_local.provisioning.hospital import HospitalSettings, render_settings
+from tier_local.site.policy.defaults import build_default_policy
 from tier_local.site.policy.schema import read_policy
 from tier_local.tasks.task_files import read_draft
 

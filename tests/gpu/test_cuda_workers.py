@@ -13,9 +13,9 @@ from tests.support.devices import make_hospital, run_doctor
 from tests.support.one_hospital import make_task, run_assignment
 from tests.support.workers import CASES, Comparison, make_hospital_with_workers, start_two_workers, wait_until
 from tier_local.messages import decode_reply
-from tier_local.provisioning.hospital import write_policy
 from tier_local.site.cache import SiteCache
 from tier_local.site.idle import return_freed_memory
+from tier_local.site.policy.defaults import write_policy
 from tier_local.workers.group import WorkerGroup
 from tier_local.workers.settings import Strategy
 

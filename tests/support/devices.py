@@ -12,14 +12,9 @@ from tests.support.task_specs import changed
 from tier_local.devices import AttnImplementation
 from tier_local.kinds import load_kind
 from tier_local.models.language_model import load_model
-from tier_local.provisioning.hospital import (
-    HospitalSettings,
-    build_default_policy,
-    init_hospital,
-    render_settings,
-    write_policy,
-)
+from tier_local.provisioning.hospital import HospitalSettings, init_hospital, render_settings
 from tier_local.runners.hospital_checks import hospital_checks
+from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.training.adapters import create_initial_adapter
 from tier_local.training.learner import Learner, TrainedAdapter
 

@@ -12,8 +12,8 @@ from tests.support.node_settings import set_settings
 from tests.support.one_hospital import run_assignment
 from tier_local.hospital.operations import Hospital
 from tier_local.messages import JobKind, Meta
-from tier_local.provisioning.hospital import build_default_policy, write_policy
 from tier_local.runners.commands import read_spec
+from tier_local.site.policy.defaults import build_default_policy, write_policy
 
 
 def run(*arguments: object, exit_code: int = 0) -> Any:

@@ -1,6 +1,5 @@
 """Set-up of a hospital's machine: settings, default policy, signing request and kit."""
 
-import json
 import os
 from collections.abc import Mapping
 from glob import glob
@@ -25,6 +24,7 @@ from tier_local.network import SiteName
 from tier_local.provisioning import provision
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.site.policy.approval import DEFAULT_DATASET
+from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.workers.settings import WorkerSettings
 
 SETTINGS_FILE = "hospital.toml"
@@ -139,46 +139,6 @@ class HospitalSettings(BaseModel):
             policy_file=self.policy_file.absolute(),
             state_folder=self.state_folder.absolute(),
         )
-
-
-def build_default_policy(site: str, data_folder: Path) -> dict[str, object]:
-    """Return a new hospital's policy as JSON data: it permits no work until a task is approved.
-
-    Approved tasks may train and evaluate on `data_folder` and no plugin is approved. Differential
-    privacy is not required, and error messages are not shared.
-    """
-    return {
-        "schema": "collegium.policy/1",
-        "site": site,
-        "tasks": [],
-        "base_models": "any",
-        "precisions": "any",
-        "trainers": "any",
-        "max_completion_tokens": None,
-        "datasets": [{"folder": str(data_folder.resolve()), "uses": ["train", "evaluate", "statistics"]}],
-        "work": {
-            "max_steps_per_round": 10_000,
-            "max_epochs_per_round": None,
-            "max_steps_per_day": None,
-            "max_steps_per_task": None,
-        },
-        "resources": {"max_memory_bytes": None, "gpu_memory_fraction": 1.0},
-        "hours": None,
-        "min_records": 1,
-        "min_group_records": 5,
-        "max_replies_per_day": 500,
-        "privacy": None,
-        "share_gradients": False,
-        "share_error_messages": False,
-        "share_egress_summary": False,
-        "kill_switch_file": "STOP",
-    }
-
-
-def write_policy(file: Path, policy: dict[str, object]) -> None:
-    """Write a hospital's policy as a JSON file that only its owner can access, as `read_policy` requires."""
-    file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    atomic_write(file, (json.dumps(policy, indent=2, ensure_ascii=False) + "\n").encode(), is_private=True)
 
 
 def render_settings(values: Mapping[str, object]) -> str:

@@ -23,9 +23,9 @@ from tier_global.rounds.stages import Stage
 from tier_global.supernode.supervisor import needs_restart, single_instance_lock
 from tier_local.hospital.operations import Hospital
 from tier_local.provisioning import provision
-from tier_local.provisioning.hospital import build_default_policy, write_policy
 from tier_local.provisioning.members import edit_members, read_members
 from tier_local.site.policy.consent import open_ledger
+from tier_local.site.policy.defaults import build_default_policy, write_policy
 
 AS_SELF = ["--user=root"] if os.geteuid() == 0 else []
 PATIENT = "Zyxwvut"

@@ -16,9 +16,9 @@ from tests.support.plugins import make_wheel
 from tests.support.task_specs import task_spec
 from tests.support.waiting import until
 from tier_local.hospital.api import API
-from tier_local.provisioning.hospital import build_default_policy, write_policy
 from tier_local.site.policy.approval import store_offered_task
 from tier_local.site.policy.consent import open_ledger
+from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.site.policy.egress import lock_egress_log
 from tier_local.site.policy.privacy_budget import TaskAccount
 from tier_local.site.policy.schema import read_policy

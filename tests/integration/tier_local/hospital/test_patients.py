@@ -18,9 +18,9 @@ from tier_local.errors import PolicyRefusalError
 from tier_local.hospital.api import API
 from tier_local.hospital.operations import Hospital
 from tier_local.models.tokenizer import load_tokenizer
-from tier_local.provisioning.hospital import build_default_policy, write_policy
 from tier_local.runners.commands import read_spec
 from tier_local.site.policy.consent import RoundInfo, open_ledger
+from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.site.policy.vote_groups import select_records
 
 NOTE = "--column=note=note_text"

@@ -15,10 +15,10 @@ import pytest
 from tests.support.devices import make_hospital
 from tests.support.one_hospital import make_task, run_assignment
 from tier_local.messages import decode_refusal_rule, is_failure
-from tier_local.provisioning.hospital import write_policy
 from tier_local.rules import Rule
 from tier_local.site.cache import SiteCache
 from tier_local.site.idle import IdleTimer, evict_idle_models, return_freed_memory
+from tier_local.site.policy.defaults import write_policy
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 

@@ -23,12 +23,7 @@ from tier_local.messages import (
     decode_refusal_rule,
     encode_assignment,
 )
-from tier_local.provisioning.hospital import (
-    HospitalSettings,
-    build_default_policy,
-    render_settings,
-    write_policy,
-)
+from tier_local.provisioning.hospital import HospitalSettings, render_settings
 from tier_local.rules import Rule
 from tier_local.runners.hospital_checks import hospital_checks
 from tier_local.site.policy.approval import (
@@ -37,6 +32,7 @@ from tier_local.site.policy.approval import (
     list_offered_tasks,
     store_offered_task,
 )
+from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.site.policy.enforcer import PolicyEnforcer
 from tier_local.site.policy.schema import read_policy
 from tier_local.site.policy.task_review import describe_task, find_risks

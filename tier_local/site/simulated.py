@@ -1,0 +1,77 @@
+"""Simulated hospitals: the default policy of `hospital init`, with one task approved.
+
+Their keys are derived from their names. That makes a simulation reproducible, and protects nothing.
+"""
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from collegium.system.files import atomic_write
+from contracts.task import TaskSpec
+from contracts.task.training import MIN_MASKING_SITES
+from tier_local.errors import InvalidInputError, PolicyRefusalError
+from tier_local.network import Site
+from tier_local.privacy.masking import Identity
+from tier_local.site.policy import consent
+from tier_local.site.policy.approval import approve_task, set_plugin_approval
+from tier_local.site.policy.defaults import build_default_policy, write_policy
+from tier_local.site.policy.peers import PEER_KEY_FILE, Keyring
+
+
+def find_opt_ins(spec: TaskSpec, sites: Sequence[str], destination: str = "consortium") -> dict[str, object]:
+    """Return the policy fields with which hospitals consent to a task's features. No limit is relaxed.
+
+    Args:
+        spec: The task.
+        sites: The names of the network's simulated hospitals.
+        destination: Where the results go.
+
+    Raises:
+        InvalidInputError: The task uses secure aggregation, and there are too few hospitals for it.
+    """
+    training, fields = spec.training, dict[str, object]()
+    if training.gradient_averaging:
+        fields["share_gradients"] = True
+    if training.workflow != "fedavg":
+        fields["workflows"] = [training.workflow]
+    if training.workflow == "swarm":
+        fields["peers"] = Keyring.for_simulation(sites[0], sites).peers
+    if training.secure_aggregation:
+        if len(sites) < MIN_MASKING_SITES:
+            raise InvalidInputError(f"secure aggregation needs at least {MIN_MASKING_SITES} sites")
+        peers = {name: Identity.for_simulation(name).fingerprint for name in sites}
+        fields["secure_aggregation"] = {"peers": peers, "min_sites": MIN_MASKING_SITES}
+    if destination != "consortium":
+        fields["destinations"] = [destination]
+    return fields
+
+
+def create_simulated_hospital(
+    folder: Path, name: str, data_folder: Path, spec: TaskSpec, changes: Mapping[str, object] | None = None
+) -> Site:
+    """Write a hospital's default policy, approve a task and its plugin, and return the site's settings.
+
+    Args:
+        folder: Receives `policy/policy.json` and `state`. An existing state is kept.
+        name: The hospital's name in its network.
+        data_folder: The folder with `train.jsonl` and `heldout.jsonl`.
+        spec: The task.
+        changes: Fields that replace the default policy's, such as those of `find_opt_ins`.
+
+    Raises:
+        InvalidInputError: The changes make the policy invalid.
+    """
+    policy_file, state_folder = folder / "policy" / "policy.json", folder / "state"
+    write_policy(policy_file, build_default_policy(name, data_folder) | dict(changes or {}))
+    try:
+        approve_task(policy_file, spec.digest)
+    except PolicyRefusalError as error:
+        raise InvalidInputError(error.detail) from error
+    if spec.plugin is not None:
+        set_plugin_approval(policy_file, spec.plugin, is_approved=True)
+    state_folder.mkdir(mode=0o700, exist_ok=True)
+    for key_file in (state_folder / consent.KEY_FILE, state_folder / PEER_KEY_FILE):
+        if not key_file.exists():
+            atomic_write(key_file, hashlib.sha256(name.encode()).digest(), is_private=True)
+    return Site(name=name, data_folder=data_folder, policy_file=policy_file, state_folder=state_folder)
