@@ -246,10 +246,10 @@ def _allowed_paths(sandbox: Sandbox) -> Iterator[tuple[Path, int]]:
     yield from _existing(_DEVICES, _USE_DEVICE)
     if sandbox.gpus:
         yield from ((path, _USE_DEVICE) for pattern in _GPU_DEVICES for path in Path("/dev").glob(pattern))
-        # NVIDIA's driver fails unless it can write its thread names to /proc. Root is not allowed to, because
-        # it could then change kernel settings too.
+        # NVIDIA's driver fails unless it can write its thread names to /proc, which it opens with O_TRUNC.
+        # Root is not allowed to, because it could then change kernel settings too.
         if os.geteuid() != 0 or sandbox.user is not None:
-            yield Path("/proc"), _WRITE_FILE
+            yield Path("/proc"), _WRITE_FILE | _TRUNCATE
     if sandbox.nccl:
         yield from _existing(["/dev/shm"], _WRITE)
         yield from _existing(["/dev/infiniband"], _USE_DEVICE | _READ_DIR)

@@ -154,6 +154,14 @@ def test_process_started_as_another_user_keeps_no_root_privileges(machine: Machi
     assert seen.stdout == f"{nobody}{groups}{0:016x}\n", seen.stderr
 
 
+@pytest.mark.parametrize("gpus", [False, True])
+def test_only_a_sandbox_with_gpus_can_name_its_threads_as_cuda_does(machine: Machine, gpus: bool) -> None:
+    profile = Sandbox(gpus=gpus, user="nobody" if os.geteuid() == 0 else None)
+    # The shell's ">" has the flags of `cuInit`: O_WRONLY | O_CREAT | O_TRUNC.
+    seen = machine.run(profile, "sh", "-c", "printf cuda > /proc/self/task/$$/comm; cat /proc/$$/comm; true")
+    assert seen.stdout.strip() == ("cuda" if gpus else "sh")
+
+
 SEQPACKET = "import os, socket; own = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)"
 
 
