@@ -50,7 +50,7 @@ class SimulatedNetwork:
             for file in ("train.jsonl", "heldout.jsonl"):
                 write_rows(
                     hospital.folder / "records" / file,
-                    (row if "messages" in row else {"fields": row} for row in own),
+                    (row if row.keys() & {"messages", "fields"} else {"fields": row} for row in own),
                 )
             self.permit(name)
         draft = draft | {

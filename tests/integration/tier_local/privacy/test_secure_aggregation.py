@@ -15,6 +15,7 @@ from tests.support.local_world import make_world, write_records
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.task_specs import changed
 from tests.support.workers import assert_close
+from tier_local.data.records import read_records_by_line
 from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError
 from tier_local.messages import (
     PARENT,
@@ -32,6 +33,7 @@ from tier_local.rules import Rule
 from tier_local.runners import commands, in_process
 from tier_local.server import workflow
 from tier_local.site.cache import SiteCache
+from tier_local.site.policy import consent
 from tier_local.site.policy.egress import UnmaskingEvent, read_rows
 from tier_local.site.trainer import handle_assignment
 from tier_local.transfers import publish_adapter
@@ -218,6 +220,32 @@ def test_a_result_is_summed_only_once(network: SimulatedNetwork, monkeypatch: py
         workflow._SecureSums, "average", lambda sums, *_: [sums.collect("update") for _ in "12"]
     )
     assert_refused(network, earlier_sums=1)
+
+
+@pytest.mark.parametrize("step", [MaskRequest, UnmaskRequest])
+@pytest.mark.parametrize("event", ["withdrawal", "policy change"])
+def test_a_result_stays_masked_if_consent_changes_after_training(
+    network: SimulatedNetwork, intercept: Any, step: type, event: str
+) -> None:
+    hospital = network.hospitals[VICTIM]
+
+    def change(site: str, assignment: Assignment, _: Any) -> dict[str, Any]:
+        if site != VICTIM or not isinstance(assignment.masking, step):
+            return {}
+        if event == "policy change":
+            network.permit(VICTIM, secure_aggregation=PINS, min_records=1000)
+        else:
+            record = read_records_by_line(hospital.folder / "records" / "train.jsonl")[1]
+            with consent.open_ledger(hospital.state) as ledger:
+                ledger.withdraw(ledger.hash_records([record]), 1)
+        return {}
+
+    intercept(change)
+    network.configure()
+    with pytest.raises(SiteRefusalError) as refused:
+        network.train()
+    assert (refused.value.site, refused.value.rule) == (VICTIM, Rule.CONSENT)
+    assert not any(isinstance(row.entry, UnmaskingEvent) for row in read_rows(hospital.state))
 
 
 def test_two_sites_and_reports_by_site_are_rejected(network: SimulatedNetwork) -> None:
