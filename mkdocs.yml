@@ -25,7 +25,7 @@ plugins:
             docstring_style: google
             heading_level: 3
             members_order: source
-            preload_modules: [contracts]
+            preload_modules: [contracts, tier_local, deploy]
             separate_signature: true
             show_root_heading: true
             show_signature_annotations: true

@@ -1,16 +1,23 @@
 """The names that ``import collegium`` exports."""
 
 import inspect
+import re
 import subprocess
 import sys
 from importlib.metadata import version
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
 import collegium
 from tests.support.orchestrator_rig import DEPLOYMENT
 
+ROOT = Path(__file__).parents[3]
+WITHOUT_EXTRAS = (
+    *("Client", "HubError", "HubRejectedError", "HubUnavailableError", "TaskSpec"),
+    *("verify_task", "Verdict", "Deployment", "VerificationError", "ChainError"),
+)
 UNREACHABLE_URL = "http://127.0.0.1:1"
 
 
@@ -20,12 +27,28 @@ def loaded_packages(code: str) -> set[str]:
     return {name.partition(".")[0] for name in done.stdout.split()}
 
 
-@pytest.mark.parametrize("name", sorted(set(collegium.__all__) - {"__version__"}))
-def test_every_export_resolves_and_documents_an_example(name: str) -> None:
-    exported = getattr(collegium, name)
-    assert exported.__name__ == name
-    assert name in dir(collegium)
-    assert "Example:" in (inspect.getdoc(exported) or "")
+@pytest.mark.parametrize("module", [collegium, collegium.plugin])
+def test_every_export_resolves_and_is_in_the_reference(module: ModuleType) -> None:
+    page = (ROOT / "docs/reference/python-api.md").read_text()
+    exported = {name for name in module.__all__ if not inspect.ismodule(getattr(module, name))}
+    assert exported == set(re.findall(rf"^::: {module.__name__}\.(\w+)$", page, re.MULTILINE))
+    assert exported <= set(dir(module))
+
+
+@pytest.mark.parametrize("name", WITHOUT_EXTRAS)
+def test_export_documents_an_example(name: str) -> None:
+    assert "Example:" in (inspect.getdoc(getattr(collegium, name)) or "")
+
+
+def test_missing_dependency_names_the_extra() -> None:
+    with pytest.raises(subprocess.CalledProcessError) as caught:
+        loaded_packages("sys.modules['torch'] = None; from collegium.plugin import ModuleKind")
+    assert "needs torch: install collegium[hospital]" in caught.value.stderr
+
+
+def test_trainers_context_needs_no_dependency() -> None:
+    loaded = loaded_packages("from collegium.plugin import TrainerError, TrainingContext")
+    assert loaded.isdisjoint({"numpy", "pydantic", "torch"})
 
 
 def test_version_is_the_installed_one() -> None:
@@ -40,8 +63,8 @@ def test_importing_the_package_loads_no_dependency() -> None:
     assert loaded_packages("pass").isdisjoint({"contracts", "httpx", "numpy", "pydantic"})
 
 
-def test_exports_need_no_optional_dependency() -> None:
-    loaded = loaded_packages("from collegium import *")
+def test_client_and_verifier_need_no_optional_dependency() -> None:
+    loaded = loaded_packages(f"from collegium import {', '.join(WITHOUT_EXTRAS)}")
     assert "httpx" in loaded
     assert loaded.isdisjoint({"web3", "torch", "fastapi", "sqlalchemy", "flwr", "nvflare"})
 

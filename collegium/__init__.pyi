@@ -1,0 +1,17 @@
+# The public API. To export a name, add it here and to docs/reference/python-api.md.
+
+from collegium import plugin as plugin
+from collegium.chain.errors import ChainError as ChainError
+from collegium.chain.provider_check import check_provider as check_provider
+from collegium.client.api import Client as Client
+from collegium.client.errors import HubError as HubError
+from collegium.client.errors import HubRejectedError as HubRejectedError
+from collegium.client.errors import HubUnavailableError as HubUnavailableError
+from collegium.verify.checks import verify_task as verify_task
+from collegium.verify.errors import VerificationError as VerificationError
+from collegium.verify.verdict import Verdict as Verdict
+from contracts.protocol.deployment import Deployment as Deployment
+from contracts.task import TaskSpec as TaskSpec
+from tier_local.errors import InvalidInputError as InvalidInputError
+
+__version__: str

@@ -1,0 +1,58 @@
+"""Lazy exports for the modules of the public API, after Scientific Python's SPEC 1.
+
+A module lists its exports once, in its `.pyi` file, where type checkers and the documentation find them too.
+"""
+
+import ast
+from functools import cached_property
+from importlib import import_module
+from pathlib import Path
+
+_EXTRAS = {"tier_local": "hospital", "deploy": "demo"}
+"""The extra that has a package's dependencies."""
+
+
+class Facade:
+    """A module's `__getattr__` and `__dir__`, which import each name of its stub on first use.
+
+    Args:
+        module: The module's `__name__`.
+        file: Its `__file__`.
+    """
+
+    def __init__(self, module: str, file: str) -> None:
+        self._module, self._stub = module, Path(file).with_suffix(".pyi")
+
+    def list_names(self) -> list[str]:
+        """Return the exported names."""
+        return sorted(self._sources)
+
+    def load(self, name: str) -> object:
+        """Import an exported name.
+
+        Raises:
+            AttributeError: The module has no such name.
+            ModuleNotFoundError: It needs an extra that is not installed.
+        """
+        if name == "__all__":
+            return self.list_names()
+        if name not in self._sources:
+            raise AttributeError(f"module {self._module!r} has no attribute {name!r}")
+        source = self._sources[name]
+        if source == self._module:
+            return import_module(f"{source}.{name}")
+        try:
+            return getattr(import_module(source), name)
+        except ModuleNotFoundError as error:
+            if (extra := _EXTRAS.get(source.partition(".")[0])) is None:
+                raise
+            raise ModuleNotFoundError(
+                f"{self._module}.{name} needs {error.name}: install collegium[{extra}]", name=error.name
+            ) from error
+
+    @cached_property
+    def _sources(self) -> dict[str, str]:
+        imports = (
+            each for each in ast.parse(self._stub.read_bytes()).body if isinstance(each, ast.ImportFrom)
+        )
+        return {alias.name: each.module or self._module for each in imports for alias in each.names}
