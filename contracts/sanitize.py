@@ -8,6 +8,7 @@ MAX_EXCERPT_CHARACTERS = 300
 MAX_LOGGED_CHARACTERS = 6_000
 """Length limit for one log entry."""
 
+_MAX_LISTED_NAMES = 30
 _CONTROLS = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
@@ -46,3 +47,21 @@ def describe_validation_error(error: ValidationError, root_name: str = "the inpu
     first = error.errors(include_input=False, include_context=False)[0]
     where = ".".join(str(part) for part in first["loc"])
     return sanitize_excerpt(f"{where or root_name}: {first['msg']}")
+
+
+def quote(text: str, max_chars: int = MAX_EXCERPT_CHARACTERS) -> str:
+    """Quote an untrusted text, so that it cannot pass for ours or push the rest off the screen."""
+    hidden = len(text) - max_chars
+    quoted = '"' + " ".join(sanitize_line(text[:max_chars]).replace('"', "'").split()) + '"'
+    return quoted if hidden <= 0 else f"{quoted} and {hidden} more characters"
+
+
+def quote_all(texts: tuple[str, ...]) -> str:
+    """Quote and list short untrusted texts, such as labels."""
+    return join_names([quote(text, max_chars=40) for text in texts])
+
+
+def join_names(names: list[str]) -> str:
+    """Join the first names with commas, and count the rest."""
+    hidden = len(names) - _MAX_LISTED_NAMES
+    return ", ".join(names[:_MAX_LISTED_NAMES]) + (f" and {hidden} more" if hidden > 0 else "")

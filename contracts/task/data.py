@@ -1,6 +1,8 @@
 """The data section of a task spec: the kind of task, and how records become examples."""
 
-from typing import Annotated, Literal, Self, get_args
+import json
+from abc import abstractmethod
+from typing import Annotated, ClassVar, Literal, Self
 
 import rfc8785
 from pydantic import (
@@ -15,27 +17,22 @@ from pydantic import (
 )
 
 from contracts.errors import InvalidTaskSpecError
+from contracts.sanitize import quote, quote_all
 from contracts.spec_model import SpecModel
+from contracts.task.tags import BUILTIN_TAGS, Tags, get_tags
 
 ShortName = Annotated[str, StringConstraints(min_length=1, max_length=200)]
 KindName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63}$")]
 StratumWeights = Literal["equal", "already_equal", "examples"]
 
 LANGUAGE_KINDS = ("chat", "choices", "text")
-BuiltinKind = Literal[
-    "embedding-classification",
-    "forecasting",
-    "image-classification",
-    "tabular-classification",
-    "tabular-regression",
-    "text-classification",
-    "token-classification",
-]
-"""The task kinds that every site has, besides those of causal language models."""
 
 
 class _Data(SpecModel):
     """Options shared by all task kinds.
+
+    Every data section also has ``labels``, ``columns``, ``template`` and ``max_tokens``, which are None or
+    empty where they do not apply.
 
     Attributes:
         stratum_weights: Governs training and voting alike. With ``equal``, every stratum or label weighs the
@@ -46,9 +43,19 @@ class _Data(SpecModel):
         max_vote_examples: Held-out examples that a site evaluates in a vote; None means all of them.
     """
 
+    kind: str
     stratum_weights: StratumWeights = "equal"
     min_stratum_records: Annotated[int, Field(ge=1, le=10_000)] = 1
     max_vote_examples: Annotated[int, Field(ge=1, le=10_000_000)] | None = None
+
+    @property
+    def tags(self) -> Tags:
+        """The properties of the task's kind."""
+        return get_tags(self.kind)
+
+    @abstractmethod
+    def describe(self) -> list[tuple[str, str]]:
+        """Return titles and texts that tell a hospital what the task reads and learns."""
 
 
 class _LanguageData(_Data):
@@ -67,6 +74,12 @@ class _LanguageData(_Data):
     system: Annotated[str, StringConstraints(min_length=1, max_length=10_000)] | None = None
     max_tokens: Annotated[int, Field(ge=2, le=1 << 20)]
     too_long: Literal["skip", "cut"] = "skip"
+    columns: ClassVar[tuple[str, ...]] = ()
+
+    def _describe_records(self) -> list[tuple[str, str]]:
+        rows = [] if self.system is None else [("System text", quote(self.system))]
+        too_long = "left out" if self.too_long == "skip" else "truncated"
+        return [*rows, ("Records", f"up to {self.max_tokens} tokens each; longer ones are {too_long}")]
 
 
 class ChatData(_LanguageData):
@@ -82,6 +95,12 @@ class ChatData(_LanguageData):
     reasoning: bool = False
     multi_label: bool = False
     """Whether a completion is a set of labels, separated by semicolons. Evaluation then reports F1."""
+    labels: ClassVar[None] = None
+
+    def describe(self) -> list[tuple[str, str]]:
+        """Say which parts of a conversation the model learns."""
+        reasoning = ", and the reasoning before them" if self.reasoning else ""
+        return [("Learns", f"to write the responses in your records{reasoning}"), *self._describe_records()]
 
 
 class TextData(_LanguageData):
@@ -90,6 +109,11 @@ class TextData(_LanguageData):
     kind: Literal["text"]
     template: Literal["plain"] = "plain"
     system: None = None
+    labels: ClassVar[None] = None
+
+    def describe(self) -> list[tuple[str, str]]:
+        """Say that the model learns whole notes."""
+        return [("Learns", "to write the whole text of your records"), *self._describe_records()]
 
 
 class ChoicesData(_LanguageData):
@@ -113,6 +137,15 @@ class ChoicesData(_LanguageData):
         """
         label_words = self.label_words or {}
         return tuple(label_words.get(label, label) for label in self.labels)
+
+    def describe(self) -> list[tuple[str, str]]:
+        """List the labels and the prompt."""
+        return [
+            ("Learns", f"to choose one of {len(self.labels)} labels: {quote_all(self.labels)}"),
+            ("Prompt", quote(self.prompt)),
+            *([("Label words", quote_all(self.completions))] if self.label_words else []),
+            *self._describe_records(),
+        ]
 
     @field_validator("prompt")
     @classmethod
@@ -158,11 +191,26 @@ class ModuleData(_Data):
     target: ShortName
     labels: Annotated[tuple[ShortName, ...], Field(min_length=2, max_length=1000)] | None = None
     options: dict[ShortName, JsonValue] = Field(default_factory=dict)
+    template: ClassVar[None] = None
+    max_tokens: ClassVar[None] = None
 
     @property
     def columns(self) -> tuple[str, ...]:
         """All columns that the task reads: the inputs, then the target."""
         return (*self.inputs, self.target)
+
+    def describe(self) -> list[tuple[str, str]]:
+        """List the columns, the labels and the options."""
+        labels = f", one of {quote_all(self.labels)}" if self.labels else ""
+        # The shortest first, so that a long list of features hides no other option.
+        options = sorted((f"{name} = {json.dumps(value)}" for name, value in self.options.items()), key=len)
+        return [
+            ("Kind", self.kind),
+            # Never shortened: these are what the hospital consents to.
+            ("Reads", ", ".join(map(quote, self.columns))),
+            ("Learns", f"to predict {quote(self.target)}{labels}"),
+            ("Options", quote(", ".join(options))),
+        ]
 
     @model_validator(mode="after")
     def _check_fields(self) -> Self:
@@ -192,7 +240,7 @@ Data = Annotated[
 
 def is_builtin_kind(name: str) -> bool:
     """Return whether every site has this kind of task, without a plugin."""
-    return name in (*LANGUAGE_KINDS, *get_args(BuiltinKind))
+    return name in BUILTIN_TAGS
 
 
 def require_language_data(data: Data) -> LanguageData:
@@ -207,7 +255,7 @@ def get_strata(data: Data) -> tuple[str, ...]:
 
     These are the labels of a classification task, or ``data.strata``, or else ``("all",)``.
     """
-    if isinstance(data, ChoicesData | ModuleData) and data.labels:
+    if data.labels:
         return data.labels
     return data.strata if isinstance(data, ChatData) and data.strata else ("all",)
 

@@ -5,16 +5,11 @@ import numpy as np
 from contracts.adapter.manifest import Manifest, Tensors
 from contracts.task.adapter import FullFineTuning, Ia3, Lora, PrefixTuning, PromptTuning, PTuning
 from contracts.task.base_model import HubSource
-from contracts.task.data import LANGUAGE_KINDS
 from contracts.task.spec import TaskSpec
 
 PEFT_CONFIG_FILE = "adapter_config.json"
 PEFT_WEIGHTS_FILE = "adapter_model.safetensors"
 PEFT_PROMPT = "prompt_embeddings"
-PEFT_TASK_TYPES = dict.fromkeys(LANGUAGE_KINDS, "CAUSAL_LM") | {
-    "text-classification": "SEQ_CLS",
-    "token-classification": "TOKEN_CLS",
-}
 
 
 def build_peft_config(spec: TaskSpec) -> dict[str, object] | None:
@@ -25,7 +20,7 @@ def build_peft_config(spec: TaskSpec) -> dict[str, object] | None:
     """
     source = spec.base_model.source
     config: dict[str, object] = {
-        "task_type": PEFT_TASK_TYPES.get(spec.data.kind),
+        "task_type": spec.data.tags.peft_task_type,
         "inference_mode": True,
         "base_model_name_or_path": source.name if isinstance(source, HubSource) else None,
         "revision": source.revision if isinstance(source, HubSource) else None,

@@ -10,6 +10,7 @@ from starlette.requests import Request
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.protocol.settlement import compute_payout
 from contracts.task.proposal import get_proposal_format
+from contracts.task.tags import get_tags
 from orchestrator.dashboard.assets import asset_url
 from orchestrator.dashboard.translator import Language, Translator, get_translator, negotiate_language
 
@@ -44,6 +45,7 @@ def _environment(language: Language) -> Environment:
         auto_reload=False,
     )
     environment.globals.update(
+        get_tags=get_tags,
         t=get_translator(language),
         asset=asset_url,
         proposal_format=get_proposal_format,

@@ -11,6 +11,7 @@ Errors name the file, the line and the problem. They never quote a record, becau
 import codecs
 import json
 import re
+from abc import abstractmethod
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -21,8 +22,9 @@ from typing import Annotated, Any, Literal, TypeVar
 from pydantic import BaseModel, ConfigDict, Field, StrictStr, ValidationError
 
 from contracts.sanitize import sanitize_line
-from contracts.task.data import Data, ModuleData, get_strata
+from contracts.task.data import Data, get_strata
 from contracts.task.privacy import PrivacyUnit
+from contracts.task.tags import RecordFormat
 from tier_local.errors import InvalidInputError
 
 TRAINING_FILE = "train.jsonl"
@@ -84,42 +86,114 @@ class Record:
 
 
 class _Line(_Part):
+    """A stored record. There is one subclass for each `RecordFormat`."""
+
     patient: Annotated[StrictStr, Field(pattern="^[0-9a-f]{32}$")] | None = None
 
     @property
     def patient_hash(self) -> bytes | None:
         return None if self.patient is None else bytes.fromhex(self.patient)
 
-    def to_record(self, messages: tuple[Message, ...], stratum: int = 0) -> Record:
-        return Record(messages, stratum, self.patient_hash)
+    @abstractmethod
+    def check(self, data: Data, strata: Mapping[str, int]) -> int:
+        """Return the record's stratum, or raise `InvalidRecordError` if it does not fit the task."""
+
+    @abstractmethod
+    def to_record(self, stratum: int) -> Record: ...
+
+    @staticmethod
+    @abstractmethod
+    def export(record: Record, data: Data) -> dict[str, Any]: ...
 
 
 class _FieldsLine(_Line):
     fields: dict[str, Any]
 
+    def check(self, data: Data, strata: Mapping[str, int]) -> int:
+        if missing := [column for column in data.columns if column not in self.fields]:
+            raise InvalidRecordError(missing[0], "the record has no such column")
+        *_, target = data.columns
+        stratum = strata.get(str(self.fields[target])) if data.labels else 0
+        if stratum is None:
+            raise InvalidRecordError(target, "not one of the task's labels")
+        return stratum
+
+    def to_record(self, stratum: int) -> Record:
+        return Record((), stratum, self.patient_hash, self.fields)
+
+    @staticmethod
+    def export(record: Record, data: Data) -> dict[str, Any]:
+        assert record.fields is not None
+        return {column: record.fields[column] for column in data.columns}
+
 
 class _TextLine(_Line):
     text: StrictStr
 
-    @property
-    def messages(self) -> tuple[Message, ...]:
-        return (Message(role="user", content=self.text),)
+    def check(self, data: Data, strata: Mapping[str, int]) -> int:
+        if not self.text.strip():
+            raise InvalidRecordError("text", "empty")
+        return 0
+
+    def to_record(self, stratum: int) -> Record:
+        return Record((Message(role="user", content=self.text),), stratum, self.patient_hash)
+
+    @staticmethod
+    def export(record: Record, data: Data) -> dict[str, Any]:
+        return {"text": record.messages[0].content}
 
 
 class _ClassificationLine(_TextLine):
     label: StrictStr
+
+    def check(self, data: Data, strata: Mapping[str, int]) -> int:
+        super().check(data, strata)
+        if self.label not in strata:
+            raise InvalidRecordError("label", "not one of the task's labels")
+        return strata[self.label]
+
+    @staticmethod
+    def export(record: Record, data: Data) -> dict[str, Any]:
+        return {"text": record.messages[0].content, "label": get_strata(data)[record.stratum]}
 
 
 class _ChatLine(_Line):
     messages: Annotated[tuple[Message, ...], Field(min_length=2, max_length=1000)]
     stratum: StrictStr | None = None
 
+    def check(self, data: Data, strata: Mapping[str, int]) -> int:
+        roles = [message.role for message in self.messages]
+        turns = roles[1:] if roles[0] == "system" else roles
+        if turns != ["user", "assistant"] * (len(turns) // 2) or not turns:
+            raise InvalidRecordError(
+                "messages", "roles must alternate between user and assistant, and end with assistant"
+            )
+        if any(not message.content.strip() for message in self.messages):
+            raise InvalidRecordError("messages", "a message is empty")
+        if len(get_strata(data)) == 1:
+            return 0
+        if self.stratum not in strata:
+            raise InvalidRecordError("stratum", "not one of the task's strata")
+        return strata[self.stratum]
 
-_LineT = TypeVar("_LineT", bound=_Line)
-_LINE_TYPES: Mapping[str, type[_TextLine | _ChatLine]] = {
-    "chat": _ChatLine,
-    "choices": _ClassificationLine,
-    "text": _TextLine,
+    def to_record(self, stratum: int) -> Record:
+        return Record(self.messages, stratum, self.patient_hash)
+
+    @staticmethod
+    def export(record: Record, data: Data) -> dict[str, Any]:
+        return {"messages": [message.model_dump() for message in record.messages]}
+
+
+_LINE_TYPES: Mapping[RecordFormat, type[_Line]] = {
+    "columns": _FieldsLine,
+    "conversation": _ChatLine,
+    "labelled-text": _ClassificationLine,
+    "note": _TextLine,
+}
+_LINE_TYPES_BY_KEY: Mapping[bytes, type[_Line]] = {
+    b"fields": _FieldsLine,
+    b"messages": _ChatLine,
+    b"label": _ClassificationLine,
 }
 
 
@@ -193,12 +267,13 @@ def read_records_by_line(path: Path, on_unusable: Callable[[str], None] | None =
 
 def parse_record(line: bytes) -> Record:
     """Parse one JSON line without reference to a task, so with stratum 0. Raises `InvalidRecordError`."""
-    if _has_key(line, b"fields"):
-        row = _parse_line(_FieldsLine, line)
-        return Record((), 0, row.patient_hash, row.fields)
-    kind = "chat" if _has_key(line, b"messages") else "choices" if _has_key(line, b"label") else "text"
-    parsed = _parse_line(_LINE_TYPES[kind], line)
-    return parsed.to_record(parsed.messages)
+    line_type = next((each for key, each in _LINE_TYPES_BY_KEY.items() if _has_key(line, key)), _TextLine)
+    return _parse_line(line_type, line).to_record(0)
+
+
+def export_record(record: Record, data: Data) -> dict[str, Any]:
+    """Return a record as a plugin sees it: without its patient, or columns that the task does not name."""
+    return _LINE_TYPES[data.tags.record_format].export(record, data)
 
 
 def names_patients(path: Path) -> bool:
@@ -272,7 +347,7 @@ class RecordReader:
 
     def __init__(self, data: Data) -> None:
         self._data = data
-        self._has_strata = len(get_strata(data)) > 1
+        self._line_type = _LINE_TYPES[data.tags.record_format]
         self._strata: Mapping[str, int] = {name: index for index, name in enumerate(get_strata(data))}
 
     def record(self, line: bytes) -> Record:
@@ -281,51 +356,15 @@ class RecordReader:
         Raises:
             InvalidRecordError: The line is malformed or does not fit the task.
         """
-        if isinstance(self._data, ModuleData):
-            return self._row(self._data, _parse_line(_FieldsLine, line))
-        parsed = _parse_line(_LINE_TYPES[self._data.kind], line)
-        return self._conversation(parsed) if isinstance(parsed, _ChatLine) else self._text(parsed)
-
-    def _row(self, data: ModuleData, parsed: _FieldsLine) -> Record:
-        if missing := [column for column in data.columns if column not in parsed.fields]:
-            raise InvalidRecordError(missing[0], "the record has no such column")
-        stratum = self._strata.get(str(parsed.fields[data.target])) if data.labels else 0
-        if stratum is None:
-            raise InvalidRecordError(data.target, "not one of the task's labels")
-        return Record((), stratum, parsed.patient_hash, parsed.fields)
-
-    def _text(self, parsed: _TextLine) -> Record:
-        if not parsed.text.strip():
-            raise InvalidRecordError("text", "empty")
-        if not isinstance(parsed, _ClassificationLine):
-            return parsed.to_record(parsed.messages)
-        label = self._strata.get(parsed.label)
-        if label is None:
-            raise InvalidRecordError("label", "not one of the task's labels")
-        return parsed.to_record(parsed.messages, label)
-
-    def _conversation(self, parsed: _ChatLine) -> Record:
-        roles = [message.role for message in parsed.messages]
-        turns = roles[1:] if roles[0] == "system" else roles
-        if turns != ["user", "assistant"] * (len(turns) // 2) or not turns:
-            raise InvalidRecordError(
-                "messages", "roles must alternate between user and assistant, and end with assistant"
-            )
-        if any(not message.content.strip() for message in parsed.messages):
-            raise InvalidRecordError("messages", "a message is empty")
-        if not self._has_strata:
-            return parsed.to_record(parsed.messages, 0)
-        stratum = None if parsed.stratum is None else self._strata.get(parsed.stratum)
-        if stratum is None:
-            raise InvalidRecordError("stratum", "not one of the task's strata")
-        return parsed.to_record(parsed.messages, stratum)
+        parsed = _parse_line(self._line_type, line)
+        return parsed.to_record(parsed.check(self._data, self._strata))
 
 
-def _parse_line(kind: type[_LineT], line: bytes) -> _LineT:
+def _parse_line(line_type: type[_Line], line: bytes) -> _Line:
     if len(line) > MAX_RECORD_BYTES:
         raise InvalidRecordError("the line", f"exceeds the limit of {MAX_RECORD_BYTES} bytes")
     try:
-        return kind.model_validate_json(line)
+        return line_type.model_validate_json(line)
     except ValidationError as error:
         first = error.errors(include_input=False, include_context=False)[0]
         # An unknown key is the record's own text, so the error shows known field names only.

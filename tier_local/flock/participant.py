@@ -14,7 +14,6 @@ from collegium.system.files import atomic_write
 from contracts.aggregation.blocks import map_slices
 from contracts.aggregation.weighted_mean import weighted_mean
 from contracts.digests import file_digest
-from contracts.task.data import LANGUAGE_KINDS
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.files import make_output_folder
 from tier_local.flock.parameters import load_parameters, save_parameters
@@ -64,7 +63,7 @@ class Participant:
         self._score_sign, self._timeout_s = score_sign, timeout_s
         self.manifest, self.folder, self._round_file = spec.manifest, folder, folder / "round.json"
         self._initial = commands.load_adapter_tensors(spec, initial_adapter_file, "initial")
-        if spec.data.kind in LANGUAGE_KINDS and spec.adapter.method == "full":
+        if spec.data.tags.stores_deltas and spec.adapter.method == "full":
             raise InvalidInputError("a fully fine-tuned language model's adapter is no state dict; use LoRA")
         if find_spec("torch") is None:
             raise InvalidInputError("FLock's parameters need PyTorch: install collegium[flock]")

@@ -13,6 +13,8 @@ from typing import Any, Generic
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
+from contracts.task.data import Data
+from contracts.task.tags import Tags
 from tier_local.data.records import Record
 from tier_local.errors import InvalidInputError
 from tier_local.training.task_model import ExampleT, ModelLoader
@@ -61,16 +63,23 @@ class ExportOptions:
 class TaskKind(ModelLoader[ExampleT]):
     """A kind of task, set up for one task's data section and base model. Get one from `load_kind`.
 
-    To write a kind, subclass `tier_local.kinds.module.ModuleKind`, which implements all of this from four
+    To write a kind, subclass `collegium.plugin.ModuleKind`, which implements all of this from four
     short methods.
 
     Attributes:
         example_type: The class of the examples, which a site's workers rebuild from their fields.
+        data: The `data` section of the task spec.
         model_folder: Local folder of the base model; None if the task trains from scratch.
     """
 
     example_type: type[ExampleT]
+    data: Data
     model_folder: Path | None
+
+    @property
+    def tags(self) -> Tags:
+        """The properties that the hub and the hospitals' policies know too."""
+        return self.data.tags
 
     @abstractmethod
     def encode(

@@ -64,6 +64,10 @@ class ArrayExample:
         header = f"{self.inputs.shape} {self.target.shape} {self.stratum}\n".encode()
         return header + self.inputs.tobytes() + self.target.tobytes()
 
+    def to_json(self) -> dict[str, Any]:
+        """Return `inputs` and `target` as lists or numbers."""
+        return {"inputs": self.inputs.tolist(), "target": self.target.tolist()}
+
 
 @dataclass(frozen=True)
 class DraftDefaults:
@@ -105,6 +109,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
     """
 
     example_type = ArrayExample
+    data: ModuleData
     options_type: ClassVar[type[BaseModel]] = SpecModel
     base_model: ClassVar[Literal["required", "optional", "none"]] = "none"
     defaults = DraftDefaults()

@@ -10,7 +10,7 @@ from safetensors import SafetensorError
 from torch import nn
 
 from contracts.task.adapter import Adapter, Lora
-from contracts.task.peft_config import PEFT_TASK_TYPES
+from contracts.task.tags import get_tags
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
 from tier_local.models.auto_class import is_encoder, load_config
@@ -71,7 +71,7 @@ def load_encoder(folder: Path, auto_class: str, labels: Sequence[str] = ()) -> n
 def attach_to_encoder(model: nn.Module, adapter: Adapter, kind: str) -> AttachedAdapter:
     """Make LoRA matrices and the head trainable, or else all weights."""
     if isinstance(adapter, Lora):
-        return lora.attach(model, adapter, PEFT_TASK_TYPES.get(kind), _find_head(model))
+        return lora.attach(model, adapter, get_tags(kind).peft_task_type, _find_head(model))
     return ModuleWeights(model)
 
 

@@ -21,9 +21,7 @@ from collegium.system.sandbox import NO_SANDBOX_VARIABLE, Sandbox
 from contracts.adapter.manifest import Tensors
 from contracts.aggregation.ranks import match_parent_rank
 from contracts.sanitize import sanitize_excerpt
-from contracts.task.data import ChoicesData, Data, ModuleData, TextData
 from contracts.task.training import PLACEHOLDER
-from tier_local.data.records import Record
 from tier_local.errors import JobFailedError, PolicyRefusalError
 from tier_local.models.mapped_weights import exempt_from_memory_limit
 from tier_local.plugins.context import TrainerError, TrainingContext
@@ -32,25 +30,12 @@ from tier_local.rules import Rule
 from tier_local.training.task_model import ModelLoader
 
 _POLL_SECONDS = 0.1
-_IGNORE_INDEX = -100
 _SHOWN_OUTPUT_BYTES = 3000
 _INHERITED = (
     *("PATH", "LD_LIBRARY_PATH", "CUDA_", "NVIDIA_", "PYTORCH_", "GLIBC_TUNABLES"),
     *(MARK_VARIABLE, NO_SANDBOX_VARIABLE),
 )
 """Prefixes of the variables that a trainer inherits. Others may hold the site's credentials."""
-
-
-def export_record(record: Record, data: Data) -> dict[str, Any]:
-    """Return a record as a trainer sees it: without its patient, or columns that the task does not name."""
-    if isinstance(data, ModuleData):
-        assert record.fields is not None
-        return {column: record.fields[column] for column in data.columns}
-    if isinstance(data, ChoicesData):
-        return {"text": record.messages[0].content, "label": data.labels[record.stratum]}
-    if isinstance(data, TextData):
-        return {"text": record.messages[0].content}
-    return {"messages": [message.model_dump() for message in record.messages]}
 
 
 def run_trainer(
@@ -112,7 +97,7 @@ def _write_inputs(context: TrainingContext, parent: Tensors) -> dict[str, Any]:
             np.save(file, array)
     _write_lines(records_file, context.records)
     if any("{examples}" in each for each in context.args):
-        _write_lines(examples_file, map(_export_example, context.examples))
+        _write_lines(examples_file, (each.to_json() for each in context.examples))
     values = {
         "records": records_file,
         "examples": examples_file,
@@ -135,15 +120,6 @@ def _write_inputs(context: TrainingContext, parent: Tensors) -> dict[str, Any]:
         "example_arrays": names,
         "strata": [each.stratum for each in context.examples],
     }
-
-
-def _export_example(example: Any) -> dict[str, Any]:
-    if not hasattr(example, "input_ids"):
-        return {"inputs": example.inputs.tolist(), "target": example.target.tolist()}
-    if not example.loss_mask.any():
-        return {"input_ids": example.input_ids.tolist(), "label": example.stratum}
-    labels = np.where(example.loss_mask, example.input_ids, _IGNORE_INDEX)
-    return {"input_ids": example.input_ids.tolist(), "labels": labels.tolist()}
 
 
 def _write_lines(file: Path, rows: Iterable[Mapping[str, Any]]) -> None:

@@ -35,6 +35,7 @@ from tier_local.data.records import (
     TRAINING_FILE,
     Record,
     count_lines,
+    export_record,
     group_by_unit,
     names_patients,
     read_records,
@@ -66,7 +67,7 @@ from tier_local.messages import (
 from tier_local.models import model_cache
 from tier_local.plugins.context import TrainingContext
 from tier_local.plugins.store import find_kind_plugin, find_plugin
-from tier_local.plugins.trainers import export_record, run_trainer
+from tier_local.plugins.trainers import run_trainer
 from tier_local.privacy.accounting import find_epsilon_violation
 from tier_local.privacy.noise import sample_patients
 from tier_local.privacy.votes import release_loss_sums

@@ -42,6 +42,9 @@ class AnyExample(Protocol):
     def to_bytes(self) -> bytes:
         """Serialize the example with a length prefix, for hashing a dataset."""
 
+    def to_json(self) -> Mapping[str, object]:
+        """Return the example as a JSON object, for a plugin's trainer."""
+
 
 ExampleT = TypeVar("ExampleT", bound=AnyExample)
 

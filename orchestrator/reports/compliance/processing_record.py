@@ -16,7 +16,7 @@ from contracts.api.processing_record import (
 )
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.phase import Phase
-from contracts.task.data import ModuleData, get_strata
+from contracts.task.data import get_strata
 from contracts.task.proposal import get_proposal_format
 from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.ports import ArtifactStore
@@ -74,7 +74,7 @@ def build_processing_record(
         base_model=str(spec.base_model.source),
         method=spec.adapter.method,
         record_kind=spec.data.kind,
-        columns=spec.data.columns if isinstance(spec.data, ModuleData) else (),
+        columns=spec.data.columns,
         strata=get_strata(spec.data),
         participants=[
             ParticipantResponse.from_source(

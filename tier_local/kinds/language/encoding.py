@@ -45,6 +45,7 @@ _FIXED_DATE_MACRO = f"{{% macro strftime_now(format) %}}{_DATE}{{% endmacro %}}"
 _PLACEHOLDER = "\ufdd1"
 """Stands for a completion, to find where the template puts it."""
 _PROBE = "x"
+_IGNORE_INDEX = -100
 
 
 @dataclass(frozen=True, eq=False)
@@ -71,6 +72,13 @@ class Example:
         """Serialize the example with a length prefix, for hashing a dataset."""
         header = f"{len(self.input_ids)} {self.stratum}\n".encode()
         return header + self.input_ids.tobytes() + self.loss_mask.tobytes()
+
+    def to_json(self) -> dict[str, object]:
+        """Return `input_ids` with Transformers' `labels`, or in a classification task with `label`."""
+        if not self.loss_mask.any():
+            return {"input_ids": self.input_ids.tolist(), "label": self.stratum}
+        labels = np.where(self.loss_mask, self.input_ids, _IGNORE_INDEX)
+        return {"input_ids": self.input_ids.tolist(), "labels": labels.tolist()}
 
 
 @dataclass(frozen=True, eq=False)

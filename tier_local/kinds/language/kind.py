@@ -33,12 +33,13 @@ class CausalLm(TaskKind[Example]):
     """
 
     example_type = Example
+    data: LanguageData
     model_folder: Path
 
     def __init__(self, data: LanguageData, model_folder: Path) -> None:
         resolve_auto_class(load_config(model_folder))
         self.model_folder, self.tokenizer = model_folder, load_tokenizer(model_folder)
-        self.encoder = Encoder(self.tokenizer, data)
+        self.data, self.encoder = data, Encoder(self.tokenizer, data)
 
     def encode(
         self,

@@ -4,21 +4,15 @@ The thresholds are heuristics around known attacks, which recover text from an u
 gradient (DAGER, arXiv:2405.15586). A task without warnings is not private: only noise gives a guarantee.
 """
 
-import json
 import math
 import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from contracts.sanitize import sanitize_line
+from contracts.sanitize import join_names, quote, sanitize_line
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning, Ia3, Lora
 from contracts.task.data import (
-    ChatData,
-    ChoicesData,
-    LanguageData,
-    ModuleData,
-    TextData,
     get_strata,
     is_builtin_kind,
 )
@@ -37,8 +31,6 @@ MAX_EPSILON, MAX_DELTA = 10, 1e-5
 CLIP_NORM_RANGE = (0.01, 100.0)
 LEARNING_RATE_RANGE = (1e-6, 0.05)
 LORA_SCALE_RANGE = (0.1, 32.0)
-_MAX_QUOTED_CHARS = 300
-_MAX_LISTED_NAMES = 30
 
 
 @dataclass(frozen=True)
@@ -55,7 +47,7 @@ def describe_task(spec: TaskSpec) -> list[str]:
     values = sum(math.prod(tensor.shape) for tensor in spec.manifest.tensors)
     rows = [("Task", spec.name), ("Digest", spec.digest)]
     if spec.purpose is not None:
-        rows.append(("Purpose", f"{_quote(spec.purpose)} (the author's claim)"))
+        rows.append(("Purpose", f"{quote(spec.purpose)} (the author's claim)"))
     rows += [
         (
             "Base model",
@@ -65,7 +57,7 @@ def describe_task(spec: TaskSpec) -> list[str]:
         ),
         ("Trains", _describe_adapter(spec)),
     ]
-    rows += _describe_columns(data) if isinstance(data, ModuleData) else _describe_texts(data)
+    rows += data.describe()
     if len(get_strata(data)) > 1 and data.stratum_weights == "equal":
         rows.append(("Weights", "each label or stratum weighs the same, so records of a rare one count more"))
     if spec.plugin is not None:
@@ -114,37 +106,6 @@ def _describe_privacy(privacy: DifferentialPrivacy, steps: int, updates: str) ->
         "Privacy": f"ε = {privacy.epsilon:g} and δ = {privacy.delta:g} per {privacy.unit}, for up to "
         f"{privacy.max_steps} steps and {privacy.max_votes} votes; your site recomputes and enforces this",
     }
-
-
-def _describe_texts(data: LanguageData) -> list[tuple[str, str]]:
-    rows = []
-    if isinstance(data, ChoicesData):
-        rows.append(("Learns", f"to choose one of {len(data.labels)} labels: {_quote_all(data.labels)}"))
-        rows.append(("Prompt", _quote(data.prompt)))
-        if data.label_words:
-            rows.append(("Label words", _quote_all(data.completions)))
-    elif isinstance(data, TextData):
-        rows.append(("Learns", "to write the whole text of your records"))
-    else:
-        reasoning = ", and the reasoning before them" if data.reasoning else ""
-        rows.append(("Learns", f"to write the responses in your records{reasoning}"))
-    if data.system is not None:
-        rows.append(("System text", _quote(data.system)))
-    too_long = "left out" if data.too_long == "skip" else "truncated"
-    return [*rows, ("Records", f"up to {data.max_tokens} tokens each; longer ones are {too_long}")]
-
-
-def _describe_columns(data: ModuleData) -> list[tuple[str, str]]:
-    labels = f", one of {_quote_all(data.labels)}" if data.labels else ""
-    # The shortest first, so that a long list of features hides no other option.
-    options = sorted((f"{name} = {json.dumps(value)}" for name, value in data.options.items()), key=len)
-    return [
-        ("Kind", data.kind),
-        # Never shortened: these are what the hospital consents to.
-        ("Reads", ", ".join(map(_quote, data.columns))),
-        ("Learns", f"to predict {_quote(data.target)}{labels}"),
-        ("Options", _quote(", ".join(options))),
-    ]
 
 
 def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:
@@ -224,7 +185,7 @@ def _training_risks(spec: TaskSpec) -> Iterator[Risk]:
 
 def _adapter_risks(spec: TaskSpec) -> Iterator[Risk]:
     adapter = spec.adapter
-    if isinstance(adapter, FullFineTuning) and isinstance(spec.data, ModuleData):
+    if isinstance(adapter, FullFineTuning) and not spec.data.tags.generates_text:
         yield Risk(
             "input_layer",
             "The layer that reads your records is trained. An update can show that a rare category, word or "
@@ -277,14 +238,13 @@ def _adapter_risks(spec: TaskSpec) -> Iterator[Risk]:
 
 def _data_risks(spec: TaskSpec) -> Iterator[Risk]:
     data = spec.data
-    if isinstance(data, ModuleData):
-        if not is_builtin_kind(data.kind):
-            yield Risk(
-                "custom_kind",
-                f"The kind {data.kind} is not Collegium's. Its code sees your records and decides what "
-                "updates and votes contain. It runs only after you have approved its plugin.",
-            )
-    elif data.max_tokens < MIN_MAX_TOKENS:
+    if not is_builtin_kind(data.kind):
+        yield Risk(
+            "custom_kind",
+            f"The kind {data.kind} is not Collegium's. Its code sees your records and decides what "
+            "updates and votes contain. It runs only after you have approved its plugin.",
+        )
+    if data.max_tokens is not None and data.max_tokens < MIN_MAX_TOKENS:
         yield Risk(
             "short_records",
             f"Only {data.max_tokens} tokens of a record fit. That can single out a few short records.",
@@ -295,7 +255,7 @@ def _data_risks(spec: TaskSpec) -> Iterator[Risk]:
             f"A vote uses only about {data.max_vote_examples} of your records, so each of them has a visible "
             "effect on your network's public scores.",
         )
-    if isinstance(data, ChatData | TextData):
+    if data.tags.learns_free_text:
         yield Risk(
             "free_text",
             "The model learns free text. Whoever gets the model may make it repeat responses from your "
@@ -323,37 +283,21 @@ def _describe_adapter(spec: TaskSpec) -> str:
     adapter = spec.adapter
     if isinstance(adapter, FullFineTuning):
         return (
-            "an MLP on the frozen model"
-            if spec.data.kind == "embedding-classification"
-            else "all weights of the model"
+            "an MLP on the frozen model" if spec.data.tags.freezes_base_model else "all weights of the model"
         )
     if not isinstance(adapter, Lora | Ia3):
         return f"{adapter.method} with {adapter.num_virtual_tokens} virtual tokens"
     blocks = (
         "all blocks"
         if adapter.layers_to_transform == "all"
-        else f"blocks {_join(list(map(str, adapter.layers_to_transform)))}"
+        else f"blocks {join_names(list(map(str, adapter.layers_to_transform)))}"
     )
     if isinstance(adapter, Ia3):
         return f"an ia3 adapter in {blocks}"
     modules = (
-        "all linear layers" if adapter.target_modules == "all_linear" else _join(list(adapter.target_modules))
+        "all linear layers"
+        if adapter.target_modules == "all_linear"
+        else join_names(list(adapter.target_modules))
     )
     size = f"rank {adapter.rank}, alpha {adapter.alpha:g}"
     return f"a {adapter.method} adapter of {size}, on {modules} in {blocks}"
-
-
-def _quote(text: str, max_chars: int = _MAX_QUOTED_CHARS) -> str:
-    """Quote the author's text, so that it cannot pass for ours or push the rest off the screen."""
-    hidden = len(text) - max_chars
-    quoted = '"' + " ".join(sanitize_line(text[:max_chars]).replace('"', "'").split()) + '"'
-    return quoted if hidden <= 0 else f"{quoted} and {hidden} more characters"
-
-
-def _quote_all(texts: tuple[str, ...]) -> str:
-    return _join([_quote(text, max_chars=40) for text in texts])
-
-
-def _join(names: list[str]) -> str:
-    hidden = len(names) - _MAX_LISTED_NAMES
-    return ", ".join(names[:_MAX_LISTED_NAMES]) + (f" and {hidden} more" if hidden > 0 else "")

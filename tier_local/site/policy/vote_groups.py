@@ -17,7 +17,7 @@ import random
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 
-from contracts.task.data import ChoicesData, Data
+from contracts.task.data import Data
 from tier_local.data.records import Record
 from tier_local.site.policy.consent import ConsentLedger
 
@@ -104,7 +104,7 @@ def _content(record: Record, data: Data) -> bytes:
     """Serialize all that the record's loss depends on, so that any correction makes it another record."""
     if record.fields is not None:
         return record.identity.encode()
-    label = data.labels[record.stratum] if isinstance(data, ChoicesData) else None
+    label = data.labels[record.stratum] if data.labels else None
     return json.dumps([label, [(message.role, message.content) for message in record.messages]]).encode()
 
 

@@ -7,7 +7,7 @@ import sqlite3
 import tomllib
 from contextlib import closing
 from pathlib import Path
-from typing import Any, get_args
+from typing import Any
 
 import numpy as np
 import pyarrow
@@ -16,7 +16,7 @@ import pytest
 import torch
 from PIL import Image
 
-from contracts.task.data import LANGUAGE_KINDS, BuiltinKind
+from contracts.task.tags import BUILTIN_TAGS
 from tests.support.kind_data import make_images, make_series, make_table, write_rows
 from tier_local.data.sql import URL_VARIABLE
 from tier_local.errors import InvalidInputError
@@ -49,7 +49,7 @@ def table(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
 
 
 def test_spec_and_sites_agree_on_the_builtin_kinds() -> None:
-    assert BUILTIN_KINDS.keys() == {*LANGUAGE_KINDS, *get_args(BuiltinKind)}
+    assert BUILTIN_KINDS.keys() == BUILTIN_TAGS.keys()
 
 
 @pytest.mark.parametrize("unit", [1, 1 / 18, 1000])

@@ -1,0 +1,49 @@
+"""The properties of task kinds that all parties know, without PyTorch or a plugin's code."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Literal
+
+RecordFormat = Literal["conversation", "labelled-text", "note", "columns"]
+
+
+@dataclass(frozen=True)
+class Tags:
+    """What a kind of task does. The defaults describe a plugin's kind.
+
+    Attributes:
+        record_format: The form in which a site stores its records.
+        generates_text: The model has a vocabulary and answers prompts, so one can chat with it.
+        learns_free_text: It is trained to write text from the records, and so may repeat it.
+        stores_deltas: With the method `full`, an adapter holds differences from the base model.
+        freezes_base_model: The method `full` trains only a new head.
+        peft_task_type: The `task_type` with which PEFT loads an adapter.
+    """
+
+    record_format: RecordFormat = "columns"
+    generates_text: bool = False
+    learns_free_text: bool = False
+    stores_deltas: bool = False
+    freezes_base_model: bool = False
+    peft_task_type: str | None = None
+
+
+_CAUSAL_LM = Tags(generates_text=True, stores_deltas=True, peft_task_type="CAUSAL_LM")
+BUILTIN_TAGS: Mapping[str, Tags] = {
+    "chat": replace(_CAUSAL_LM, record_format="conversation", learns_free_text=True),
+    "choices": replace(_CAUSAL_LM, record_format="labelled-text"),
+    "text": replace(_CAUSAL_LM, record_format="note", learns_free_text=True),
+    "embedding-classification": Tags(freezes_base_model=True),
+    "forecasting": Tags(),
+    "image-classification": Tags(),
+    "tabular-classification": Tags(),
+    "tabular-regression": Tags(),
+    "text-classification": Tags(peft_task_type="SEQ_CLS"),
+    "token-classification": Tags(peft_task_type="TOKEN_CLS"),
+}
+"""The kinds that every site has."""
+
+
+def get_tags(kind: str) -> Tags:
+    """Return the tags of a built-in kind, or of a plugin's."""
+    return BUILTIN_TAGS.get(kind, Tags())
