@@ -259,6 +259,7 @@ pictures: setup ## take screenshots of the dashboard into docs/pictures (needs C
 .PHONY: tables
 tables: setup ## regenerate the reference pages that are derived from the code
 	$(BIN)/python -m tier_local.nvflare.patches.message_rules > docs/reference/nvflare-messages.md
+	$(BIN)/python -W ignore::RuntimeWarning -m contracts.task.compatibility > docs/reference/incompatible-settings.md
 	$(BIN)/python -m collegium.cli.reference > docs/reference/cli.md
 	$(BIN)/python -m deploy.hub.settings_file > docs/reference/hub-settings.md
 	$(BIN)/python -m deploy.node.reference > docs/reference/network-settings.md

@@ -101,6 +101,7 @@ nav:
       - Configuration:
           - reference/task-spec.md
           - reference/task-kinds.md
+          - reference/incompatible-settings.md
           - reference/adapters.md
           - reference/hospital-policy.md
           - reference/hub-settings.md

@@ -10,6 +10,7 @@ from typing import Annotated, Literal, Self
 
 import rfc8785
 from pydantic import Field, ValidationError, ValidationInfo, field_validator, model_validator
+from pydantic_core import PydanticCustomError
 
 from contracts.adapter.manifest import MOMENTUM_PREFIX, Manifest
 from contracts.aggregation.factors import validate_lora_shapes
@@ -22,6 +23,7 @@ from contracts.sanitize import sanitize_excerpt
 from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter, FullFineTuning, Lora, PrefixTuning
 from contracts.task.base_model import BaseModelSpec, NoSource
+from contracts.task.compatibility import MIN_PRIVATE_CLIP_NORM, Feature, find_conflict
 from contracts.task.compression import Compression, NoCompression
 from contracts.task.data import ChoicesData, Data, ModuleData, get_strata, is_builtin_kind
 from contracts.task.example import ExampleRecord
@@ -81,41 +83,14 @@ class TaskSpec(SpecModel):
         return self
 
     @model_validator(mode="after")
-    def _check_method_options(self) -> Self:
-        if isinstance(self.adapter, FullFineTuning) and self.base_model.precision != "float32":
-            raise ValueError('full fine-tuning needs the base model in "precision": "float32"')
-        if isinstance(self.adapter, PrefixTuning) and self.training.gradient_checkpointing:
-            raise ValueError("prefix tuning and gradient_checkpointing do not go together")
-        training = self.training
-        if isinstance(self.adapter, Lora) and self.adapter.freeze_a:
-            if self.aggregation.space != "factors":
-                raise ValueError('freeze_a needs aggregation.space = "factors", which is then exact')
-            if training.trainer != BUILTIN_TRAINER or training.gradient_averaging:
-                raise ValueError("freeze_a needs the built-in trainer, without gradient_averaging")
-        if isinstance(self.adapter, FullFineTuning) and training.gradient_averaging and training.weight_decay:
-            raise ValueError(
-                "full fine-tuning with gradient_averaging needs a weight_decay of 0: "
-                "the network's server does not have the base weights"
+    def _check_compatibility(self) -> Self:
+        if conflict := find_conflict(self.features):
+            # Unlike a `ValueError`, this names the field, so that a form can mark it.
+            error = PydanticCustomError("incompatible", "{conflict}", {"conflict": str(conflict)})
+            path = tuple(conflict.features[0].key.split("."))
+            raise ValidationError.from_exception_data(
+                "TaskSpec", [{"type": error, "loc": path, "input": None}]
             )
-        return self
-
-    @model_validator(mode="after")
-    def _check_kind(self) -> Self:
-        if not isinstance(self.data, ModuleData):
-            if isinstance(self.base_model.source, NoSource):
-                raise ValueError(f"a {self.data.kind} task needs a base model")
-            return self
-        language_only = {
-            "example": self.example is not None,
-            f"the precision {self.base_model.precision}": self.base_model.precision != "float32",
-            f"the method {self.adapter.method}": not isinstance(self.adapter, Lora | FullFineTuning),
-            "trainable_token_indices": self._trains_tokens,
-            "gradient_checkpointing": self.training.gradient_checkpointing,
-            "aggregation space 'updates'": self.aggregation.space != "factors",
-        }
-        for setting, is_set in language_only.items():
-            if is_set:
-                raise ValueError(f"{setting} is only for causal language models, not for {self.data.kind}")
         return self
 
     @model_validator(mode="after")
@@ -127,52 +102,55 @@ class TaskSpec(SpecModel):
 
     @model_validator(mode="after")
     def _check_privacy(self) -> Self:
-        if self.privacy is None:
-            return self
-        data, training = self.data, self.training
-        uncovered = {
-            "a plugin, whose code could mix patients": self.plugin is not None,
-            "a max_grad_norm below 1e-6, where gradient norms underflow": training.max_grad_norm < 1e-6,
-            "training.gradient_averaging": training.gradient_averaging,
-            "training.epochs, which makes the steps depend on the data": training.epochs is not None,
-            'weights by size: set training.site_weights = "equal"': training.site_weights != "equal",
-            "data.max_vote_examples, by which a patient displaces others": data.max_vote_examples is not None,
-            'weights by frequency: set data.stratum_weights = "examples"': len(get_strata(data)) > 1
-            and data.stratum_weights == "equal",
-        }
-        for setting, is_set in uncovered.items():
-            if is_set:
-                raise ValueError(f"differential privacy does not cover {setting}")
-        if training.steps > self.privacy.max_steps:
+        if self.privacy is not None and self.training.steps > self.privacy.max_steps:
             raise ValueError("privacy.max_steps must be at least training.steps")
         return self
+
+    @model_validator(mode="after")
+    def _check_aggregation_space(self) -> Self:
+        if self.aggregation.space == "updates":
+            validate_lora_shapes({tensor.name: tensor.shape for tensor in self.manifest.tensors})
+        return self
+
+    @property
+    def features(self) -> dict[Feature, bool]:
+        """Whether the task uses each of the settings that exclude others."""
+        data, adapter, training, model = self.data, self.adapter, self.training, self.base_model
+        return {
+            Feature.LANGUAGE_MODEL: not isinstance(data, ModuleData),
+            Feature.OTHER_MODEL: isinstance(data, ModuleData),
+            Feature.NO_BASE_MODEL: isinstance(model.source, NoSource),
+            Feature.LOW_PRECISION: model.precision != "float32",
+            Feature.NF4: model.precision == "nf4",
+            Feature.FULL: isinstance(adapter, FullFineTuning),
+            Feature.PREFIX_TUNING: isinstance(adapter, PrefixTuning),
+            Feature.DECODER_METHOD: not isinstance(adapter, Lora | FullFineTuning),
+            Feature.NO_LORA_PRODUCT: adapter.method not in ("lora", "rslora"),
+            Feature.FREEZE_A: isinstance(adapter, Lora) and adapter.freeze_a,
+            Feature.TRAINED_TOKENS: isinstance(adapter, Lora) and bool(adapter.trainable_token_indices),
+            Feature.EXAMPLE: self.example is not None,
+            Feature.STRATUM_WEIGHTS: len(get_strata(data)) > 1 and data.stratum_weights == "equal",
+            Feature.VOTE_LIMIT: data.max_vote_examples is not None,
+            Feature.PLUGIN: self.plugin is not None,
+            Feature.PLUGIN_TRAINER: training.trainer != BUILTIN_TRAINER,
+            Feature.PEER_WORKFLOW: training.workflow != "fedavg",
+            Feature.MASKING: training.secure_aggregation,
+            Feature.GRADIENT_AVERAGING: training.gradient_averaging,
+            Feature.CHECKPOINTING: training.gradient_checkpointing,
+            Feature.INNER_ROUNDS: training.inner_rounds > 1,
+            Feature.EPOCHS: training.epochs is not None,
+            Feature.SITE_WEIGHTS: training.site_weights != "equal",
+            Feature.WEIGHT_DECAY: training.weight_decay > 0,
+            Feature.TINY_CLIP_NORM: training.max_grad_norm < MIN_PRIVATE_CLIP_NORM,
+            Feature.PRIVACY: self.privacy is not None,
+            Feature.UPDATE_SPACE: self.aggregation.space == "updates",
+            Feature.OUTER_OPTIMISER: not isinstance(self.outer_optimiser, NoOuterOptimiser),
+        }
 
     @property
     def max_rounds(self) -> int | None:
         """The rounds of training that the privacy budget pays for; None without differential privacy."""
         return None if self.privacy is None else self.privacy.max_steps // self.training.steps
-
-    @property
-    def _trains_tokens(self) -> bool:
-        return isinstance(self.adapter, Lora) and bool(self.adapter.trainable_token_indices)
-
-    @model_validator(mode="after")
-    def _check_aggregation_space(self) -> Self:
-        if self.aggregation.space == "factors":
-            return self
-        if self._trains_tokens:
-            raise ValueError('trainable_token_indices needs aggregation.space = "factors"')
-        if self.adapter.method not in ("lora", "rslora"):
-            raise ValueError(
-                "aggregation space 'updates' supports only lora and rslora, "
-                f'not {self.adapter.method}: set aggregation.space to "factors"'
-            )
-        if not isinstance(self.outer_optimiser, NoOuterOptimiser):
-            raise ValueError(
-                "aggregation space 'updates' allows no outer optimiser: factors are refitted every round"
-            )
-        validate_lora_shapes({tensor.name: tensor.shape for tensor in self.manifest.tensors})
-        return self
 
     @property
     def default_terms(self) -> dict[str, object]:

@@ -112,30 +112,12 @@ class Training(SpecModel):
             raise ValueError(f"{{{min(unknown)}}} is not one of the placeholders: {', '.join(PLACEHOLDERS)}")
         return args
 
-    @field_validator("secure_aggregation")
-    @classmethod
-    def _check_secure_aggregation(cls, is_enabled: bool, info: ValidationInfo) -> bool:
-        if is_enabled and info.data.get("workflow", "fedavg") != "fedavg":
-            raise ValueError("needs the workflow fedavg")
-        return is_enabled
-
     @field_validator("inner_rounds")
     @classmethod
     def _check_inner_rounds(cls, inner_rounds: int, info: ValidationInfo) -> int:
         if inner_rounds > info.data.get("steps", inner_rounds):
             raise ValueError("must not exceed steps, which are divided among the inner rounds")
         return inner_rounds
-
-    @field_validator("gradient_averaging")
-    @classmethod
-    def _check_gradient_averaging(cls, is_enabled: bool, info: ValidationInfo) -> bool:
-        if is_enabled and info.data.get("trainer", BUILTIN_TRAINER) != BUILTIN_TRAINER:
-            raise ValueError("needs the built-in trainer, because a plugin returns no gradients")
-        if is_enabled and info.data.get("workflow", "fedavg") != "fedavg":
-            raise ValueError("needs the workflow fedavg, because the network's server runs the optimiser")
-        if is_enabled and info.data.get("inner_rounds", 1) != 1:
-            raise ValueError("averages at every step, so set inner_rounds to 1")
-        return is_enabled
 
     @property
     def max_inner_rounds(self) -> int:

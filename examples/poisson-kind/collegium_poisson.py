@@ -5,7 +5,9 @@ import math
 import torch
 from torch import Tensor, nn
 
-from collegium.plugin import DraftDefaults, Fields, InvalidRecordError, ModuleKind, parse_number
+from tier_local.data.cells import parse_number
+from tier_local.data.records import InvalidRecordError
+from tier_local.kinds.module import DraftDefaults, Fields, ModuleKind
 
 
 class PoissonRegression(ModuleKind):

@@ -25,6 +25,7 @@ from contracts.sanitize import describe_validation_error
 from contracts.spec_model import SpecModel
 from contracts.task import TaskSpec
 from contracts.task.adapter import Adapter, FullFineTuning
+from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.data import ModuleData
 from tier_local.data.records import InvalidRecordError, Record
 from tier_local.devices import AttnImplementation
@@ -279,8 +280,8 @@ class ModuleModel(TaskModel[ArrayExample]):
         # Running statistics get no noise, so under differential privacy they keep their initial values.
         if isinstance(self.adapter, ModuleWeights) and spec.privacy is None:
             self._batch_norms = self.adapter.batch_norms
-        if self._batch_norms and spec.training.gradient_averaging:
-            raise InvalidInputError("gradient_averaging cannot update the model's batch normalization")
+        if conflict := find_conflict(spec.features | {Feature.BATCH_NORM: bool(self._batch_norms)}):
+            raise InvalidInputError(str(conflict))
         self.adapter.module.eval()
 
     def backward(self, batch: Sequence[ArrayExample], weights_B: NDArray[np.float64]) -> NDArray[np.float64]:

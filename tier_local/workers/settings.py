@@ -5,9 +5,7 @@ from typing import Annotated, Literal, Self
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from contracts.task import TaskSpec
-from contracts.task.adapter import FullFineTuning
-from contracts.task.data import ModuleData
-from contracts.task.training import BUILTIN_TRAINER
+from contracts.task.compatibility import Feature, find_conflict
 from tier_local.devices import AttnImplementation, DeviceSetting
 from tier_local.errors import PolicyRefusalError
 from tier_local.rules import Rule
@@ -95,19 +93,14 @@ class WorkerSettings(BaseModel):
             )
         if device == "cpu" and self.slurm is not None and self.slurm.gpu_type is not None:
             raise ValueError('workers.slurm.gpu_type needs device = "cuda"')
-        if self.strategy == "fsdp" and attn_implementation == "flash_attention_2":
-            raise ValueError("fsdp does not support flash_attention_2; use sdpa")
+        uses_flash = attn_implementation == "flash_attention_2"
+        if conflict := find_conflict(
+            {Feature.FSDP: self.strategy == "fsdp", Feature.FLASH_ATTENTION: uses_flash}
+        ):
+            raise ValueError(str(conflict))
 
     def check_task(self, spec: TaskSpec, *, is_training: bool) -> None:
         """Raise `PolicyRefusalError` if these workers cannot train, or evaluate, for the task."""
-        if is_training and spec.training.trainer != BUILTIN_TRAINER:
-            problem = f"workers cannot run the trainer {spec.training.trainer}: remove [workers]"
-        elif self.strategy == "fsdp" and isinstance(spec.data, ModuleData):
-            problem = 'fsdp supports only causal language models: set workers.strategy = "ddp"'
-        elif self.strategy == "fsdp" and isinstance(spec.adapter, FullFineTuning):
-            problem = 'fsdp does not support full fine-tuning: set workers.strategy = "ddp"'
-        elif self.strategy == "fsdp" and spec.base_model.precision == "nf4":
-            problem = 'fsdp does not support the precision nf4: set workers.strategy = "ddp"'
-        else:
-            return
-        raise PolicyRefusalError(Rule.WORKERS, problem)
+        own = {Feature.WORKERS: is_training, Feature.FSDP: self.strategy == "fsdp"}
+        if conflict := find_conflict(spec.features | own):
+            raise PolicyRefusalError(Rule.WORKERS, str(conflict))

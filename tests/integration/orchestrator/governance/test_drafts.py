@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from collegium import HubRejectedError
+from collegium.client.errors import HubRejectedError
 from collegium.web.errors import UnavailableError
 from contracts.adapter.manifest import MOMENTUM_PREFIX
 from contracts.api.statistics import DatasetStatistics

@@ -261,10 +261,10 @@ MOMENTUM = {"name": "momentum", "momentum_millionths": 1, "learning_rate_million
 @pytest.mark.parametrize(
     ("parts", "expected"),
     [
-        ({"adapter": {"method": "dora", "rank": 4, "alpha": 8}}, "not dora"),
-        ({"adapter": {"method": "ia3"}}, "not ia3"),
+        ({"adapter": {"method": "dora", "rank": 4, "alpha": 8}}, "other than lora"),
+        ({"adapter": {"method": "ia3"}}, "other than lora"),
         ({"aggregation": {"rule": "mean", "ridge_millionths": 1}}, "ridge_millionths"),
-        ({"outer_optimiser": MOMENTUM}, "no outer optimiser"),
+        ({"outer_optimiser": MOMENTUM}, "an outer optimiser"),
         ({"aggregation": {"rule": "coordinate_median", "space": "updates"}}, "factors"),
         ({"aggregation": {"rule": "trimmed_mean", "trim": 1, "space": "updates"}}, "factors"),
     ],
