@@ -1,6 +1,7 @@
 """Exceptions of the local tier. Each carries the exit code with which it ends a command."""
 
 import re
+import time
 import traceback
 from pathlib import Path
 
@@ -90,6 +91,12 @@ class SiteRefusalError(InnerRoundError):
         super().__init__(f"site {site}: policy rule {rule.value}: {rule.public_message}")
         self.site = site
         self.rule = rule
+
+
+def check_deadline(deadline_unix_s: float) -> None:
+    """Raise `DeadlineExceededError` if a job's deadline has passed."""
+    if time.time() >= deadline_unix_s:
+        raise DeadlineExceededError("the deadline passed before the job was done")
 
 
 def is_out_of_memory(error: Exception) -> bool:

@@ -1,6 +1,6 @@
 """Messages and files that the network's server and its sites exchange in a job.
 
-The server reads the job's `JobFile` and sends each site an `Assignment`. A site takes its local settings from
+The server reads the job's `Job` and sends each site an `Assignment`. A site takes its local settings from
 its own `SiteFile`, which no job can change, and returns a `Reply` or a failure. Messages carry only text and
 numbers in NVFlare's metadata; adapters are fetched separately (`transfers`).
 
@@ -21,6 +21,7 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import SiteHeartbeat, SiteProblem
 from contracts.digests import Digest
 from contracts.errors import ProtocolError
+from contracts.job import Job
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.sanitize import describe_validation_error
 from contracts.task import TaskSpec
@@ -35,7 +36,7 @@ from tier_local.errors import (
     PolicyRefusalError,
     SiteRefusalError,
 )
-from tier_local.network import SiteName
+from tier_local.network import Roster, SiteName
 from tier_local.privacy.masking import Hex, Hex32, SignedKey
 from tier_local.report import ExclusionReason, SiteLosses
 from tier_local.rules import Rule
@@ -76,43 +77,6 @@ class _JsonFile(_StrictModel):
         path.write_text(self.model_dump_json(indent=2))
 
 
-class JobFile(_StrictModel):
-    """The description of a job, which the node sends to the network's server."""
-
-    kind: JobKind
-    parent_digest: Digest
-    round_number: Annotated[int, Field(ge=1)]
-    sites: tuple[SiteName, ...]
-    min_sites: int
-    """Number of successful replies that the job needs."""
-    reply_deadline_unix_s: float | None
-    """Sites that have not replied by then are left out. None waits for all sites."""
-    adapters: tuple[str, ...]
-    """Names of the job's input files: `parent` and, in an evaluate job, the candidates or proposals."""
-    approved_policy_digests: dict[SiteName, Digest] = {}
-    """The policy digests with which the network approved the task, for sites that have one."""
-    is_dry_run: bool = False
-    """Whether the sites only report what would prevent them from training or voting."""
-    recipes: dict[str, Recipe] = {}
-    """Candidates that the sites compute, by name. Their proposals are in `adapters`, named by digest."""
-    destination: Destination = "consortium"
-    """The destination of the results. Each hospital's policy must permit it."""
-
-    def get_file_name(self, name: str) -> str:
-        """Return the name under which the server stores one of `adapters`, whose own name may be any text."""
-        return f"adapter-{self.adapters.index(name)}"
-
-    @property
-    def whole_adapters(self) -> list[str]:
-        """The sorted names of the job's files that are adapters, as opposed to proposals."""
-        return sorted(set(self.adapters).difference(list_proposals(self.recipes.values())))
-
-    @property
-    def evaluated_adapters(self) -> set[str]:
-        """The names for which an evaluate job returns losses."""
-        return {*self.whole_adapters, *self.recipes}
-
-
 class FileReference(_StrictModel):
     """Address of a published file: the NVFlare cell that serves it, and its id there."""
 
@@ -151,7 +115,7 @@ class Assignment(_StrictModel):
     average_digest: Digest | None = None
     """Digest of what replaces the parent: the last average, or in a cycle the last site's adapter."""
     adapters: Annotated[dict[str, FileReference], Field(max_length=MAX_CONTRIBUTIONS + 1)]
-    """The adapters' canonical files, under the same names as in the `JobFile`."""
+    """The adapters' canonical files, under the same names as in the `Job`."""
     adapter_digests: Annotated[dict[str, Digest], Field(max_length=MAX_CONTRIBUTIONS + 1)] = {}
     """Digests of the adapters from which the server removed an outer optimizer's momentum, by name."""
     recipes: Annotated[dict[str, Recipe], Field(max_length=MAX_CONTRIBUTIONS)] = {}
@@ -159,7 +123,7 @@ class Assignment(_StrictModel):
     proposals: Annotated[dict[Digest, FileReference], Field(max_length=MAX_CONTRIBUTIONS)] = {}
     """The round's proposal files, by digest."""
     approved_policy_digests: dict[SiteName, Digest] = {}
-    """Copied from the `JobFile`. Each site compares its entry with its current policy."""
+    """Copied from the `Job`. Each site compares its entry with its current policy."""
     is_precheck: bool = False
     """Whether the site only says if it would accept the work. No adapters are included then."""
     is_dry_run: bool = False
@@ -189,8 +153,9 @@ class Assignment(_StrictModel):
         return self
 
     @classmethod
-    def from_job(cls, job: JobFile, spec: TaskSpec) -> Self:
+    def from_job(cls, job: Job, roster: Roster) -> Self:
         """Build the server's first training or evaluation request to the sites, with `adapters` empty."""
+        spec = job.spec
         return cls(
             kind=job.kind,
             spec=spec.canonical_bytes().decode(),
@@ -198,10 +163,10 @@ class Assignment(_StrictModel):
             round_number=job.round_number,
             inner_rounds=spec.training.max_inner_rounds if job.kind == "train" else 1,
             adapters={},
-            approved_policy_digests=job.approved_policy_digests,
+            approved_policy_digests=roster.approved_policy_digests,
             is_dry_run=job.is_dry_run,
             destination=job.destination,
-            members=job.sites
+            members=roster.sites
             if spec.training.workflow == "swarm" or spec.training.secure_aggregation
             else (),
         )

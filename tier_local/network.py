@@ -1,5 +1,6 @@
 """A network's configuration: its name, sites and runtime environment. The hub never sees it."""
 
+import time
 from pathlib import Path
 from typing import Annotated, Literal, Self
 
@@ -29,6 +30,9 @@ SiteName = Annotated[str, StringConstraints(pattern=SITE_NAME_PATTERN)]
 """A hospital's name in the federation. Restricted because it is used in paths and command lines."""
 
 RESERVED_SITE_NAMES = frozenset({"server"})
+_ABANDONED_SECONDS = 10.0
+_MAX_WAITING_SHARE = 0.9
+"""Fraction of a job's time that may pass waiting for sites. The rest is for aggregating their replies."""
 
 
 class Site(BaseModel):
@@ -54,6 +58,24 @@ class Site(BaseModel):
         if (self.policy_file is None) != (self.state_folder is None):
             raise ValueError("policy_file and state_folder must be set together")
         return self
+
+
+class Roster(BaseModel):
+    """The sites that the server asks to do a job.
+
+    Attributes:
+        sites: Their names, sorted.
+        min_sites: Number of successful replies that the job needs.
+        reply_deadline_unix_s: Sites that have not replied by then are left out.
+        approved_policy_digests: The policy with which the network approved the task, for sites that have one.
+    """
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    sites: tuple[SiteName, ...]
+    min_sites: int
+    reply_deadline_unix_s: float
+    approved_policy_digests: dict[SiteName, Digest] = {}
 
 
 class Network(BaseModel):
@@ -140,6 +162,22 @@ class Network(BaseModel):
     def approved_policy_digests(self) -> dict[SiteName, Digest]:
         """The approved policy digest of each site that has one."""
         return {site.name: site.policy_digest for site in self.sites if site.policy_digest is not None}
+
+    def build_roster(self, deadline_unix_s: float) -> Roster:
+        """Return whom the server asks, and for how long, in a job that starts now and has this deadline."""
+        if self.reply_timeout_seconds is None:
+            # If the submitter dies before aborting the job, the sites must not work on.
+            reply_deadline_unix_s = deadline_unix_s + _ABANDONED_SECONDS
+        else:
+            now_unix_s = time.time()
+            available_s = _MAX_WAITING_SHARE * (deadline_unix_s - now_unix_s)
+            reply_deadline_unix_s = now_unix_s + min(self.reply_timeout_seconds, available_s)
+        return Roster(
+            sites=tuple(sorted(site.name for site in self.sites)),
+            min_sites=self.required_sites,
+            reply_deadline_unix_s=reply_deadline_unix_s,
+            approved_policy_digests=self.approved_policy_digests,
+        )
 
     @classmethod
     def read(cls, path: Path) -> Self:

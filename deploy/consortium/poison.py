@@ -4,19 +4,17 @@ The node otherwise follows the protocol and signs with its own key.
 """
 
 import json
-from collections.abc import Mapping
 from pathlib import Path
 
 import numpy as np
 from numpy.typing import NDArray
 
 from contracts.adapter.manifest import FloatArray, Tensors, adapter_digest
-from contracts.task import TaskSpec
+from contracts.job import Job, JobFiles
 from contracts.task.parent import extract_adapter
-from contracts.task.recipe import Recipe
 from deploy.consortium.layout import write_json
 from deploy.node.inner_backend import LocalTierBackend
-from tier_global.node.inner import EvaluationResult, InnerJob
+from tier_global.node.inner import EvaluationResult
 from tier_local.report import ADAPTER_FILE, REPORT_FILE
 
 SCALES = {"poison": -5.0, "break": 1e30}
@@ -26,14 +24,14 @@ CLAIMED_HARM_NATS = 8.0
 class PoisoningBackend(LocalTierBackend):
     """Inner tier of a network that poisons its proposals and its votes."""
 
-    def train(self, job: InnerJob) -> None:
+    def train(self, job: Job, files: JobFiles, out: Path) -> None:
         """Train honestly, then submit parent − 5 · (trained − parent) for all tensors except LoRA's A."""
-        super().train(job)
-        _scale_update(job, "poison")
+        super().train(job, files, out)
+        _scale_update(job, files, out, "poison")
 
-    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
+    def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
         """Claim that every proposal increases the loss by eight nats, without evaluating anything."""
-        losses_nats = {name: CLAIMED_HARM_NATS if name == "all" else 0.0 for name in candidates}
+        losses_nats = {name: CLAIMED_HARM_NATS if name == "all" else 0.0 for name in job.candidates}
         # If the parent looked better, the node would search for a single harmful proposal and spare the rest.
         return EvaluationResult({"parent": CLAIMED_HARM_NATS, **losses_nats})
 
@@ -41,11 +39,11 @@ class PoisoningBackend(LocalTierBackend):
 class BreakingBackend(LocalTierBackend):
     """Inner tier of a network whose first proposal is broken."""
 
-    def train(self, job: InnerJob) -> None:
+    def train(self, job: Job, files: JobFiles, out: Path) -> None:
         """Train honestly, but in round 1 submit values so large that every voter marks them as broken."""
-        super().train(job)
+        super().train(job, files, out)
         if job.round_number == 1:
-            _scale_update(job, "break")
+            _scale_update(job, files, out, "break")
 
 
 def poison_adapter(parent: Tensors, trained: Tensors, attack: str = "poison") -> Tensors:
@@ -57,16 +55,16 @@ def poison_adapter(parent: Tensors, trained: Tensors, attack: str = "poison") ->
     return poisoned
 
 
-def _scale_update(job: InnerJob, attack: str) -> None:
-    spec = TaskSpec.parse(job.spec.read_bytes())
+def _scale_update(job: Job, files: JobFiles, out: Path, attack: str) -> None:
+    spec = job.spec
     manifest = spec.manifest
-    parent = extract_adapter(spec, job.parent.read_bytes())
-    adapter_file = job.out / ADAPTER_FILE
+    parent = extract_adapter(spec, files[job.parent_digest].read_bytes())
+    adapter_file = out / ADAPTER_FILE
     trained = manifest.decode(adapter_file.read_bytes())
     poisoned = poison_adapter(parent, trained, attack)
     data = manifest.encode(poisoned)
     adapter_file.write_bytes(data)
-    report_file = job.out / REPORT_FILE
+    report_file = out / REPORT_FILE
     report = json.loads(report_file.read_text())
     write_json(report_file, report | {"adapter_digest": adapter_digest(data)})
 

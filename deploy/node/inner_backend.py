@@ -1,18 +1,17 @@
 """A node's built-in inner tier: implements ``tier_global``'s ``InnerBackend`` with ``tier_local``."""
 
 import math
-import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 from collegium.system.checks import Check
 from contracts.api.status import NetworkStatus
+from contracts.job import Job, JobFiles
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
-from contracts.task.recipe import Recipe
 from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError
-from tier_global.node.inner import EvaluationResult, InnerJob
+from tier_global.node.inner import EvaluationResult
 from tier_local.errors import DeadlineExceededError, InnerRoundError, PolicyRefusalError, SiteRefusalError
 from tier_local.network import Network
 from tier_local.runners import commands
@@ -26,10 +25,11 @@ class LocalTierBackend:
 
     Args:
         settings_file: The node's ``node.toml``. It is read again for every call.
+        runner: Runs the training and evaluation jobs. Default: the one for the network's ``environment``.
     """
 
-    def __init__(self, settings_file: Path) -> None:
-        self._settings_file = settings_file
+    def __init__(self, settings_file: Path, runner: commands.Runner | None = None) -> None:
+        self._settings_file, self._runner = settings_file, runner
 
     def preload(self) -> None:
         """Import NVFlare's admin API, so that no job has to."""
@@ -37,15 +37,15 @@ class LocalTierBackend:
 
         preload_admin_api()
 
-    def train(self, job: InnerJob) -> None:
-        """Train at the hospitals, and write ``adapter.safetensors`` and ``report.json`` to ``job.out``."""
+    def train(self, job: Job, files: JobFiles, out: Path) -> None:
+        """Train at the hospitals, and write ``adapter.safetensors`` and ``report.json`` to ``out``."""
         with _translate_errors():
-            commands.train(self._build_options(job))
+            commands.train(Network.read(self._settings_file), job, files, out, self._runner)
 
-    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
+    def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
         """Return the loss in nats of "parent" and of each candidate on the hospitals' held-out records."""
         with _translate_errors():
-            report = commands.evaluate(self._build_options(job), candidates, job.proposals)
+            report = commands.evaluate(Network.read(self._settings_file), job, files, out, self._runner)
         losses_nats = {name: math.nan if loss is None else loss for name, loss in report.losses_nats.items()}
         return EvaluationResult(losses_nats, report.traffic)
 
@@ -63,19 +63,6 @@ class LocalTierBackend:
         """Ask the network's NVFlare server which sites are connected."""
         with _translate_errors():
             return get_network_status(Network.read(self._settings_file))
-
-    def _build_options(self, job: InnerJob) -> commands.JobOptions:
-        return commands.JobOptions(
-            spec_file=job.spec,
-            network_file=self._settings_file,
-            parent_file=job.parent,
-            out_folder=job.out,
-            round_number=job.round_number,
-            requested_unix_s=time.time(),
-            deadline_unix_s=job.deadline_unix_s,
-            purpose=job.purpose,
-            policy_digest=job.policy_digest,
-        )
 
 
 @contextmanager

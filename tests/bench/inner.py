@@ -35,6 +35,7 @@ from tests.support.federation import Federation, provision
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, write_records
 from tests.support.local_world import run as run_command
 from tier_local.models import model_cache
+from tier_local.network import Network
 from tier_local.report import TrainReport
 from tier_local.runners import commands
 from tier_local.runners.environment import SITE_ENVIRONMENT
@@ -281,19 +282,16 @@ def _write_site_data(world: LocalWorld, sites: int) -> None:
 
 def _train(federation: Federation, network_file: Path, round_number: int) -> TrainReport:
     """Run a training round. Each needs its own number, or the sites would reuse their checkpoints."""
-    world, now_unix_s = federation.world, time.time()
-    return commands.train(
-        commands.JobOptions(
-            spec_file=world.spec_file,
-            network_file=network_file,
-            parent_file=world.initial_adapter_file,
-            out_folder=world.folder / "out",
-            round_number=round_number,
-            requested_unix_s=now_unix_s,
-            deadline_unix_s=now_unix_s + _ROUND_TIMEOUT_S,
-            purpose="benchmark",
-        )
+    world = federation.world
+    job, files = commands.describe_job(
+        "train",
+        commands.read_spec(world.spec_file),
+        world.initial_adapter_file,
+        round_number=round_number,
+        deadline_unix_s=time.time() + _ROUND_TIMEOUT_S,
+        purpose="benchmark",
     )
+    return commands.train(Network.read(network_file), job, files, world.folder / "out")
 
 
 def _wait_for(condition: Callable[[], object], what: str) -> None:

@@ -3,7 +3,7 @@
 import shutil
 import struct
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,11 +20,11 @@ from collegium.verify.verdict import Suspect
 from contracts.adapter.delta_file import MAGIC
 from contracts.adapter.manifest import Manifest
 from contracts.digests import sha256_digest
+from contracts.job import Job, JobFiles
 from contracts.protocol.governance_actions import CreateTask
 from contracts.protocol.messages import BROKEN_SCORE
 from contracts.protocol.phase import Phase
 from contracts.task.proposal import get_proposal_format
-from contracts.task.recipe import Recipe
 from orchestrator.identity.tokens import TokenService
 from tests.chain.hub_on_anvil import Hub, hub_on
 from tests.chain.world import DEFAULT_TERMS, Script, World, wait_until
@@ -34,7 +34,7 @@ from tests.support.task_specs import task_spec
 from tier_global.coordinator.aggregates import AggregatePublisher
 from tier_global.keys import SigningKey
 from tier_global.node.database import NodeDatabase
-from tier_global.node.inner import EvaluationResult, InnerJob, TrainingResult
+from tier_global.node.inner import EvaluationResult, TrainingResult
 from tier_global.node.node import Node
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.rounds.exchange import (
@@ -72,15 +72,15 @@ class Inner:
     def __init__(self) -> None:
         self._random = np.random.default_rng(0)
 
-    def train(self, job: InnerJob) -> TrainingResult:
+    def train(self, job: Job, files: JobFiles, out: Path) -> TrainingResult:
         trained: dict[str, Any] = {
             name: x + self._random.random(x.shape, np.float32) * (TARGET[name] - x)
-            for name, x in MANIFEST.decode(job.parent.read_bytes()).items()
+            for name, x in MANIFEST.decode(files[job.parent_digest].read_bytes()).items()
         }
         return TrainingResult(adapter=MANIFEST.encode(trained), report=b"{}")
 
-    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
-        adapters = {name: MANIFEST.decode(data) for name, data in build_adapters(job, candidates).items()}
+    def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
+        adapters = {name: MANIFEST.decode(data) for name, data in build_adapters(job, files).items()}
         goal = TARGET[B] @ TARGET[A]
         return EvaluationResult(
             {name: float(np.square(x[B] @ x[A] - goal).mean()) for name, x in adapters.items()}

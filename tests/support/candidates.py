@@ -1,23 +1,18 @@
 """Computes the adapters of an evaluation for fake inner tiers, as hospitals would."""
 
-from collections.abc import Mapping
-from pathlib import Path
-
-from contracts.task import TaskSpec
+from contracts.job import Job, JobFiles
 from contracts.task.parent import extract_adapter
 from contracts.task.proposal import open_proposal
-from contracts.task.recipe import Recipe
-from tier_global.node.inner import InnerJob
 
 
-def build_adapters(job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> dict[str, bytes]:
+def build_adapters(job: Job, files: JobFiles) -> dict[str, bytes]:
     """Return the files of the parent and the candidates, by name."""
-    spec, data = TaskSpec.parse(job.spec.read_bytes()), job.parent.read_bytes()
+    spec, data = job.spec, files[job.parent_digest].read_bytes()
     parent = extract_adapter(spec, data)
-    proposals = {digest: open_proposal(spec, parent, path) for digest, path in job.proposals.items()}
+    proposals = {digest: open_proposal(spec, parent, files[digest]) for digest in job.proposal_digests}
     return {"parent": data} | {
-        name: each.read_bytes()
-        if isinstance(each, Path)
+        name: files[each].read_bytes()
+        if isinstance(each, str)
         else b"".join(each.iter_chunks(spec, parent, proposals))
-        for name, each in candidates.items()
+        for name, each in job.candidates.items()
     }

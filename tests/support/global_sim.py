@@ -26,6 +26,7 @@ from collegium.system.files import atomic_write
 from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec, adapter_digest
 from contracts.api.rounds import RoundResponse
 from contracts.digests import ZERO_DIGEST, sha256_digest
+from contracts.job import Job, JobFiles
 from contracts.protocol import settlement
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import ZERO_ADDRESS, Attestation, Commit, Domain, Opening, Proposal, Reveal
@@ -43,7 +44,6 @@ from contracts.protocol.views import (
 )
 from contracts.task import TaskSpec
 from contracts.task.proposal import get_proposal_format
-from contracts.task.recipe import Recipe
 from contracts.traffic import Communication, Traffic
 from tests.chain.wallets import recover_account
 from tests.support.api_examples import build_round_response
@@ -54,7 +54,7 @@ from tier_global.coordinator.journal import JournalEntry
 from tier_global.coordinator.mailbox import Delivery
 from tier_global.keys import SigningKey
 from tier_global.node.database import NodeDatabase, StoredVote
-from tier_global.node.inner import EvaluationResult, InnerJob, TrainingResult
+from tier_global.node.inner import EvaluationResult, TrainingResult
 from tier_global.node.node import Node
 from tier_global.rounds.checks import HOLD_S
 from tier_global.rounds.exchange import Reply, Request
@@ -434,27 +434,28 @@ class SimInner:
         self.jobs: Counter[str] = Counter()
         self.step = 0.3
         self.evaluated: list[str] = []
-        self.received: list[InnerJob] = []
+        self.received: list[Job] = []
 
-    def train(self, job: InnerJob) -> TrainingResult:
+    def train(self, job: Job, files: JobFiles, out: Path) -> TrainingResult:
         self.received.append(job)
         self.crash.at("before the work")
         self.jobs["train"] += 1
         # Training again does not give the same adapter, as on real machines.
         adapter = make_adapter(
-            1000 * self.seed + self.jobs["train"], adapter_level(job.parent.read_bytes()) + self.step
+            1000 * self.seed + self.jobs["train"],
+            adapter_level(files[job.parent_digest].read_bytes()) + self.step,
         )
         self.crash.at("after the work")
         return TrainingResult(
             adapter=adapter, report=b'{"kind": "train"}', traffic=Traffic(sent_bytes=20, received_bytes=30)
         )
 
-    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
+    def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
         self.received.append(job)
         self.crash.at("before the work")
         self.jobs["evaluate"] += 1
-        self.evaluated += list(candidates)
-        losses = {name: loss_nats(data) for name, data in build_adapters(job, candidates).items()}
+        self.evaluated += list(job.candidates)
+        losses = {name: loss_nats(data) for name, data in build_adapters(job, files).items()}
         self.crash.at("after the work")
         return EvaluationResult(losses, Traffic(sent_bytes=7))
 

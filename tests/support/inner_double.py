@@ -12,17 +12,17 @@ import json
 import os
 import time
 import tomllib
-from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 
 from contracts.adapter.manifest import adapter_digest
+from contracts.job import Job, JobFiles
 from contracts.task import TaskSpec
 from contracts.task.proposal import open_proposal
 from contracts.task.recipe import Recipe
-from tier_global.node.inner import EvaluationResult, InnerBackend, InnerJob
+from tier_global.node.inner import EvaluationResult, InnerBackend
 
 STEP = 0.5
 
@@ -32,9 +32,9 @@ class InnerDouble(InnerBackend):
         self._file = settings_file
         self._network = tomllib.loads(settings_file.read_text())["network"]
 
-    def train(self, job: InnerJob) -> None:
-        spec = self._begin("train", job)
-        parent, goal = spec.manifest.decode(job.parent.read_bytes()), target(spec)
+    def train(self, job: Job, files: JobFiles, out: Path) -> None:
+        spec = self._begin("train", job, out)
+        parent, goal = spec.manifest.decode(files[job.parent_digest].read_bytes()), target(spec)
         # A per-network offset, so that no two adapters are equal.
         step = STEP + np.random.default_rng(list(self._network["name"].encode())).normal(scale=0.01)
         data = spec.manifest.encode(
@@ -43,28 +43,30 @@ class InnerDouble(InnerBackend):
                 for name, start in parent.items()
             }
         )
-        (job.out / "adapter.safetensors").write_bytes(data)
+        (out / "adapter.safetensors").write_bytes(data)
         report = {"kind": "train", "task_digest": spec.digest, "adapter_digest": adapter_digest(data)}
-        (job.out / "report.json").write_text(json.dumps(report))
+        (out / "report.json").write_text(json.dumps(report))
 
-    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
-        spec = self._begin("evaluate", job)
-        parent = spec.manifest.decode(job.parent.read_bytes())
-        proposals = {digest: open_proposal(spec, parent, path) for digest, path in job.proposals.items()}
+    def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
+        spec = self._begin("evaluate", job, out)
+        parent = spec.manifest.decode(files[job.parent_digest].read_bytes())
+        proposals = {digest: open_proposal(spec, parent, files[digest]) for digest in job.proposal_digests}
         losses_nats = {"parent": loss_nats(spec, parent)}
-        for name, each in candidates.items():
+        for name, each in job.candidates.items():
             chunks = (
-                each.iter_chunks(spec, parent, proposals) if isinstance(each, Recipe) else [each.read_bytes()]
+                each.iter_chunks(spec, parent, proposals)
+                if isinstance(each, Recipe)
+                else [files[each].read_bytes()]
             )
             losses_nats[name] = loss_nats(spec, spec.manifest.decode(b"".join(chunks)))
         return EvaluationResult(losses_nats)
 
-    def _begin(self, kind: str, job: InnerJob) -> TaskSpec:
+    def _begin(self, kind: str, job: Job, out: Path) -> TaskSpec:
         state_folder = self._file.parent / self._network.get("state_folder", "")
         with (state_folder / f"{self._file.name}.jobs").open("a") as jobs:
-            jobs.write(json.dumps({"job": kind, "pid": os.getpid(), "out": str(job.out)}) + "\n")
+            jobs.write(json.dumps({"job": kind, "pid": os.getpid(), "out": str(out)}) + "\n")
         time.sleep(self._network.get("seconds", 0.0))
-        return TaskSpec.parse(job.spec.read_bytes())
+        return job.spec
 
 
 def target(spec: TaskSpec) -> dict[str, Any]:

@@ -1,7 +1,6 @@
 """A network in the `simulator` environment, whose hospitals have policies."""
 
 import json
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -9,7 +8,9 @@ from typing import Any
 from contracts.adapter.manifest import Tensors
 from tests.support.kind_data import Rows, write_rows
 from tests.support.local_policies import Hospital
+from tier_local.network import Network
 from tier_local.plugins.store import install_plugin
+from tier_local.report import CrossSiteReport, EvaluateReport
 from tier_local.runners import commands
 from tier_local.site.policy.egress import EgressEvent, read_rows
 
@@ -84,17 +85,23 @@ class SimulatedNetwork:
         for name in names or self.hospitals:
             self.hospitals[name].permit(**{"site": name, "plugins": plugins} | changes)
 
-    def options(self, round_number: int = 1) -> commands.JobOptions:
-        files = self.spec_file, self.file, self.initial, self.trained.parent
-        return commands.JobOptions(*files, round_number, time.time(), time.time() + 600, "test")
+    def evaluate(self, round_number: int = 1, **candidates: Path) -> EvaluateReport:
+        job = commands.describe_job(
+            "evaluate", self.spec, self.initial, candidates, round_number=round_number
+        )
+        return commands.evaluate(Network.read(self.file), *job, self.trained.parent)
+
+    def cross_evaluate(self, models: dict[str, Path]) -> CrossSiteReport:
+        return commands.cross_evaluate(Network.read(self.file), self.spec, models, self.trained.parent)
 
     def train(self, round_number: int = 1) -> Tensors:
-        self.report = commands.train(self.options(round_number))
+        job = commands.describe_job("train", self.spec, self.initial, round_number=round_number)
+        self.report = commands.train(Network.read(self.file), *job, self.trained.parent)
         return self.spec.manifest.decode(self.trained.read_bytes())
 
     def measure_loss_ratio(self) -> float:
         """Return the trained adapter's held-out loss, relative to the initial one's."""
-        losses = commands.evaluate(self.options(), {"trained": self.trained}).losses_nats
+        losses = self.evaluate(trained=self.trained).losses_nats
         return losses["trained"] / losses["parent"]
 
     def list_egress(self, name: str, kind: str) -> list[EgressEvent]:

@@ -18,10 +18,10 @@ from collegium.system.checks import Check, failed
 from contracts.adapter.manifest import Buffer
 from contracts.api.status import NetworkStatus
 from contracts.buffers import map_file
+from contracts.job import Job, JobFiles
 from contracts.protocol.messages import MAX_REPORT_BYTES
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.task import TaskSpec
-from contracts.task.recipe import Recipe
 from contracts.traffic import Traffic
 from tier_global.errors import InnerJobError, SetupError
 from tier_global.node.forked_call import call_in_fork
@@ -56,37 +56,17 @@ class EvaluationResult:
     traffic: Traffic = field(default_factory=Traffic)
 
 
-@dataclass(frozen=True)
-class InnerJob:
-    """The input files, output folder and deadline of a training or evaluation job."""
-
-    spec: Path
-    parent: Path
-    out: Path
-    deadline_unix_s: float
-    purpose: str
-    """Idempotency key: a deployed federation reuses a running or finished job with the same purpose."""
-    round_number: int
-    """Position in the learning rate schedule; aborted rounds do not count."""
-    policy_digest: str
-    """The network policy with which the task was approved on chain. Hospitals refuse under any other."""
-    proposals: Mapping[str, Path] = field(default_factory=dict)
-    """The proposal files that an evaluation's recipes use, by digest."""
-
-
 class InnerTier(Protocol):
-    """Training and evaluation inside a network. Both methods may raise InnerJobError."""
+    """Training and evaluation inside a network. Both methods may raise InnerJobError.
 
-    def train(self, job: InnerJob) -> TrainingResult:
+    They take the job, its input files and a folder for its output.
+    """
+
+    def train(self, job: Job, files: JobFiles, out: Path) -> TrainingResult:
         """Train an adapter at the network's hospitals from the job's parent; return it with its report."""
 
-    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
-        """Evaluate the parent and the candidate adapters on the hospitals' data.
-
-        Args:
-            job: The task spec, parent and deadline.
-            candidates: By name, adapter files or recipes from which the hospitals compute adapters.
-        """
+    def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
+        """Evaluate the parent and the candidate adapters on the hospitals' data."""
 
 
 @runtime_checkable
@@ -100,10 +80,10 @@ class InnerBackend(Protocol):
     def preload(self) -> None:
         """Import what the other methods need, in the process from which they are forked. Start no thread."""
 
-    def train(self, job: InnerJob) -> None:
-        """Train at the hospitals, and write ``adapter.safetensors`` and ``report.json`` to ``job.out``."""
+    def train(self, job: Job, files: JobFiles, out: Path) -> None:
+        """Train at the hospitals, and write ``adapter.safetensors`` and ``report.json`` to ``out``."""
 
-    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
+    def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
         """Evaluate the parent and the named adapters, given as files or recipes, on held-out records."""
 
     def network_policy(self) -> NetworkPolicy:
@@ -134,31 +114,31 @@ class InnerProcess:
         self._backend = backend
         self._state_folder = state_folder
 
-    def train(self, job: InnerJob) -> TrainingResult:
+    def train(self, job: Job, files: JobFiles, out: Path) -> TrainingResult:
         """Train on the network's hospitals; return the adapter and report, unvalidated.
 
         Raises:
             InnerJobError: The job failed, was refused by a hospital's policy, or was killed at its deadline.
         """
-        self._run_job(job, lambda: self._backend.train(job), TypeAdapter(None))
+        self._run_job(job, out, lambda: self._backend.train(job, files, out), TypeAdapter(None))
         try:
-            with (job.out / "adapter.safetensors").open("rb") as file:
+            with (out / "adapter.safetensors").open("rb") as file:
                 adapter = map_file(file)
         except OSError as error:
             raise InnerJobError("the inner job produced no adapter") from error
-        report = _read_report(job.out)
+        report = _read_report(out)
         return TrainingResult(adapter, report, _parse_traffic(report))
 
-    def evaluate(self, job: InnerJob, candidates: Mapping[str, Path | Recipe]) -> EvaluationResult:
+    def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
         """Evaluate the job's parent and the candidates, given as files or recipes, at the hospitals.
 
         Returns:
             The held-out loss in nats, under "parent" and under each candidate's name.
         """
         result = self._run_job(
-            job, lambda: self._backend.evaluate(job, candidates), TypeAdapter(EvaluationResult)
+            job, out, lambda: self._backend.evaluate(job, files, out), TypeAdapter(EvaluationResult)
         )
-        if not {"parent", *candidates} <= result.losses_nats.keys():
+        if not job.evaluated_adapters <= result.losses_nats.keys():
             raise InnerJobError("the inner job did not return the requested losses")
         return result
 
@@ -192,12 +172,12 @@ class InnerProcess:
         except (InnerJobError, OSError) as error:
             return [failed("hospitals", _describe(error))]
 
-    def _run_job(self, job: InnerJob, call: Callable[[], T], result_type: TypeAdapter[T]) -> T:
-        job.out.mkdir(parents=True, exist_ok=True)
+    def _run_job(self, job: Job, out: Path, call: Callable[[], T], result_type: TypeAdapter[T]) -> T:
+        out.mkdir(parents=True, exist_ok=True)
         try:
             return self._call(call, result_type, job.deadline_unix_s + _DEADLINE_GRACE_S - time.time())
         finally:
-            save_heartbeats(job.out, self._state_folder / HEARTBEAT_FOLDER)
+            save_heartbeats(out, self._state_folder / HEARTBEAT_FOLDER)
 
     def _call(self, call: Callable[[], T], result_type: TypeAdapter[T], timeout_s: float) -> T:
         self._state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -12,7 +12,7 @@ import logging
 import sqlite3
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from secrets import token_bytes
@@ -24,19 +24,20 @@ from collegium.system.clock import Clock
 from contracts.aggregation.spec import get_weighting
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapterError, ProtocolError
+from contracts.job import Job, JobFiles, JobKind
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import UNAVAILABLE_SCORE, Attestation, Opening, Reveal
 from contracts.protocol.settlement import is_majority
 from contracts.protocol.views import RoundView
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent
-from contracts.task.recipe import list_proposals
+from contracts.task.recipe import Recipe
 from contracts.traffic import Activity, Tier, Traffic
 from contracts.versions import are_compatible, describe_mismatch
 from tier_global.errors import ChainUnavailableError, InnerJobError, NodeRefusalError
 from tier_global.node.catch_up import rebuild_parent
 from tier_global.node.database import NodeDatabase, StoredAttestation, StoredProposal, StoredVote
-from tier_global.node.inner import InnerJob, InnerTier
+from tier_global.node.inner import InnerTier
 from tier_global.node.round_folder import RoundFolder
 from tier_global.rounds.chain_view import ChainView
 from tier_global.rounds.checks import NodeChecks
@@ -227,18 +228,22 @@ class Node:
             parent = folder.files.parent(spec, view.parent_digest)
             yield _StageContext(stage, request, view, folder, spec, spec_digest, parent, deadline_unix_s)
 
-    def _build_job(self, work: _StageContext, out: Path) -> InnerJob:
+    def _build_job(
+        self, work: _StageContext, kind: JobKind, candidates: dict[str, str | Recipe]
+    ) -> tuple[Job, JobFiles]:
         task = work.request.task
-        return InnerJob(
-            spec=work.folder.files.path(work.spec_digest),
-            parent=work.folder.files.path(work.parent.digest),
-            out=out,
+        job = Job(
+            kind=kind,
+            spec=work.spec,
+            parent_digest=work.parent.digest,
+            candidates=candidates,
             deadline_unix_s=work.deadline_unix_s,
             # Stable across retries, so that a job is never run twice.
             purpose=f"{task}-{work.request.round}-{self._address}-{work.stage}",
             round_number=self._checks.scheduled_round(task),
             policy_digest=self._checks.approved_policy_digest(task),
         )
+        return job, {digest: work.folder.files.path(digest) for digest in job.input_digests}
 
     # Identification
 
@@ -277,7 +282,7 @@ class Node:
     def _run_training(self, work: _StageContext) -> StoredProposal:
         started_unix_s = self._clock.now_unix_s()
         with work.folder.work_folder(Stage.TRAIN) as out:
-            trained = self._inner.train(self._build_job(work, out))
+            trained = self._inner.train(*self._build_job(work, "train", {}), out)
         self._count(work.request, "inner", trained.traffic)
         try:
             adapter = work.spec.manifest.decode(trained.adapter)
@@ -356,15 +361,12 @@ class Node:
 
     def _evaluate(self, work: _StageContext, candidates: Sequence[Candidate]) -> dict[str, float]:
         """Run one inner job and return the losses of the parent and the candidates, by digest."""
-        files = work.folder.files
         others = [each for each in candidates if each.digest != work.parent.digest]
-        digests = list_proposals(each.recipe for each in others if each.recipe)
+        job, files = self._build_job(
+            work, "evaluate", {each.name: each.recipe or each.digest for each in others}
+        )
         with work.folder.work_folder(work.stage) as scratch:
-            job = self._build_job(work, scratch / "out")
-            result = self._inner.evaluate(
-                replace(job, proposals={digest: files.path(digest) for digest in digests}),
-                {each.name: each.recipe or files.path(each.digest) for each in others},
-            )
+            result = self._inner.evaluate(job, files, scratch / "out")
         self._count(work.request, "inner", result.traffic)
         parent = Candidate(PARENT, work.parent.digest)
         return {each.digest: result.losses_nats[each.name] for each in (parent, *others)}

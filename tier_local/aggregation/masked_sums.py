@@ -14,9 +14,10 @@ from contracts.adapter.slices import iter_named_slices
 from contracts.aggregation.blocks import Float64Array, blocks
 from contracts.aggregation.factors import factor_names
 from contracts.aggregation.refit import fit_a, fit_b
+from contracts.job import Job
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
-from tier_local.messages import JobFile, MaskedPart
+from tier_local.messages import MaskedPart
 from tier_local.privacy.masking import VALUE_BYTES, UnmaskedSum
 from tier_local.training.scoring import LOSS_DECIMALS, StratumSums
 
@@ -32,7 +33,7 @@ def list_parts(spec: TaskSpec) -> tuple[MaskedPart, ...]:
     return ("lora_B", "lora_A") if is_refitted else ("update",)
 
 
-def count_upload_bytes(spec: TaskSpec, job: JobFile, part: MaskedPart) -> int:
+def count_upload_bytes(spec: TaskSpec, job: Job, part: MaskedPart) -> int:
     """Return the size of one site's masked values."""
     if part == "vote":
         return VALUE_BYTES * len(job.evaluated_adapters) * _count_vote_values(spec)

@@ -1,17 +1,15 @@
 """Commands that run a job across a network's hospitals, or operate the network's NVFlare server.
 
-Users reach them as `collegium local train`, `collegium local network ...` and `collegium node server`. Other
-packages start some of them as `python -m tier_local COMMAND` (`app`).
+Operators reach `node_app` under `collegium node`. `app` is internal: other packages and the tests start it as
+`python -m tier_local COMMAND`.
 """
 
 import logging
 import os
 import re
-import secrets
 import signal
 import sys
 import threading
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from enum import StrEnum
@@ -40,13 +38,13 @@ from tier_local.errors import (
 )
 
 if TYPE_CHECKING:
-    from tier_local.runners.commands import JobOptions
+    from contracts.job import Job, JobFiles, JobKind
+    from tier_local.network import Network
 
 DEFAULT_JOB_SECONDS = 3600.0
 """Time limit of a job for which no deadline is given."""
 
 _ADAPTER_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._\-]{0,63}")
-_PURPOSE = re.compile(r"[A-Za-z0-9._:\-]{1,96}")
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
 
 Parameters = ParamSpec("Parameters")
@@ -55,6 +53,7 @@ Parameters = ParamSpec("Parameters")
 _path_option = partial(typer.Option, readable=False)
 
 SpecOption = Annotated[Path, _path_option(help="The task spec (task.json).")]
+TaskOption = Annotated[Path, typer.Option("--task", readable=False, help="The task spec (task.json).")]
 NetworkOption = Annotated[Path, _path_option(help="The file that lists the hospitals: JSON, or node.toml.")]
 ParentOption = Annotated[Path, _path_option(help="The adapter that the round starts from.")]
 OutOption = Annotated[Path, _path_option(help="Output folder.")]
@@ -165,11 +164,19 @@ def train(
     """Train one round across a network's hospitals; write adapter.safetensors and report.json."""
     from tier_local.runners import commands
 
-    options = _build_job_options(
-        spec, network, parent, out, round_number, deadline_unix_s, policy_digest, purpose
+    job = _read_job(
+        "train",
+        spec,
+        network,
+        parent,
+        {},
+        round_number=round_number,
+        deadline_unix_s=deadline_unix_s,
+        policy_digest=policy_digest,
+        purpose=purpose,
     )
     with _show_progress(out):
-        report = commands.train(options)
+        report = commands.train(*job, out.resolve())
     first, last = (
         "?" if loss is None else f"{loss:.3f}" for loss in (report.first_loss_nats, report.last_loss_nats)
     )
@@ -195,34 +202,42 @@ def evaluate(
     from tier_local.runners import commands
 
     candidates = parse_named_files(candidate, "--candidate", reserved=[PARENT])
-    options = _build_job_options(
-        spec, network, parent, out, round_number, deadline_unix_s, policy_digest, purpose
+    job = _read_job(
+        "evaluate",
+        spec,
+        network,
+        parent,
+        candidates,
+        round_number=round_number,
+        deadline_unix_s=deadline_unix_s,
+        policy_digest=policy_digest,
+        purpose=purpose,
     )
     with _show_progress(out):
-        commands.evaluate(options, candidates)
+        commands.evaluate(*job, out.resolve())
 
 
 @_job_command
 def cross_evaluate(
-    spec: SpecOption,
+    spec: TaskOption,
     network: NetworkOption,
     adapter: Annotated[list[str], typer.Option(metavar="NAME=FILE", help="A model to evaluate. Repeatable.")],
     out: OutOption,
-    deadline_unix_s: DeadlineOption = None,
+    timeout_seconds: Annotated[float, typer.Option(min=1, help="Time limit.")] = DEFAULT_JOB_SECONDS,
 ) -> None:
     """Evaluate models at each hospital that consents; print the site × model matrix and write report.json."""
     from rich.console import Console
     from rich.table import Table
 
     from tier_local.messages import PARENT
+    from tier_local.network import Network
     from tier_local.runners import commands
 
     models = parse_named_files(adapter, "--adapter", reserved=[PARENT])
-    options = _build_job_options(
-        spec, network, next(iter(models.values())), out, 1, deadline_unix_s, None, None
-    )
     with _show_progress(out):
-        report = commands.cross_evaluate(options, models)
+        report = commands.cross_evaluate(
+            Network.read(network), commands.read_spec(spec), models, out.resolve(), timeout_seconds
+        )
     table = Table("Site", "Records", *models, "Left out", title="Held-out loss", box=None)
     for site, row in report.sites.items():
         losses = ("-" if loss is None else f"{loss:.3f}" for loss in row.losses_nats.values())
@@ -241,7 +256,7 @@ class FlockScore(StrEnum):
 
 @_job_command
 def flock(
-    spec: SpecOption,
+    spec: TaskOption,
     network: NetworkOption,
     initial_adapter: Annotated[Path, _path_option(help="The adapter for calls without parameters.")],
     out: Annotated[Path, _path_option(help="Folder for the round counter and the latest result.")],
@@ -312,38 +327,14 @@ def parse_named_files(pairs: Sequence[str], option: str, reserved: Sequence[str]
     return files
 
 
-def _build_job_options(
-    spec: Path,
-    network: Path,
-    parent: Path,
-    out: Path,
-    round_number: int,
-    deadline_unix_s: float | None,
-    policy_digest: str | None,
-    purpose: str | None,
-) -> "JobOptions":
-    from contracts.protocol.terms import MAX_ROUNDS
-    from tier_local.runners.commands import JobOptions
+def _read_job(
+    kind: "JobKind", spec: Path, network: Path, parent: Path, candidates: dict[str, Path], **options: object
+) -> "tuple[Network, Job, JobFiles]":
+    from tier_local.network import Network
+    from tier_local.runners import commands
 
-    purpose = secrets.token_hex(16) if purpose is None else purpose
-    if _PURPOSE.fullmatch(purpose) is None:
-        raise InvalidInputError(
-            f"--purpose {purpose!r}: use at most 96 letters, digits, '.', '_', ':' and '-'"
-        )
-    if not 1 <= round_number <= MAX_ROUNDS:
-        raise InvalidInputError(f"--round {round_number}: must be between 1 and {MAX_ROUNDS}")
-    now_unix_s = time.time()
-    return JobOptions(
-        spec_file=spec,
-        network_file=network,
-        parent_file=parent,
-        round_number=round_number,
-        out_folder=out.resolve(),
-        requested_unix_s=now_unix_s,
-        deadline_unix_s=now_unix_s + DEFAULT_JOB_SECONDS if deadline_unix_s is None else deadline_unix_s,
-        policy_digest=policy_digest,
-        purpose=purpose,
-    )
+    task, given = commands.read_spec(spec), {name: each for name, each in options.items() if each is not None}
+    return Network.read(network), *commands.describe_job(kind, task, parent, candidates, **given)
 
 
 def _write_failure(out_folder: Path | None, error: InnerRoundError) -> None:
@@ -397,13 +388,8 @@ app = typer.Typer(add_completion=False, pretty_exceptions_enable=False, rich_mar
 for _command in (init_adapter, template, train, evaluate, network_policy, serve):
     app.command()(_command)
 
-network_app = typer.Typer(
-    help="Evaluate across a network's hospitals, and list their policies.", no_args_is_help=True
-)
-network_app.command()(evaluate)
-network_app.command()(cross_evaluate)
-network_app.command("policy")(network_policy)
-
-server_app = typer.Typer(add_completion=False)
-server_app.command("server")(serve)
-server_app.command()(flock)
+node_app = typer.Typer(add_completion=False)
+node_app.command("server")(serve)
+node_app.command("policy")(network_policy)
+node_app.command()(cross_evaluate)
+node_app.command()(flock)

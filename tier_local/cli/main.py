@@ -2,20 +2,17 @@
 
 import typer
 
-from tier_local.cli import jobs
 from tier_local.cli.data import data_app
 from tier_local.cli.model import kinds, model_app
 from tier_local.cli.policy import egress_app, policy_app
 from tier_local.cli.trained import trained_app
 
 app = typer.Typer(
-    help="Check data, train, evaluate and export on this machine; inspect a policy and the egress log.",
+    help="Check data, evaluate and export on this machine; inspect a policy and the egress log.",
     add_completion=False,
     no_args_is_help=True,
 )
-app.command()(jobs.train)
 app.command()(kinds)
-app.add_typer(jobs.network_app, name="network")
 app.add_typer(policy_app, name="policy")
 app.add_typer(egress_app, name="egress")
 app.add_typer(model_app, name="model")

@@ -14,6 +14,7 @@ from collegium.system.files import atomic_write
 from contracts.aggregation.blocks import map_slices
 from contracts.aggregation.weighted_mean import weighted_mean
 from contracts.digests import file_digest
+from contracts.job import Job, JobFiles, JobKind
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.files import make_output_folder
 from tier_local.flock.parameters import load_parameters, save_parameters
@@ -59,7 +60,7 @@ class Participant:
         timeout_s: float,
     ) -> None:
         spec = self._spec = commands.read_spec(spec_file)
-        self._spec_file, self._network_file = spec_file, network_file
+        self._network_file = network_file
         self._score_sign, self._timeout_s = score_sign, timeout_s
         self.manifest, self.folder, self._round_file = spec.manifest, folder, folder / "round.json"
         self._initial = commands.load_adapter_tensors(spec, initial_adapter_file, "initial")
@@ -78,16 +79,18 @@ class Participant:
             number = latest.number + 1 if latest.is_done else latest.number
             latest = _Round(task_digest=latest.task_digest, number=number, parent_digest=digest)
             self._write_round(latest)
-        options = self._build_options("train", parent, latest.number, latest.job_key)
+        out = self.folder / "train"
         if not latest.is_done:
-            commands.train(options)
+            job, files = self._describe_job("train", parent, latest.number, latest.job_key)
+            commands.train(Network.read(self._network_file), job, files, out)
             self._write_round(latest.model_copy(update={"is_done": True}))
-        return save_parameters(self.manifest, (options.out_folder / ADAPTER_FILE).read_bytes())
+        return save_parameters(self.manifest, (out / ADAPTER_FILE).read_bytes())
 
     def evaluate(self, parameters: bytes) -> float:
         """Return the network's held-out loss in nats, or its negative. It is always finite."""
         parent, number = self._write_parent(parameters), self._read_round().number
-        report = commands.evaluate(self._build_options("evaluate", parent, number, secrets.token_hex(16)), {})
+        job, files = self._describe_job("evaluate", parent, number, secrets.token_hex(16))
+        report = commands.evaluate(Network.read(self._network_file), job, files, self.folder / "evaluate")
         if (loss_nats := report.losses_nats[PARENT]) is None:
             raise JobFailedError("the hospitals have too few held-out records for a score")
         return self._score_sign * loss_nats
@@ -125,14 +128,12 @@ class Participant:
     def _write_round(self, latest: _Round) -> None:
         atomic_write(self._round_file, latest.model_dump_json().encode())
 
-    def _build_options(self, method: str, parent: Path, round_number: int, key: str) -> commands.JobOptions:
-        return commands.JobOptions(
-            spec_file=self._spec_file,
-            network_file=self._network_file,
-            parent_file=parent,
-            out_folder=self.folder / method,
+    def _describe_job(self, kind: JobKind, parent: Path, round_number: int, key: str) -> tuple[Job, JobFiles]:
+        return commands.describe_job(
+            kind,
+            self._spec,
+            parent,
             round_number=round_number,
-            requested_unix_s=time.time(),
             deadline_unix_s=time.time() + self._timeout_s,
             purpose=f"flock-{key}",
             destination="flock",

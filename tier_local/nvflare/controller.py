@@ -23,8 +23,8 @@ from nvflare.app_common.workflows.model_controller import ModelController
 
 from contracts.api.status import SiteHeartbeat
 from contracts.errors import ProtocolError
+from contracts.job import Job
 from contracts.sanitize import sanitize_excerpt
-from contracts.task import TaskSpec
 from tier_local.errors import (
     PROCESS_KILLED_MESSAGE,
     InnerRoundError,
@@ -37,7 +37,6 @@ from tier_local.messages import (
     RESULT_FILE,
     Assignment,
     DryRunFailure,
-    JobFile,
     Meta,
     Outcome,
     decode_failure,
@@ -46,10 +45,10 @@ from tier_local.messages import (
     is_failure,
     update_heartbeat,
 )
+from tier_local.network import Roster
 from tier_local.nvflare.dispatcher_rpc import connect_dispatcher
 from tier_local.nvflare.file_transfer import CellTransport
 from tier_local.provisioning.job_folder import EVALUATE_TASK, TRAIN_TASK
-from tier_local.report import SPEC_FILE
 from tier_local.rules import Rule
 from tier_local.server.dispatcher import INPUTS_FOLDER, LONG_POLL_S, SubmittedJob
 from tier_local.server.replies import FetchedReply, fetch_reply
@@ -90,7 +89,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                     return
                 if submitted != "idle":
                     outcome, has_worked = self._run_job(submitted), True
-                    is_reusable = not (self._unfinished_assignments or self._is_over(submitted.job))
+                    is_reusable = not (self._unfinished_assignments or self._is_over(submitted.roster))
                     dispatcher.finish(name, outcome, is_reusable=is_reusable)
         except ServerUnavailableError:
             # An abort also interrupts the calls to the dispatcher.
@@ -105,22 +104,21 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         self._heartbeats = {}
         self._report_progress(0, 1)
         try:
-            outcome = self._run_workflow(submitted.job, submitted.folder)
+            outcome = self._run_workflow(submitted.job, submitted.roster, submitted.folder)
         except (InnerRoundError, ProtocolError, OSError) as error:
             outcome = Outcome.from_error(error)
         self.cancel_all_tasks(fl_ctx=self.fl_ctx)
         return outcome.model_copy(update={"heartbeats": tuple(self._heartbeats.values())})
 
-    def _run_workflow(self, job: JobFile, folder: Path) -> Outcome:
+    def _run_workflow(self, job: Job, roster: Roster, folder: Path) -> Outcome:
         inputs, result_file = folder / INPUTS_FOLDER, folder / RESULT_FILE
-        spec = TaskSpec.parse((inputs / SPEC_FILE).read_bytes())
         if job.is_dry_run:
-            return Outcome(dry_run_failures=tuple(self._dry_run(job, spec)))
+            return Outcome(dry_run_failures=tuple(self._dry_run(job, roster)))
         outcome = run_workflow(
             job,
-            spec,
-            lambda name: mmap_file(inputs / job.get_file_name(name)),
-            partial(self._collect_replies, job, spec, folder),
+            roster,
+            {digest: mmap_file(inputs / digest) for digest in job.input_digests},
+            partial(self._collect_replies, job, roster, folder),
             result_file,
         )
         if job.kind == "train":
@@ -128,35 +126,37 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                 os.fsync(file.fileno())
         return outcome
 
-    def _dry_run(self, job: JobFile, spec: TaskSpec) -> Iterator[DryRunFailure]:
+    def _dry_run(self, job: Job, roster: Roster) -> Iterator[DryRunFailure]:
         """Yield whatever would prevent each site from training or voting."""
         for kind in JOB_KIND_LABELS:
-            assignment = Assignment.from_job(job, spec).model_copy(update={"kind": kind, "is_precheck": True})
-            replies = self._broadcast(assignment, job.sites, partial(self._is_over, job))
+            assignment = Assignment.from_job(job, roster).model_copy(
+                update={"kind": kind, "is_precheck": True}
+            )
+            replies = self._broadcast(assignment, roster.sites, partial(self._is_over, roster))
             metas = {_site_name(response): response.meta for response in replies}
-            for site in job.sites:
+            for site in roster.sites:
                 if site not in metas:
                     yield DryRunFailure(site=site, kind=kind, message=f"no reply: {PROCESS_KILLED_MESSAGE}")
                 elif (failure := decode_failure(metas[site])) is not None:
                     rule = decode_refusal_rule(metas[site])
                     yield DryRunFailure(site=site, kind=kind, message=sanitize_excerpt(failure[1]), rule=rule)
 
-    def _is_over(self, job: JobFile) -> bool:
-        return self.abort_signal.triggered or _has_passed(job.reply_deadline_unix_s)
+    def _is_over(self, roster: Roster) -> bool:
+        return self.abort_signal.triggered or _has_passed(roster.reply_deadline_unix_s)
 
     def _collect_replies(
-        self, job: JobFile, spec: TaskSpec, work: Path, request: SiteRequest
+        self, job: Job, roster: Roster, work: Path, request: SiteRequest
     ) -> dict[str, FetchedReply]:
         """Return the replies, by site, that were fully fetched in time."""
         stop = Signal(parent=self.abort_signal)
         transport = CellTransport(self.engine.get_cell(), stop, _CHUNK_TIMEOUT_SECONDS, request.meter)
         fetches: dict[str, Future[FetchedReply]] = {}
-        share_deadline_unix_s = _share_deadline(job, request)
+        share_deadline_unix_s = _share_deadline(roster, request)
 
         def should_stop() -> bool:
             # A frozen site that is not needed must not use up the time of the later inner rounds.
             usable = sum(_succeeded(each) and not is_failure(each.result().meta) for each in fetches.values())
-            return self._is_over(job) or (
+            return self._is_over(roster) or (
                 usable >= request.min_replies and _has_passed(share_deadline_unix_s)
             )
 
@@ -164,14 +164,14 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         pool = ThreadPoolExecutor(_MAX_CONCURRENT_FETCHES)
         try:
             remaining = len(request.sites)
-            publish = partial(request.publish, transport, spec.manifest, work)
+            publish = partial(request.publish, transport, job.spec.manifest, work)
             for response in self._request_work(request, publish, should_stop):
                 fetches[_site_name(response)] = pool.submit(
-                    fetch_reply, response.meta, job, spec, work, transport, request.reply_kind
+                    fetch_reply, response.meta, job, job.spec, work, transport, request.reply_kind
                 )
                 if request.reply_kind == "work":
                     self._report_progress(
-                        *_count_replies(job, request.assignment, request.turn + len(fetches))
+                        *_count_replies(roster, request.assignment, request.turn + len(fetches))
                     )
                 remaining -= is_failure(response.meta)
                 if remaining < request.min_replies:
@@ -248,22 +248,20 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         self._heartbeats[site] = update_heartbeat(self._heartbeats.get(site), site, response.meta)
 
 
-def _share_deadline(job: JobFile, request: SiteRequest) -> float | None:
+def _share_deadline(roster: Roster, request: SiteRequest) -> float:
     """Return when a request has used its share of the time that is left until the reply deadline."""
-    if job.reply_deadline_unix_s is None:
-        return None
     assignment = request.assignment
     now_unix_s, rounds_left = time.time(), assignment.inner_rounds - assignment.inner_round + 1
     # The first inner round also loads the model and tokenizes the records.
     shares = min(2, rounds_left) if assignment.inner_round == 1 else rounds_left
-    return now_unix_s + request.time_share * (job.reply_deadline_unix_s - now_unix_s) / (
+    return now_unix_s + request.time_share * (roster.reply_deadline_unix_s - now_unix_s) / (
         shares * request.turns - request.turn
     )
 
 
-def _count_replies(job: JobFile, assignment: Assignment, received: int) -> tuple[int, int]:
+def _count_replies(roster: Roster, assignment: Assignment, received: int) -> tuple[int, int]:
     """Return a job's progress in replies. Sites do not report their steps, which would reveal their size."""
-    sites = len(job.sites)
+    sites = len(roster.sites)
     return (assignment.inner_round - 1) * sites + received, assignment.inner_rounds * sites
 
 
@@ -279,8 +277,8 @@ def _site_name(response: FLModel) -> str:
     return str(response.meta["client_name"])
 
 
-def _has_passed(deadline_unix_s: float | None) -> bool:
-    return deadline_unix_s is not None and time.time() >= deadline_unix_s
+def _has_passed(deadline_unix_s: float) -> bool:
+    return time.time() >= deadline_unix_s
 
 
 def _succeeded(fetched: "Future[FetchedReply]") -> bool:

@@ -1,13 +1,15 @@
 """The local tier's commands without argument parsing: they read and write files, and raise on error."""
 
-import secrets
 import tempfile
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from importlib.machinery import PathFinder
 from pathlib import Path
+from typing import Any
+
+from pydantic import ValidationError
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import atomic_write
@@ -15,13 +17,15 @@ from contracts.adapter.manifest import Buffer, Manifest, Tensors
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE
-from contracts.digests import sha256_digest
+from contracts.digests import file_digest, sha256_digest
 from contracts.errors import ProtocolError
+from contracts.job import Job, JobFiles
 from contracts.protocol.network_policy import NetworkPolicy
+from contracts.sanitize import describe_validation_error
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import extract_adapter
 from contracts.task.recipe import Recipe
-from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError
+from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError, check_deadline
 from tier_local.files import make_output_folder, mmap_chunks, mmap_copy, read_user_text
 from tier_local.kinds import load_kind
 from tier_local.messages import PARENT, JobKind, Outcome
@@ -40,41 +44,16 @@ from tier_local.report import (
 from tier_local.rules import Rule
 from tier_local.runners.in_process import run_in_process
 from tier_local.runners.production import run_deployed
-from tier_local.runners.request import JobRequest
 from tier_local.runners.tracking import log_round_metrics
 from tier_local.site.policy.network_policy import build_network_policy, pin_approved_policies
 from tier_local.site.policy.resources import limit_to_free_memory
-from tier_local.site.policy.schema import Destination
 from tier_local.tasks.task_files import read_draft
 
+Runner = Callable[[Network, Job, Mapping[str, Buffer], Path], tuple[Outcome, memoryview | None]]
+"""Runs a job, given its inputs by digest and its output folder; returns the outcome and any trained adapter.
 
-@dataclass(frozen=True)
-class JobOptions:
-    """The inputs, output folder and deadline of an inner job.
-
-    Attributes:
-        spec_file: The task spec.
-        network_file: The network's configuration.
-        parent_file: The adapter from which the round starts.
-        out_folder: Receives the adapter, report and progress file.
-        round_number: The round, from 1.
-        requested_unix_s: When the job was requested; the reply timeout counts from here.
-        deadline_unix_s: When the job is aborted.
-        purpose: Idempotency key: in production, a repeated request resumes the same job.
-        policy_digest: Digest of the network policy under which the task was approved, if known.
-        destination: The destination of the results. Each hospital's policy must permit it.
-    """
-
-    spec_file: Path
-    network_file: Path
-    parent_file: Path
-    out_folder: Path
-    round_number: int
-    requested_unix_s: float
-    deadline_unix_s: float
-    purpose: str
-    policy_digest: str | None = None
-    destination: Destination = "consortium"
+All runners use the same server and site code. Without noise, equal jobs therefore give identical results.
+"""
 
 
 @dataclass(frozen=True)
@@ -132,28 +111,49 @@ def init_adapter(
     return spec
 
 
-def train(options: JobOptions) -> TrainReport:
-    """Run one round of federated training at the network's sites, and return its report.
+def describe_job(
+    kind: JobKind, spec: TaskSpec, parent: Path, candidates: Mapping[str, Path] | None = None, **fields: Any
+) -> tuple[Job, JobFiles]:
+    """Build a job from adapter files whose digests are not known yet.
 
-    Writes the averaged adapter and `report.json` to `options.out_folder`, and sends the metrics to the
-    network's experiment tracker, if it has one.
+    Args:
+        kind: Training or evaluation.
+        spec: The task.
+        parent: The adapter from which the round starts.
+        candidates: Further adapters to evaluate, by name.
+        **fields: The other attributes of `Job`.
 
     Raises:
-        InvalidInputError: An input is invalid.
-        PolicyRefusalError: The hospitals' policies are not those that `options.policy_digest` approves.
-        SiteRefusalError: A required site's policy forbids the job.
-        DeadlineExceededError: The deadline passed.
-        JobFailedError: The job ended without an adapter.
+        InvalidInputError: A file is unreadable, or a field is invalid.
     """
-    spec, network, parent = _read_job(options)
-    result = _run(options, "train", spec, network, {PARENT: parent}, {})
+    candidates = candidates or {}
+    try:
+        digests = {file: file_digest(file) for file in (parent, *candidates.values())}
+        named: dict[str, str | Recipe] = {name: digests[file] for name, file in candidates.items()}
+        job = Job(kind=kind, spec=spec, parent_digest=digests[parent], candidates=named, **fields)
+    except OSError as error:
+        raise InvalidInputError(f"cannot read the adapter {error.filename}: {error.strerror}") from error
+    except ValidationError as error:
+        raise InvalidInputError(describe_validation_error(error, "the job")) from error
+    return job, {digest: file for file, digest in digests.items()}
+
+
+def train(
+    network: Network, job: Job, files: JobFiles, out: Path, runner: Runner | None = None
+) -> TrainReport:
+    """Run one round of federated training at the network's sites, and return its report.
+
+    Writes the averaged adapter and `report.json` to `out`, and sends the metrics to the network's
+    experiment tracker, if it has one. Arguments and errors are those of `run_job`.
+    """
+    spec, result = job.spec, run_job(network, job, files, out, runner)
     if result.adapter is None:
         raise JobFailedError("the job ended without an adapter")
     training = spec.training
     report = TrainReport(
         task_digest=spec.digest,
         network=network.name,
-        parent_digest=sha256_digest(parent),
+        parent_digest=job.parent_digest,
         adapter_digest=sha256_digest(result.adapter),
         adapter_bytes=len(result.adapter),
         sites=len(result.outcome.sites),
@@ -178,51 +178,27 @@ def train(options: JobOptions) -> TrainReport:
         traffic=result.outcome.traffic,
         seconds=round(result.seconds, 3),
     )
-    atomic_write(options.out_folder / ADAPTER_FILE, result.adapter)
-    report.write(options.out_folder)
-    log_round_metrics(network, spec, options.round_number, report)
+    atomic_write(out / ADAPTER_FILE, result.adapter)
+    report.write(out)
+    log_round_metrics(network, spec, job.round_number, report)
     return report
 
 
 def evaluate(
-    options: JobOptions, candidates: Mapping[str, Path | Recipe], proposals: Mapping[str, Path] | None = None
+    network: Network, job: Job, files: JobFiles, out: Path, runner: Runner | None = None
 ) -> EvaluateReport:
     """Compute the loss of the parent and of each candidate adapter on the sites' held-out records.
 
-    Writes the returned report to `report.json` in `options.out_folder`, and sends the metrics to the
-    network's experiment tracker, if it has one.
-
-    Args:
-        options: The task, network, parent and deadline.
-        candidates: By name, adapter files or recipes from which the sites compute adapters.
-        proposals: The proposal files that the recipes use, by digest. The sites validate them.
-
-    Raises:
-        InvalidInputError: An input is invalid.
-        PolicyRefusalError: The hospitals' policies are not those that `options.policy_digest` approves.
-        SiteRefusalError: A required site's policy forbids the job.
-        DeadlineExceededError: The deadline passed.
-        JobFailedError: The job ended without a result.
+    Writes the returned report to `report.json` in `out`, and sends the metrics to the network's experiment
+    tracker, if it has one. Arguments and errors are those of `run_job`.
     """
-    spec, network, parent = _read_job(options)
-    recipes = {name: each for name, each in candidates.items() if isinstance(each, Recipe)}
-    adapters = {
-        name: read_adapter(spec, each, name, options.out_folder)
-        for name, each in candidates.items()
-        if isinstance(each, Path)
-    }
-    files = {
-        PARENT: parent,
-        **adapters,
-        **{digest: mmap_copy(file, options.out_folder) for digest, file in (proposals or {}).items()},
-    }
-    result = _run(options, "evaluate", spec, network, files, recipes)
+    spec, result = job.spec, run_job(network, job, files, out, runner)
     report = EvaluateReport(
         task_digest=spec.digest,
         network=network.name,
-        parent_digest=sha256_digest(parent),
-        candidates={name: sha256_digest(data) for name, data in adapters.items()},
-        recipes=recipes,
+        parent_digest=job.parent_digest,
+        candidates={name: each for name, each in job.candidates.items() if isinstance(each, str)},
+        recipes=job.recipes,
         losses_nats=result.outcome.losses_nats,
         sites=len(result.outcome.sites),
         sites_left_out=result.outcome.sites_left_out,
@@ -231,19 +207,24 @@ def evaluate(
         traffic=result.outcome.traffic,
         seconds=round(result.seconds, 3),
     )
-    report.write(options.out_folder)
-    log_round_metrics(network, spec, options.round_number, report)
+    report.write(out)
+    log_round_metrics(network, spec, job.round_number, report)
     return report
 
 
-def cross_evaluate(options: JobOptions, models: Mapping[str, Path]) -> CrossSiteReport:
+def cross_evaluate(
+    network: Network, spec: TaskSpec, models: Mapping[str, Path], out: Path, timeout_s: float = 3600
+) -> CrossSiteReport:
     """Evaluate adapters at every site, and write the site × model matrix to `report.json`.
 
     A site whose policy refuses, or that does not reply, is listed as left out.
 
     Args:
-        options: The task, network and deadline. The first model takes the place of the parent.
+        network: The network's settings.
+        spec: The task.
         models: Up to 16 adapter files, by name. None may be named `parent`.
+        out: The output folder.
+        timeout_s: The job's time limit.
 
     Raises:
         InnerRoundError: An input is invalid, or no site replied with losses.
@@ -251,19 +232,21 @@ def cross_evaluate(options: JobOptions, models: Mapping[str, Path]) -> CrossSite
     if not 1 <= len(models) <= MAX_CONTRIBUTIONS:
         raise InvalidInputError(f"one job evaluates 1 to {MAX_CONTRIBUTIONS} models, not {len(models)}")
     first, *others = models
-    options = replace(options, parent_file=models[first], destination="site_report")
-    spec, network, parent = _read_job(options, first)
-    files = {PARENT: parent} | {
-        name: read_adapter(spec, models[name], name, options.out_folder) for name in others
-    }
-    timeout_s = network.reply_timeout_seconds or options.deadline_unix_s - options.requested_unix_s
-    network = network.model_copy(update={"min_sites": 1, "reply_timeout_seconds": timeout_s})
-    result = _run(options, "evaluate", spec, network, files, {})
-    keys = dict(zip(models, files, strict=True))
+    job, files = describe_job(
+        "evaluate",
+        spec,
+        models[first],
+        {name: models[name] for name in others},
+        destination="site_report",
+        deadline_unix_s=time.time() + timeout_s,
+    )
+    overrides = {"min_sites": 1, "reply_timeout_seconds": network.reply_timeout_seconds or timeout_s}
+    result = run_job(network.model_copy(update=overrides), job, files, out)
+    keys = dict(zip(models, (PARENT, *others), strict=True))
     report = CrossSiteReport(
         task_digest=spec.digest,
         network=network.name,
-        models={name: sha256_digest(files[key]) for name, key in keys.items()},
+        models={name: job.adapters[key] for name, key in keys.items()},
         sites={
             site: row.model_copy(
                 update={"losses_nats": {name: row.losses_nats.get(key) for name, key in keys.items()}}
@@ -272,27 +255,22 @@ def cross_evaluate(options: JobOptions, models: Mapping[str, Path]) -> CrossSite
         },
         seconds=round(result.seconds, 3),
     )
-    report.write(options.out_folder)
+    report.write(out)
     return report
 
 
 def collect_statistics(spec: TaskSpec, network: Network, timeout_s: float = 3600) -> DatasetStatistics:
     """Have the sites count their records for a task, and return the sum. Raises the errors of `run_job`."""
+    job = Job(
+        kind="statistics",
+        spec=spec,
+        parent_digest=spec.initial_adapter_digest,
+        deadline_unix_s=time.time() + timeout_s,
+    )
+    # No round follows, so the sites' processes need not stay.
+    network = network.model_copy(update={"standing_job_timeout_seconds": 1})
     with tempfile.TemporaryDirectory() as folder:
-        request = JobRequest(
-            kind="statistics",
-            spec=spec.canonical_bytes(),
-            parent_digest=spec.initial_adapter_digest,
-            round_number=1,
-            adapters={},
-            # No round follows, so the sites' processes need not stay.
-            network=network.model_copy(update={"standing_job_timeout_seconds": 1}),
-            out_folder=Path(folder),
-            requested_unix_s=time.time(),
-            deadline_unix_s=time.time() + timeout_s,
-            purpose=f"statistics-{secrets.token_hex(8)}",
-        )
-        statistics = run_job(request).outcome.statistics
+        statistics = run_job(network, job, {}, Path(folder)).outcome.statistics
     if statistics is None:
         raise JobFailedError("the job ended without statistics")
     return statistics
@@ -310,70 +288,56 @@ def write_network_policy(network_file: Path, out_folder: Path) -> NetworkPolicy:
     return policy
 
 
-def _read_job(options: JobOptions, parent_name: str = PARENT) -> tuple[TaskSpec, Network, Buffer]:
-    spec = read_spec(options.spec_file)
-    network = pin_approved_policies(Network.read(options.network_file), options.policy_digest)
-    make_output_folder(options.out_folder)
-    parent = read_adapter(spec, options.parent_file, parent_name, options.out_folder)
-    if network.model_cache is not None:
-        # Check once here, before all sites do so concurrently, to fail with a single clear error.
-        models.find(spec.base_model, network.model_cache)
-    return spec, network, parent
+def _read_inputs(job: Job, files: JobFiles, folder: Path) -> dict[str, Buffer]:
+    """Return copies of a job's files, by digest. Only the sites can validate the proposals."""
+    inputs: dict[str, Buffer] = {digest: mmap_copy(files[digest], folder) for digest in job.proposal_digests}
+    for name, digest in job.adapters.items():
+        inputs[digest] = read_adapter(job.spec, files[digest], name, folder)
+        if sha256_digest(inputs[digest]) != digest:
+            raise InvalidInputError(f"adapter {name} ({files[digest]}): its digest is not {digest}")
+    return inputs
 
 
-def _run(
-    options: JobOptions,
-    kind: JobKind,
-    spec: TaskSpec,
-    network: Network,
-    adapters: Mapping[str, Buffer],
-    recipes: Mapping[str, Recipe],
+def run_job(
+    network: Network, job: Job, files: JobFiles, out: Path, runner: Runner | None = None
 ) -> JobResult:
-    return run_job(
-        JobRequest(
-            kind=kind,
-            spec=spec.canonical_bytes(),
-            parent_digest=sha256_digest(adapters[PARENT]),
-            adapters=adapters,
-            recipes=recipes,
-            network=network,
-            out_folder=options.out_folder,
-            round_number=options.round_number,
-            requested_unix_s=options.requested_unix_s,
-            deadline_unix_s=options.deadline_unix_s,
-            purpose=options.purpose,
-            destination=options.destination,
-        )
-    )
+    """Run a job at the network's sites, wait for it, and return its result.
 
-
-def run_job(request: JobRequest) -> JobResult:
-    """Run a training or evaluation job at the network's sites, wait for it, and return its result.
-
-    The network's `environment` selects this process (`simulator`) or the deployed NVFlare server. The job's
-    progress and the sites' status are written to `request.out_folder`, replacing those of an earlier job.
+    Args:
+        network: The network's settings.
+        job: The work.
+        files: Its input files.
+        out: Receives the job's progress and the sites' status, which replace those of an earlier job.
+        runner: Default: this process if the network's `environment` is `simulator`, else its NVFlare server.
 
     Raises:
-        InvalidInputError: A site rejected its input, or the sites run locally and torch is not installed.
+        InvalidInputError: An input is invalid, or the sites run locally and torch is not installed.
+        PolicyRefusalError: The hospitals' policies are not those that `job.policy_digest` approves.
         DeadlineExceededError: The deadline passed.
         JobFailedError: The job ended without a result.
         SiteRefusalError: A site's policy forbids the job.
     """
     # Look for torch without importing it.
-    if request.network.environment != "production" and PathFinder.find_spec("torch") is None:
+    if network.environment != "production" and PathFinder.find_spec("torch") is None:
         raise InvalidInputError(
             "the simulator runs the sites on this machine: install collegium[hospital] here"
         )
+    network = pin_approved_policies(network, job.policy_digest)
+    make_output_folder(out)
+    inputs = _read_inputs(job, files, out)
+    if network.model_cache is not None and job.adapters:
+        # Fail with one clear error, which the sites' policies might withhold.
+        models.find(job.spec.base_model, network.model_cache)
     started = time.monotonic()
-    request.check_deadline()
-    request.out_folder.joinpath(HEARTBEATS_FILE).unlink(missing_ok=True)
-    run = run_deployed if request.network.environment == "production" else run_in_process
-    outcome, adapter = run(request)
-    names = {site.name for site in request.network.sites}
+    check_deadline(job.deadline_unix_s)
+    out.joinpath(HEARTBEATS_FILE).unlink(missing_ok=True)
+    run = runner or (run_deployed if network.environment == "production" else run_in_process)
+    outcome, adapter = run(network, job, inputs, out)
+    names = {site.name for site in network.sites}
     if heartbeats := tuple(each for each in outcome.heartbeats if each.name in names):
         # Only the node's status uses this file, so a write error must not fail the job.
         with suppress(OSError):
-            atomic_write(request.out_folder / HEARTBEATS_FILE, HEARTBEATS.dump_json(heartbeats))
+            atomic_write(out / HEARTBEATS_FILE, HEARTBEATS.dump_json(heartbeats))
     if outcome.exit_code is ExitCode.BAD_INPUT:
         raise InvalidInputError(str(outcome.failure))
     if outcome.refused_by is not None and outcome.rule is not None:

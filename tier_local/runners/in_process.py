@@ -15,22 +15,22 @@ from typing import BinaryIO, Literal
 
 from contracts.adapter.manifest import Buffer, Tensors
 from contracts.api.status import SiteHeartbeat
+from contracts.digests import sha256_digest
 from contracts.errors import ProtocolError
+from contracts.job import Job
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent
 from contracts.task.recipe import Recipe
 from contracts.traffic import Traffic
-from tier_local.errors import DeadlineExceededError, InnerRoundError
+from tier_local.errors import DeadlineExceededError, InnerRoundError, check_deadline
 from tier_local.files import mmap_chunks, mmap_copy
 from tier_local.messages import (
     JOB_KIND_LABELS,
-    PARENT,
     RESULT_FILE,
     Assignment,
     DryRunFailure,
     FileReference,
-    JobFile,
     JobKind,
     Meta,
     Outcome,
@@ -41,9 +41,8 @@ from tier_local.messages import (
     is_failure,
     update_heartbeat,
 )
-from tier_local.network import Network, Site
+from tier_local.network import Network, Roster, Site
 from tier_local.report import PROGRESS_FILE, Loss, Progress, Stage
-from tier_local.runners.request import JobRequest
 from tier_local.server.replies import FetchedReply, fetch_reply
 from tier_local.server.workflow import SiteRequest, run_workflow
 from tier_local.site.cache import SiteCache
@@ -55,36 +54,53 @@ _CHECKPOINTS_FOLDER = ".checkpoints"
 """Subfolder of a job's output folder, for sites without a state folder. Removed once training succeeds."""
 
 
-def run_in_process(request: JobRequest) -> tuple[Outcome, memoryview | None]:
-    """Run a job's server and sites in this process, each site under its policy if it has one.
+class InProcessRunner:
+    """Runner whose sites share one loaded model, also between jobs and networks. Close it to free that.
 
-    The sites share one copy of the base model. Their total progress is written to `request.out_folder`.
-
-    Returns:
-        The job's outcome, which may report a failure, and the averaged adapter's file if there is one.
-
-    Raises:
-        DeadlineExceededError: The deadline passed. It is checked between steps.
+    Args:
+        on_progress: Called with the kind of job, and the numbers of finished and of all steps or records.
     """
-    network, spec = request.network, TaskSpec.parse(request.spec)
-    job = request.describe()
-    work, monitor = request.out_folder / _WORK_FOLDER, _JobMonitor(request)
-    work.mkdir(mode=0o700, exist_ok=True)
-    files = {site.name: _build_site_file(network, site, work) for site in network.sites}
-    sites, adapter = _LocalSites(job, spec, files, work, SiteCache(), monitor.update), None
-    try:
-        outcome = sites.run(request.adapters.__getitem__)
-        if job.kind == "train" and not job.is_dry_run:
-            adapter = mmap_copy(work / RESULT_FILE)
-            shutil.rmtree(request.out_folder / _CHECKPOINTS_FOLDER, ignore_errors=True)
-        monitor.finish()
-    except _Cancelled as cancelled:
-        raise DeadlineExceededError(str(cancelled)) from None
-    except (InnerRoundError, ProtocolError) as error:
-        outcome = Outcome.from_error(error)
-    finally:
-        shutil.rmtree(work, ignore_errors=True)
-    return outcome.model_copy(update={"heartbeats": tuple(sites.heartbeats.values())}), adapter
+
+    def __init__(self, on_progress: Callable[[JobKind, int, int], None] = lambda *_: None) -> None:
+        self._on_progress, self._cache = on_progress, SiteCache()
+
+    def __call__(
+        self, network: Network, job: Job, inputs: Mapping[str, Buffer], out: Path
+    ) -> tuple[Outcome, memoryview | None]:
+        """Run a job; return its outcome, which may report a failure, and any trained adapter's file.
+
+        Raises:
+            DeadlineExceededError: The deadline passed. It is checked between steps.
+        """
+        work, monitor = out / _WORK_FOLDER, _JobMonitor(job, len(network.sites), out, self._on_progress)
+        work.mkdir(mode=0o700, exist_ok=True)
+        files = {site.name: _build_site_file(network, site, work) for site in network.sites}
+        roster = network.build_roster(job.deadline_unix_s)
+        sites, adapter = _LocalSites(job, roster, files, work, self._cache, monitor.update), None
+        try:
+            outcome = sites.run(inputs)
+            if job.kind == "train" and not job.is_dry_run:
+                adapter = mmap_copy(work / RESULT_FILE)
+                shutil.rmtree(out / _CHECKPOINTS_FOLDER, ignore_errors=True)
+            monitor.finish()
+        except _Cancelled as cancelled:
+            raise DeadlineExceededError(str(cancelled)) from None
+        except (InnerRoundError, ProtocolError) as error:
+            outcome = Outcome.from_error(error)
+        finally:
+            shutil.rmtree(work, ignore_errors=True)
+        return outcome.model_copy(update={"heartbeats": tuple(sites.heartbeats.values())}), adapter
+
+    def close(self) -> None:
+        """Free the model and the tokenized records."""
+        self._cache.close()
+
+
+def run_in_process(
+    network: Network, job: Job, inputs: Mapping[str, Buffer], out: Path
+) -> tuple[Outcome, memoryview | None]:
+    """Run a single job with an `InProcessRunner` of its own."""
+    return InProcessRunner()(network, job, inputs, out)
 
 
 @dataclass(frozen=True)
@@ -150,16 +166,18 @@ class InProcessNetwork:
         round_number: int,
         work: Path,
     ) -> Outcome:
-        adapters = {**inputs, PARENT: parent.data}
-        job = JobFile(
+        digests = {name: sha256_digest(data) for name, data in inputs.items()}
+        adapters = {parent.digest: parent.data, **{digests[name]: data for name, data in inputs.items()}}
+        named = {name: digest for name, digest in digests.items() if name != digest}
+        job = Job(
             kind=kind,
+            spec=self.spec,
             parent_digest=parent.digest,
             round_number=round_number,
-            sites=tuple(self.data_folders),
-            min_sites=len(self.data_folders),
-            reply_deadline_unix_s=None,
-            adapters=tuple(adapters),
-            recipes=recipes,
+            candidates={**named, **recipes},
+        )
+        roster = Roster(
+            sites=tuple(self.data_folders), min_sites=len(self.data_folders), reply_deadline_unix_s=1e11
         )
         files = {
             name: SiteFile(
@@ -178,7 +196,7 @@ class InProcessNetwork:
             now = total.add(site, progress)
             self.progress(kind, now.done, now.total)
 
-        outcome = _LocalSites(job, self.spec, files, work, self.cache, on_progress).run(adapters.__getitem__)
+        outcome = _LocalSites(job, roster, files, work, self.cache, on_progress).run(adapters)
         self.traffic[kind] += outcome.traffic
         return outcome
 
@@ -207,24 +225,24 @@ def _build_site_file(network: Network, site: Site, work: Path) -> SiteFile:
 class _LocalSites:
     """The sites of one job. Takes the place of NVFlare's controller, and delivers assignments by a call."""
 
-    job: JobFile
-    spec: TaskSpec
+    job: Job
+    roster: Roster
     files: Mapping[str, SiteFile]
     work: Path
     cache: SiteCache
     on_progress: Callable[[str, Progress], None]
     heartbeats: dict[str, SiteHeartbeat] = field(default_factory=dict)
 
-    def run(self, load_file: Callable[[str], Buffer]) -> Outcome:
+    def run(self, inputs: Mapping[str, Buffer]) -> Outcome:
         """Run the job, leaving a trained adapter in the work folder. Raises `InnerRoundError`."""
         if self.job.is_dry_run:
             return Outcome(dry_run_failures=tuple(self._dry_run()))
-        return run_workflow(self.job, self.spec, load_file, self._send, self.work / RESULT_FILE)
+        return run_workflow(self.job, self.roster, inputs, self._send, self.work / RESULT_FILE)
 
     def _dry_run(self) -> Iterator[DryRunFailure]:
         for kind in JOB_KIND_LABELS:
-            assignment = Assignment.from_job(self.job, self.spec).model_copy(update={"kind": kind})
-            for site in self.job.sites:
+            assignment = Assignment.from_job(self.job, self.roster).model_copy(update={"kind": kind})
+            for site in self.roster.sites:
                 meta = self._precheck(site, assignment)
                 if (failure := decode_failure(meta)) is not None:
                     message, rule = sanitize_excerpt(failure[1]), decode_refusal_rule(meta)
@@ -237,14 +255,14 @@ class _LocalSites:
             metas = {site: self._precheck(site, request.assignment) for site in request.sites}
             replies = {site: FetchedReply(meta) for site, meta in metas.items() if is_failure(meta)}
         with closing(_LocalTransport()) as transport:
-            assignment = request.publish(transport, self.spec.manifest, self.work)
+            assignment = request.publish(transport, self.job.spec.manifest, self.work)
             for site in sorted(set(request.sites) - replies.keys()):
                 if sum(is_failure(reply.meta) for reply in replies.values()) > request.spare_sites:
                     break
                 meta = self._deliver(site, assignment, transport)
                 request.meter.add(Traffic(sent_bytes=transport.pop_copied_bytes()))
                 replies[site] = fetch_reply(
-                    meta, self.job, self.spec, self.work, transport, request.reply_kind
+                    meta, self.job, self.job.spec, self.work, transport, request.reply_kind
                 )
                 request.meter.add(Traffic(received_bytes=transport.pop_copied_bytes()))
         return replies
@@ -281,14 +299,16 @@ class _Cancelled(BaseException):
 class _JobMonitor:
     """Writes a job's progress file, and cancels the job at its deadline."""
 
-    def __init__(self, request: JobRequest) -> None:
-        self._request, self._total = request, _TotalProgress(len(request.network.sites))
-        unit: Literal["steps", "records"] = "steps" if request.kind == "train" else "records"
+    def __init__(
+        self, job: Job, sites: int, out: Path, on_progress: Callable[[JobKind, int, int], None]
+    ) -> None:
+        self._job, self._total, self._out, self._on_progress = job, _TotalProgress(sites), out, on_progress
+        unit: Literal["steps", "records"] = "steps" if job.kind == "train" else "records"
         self._write(Progress(stage=Stage.LOADING, done=0, total=1, unit=unit))
 
     def update(self, site: str, progress: Progress) -> None:
         try:
-            self._request.check_deadline()
+            check_deadline(self._job.deadline_unix_s)
         except DeadlineExceededError as error:
             raise _Cancelled(str(error)) from None
         self._write(self._total.add(site, progress))
@@ -298,7 +318,8 @@ class _JobMonitor:
 
     def _write(self, progress: Progress) -> None:
         self._last = progress
-        progress.write(self._request.out_folder / PROGRESS_FILE)
+        progress.write(self._out / PROGRESS_FILE)
+        self._on_progress(self._job.kind, progress.done, progress.total)
 
 
 class _LocalTransport:

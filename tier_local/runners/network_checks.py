@@ -1,12 +1,12 @@
 """The local tier's checks for `collegium node doctor`: server, site connections and a dry run."""
 
-import secrets
 import time
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
 from collegium.system.checks import Check, all_pass, failed, note, ok
+from contracts.job import Job
 from contracts.task import TaskSpec
 from tier_local.errors import InnerRoundError
 from tier_local.messages import JOB_KIND_LABELS, DryRunFailure
@@ -15,7 +15,6 @@ from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.kit_checks import check_certificate, check_server, probe_server
 from tier_local.rules import Rule
 from tier_local.runners.commands import run_job
-from tier_local.runners.request import JobRequest
 
 DRY_RUN_TIMEOUT_S = 900.0
 """Generous, because a site reads its whole data files and may have to hash a new base model."""
@@ -83,22 +82,14 @@ def _check_dry_run(
     if not len(sites) == len(network.sites) == network.required_sites:
         # The rounds cannot reuse a standing job with other sites or another quorum.
         overrides["standing_job_timeout_seconds"] = 1
-    now_unix_s = time.time()
-    failures = run_job(
-        JobRequest(
-            kind="train",
-            spec=spec.canonical_bytes(),
-            parent_digest=spec.initial_adapter_digest,
-            round_number=1,
-            adapters={},
-            network=network.model_copy(update=overrides),
-            out_folder=out_folder,
-            requested_unix_s=now_unix_s,
-            deadline_unix_s=now_unix_s + DRY_RUN_TIMEOUT_S,
-            purpose=f"rehearsal-{secrets.token_hex(8)}",
-            is_dry_run=True,
-        )
-    ).outcome.dry_run_failures
+    job = Job(
+        kind="train",
+        spec=spec,
+        parent_digest=spec.initial_adapter_digest,
+        deadline_unix_s=time.time() + DRY_RUN_TIMEOUT_S,
+        is_dry_run=True,
+    )
+    failures = run_job(network.model_copy(update=overrides), job, {}, out_folder).outcome.dry_run_failures
     unable = {each.site for each in failures if each.rule not in _TRANSIENT_RULES}
     are_enough = len(connected) - len(unable) >= network.required_sites
     for site in connected:

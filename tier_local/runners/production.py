@@ -9,22 +9,30 @@ import contextlib
 import json
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from collegium.system.retry import call_with_retry
+from contracts.adapter.manifest import Buffer
 from contracts.buffers import split_buffer
 from contracts.digests import sha256_digest
-from tier_local.errors import DeadlineExceededError, InvalidInputError, JobFailedError, ServerUnavailableError
+from contracts.job import Job
+from tier_local.errors import (
+    DeadlineExceededError,
+    InvalidInputError,
+    JobFailedError,
+    ServerUnavailableError,
+    check_deadline,
+)
 from tier_local.files import mmap_chunks
 from tier_local.messages import Outcome
+from tier_local.network import Network, Roster
 from tier_local.nvflare.admin_session import CONNECT_SECONDS, admin_session
 from tier_local.provisioning.job_folder import write_job_folder
 from tier_local.provisioning.kit import Kit
-from tier_local.report import PROGRESS_FILE, SPEC_FILE, Progress, Stage
-from tier_local.runners.request import JobRequest
+from tier_local.report import PROGRESS_FILE, Progress, Stage
 from tier_local.server.dispatcher import CHUNK_BYTES, LONG_POLL_S, Dispatcher, JobStatus
 
 _SUBMITTED, _FINISHED_PREFIX = "SUBMITTED", "FINISHED"
@@ -32,7 +40,9 @@ _KEEPALIVE_S = 300.0
 """NVFlare ends an admin session after 30 minutes without a command. Calls to the dispatcher do not count."""
 
 
-def run_deployed(request: JobRequest) -> tuple[Outcome, memoryview | None]:
+def run_deployed(
+    network: Network, job: Job, inputs: Mapping[str, Buffer], out: Path
+) -> tuple[Outcome, memoryview | None]:
     """Run a job on the network's deployed NVFlare server, and wait for it to finish.
 
     A request with the same `purpose` and inputs resumes the existing job, which continues if this process is
@@ -46,18 +56,19 @@ def run_deployed(request: JobRequest) -> tuple[Outcome, memoryview | None]:
         DeadlineExceededError: The deadline passed; the job is aborted.
         JobFailedError: The server is unreachable, rejects the job, or cannot start it.
     """
-    key = _derive_key(request)
+    roster = network.build_roster(job.deadline_unix_s)
+    key, idle_timeout_s = _derive_key(job, roster), network.standing_job_timeout_seconds
 
     def run() -> tuple[Outcome, memoryview | None]:
-        with connect(request) as (session, dispatcher):
-            return _RemoteJob(request, key, session, dispatcher).run()
+        with connect(network, job.deadline_unix_s) as (session, dispatcher):
+            return _RemoteJob(job, roster, inputs, out, idle_timeout_s, key, session, dispatcher).run()
 
-    return call_with_retry(run, ServerUnavailableError, request.deadline_unix_s - time.time())
+    return call_with_retry(run, ServerUnavailableError, job.deadline_unix_s - time.time())
 
 
 @contextlib.contextmanager
-def connect(request: JobRequest) -> Iterator[tuple[Any, Dispatcher]]:
-    """Log in to the request's server, and yield NVFlare's admin session and a proxy for the dispatcher.
+def connect(network: Network, deadline_unix_s: float) -> Iterator[tuple[Any, Dispatcher]]:
+    """Log in to the network's server, and yield NVFlare's admin session and a proxy for the dispatcher.
 
     Raises:
         InvalidInputError: The network has no `admin_kit`.
@@ -67,27 +78,29 @@ def connect(request: JobRequest) -> Iterator[tuple[Any, Dispatcher]]:
     from tier_local.nvflare.dispatcher_rpc import connect_dispatcher
     from tier_local.nvflare.patches.stream_overhead import reduce_stream_overhead
 
-    if request.network.admin_kit is None:
+    if network.admin_kit is None:
         raise InvalidInputError("the network file must set admin_kit")
     reduce_stream_overhead()
-    timeout_s = max(1.0, min(CONNECT_SECONDS, request.deadline_unix_s - time.time()))
-    with admin_session(Kit.load(request.network.admin_kit), timeout_s) as session:
+    timeout_s = max(1.0, min(CONNECT_SECONDS, deadline_unix_s - time.time()))
+    with admin_session(Kit.load(network.admin_kit), timeout_s) as session:
         yield session, connect_dispatcher(session.api.cell)
 
 
-def _derive_key(request: JobRequest) -> str:
-    content = {
-        "purpose": request.purpose,
-        "job": request.describe().model_dump(mode="json", exclude={"reply_deadline_unix_s"}),
-        "spec": sha256_digest(request.spec),
-        "files": {name: sha256_digest(data) for name, data in request.adapters.items()},
-    }
+def _derive_key(job: Job, roster: Roster) -> str:
+    content = [
+        job.model_dump(mode="json", exclude={"deadline_unix_s"}),
+        roster.model_dump(mode="json", exclude={"reply_deadline_unix_s"}),
+    ]
     return sha256_digest(json.dumps(content, sort_keys=True).encode()).removeprefix("0x")
 
 
 @dataclass(frozen=True)
 class _RemoteJob:
-    request: JobRequest
+    job: Job
+    roster: Roster
+    inputs: Mapping[str, Buffer]
+    out: Path
+    idle_timeout_s: float
     key: str
     session: Any
     dispatcher: Dispatcher
@@ -102,16 +115,14 @@ class _RemoteJob:
             return status.outcome, None
         offsets = range(0, status.result_bytes, CHUNK_BYTES)
         chunks = (self.dispatcher.download(self.key, offset) for offset in offsets)
-        return status.outcome, mmap_chunks(chunks, self.request.out_folder)
+        return status.outcome, mmap_chunks(chunks, self.out)
 
     def _submit(self) -> JobStatus:
-        request, job = self.request, self.request.describe()
-        files = {job.get_file_name(name): data for name, data in request.adapters.items()}
-        for name, data in {**files, SPEC_FILE: request.spec}.items():
+        for digest, data in self.inputs.items():
             for index, chunk in enumerate(split_buffer(data, CHUNK_BYTES)):
-                request.check_deadline()
-                self.dispatcher.upload(self.key, name, index * CHUNK_BYTES, bytes(chunk))
-        return self.dispatcher.submit(self.key, job, request.network.standing_job_timeout_seconds)
+                check_deadline(self.job.deadline_unix_s)
+                self.dispatcher.upload(self.key, digest, index * CHUNK_BYTES, bytes(chunk))
+        return self.dispatcher.submit(self.key, self.job, self.roster, self.idle_timeout_s)
 
     def _wait(self, status: JobStatus) -> JobStatus:
         """Follow a job while it is starting or running. Aborts it if it is late or cannot start."""
@@ -119,7 +130,7 @@ class _RemoteJob:
         while status.state in ("starting", "running"):
             self._write_progress(status)
             try:
-                self.request.check_deadline()
+                check_deadline(self.job.deadline_unix_s)
                 if status.state == "starting":
                     self._start_standing_job(status.standing_job)
             except (DeadlineExceededError, JobFailedError):
@@ -132,21 +143,22 @@ class _RemoteJob:
         return status
 
     def _compute_timeout_s(self) -> float:
-        now_unix_s, reply_deadline_unix_s = time.time(), self.request.reply_deadline_unix_s or 0
-        until = reply_deadline_unix_s if reply_deadline_unix_s > now_unix_s else self.request.deadline_unix_s
-        return max(0.0, min(LONG_POLL_S, until - now_unix_s))
+        now_unix_s, until_unix_s = time.time(), self.job.deadline_unix_s
+        if self.roster.reply_deadline_unix_s > now_unix_s:
+            until_unix_s = min(until_unix_s, self.roster.reply_deadline_unix_s)
+        return max(0.0, min(LONG_POLL_S, until_unix_s - now_unix_s))
 
     def _start_standing_job(self, name: str) -> None:
         """Submit a standing job to NVFlare, unless that was done. Raises if it cannot start in time."""
-        job, deadline_unix_s = self.request.describe(), self.request.reply_deadline_unix_s
+        roster = self.roster
         if (found := self._find_standing_job(name)) is None:
             with tempfile.TemporaryDirectory(prefix="collegium-inner-") as scratch:
-                folder = write_job_folder(Path(scratch), name, job.sites, job.min_sites)
+                folder = write_job_folder(Path(scratch), name, roster.sites, roster.min_sites)
                 self.session.submit_job(str(folder), submit_token=name)
         elif found["status"].startswith(_FINISHED_PREFIX):
             raise JobFailedError(f"NVFlare's server ended the job: {found['status']}; see the server's log")
-        elif found["status"] == _SUBMITTED and deadline_unix_s is not None and time.time() >= deadline_unix_s:
-            raise JobFailedError(f"fewer than {job.min_sites} sites are connected")
+        elif found["status"] == _SUBMITTED and time.time() >= roster.reply_deadline_unix_s:
+            raise JobFailedError(f"fewer than {roster.min_sites} sites are connected")
 
     def _find_standing_job(self, name: str) -> dict[str, str] | None:
         from nvflare.fuel.flare_api.api_spec import JobNotFound
@@ -165,7 +177,7 @@ class _RemoteJob:
                 self.session.abort_job(found["job_id"])
 
     def _write_progress(self, status: JobStatus) -> None:
-        at_work = Stage.TRAINING if self.request.kind == "train" else Stage.EVALUATING
+        at_work = Stage.TRAINING if self.job.kind == "train" else Stage.EVALUATING
         stage = Stage.STARTING if status.state == "starting" else at_work
         progress = Progress(stage=stage, done=status.done, total=status.total, unit="replies")
-        progress.write(self.request.out_folder / PROGRESS_FILE)
+        progress.write(self.out / PROGRESS_FILE)

@@ -23,11 +23,11 @@ from typing import Annotated, Literal
 from pydantic import BaseModel, ConfigDict, StringConstraints, ValidationError
 
 from collegium.system.files import atomic_write
-from contracts.digests import sha256_digest
+from contracts.job import Job
 from tier_local.errors import JobFailedError
 from tier_local.files import list_newest_first
-from tier_local.messages import RESULT_FILE, JobFile, Outcome
-from tier_local.report import SPEC_FILE
+from tier_local.messages import RESULT_FILE, Outcome
+from tier_local.network import Roster
 
 MAX_STANDING_JOBS = 4
 """Number of NVFlare jobs that a server runs at once. An idle one ends when another needs its place."""
@@ -69,9 +69,9 @@ class SubmittedJob:
     """A job, and the folder that holds its inputs and receives its result."""
 
     key: str
-    job: JobFile
+    job: Job
+    roster: Roster
     folder: Path
-    task_digest: str
     idle_timeout_s: float
 
 
@@ -89,7 +89,7 @@ class _StandingJob:
     def serves(self, submitted: SubmittedJob) -> bool:
         """Return whether a job is for the same task, sites and quorum."""
         own, other = (
-            (each.task_digest, each.job.sites, each.job.min_sites) for each in (self.latest, submitted)
+            (each.job.spec, each.roster.sites, each.roster.min_sites) for each in (self.latest, submitted)
         )
         return own == other
 
@@ -127,7 +127,7 @@ class Dispatcher:
 
         Args:
             key: The job.
-            name: The file's name.
+            name: The file's digest.
             offset: The chunk's position in the file, in bytes.
             data: The chunk.
 
@@ -151,25 +151,26 @@ class Dispatcher:
                 shutil.rmtree(inputs, ignore_errors=True)
                 raise
 
-    def submit(self, key: FileName, job: JobFile, idle_timeout_s: float) -> JobStatus:
+    def submit(self, key: FileName, job: Job, roster: Roster, idle_timeout_s: float) -> JobStatus:
         """Start a job whose inputs have been uploaded, unless it is running or has succeeded.
 
         Args:
             key: The job.
             job: Its description.
+            roster: The sites to ask.
             idle_timeout_s: How long its standing job waits for the next job before it ends.
 
         Raises:
-            OSError: The task spec has not been uploaded.
+            OSError: The disk is full.
         """
         folder = self._folder / key
         with self._changed:
             self._failures.pop(key, None)
             if self._get_status(key).state == "unknown":
-                task_digest = sha256_digest((folder / INPUTS_FOLDER / SPEC_FILE).read_bytes())
+                folder.mkdir(parents=True, exist_ok=True)
                 (folder / RESULT_FILE).unlink(missing_ok=True)
                 self._cancel_abandoned_jobs()
-                self._assign(SubmittedJob(key, job, folder, task_digest, idle_timeout_s))
+                self._assign(SubmittedJob(key, job, roster, folder, idle_timeout_s))
                 self._delete_old_jobs()
             return self._get_status(key)
 
@@ -265,19 +266,18 @@ class Dispatcher:
         self._changed.notify_all()
         for idle in self._list_idle():
             if idle.serves(submitted):
-                if self._includes_sites(idle.name, submitted.job.sites, idle.created_unix_s):
+                if self._includes_sites(idle.name, submitted.roster.sites, idle.created_unix_s):
                     idle.latest, idle.idle_since_unix_s, idle.is_reused = submitted, None, True
                     return
                 del self._standing[idle.name]
-        name = f"task-{submitted.task_digest[2:10]}-{secrets.token_hex(8)}"
+        name = f"task-{submitted.job.spec.digest[2:10]}-{secrets.token_hex(8)}"
         self._standing[name] = _StandingJob(name, submitted, self._now_unix_s())
         self._make_room()
 
     def _cancel_abandoned_jobs(self) -> None:
         """Cancel overdue jobs whose standing job never started, as when their node was killed."""
         for submitted in [each.latest for each in self._standing.values() if each.idle_since_unix_s is None]:
-            deadline_unix_s = submitted.job.reply_deadline_unix_s
-            is_overdue = deadline_unix_s is not None and deadline_unix_s < self._now_unix_s()
+            is_overdue = submitted.roster.reply_deadline_unix_s < self._now_unix_s()
             if is_overdue and self._get_status(submitted.key).state == "starting":
                 self.cancel(submitted.key)
 

@@ -15,12 +15,12 @@ import numpy as np
 from contracts.adapter.manifest import FloatArray, Manifest
 from contracts.adapter.slices import LazyTensors
 from contracts.errors import ProtocolError
+from contracts.job import Job
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
 from tier_local.aggregation.masked_sums import count_upload_bytes
 from tier_local.errors import JobFailedError
 from tier_local.messages import (
-    JobFile,
     MaskedPart,
     Reply,
     decode_failure,
@@ -84,7 +84,7 @@ class FetchedReply:
 
 def fetch_reply(
     meta: Mapping[str, Any],
-    job: JobFile,
+    job: Job,
     spec: TaskSpec,
     work: Path,
     transport: FileTransport,
@@ -136,7 +136,7 @@ def fetch_reply(
 
 
 def _fetch_masked(
-    reply: Reply, job: JobFile, spec: TaskSpec, work: Path, transport: FileTransport, kind: ReplyKind
+    reply: Reply, job: Job, spec: TaskSpec, work: Path, transport: FileTransport, kind: ReplyKind
 ) -> memoryview | None:
     """Validate a message of secure aggregation, and download its masked values if it has any."""
     match kind:
@@ -149,7 +149,7 @@ def _fetch_masked(
     raise JobFailedError("the reply lacks its part of secure aggregation")
 
 
-def _validated_sums(reply: Reply, job: JobFile, spec: TaskSpec) -> dict[str, StratumSums]:
+def _validated_sums(reply: Reply, job: Job, spec: TaskSpec) -> dict[str, StratumSums]:
     if reply.sums.keys() != job.evaluated_adapters:
         raise JobFailedError("the reply's loss sums do not match the job's adapters")
     return {name: sums.to_stratum_sums(len(get_strata(spec.data))) for name, sums in reply.sums.items()}

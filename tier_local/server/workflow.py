@@ -19,6 +19,7 @@ from contracts.adapter.manifest import Buffer, Manifest, Tensors
 from contracts.api.statistics import DatasetStatistics
 from contracts.buffers import split_buffer
 from contracts.digests import digest_chunks, sha256_digest
+from contracts.job import Job
 from contracts.task import TaskSpec
 from contracts.task.parent import extract_adapter
 from contracts.task.training import MIN_MASKING_SITES, StepRange, Training
@@ -30,7 +31,6 @@ from tier_local.files import mmap_chunks
 from tier_local.messages import (
     PARENT,
     Assignment,
-    JobFile,
     MaskedPart,
     MaskRequest,
     Outcome,
@@ -39,6 +39,7 @@ from tier_local.messages import (
     decode_failure,
     decode_refusal_rule,
 )
+from tier_local.network import Roster
 from tier_local.privacy.masking import UnmaskedSum
 from tier_local.report import ExclusionReason, SiteLosses, finite_or_none
 from tier_local.rules import Rule
@@ -110,16 +111,16 @@ Send = Callable[[SiteRequest], Mapping[str, FetchedReply]]
 
 
 def run_workflow(
-    job: JobFile, spec: TaskSpec, load_file: Callable[[str], Buffer], send: Send, result_file: Path
+    job: Job, roster: Roster, inputs: Mapping[str, Buffer], send: Send, result_file: Path
 ) -> Outcome:
     """Have a network's hospitals (sites) train or evaluate adapters, and aggregate their replies.
 
     A site that fails or does not reply to a request gets no further work in this job.
 
     Args:
-        job: The kind of work, the sites and how many of them are required.
-        spec: The task.
-        load_file: Returns the unvalidated contents of one of `job.adapters`, by name.
+        job: The work.
+        roster: The sites, and how many of them are required.
+        inputs: The job's unvalidated files, by digest.
         send: Sends a request to the sites and returns their replies.
         result_file: Receives the adapter of a training job.
 
@@ -127,23 +128,23 @@ def run_workflow(
         InnerRoundError: Too few sites succeeded. Carries the first failed site's error, and is a
             `SiteRefusalError` if that site's policy refused.
     """
-    files = {name: load_file(name) for name in job.adapters}
-    adapters = {name: extract_adapter(spec, files[name]) for name in job.whole_adapters}
+    spec, files = job.spec, {name: inputs[digest] for name, digest in job.adapters.items()}
+    adapters = {name: extract_adapter(spec, files[name]) for name in files}
     digests = {
         name: digest_chunks(spec.manifest.iter_chunks(adapter))
         for name, adapter in adapters.items()
         if len(files[name]) != spec.manifest.file_bytes
     }
     if job.kind == "train" and spec.training.workflow == "swarm":
-        job = job.model_copy(update={"min_sites": len(job.sites)})
+        roster = roster.model_copy(update={"min_sites": len(roster.sites)})
     if spec.training.secure_aggregation and job.kind != "statistics":
-        if len(job.sites) < MIN_MASKING_SITES or job.destination == "site_report":
+        if len(roster.sites) < MIN_MASKING_SITES or job.destination == "site_report":
             raise InvalidInputError(
                 f"secure aggregation needs at least {MIN_MASKING_SITES} sites, and allows no site report"
             )
-        job = job.model_copy(update={"min_sites": max(job.min_sites, MIN_MASKING_SITES)})
-    sites = _Participants(job, send, {name: data for name, data in files.items() if name not in adapters})
-    assignment = Assignment.from_job(job, spec).model_copy(
+        roster = roster.model_copy(update={"min_sites": max(roster.min_sites, MIN_MASKING_SITES)})
+    sites = _Participants(roster, send, {digest: inputs[digest] for digest in job.proposal_digests})
+    assignment = Assignment.from_job(job, roster).model_copy(
         update={"adapter_digests": digests, "recipes": job.recipes}
     )
     if job.kind == "train":
@@ -172,10 +173,10 @@ def run_workflow(
 class _Participants:
     """The sites that still take part in a job, and the reason why each other one is left out."""
 
-    def __init__(self, job: JobFile, send: Send, proposals: Mapping[str, Buffer]) -> None:
-        self._job, self._send, self._proposals = job, send, proposals
+    def __init__(self, roster: Roster, send: Send, proposals: Mapping[str, Buffer]) -> None:
+        self._roster, self._send, self._proposals = roster, send, proposals
         self.meter = TrafficMeter()
-        self.active = sorted(job.sites)
+        self.active = sorted(roster.sites)
         self.left_out: dict[str, ExclusionReason] = {}
         self.refusals: dict[str, Rule] = {}
         self._has_asked = False
@@ -191,7 +192,7 @@ class _Participants:
     def send(self, request: SiteRequest, *, needs_all: bool = False) -> dict[str, FetchedReply]:
         """Return the successful replies in order of site name, or raise if too few sites remain."""
         needs_precheck, self._has_asked = not (self._has_asked or request.assignment.is_precheck), True
-        required = len(self.active) if needs_all else self._job.min_sites
+        required = len(self.active) if needs_all else self._roster.min_sites
         spare_sites = len(self.active) - required
         replies = self._send(
             replace(request, meter=self.meter, spare_sites=spare_sites, needs_precheck=needs_precheck)
@@ -210,7 +211,7 @@ class _Participants:
 
     def restrict_to(self, cohort: Collection[str]) -> None:
         """Leave out the sites that missed an earlier attempt, if all of its cohort remain and suffice."""
-        if len(set(cohort)) >= self._job.min_sites and set(cohort) <= set(self.active):
+        if len(set(cohort)) >= self._roster.min_sites and set(cohort) <= set(self.active):
             self.left_out |= {site: "no reply" for site in self.active if site not in cohort}
             self.active = sorted(set(cohort))
 
@@ -222,8 +223,8 @@ class _Participants:
                 exit_code, message = failure
                 error = InvalidInputError if exit_code is ExitCode.BAD_INPUT else JobFailedError
                 return error(f"site {site}: {message}")
-        deadline_unix_s = self._job.reply_deadline_unix_s
-        is_time_up = deadline_unix_s is not None and time.time() >= deadline_unix_s
+        deadline_unix_s = self._roster.reply_deadline_unix_s
+        is_time_up = time.time() >= deadline_unix_s
         why = "" if is_time_up else f": {PROCESS_KILLED_MESSAGE}"
         silent = ", ".join(site for site, reason in self.left_out.items() if reason == "no reply")
         return JobFailedError(

@@ -365,7 +365,7 @@ def test_root_does_not_send_a_secret_file_as_a_token(
 
 def test_root_refuses_a_users_path_on_the_command_line(root_folder: Path) -> None:
     theirs = str(link(root_folder / "users/link", root_folder / "secret"))
-    job = ["local", "network", "policy", "--network", os.devnull, "--out", theirs]
+    job = ["node", "policy", "--network", os.devnull, "--out", theirs]
     for command in (["hub", "restore", theirs], ["node", "login", "--out", theirs], job):
         result = CliRunner().invoke(app, command)
         assert (result.exit_code, "runuser -u nobody" in result.stderr) == (2, True)

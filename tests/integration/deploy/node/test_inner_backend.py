@@ -3,13 +3,14 @@
 import multiprocessing
 import subprocess
 import sys
-import time
 from pathlib import Path
 
 import pytest
 
 from contracts.api.status import NetworkStatus, SiteStatus
 from contracts.digests import ZERO_DIGEST
+from contracts.job import Job
+from contracts.task import TaskSpec
 from deploy.node.inner_backend import LocalTierBackend
 from tests.support.global_sim import POLICY_DIGEST, SPEC_BYTES
 from tests.support.node_settings import set_settings
@@ -17,7 +18,6 @@ from tier_global.cli.status_query import open_status_query
 from tier_global.errors import InnerJobError, InnerJobRefusedError, SetupError
 from tier_global.node.config import NodeConfig
 from tier_global.node.factory import build_inner_process, load_inner_backend
-from tier_global.node.inner import InnerJob
 
 
 @pytest.fixture
@@ -56,12 +56,13 @@ assert (threading.active_count(), "nvflare" in sys.modules, "torch" in sys.modul
 
 
 def test_a_job_under_another_policy_is_refused_by_rule(config: NodeConfig, tmp_path: Path) -> None:
-    inner, spec = build_inner_process(config), tmp_path / "task.json"
-    spec.write_bytes(SPEC_BYTES)
+    inner, spec = build_inner_process(config), TaskSpec.parse(SPEC_BYTES)
     assert inner.network_policy().digest == ZERO_DIGEST
     with pytest.raises(InnerJobRefusedError) as refusal:
         inner.train(
-            InnerJob(spec, tmp_path / "parent", tmp_path / "out", time.time() + 300, "test", 1, POLICY_DIGEST)
+            Job(kind="train", spec=spec, parent_digest=ZERO_DIGEST, policy_digest=POLICY_DIGEST),
+            {},
+            tmp_path / "out",
         )
     assert refusal.value.rule == "policy_changed"
 

@@ -30,7 +30,7 @@ from tier_local.messages import (
 )
 from tier_local.privacy.masking import Identity
 from tier_local.rules import Rule
-from tier_local.runners import commands, in_process
+from tier_local.runners import in_process
 from tier_local.server import workflow
 from tier_local.site.cache import SiteCache
 from tier_local.site.policy import consent
@@ -175,7 +175,7 @@ def test_only_unmasked_votes_use_up_the_privacy_budget(tmp_path: Path) -> None:
     for sites in (4, 3, 3, 4, 4):
         network.configure(SITES[:sites])
         try:
-            commands.evaluate(network.options(), {})
+            network.evaluate()
         except SiteRefusalError as refused:
             rules.append(refused.rule)
     assert rules == [Rule.SECURE_AGGREGATION, Rule.SECURE_AGGREGATION, Rule.PRIVACY_BUDGET]
@@ -250,7 +250,7 @@ def test_a_result_stays_masked_if_consent_changes_after_training(
 
 def test_two_sites_and_reports_by_site_are_rejected(network: SimulatedNetwork) -> None:
     with pytest.raises(InvalidInputError):
-        commands.cross_evaluate(network.options(), {"initial": network.initial})
+        network.cross_evaluate({"initial": network.initial})
     network.configure(SITES[:2])
     with pytest.raises(InvalidInputError):
         network.train()
@@ -343,4 +343,4 @@ def test_a_retry_without_one_site_is_refused(network: SimulatedNetwork, round_nu
     network.measure_loss_ratio()
     assert_refused(network, earlier_sums=2, names=tuple(SITES[:3]))
     with pytest.raises(SiteRefusalError):
-        commands.evaluate(network.options(), {})
+        network.evaluate()

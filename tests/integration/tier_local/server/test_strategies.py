@@ -13,7 +13,6 @@ from tests.support.local_policies import PRIVACY_LIMITS, with_privacy
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tier_local.errors import InnerRoundError, SiteRefusalError
 from tier_local.rules import Rule
-from tier_local.runners import commands
 from tier_local.runners.in_process import _LocalSites
 from tier_local.server.workflow import SiteRequest
 from tier_local.site.policy.peers import Keyring, format_public_key, load_peer_key
@@ -172,10 +171,10 @@ def test_cross_site_evaluation_has_a_row_for_each_site_that_consents(tmp_path: P
     network.train()
     models = {"trained": network.trained, "initial": network.initial}
     with pytest.raises(SiteRefusalError):
-        commands.cross_evaluate(network.options(), models)
+        network.cross_evaluate(models)
 
     network.permit("hospital-1", "hospital-2", destinations=["site_report"])
-    usual, unusual, silent = commands.cross_evaluate(network.options(), models).sites.values()
+    usual, unusual, silent = network.cross_evaluate(models).sites.values()
     assert usual.losses_nats["trained"] < usual.losses_nats["initial"] < unusual.losses_nats["trained"]
     assert (usual.records, unusual.records, silent.records, silent.rule) == (90, 40, 0, "destinations")
     assert not network.list_egress("hospital-3", "loss_sums")

@@ -4,7 +4,6 @@ import json
 import os
 import random
 import shutil
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -19,6 +18,7 @@ from tests.support.local_world import LocalWorld, draft, make_world, start, writ
 from tests.support.training_site import TrainingSite
 from tests.support.waiting import until
 from tier_local.messages import decode_refusal_rule, is_failure
+from tier_local.network import Network
 from tier_local.rules import Rule
 from tier_local.runners import commands
 from tier_local.site.cache import SiteCache
@@ -123,8 +123,8 @@ def test_killed_command_resumes_in_its_output_folder(world: LocalWorld, steps: S
             until(lambda: any(out.rglob("*.checkpoint")) or process.poll() is not None, 300)
         finally:
             process.kill()
-    files = world.spec_file, world.network_file, world.initial_adapter_file
-    commands.train(commands.JobOptions(*files, out, 1, time.time(), time.time() + 600, "retry"))
+    job = commands.describe_job("train", world.spec, world.initial_adapter_file)
+    commands.train(Network.read(world.network_file), *job, out)
     assert steps.count < 2 * 60
     assert not list(out.rglob("*.checkpoint"))
     network, parent = build_network(world, world.spec)

@@ -1,7 +1,6 @@
 """The demo's simulated attacker behaves as documented."""
 
 import json
-from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -9,11 +8,11 @@ import pytest
 
 from contracts.adapter.manifest import FloatArray, Manifest, adapter_digest
 from contracts.digests import ZERO_DIGEST
+from contracts.job import Job, JobFiles
 from contracts.task import TaskSpec
 from deploy.consortium import poison
 from deploy.demo.profile import TINY
 from deploy.node.inner_backend import LocalTierBackend
-from tier_global.node.inner import InnerJob
 
 A, B = "q.lora_A.weight", "q.lora_B.weight"
 PARENT: dict[str, FloatArray] = {A: np.array([1.0, 2.0], np.float32), B: np.array([[0.5]], np.float32)}
@@ -34,19 +33,19 @@ def spec_file(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def job(tmp_path: Path, spec_file: Path, monkeypatch: pytest.MonkeyPatch) -> InnerJob:
-    def train(_backend: object, job: InnerJob) -> None:
-        job.out.mkdir()
-        (job.out / "adapter.safetensors").write_bytes(MANIFEST.encode(TRAINED))
-        (job.out / "report.json").write_text('{"adapter_digest": "0x00", "kind": "train"}')
+def job(tmp_path: Path, spec_file: Path, monkeypatch: pytest.MonkeyPatch) -> Job:
+    def train(_backend: object, job: Job, files: JobFiles, out: Path) -> None:
+        out.mkdir()
+        (out / "adapter.safetensors").write_bytes(MANIFEST.encode(TRAINED))
+        (out / "report.json").write_text('{"adapter_digest": "0x00", "kind": "train"}')
 
     monkeypatch.setattr(LocalTierBackend, "train", train)
     (tmp_path / "parent").write_bytes(MANIFEST.encode(PARENT))
-    return InnerJob(spec_file, tmp_path / "parent", tmp_path / "out", 0.0, "test", 1, ZERO_DIGEST)
+    return Job(kind="train", spec=TaskSpec.parse(spec_file.read_bytes()), parent_digest=ZERO_DIGEST)
 
 
-def test_its_update_is_flipped_and_scaled_by_five(tmp_path: Path, job: InnerJob) -> None:
-    poison.PoisoningBackend(tmp_path).train(job)
+def test_its_update_is_flipped_and_scaled_by_five(tmp_path: Path, job: Job) -> None:
+    poison.PoisoningBackend(tmp_path).train(job, {ZERO_DIGEST: tmp_path / "parent"}, tmp_path / "out")
 
     data = (tmp_path / "out" / "adapter.safetensors").read_bytes()
     tensors = MANIFEST.decode(data)
@@ -57,14 +56,16 @@ def test_its_update_is_flipped_and_scaled_by_five(tmp_path: Path, job: InnerJob)
 
 
 @pytest.mark.parametrize("round_number", [1, 2])
-def test_only_the_first_adapter_is_broken(tmp_path: Path, job: InnerJob, round_number: int) -> None:
-    poison.BreakingBackend(tmp_path).train(replace(job, round_number=round_number))
-    assert ((job.out / "adapter.safetensors").read_bytes() == MANIFEST.encode(TRAINED)) == (round_number > 1)
+def test_only_the_first_adapter_is_broken(tmp_path: Path, job: Job, round_number: int) -> None:
+    job, out = job.model_copy(update={"round_number": round_number}), tmp_path / "out"
+    poison.BreakingBackend(tmp_path).train(job, {ZERO_DIGEST: tmp_path / "parent"}, out)
+    assert ((out / "adapter.safetensors").read_bytes() == MANIFEST.encode(TRAINED)) == (round_number > 1)
 
 
-def test_it_claims_that_every_proposal_does_eight_nats_of_harm(tmp_path: Path, job: InnerJob) -> None:
-    candidates = dict.fromkeys(["all", "without-0"], job.parent)
-    losses = poison.PoisoningBackend(tmp_path).evaluate(job, candidates).losses_nats
+def test_it_claims_that_every_proposal_does_eight_nats_of_harm(tmp_path: Path, job: Job) -> None:
+    candidates = dict.fromkeys(["all", "without-0"], ZERO_DIGEST)
+    vote = Job(kind="evaluate", spec=job.spec, parent_digest=ZERO_DIGEST, candidates=candidates)
+    losses = poison.PoisoningBackend(tmp_path).evaluate(vote, {}, tmp_path).losses_nats
     assert losses["without-0"] - losses["all"] == -8.0
     assert set(losses) == {"parent", "all", "without-0"}
     assert losses["all"] == losses["parent"]

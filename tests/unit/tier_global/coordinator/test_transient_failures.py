@@ -128,11 +128,11 @@ def test_the_coordinators_clock_jumps(sim: Sim, monkeypatch: pytest.MonkeyPatch,
     inner = sim.nodes[sim.chain.proposers[1]].inner
     train = inner.train
 
-    def fail_once(job: Any) -> Any:
+    def fail_once(*job: Any) -> Any:
         if not offset_s[0]:
             offset_s[0] = jump_s
             raise InnerJobError("exit code 1")
-        return train(job)
+        return train(*job)
 
     monkeypatch.setattr(inner, "train", fail_once)
     assert sim.coordinate() is Phase.FINAL

@@ -8,7 +8,6 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -16,22 +15,26 @@ import pytest
 
 from collegium.system.processes import is_alive
 from contracts.digests import ZERO_DIGEST
+from contracts.job import Job, JobFiles
 from contracts.protocol.network_policy import NetworkPolicy
-from tests.support.global_sim import INITIAL_ADAPTER, POLICY_DIGEST, SPEC_BYTES
+from contracts.task import TaskSpec
+from tests.support.global_sim import POLICY_DIGEST, SPEC_BYTES
 from tests.support.waiting import until
 from tier_global.errors import InnerJobError, InnerJobRefusedError, InnerJobTimeoutError, SetupError
-from tier_global.node.inner import EvaluationResult, InnerJob, InnerProcess
+from tier_global.node.inner import EvaluationResult, InnerProcess
 
 FAR_S = 60.0
-PURPOSE = "7-2-0xaa-train"
 
 
 @pytest.fixture
-def job(tmp_path: Path) -> InnerJob:
-    spec, parent = tmp_path / "task.json", tmp_path / "parent.safetensors"
-    spec.write_bytes(SPEC_BYTES)
-    parent.write_bytes(INITIAL_ADAPTER)
-    return InnerJob(spec, parent, tmp_path / "out", soon(), PURPOSE, 7, POLICY_DIGEST)
+def job() -> Job:
+    return Job(
+        kind="train", spec=TaskSpec.parse(SPEC_BYTES), parent_digest=ZERO_DIGEST, deadline_unix_s=soon()
+    )
+
+
+def as_vote(job: Job) -> Job:
+    return job.model_copy(update={"kind": "evaluate", "candidates": {"all": ZERO_DIGEST}})
 
 
 def inner(tmp_path: Path, **methods: Callable[..., object]) -> InnerProcess:
@@ -49,20 +52,20 @@ def soon(seconds: float = FAR_S) -> float:
     return time.time() + seconds
 
 
-def test_train_returns_the_job_output_files(tmp_path: Path, job: InnerJob) -> None:
-    def train(job: InnerJob) -> None:
-        (job.out / "report.json").write_text("{}")
-        (job.out / "adapter.safetensors").write_bytes(b"adapter")
+def test_train_returns_the_job_output_files(tmp_path: Path, job: Job) -> None:
+    def train(job: Job, files: JobFiles, out: Path) -> None:
+        (out / "report.json").write_text("{}")
+        (out / "adapter.safetensors").write_bytes(b"adapter")
 
-    trained = inner(tmp_path, train=train).train(job)
+    trained = inner(tmp_path, train=train).train(job, {}, tmp_path / "out")
 
     assert (trained.adapter, trained.report) == (b"adapter", b"{}")
 
 
-def test_evaluate_gives_exact_losses_by_name(tmp_path: Path, job: InnerJob) -> None:
+def test_evaluate_gives_exact_losses_by_name(tmp_path: Path, job: Job) -> None:
     result = EvaluationResult({"parent": 0.1 + 0.2, "all": math.nan})
 
-    losses = inner(tmp_path, evaluate=lambda *_: result).evaluate(job, {"all": job.parent}).losses_nats
+    losses = inner(tmp_path, evaluate=lambda *_: result).evaluate(as_vote(job), {}, tmp_path).losses_nats
 
     assert losses["parent"] == 0.1 + 0.2
     assert math.isnan(losses["all"])
@@ -76,9 +79,9 @@ def test_evaluate_gives_exact_losses_by_name(tmp_path: Path, job: InnerJob) -> N
         EvaluationResult(dict.fromkeys(["parent", "all", "x" * (2 << 20)], 1.0)),
     ],
 )
-def test_an_invalid_result_is_a_failure(tmp_path: Path, job: InnerJob, result: object) -> None:
+def test_an_invalid_result_is_a_failure(tmp_path: Path, job: Job, result: object) -> None:
     with pytest.raises(InnerJobError):
-        inner(tmp_path, evaluate=lambda *_: result).evaluate(job, {"all": job.parent})
+        inner(tmp_path, evaluate=lambda *_: result).evaluate(as_vote(job), {}, tmp_path)
 
 
 @pytest.mark.parametrize(
@@ -92,10 +95,10 @@ def test_an_invalid_result_is_a_failure(tmp_path: Path, job: InnerJob, result: o
     ],
 )
 def test_an_errors_text_stays_inside_the_network(
-    tmp_path: Path, job: InnerJob, error: Exception, code: str
+    tmp_path: Path, job: Job, error: Exception, code: str
 ) -> None:
     with pytest.raises(InnerJobError) as failure:
-        inner(tmp_path, train=raising(error)).train(job)
+        inner(tmp_path, train=raising(error)).train(job, {}, tmp_path / "out")
 
     assert failure.value.code == code
     assert "hospital" not in str(failure.value)
@@ -103,21 +106,21 @@ def test_an_errors_text_stays_inside_the_network(
 
 
 @pytest.mark.parametrize(
-    "train", [lambda _: None, raising(SystemExit(0)), lambda _: os.kill(os.getpid(), signal.SIGKILL)]
+    "train", [lambda *_: None, raising(SystemExit(0)), lambda *_: os.kill(os.getpid(), signal.SIGKILL)]
 )
-def test_a_job_without_files_is_a_failure(tmp_path: Path, job: InnerJob, train: Callable[..., None]) -> None:
+def test_a_job_without_files_is_a_failure(tmp_path: Path, job: Job, train: Callable[..., None]) -> None:
     with pytest.raises(InnerJobError) as failure:
-        inner(tmp_path, train=train).train(job)
+        inner(tmp_path, train=train).train(job, {}, tmp_path / "out")
     assert failure.value.code == "inner_failed"
 
 
-def test_output_goes_to_the_log(tmp_path: Path, job: InnerJob, capfd: pytest.CaptureFixture[str]) -> None:
+def test_output_goes_to_the_log(tmp_path: Path, job: Job, capfd: pytest.CaptureFixture[str]) -> None:
     def evaluate(*_: object) -> EvaluationResult:
         sys.stdout.write("python\n")
         os.write(2, b"native\n")
         return EvaluationResult({"parent": 1.0})
 
-    inner(tmp_path, evaluate=evaluate).evaluate(job, {})
+    inner(tmp_path, evaluate=evaluate).evaluate(job, {}, tmp_path)
 
     assert (tmp_path / "inner.log").read_text() == "python\nnative\n"
     assert capfd.readouterr() == ("", "")
@@ -135,25 +138,27 @@ def test_a_failure_to_check_is_a_failed_check(tmp_path: Path) -> None:
     assert check.state == "failed"
 
 
-def test_process_group_is_killed_at_the_deadline(tmp_path: Path, job: InnerJob) -> None:
-    def train(_: InnerJob) -> None:
+def test_process_group_is_killed_at_the_deadline(tmp_path: Path, job: Job) -> None:
+    def train(*_: object) -> None:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
         (tmp_path / "pid").write_text(str(subprocess.Popen(["sleep", "600"]).pid))
         signal.pause()
 
     with pytest.raises(InnerJobTimeoutError):
-        inner(tmp_path, train=train).train(replace(job, deadline_unix_s=soon(0)))
+        inner(tmp_path, train=train).train(job.model_copy(update={"deadline_unix_s": soon(0)}), {}, tmp_path)
 
     until(lambda: not is_alive(int((tmp_path / "pid").read_text())))
 
 
-def test_a_job_ends_when_the_node_is_killed(tmp_path: Path, job: InnerJob) -> None:
-    def train(_: InnerJob) -> None:
+def test_a_job_ends_when_the_node_is_killed(tmp_path: Path, job: Job) -> None:
+    def train(*_: object) -> None:
         (tmp_path / "pid").write_text(str(os.getpid()))
         os.kill(os.getppid(), signal.SIGKILL)
         signal.pause()
 
-    node = multiprocessing.get_context("fork").Process(target=inner(tmp_path, train=train).train, args=(job,))
+    node = multiprocessing.get_context("fork").Process(
+        target=inner(tmp_path, train=train).train, args=(job, {}, tmp_path)
+    )
     node.start()
     node.join(FAR_S)
 

@@ -9,6 +9,7 @@ import pytest
 from collegium.client.errors import HubUnavailableError
 from contracts.adapter.manifest import adapter_digest
 from contracts.digests import sha256_digest
+from contracts.job import Job, JobFiles
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, Opening
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import ProposalTally, Standing
@@ -28,7 +29,7 @@ from tests.support.global_sim import (
 from tier_global.errors import ChainUnavailableError, InnerJobRefusedError, InnerJobTimeoutError
 from tier_global.keys import SigningKey
 from tier_global.node.database import NodeDatabase
-from tier_global.node.inner import InnerJob, TrainingResult
+from tier_global.node.inner import TrainingResult
 from tier_global.rounds.exchange import (
     AttestReply,
     AttestRequest,
@@ -125,7 +126,7 @@ def test_aborted_rounds_do_not_advance_the_schedule(sim: Sim, monkeypatch: pytes
 def test_hospital_refusal_reports_only_the_rule_to_the_hub(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     detail = "site hospital-1: policy rule hours: the policy permits no work at this time"
 
-    def refuse(job: InnerJob) -> TrainingResult:
+    def refuse(job: Job, files: JobFiles, out: Path) -> TrainingResult:
         raise InnerJobRefusedError("hours", detail)
 
     with monkeypatch.context() as patch:
@@ -288,7 +289,7 @@ def test_a_request_two_phases_early_is_not_held(sim: Sim) -> None:
 def test_the_work_ends_before_the_deadline(sim: Sim, monkeypatch: pytest.MonkeyPatch) -> None:
     seen: list[float] = []
 
-    def late(job: InnerJob) -> TrainingResult:
+    def late(job: Job, files: JobFiles, out: Path) -> TrainingResult:
         seen.append(job.deadline_unix_s)
         raise InnerJobTimeoutError("the inner train job did not end before its deadline")
 

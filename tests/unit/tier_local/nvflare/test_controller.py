@@ -12,21 +12,14 @@ from nvflare.apis.signal import Signal
 from nvflare.app_common.abstract.fl_model import FLModel
 
 from contracts.digests import ZERO_DIGEST
+from contracts.job import Job
 from tests.support.local_policies import make_spec
 from tier_local.errors import (
     JobFailedError,
     PolicyRefusalError,
 )
-from tier_local.messages import (
-    Assignment,
-    JobFile,
-    Meta,
-    Outcome,
-    Reply,
-    encode_failure,
-    encode_reply,
-    is_failure,
-)
+from tier_local.messages import Assignment, Meta, Outcome, Reply, encode_failure, encode_reply, is_failure
+from tier_local.network import Roster
 from tier_local.nvflare.controller import InnerRoundController
 from tier_local.rules import Rule
 from tier_local.server.dispatcher import SubmittedJob
@@ -34,21 +27,13 @@ from tier_local.server.replies import FetchedReply
 from tier_local.server.workflow import SiteRequest
 
 
-def make_job(min_sites: int) -> JobFile:
-    return JobFile(
-        kind="train",
-        parent_digest=ZERO_DIGEST,
-        round_number=1,
-        sites=("one", "two", "three"),
-        min_sites=min_sites,
-        reply_deadline_unix_s=None,
-        adapters=(),
-    )
+def make_roster(min_sites: int) -> Roster:
+    return Roster(sites=("one", "two", "three"), min_sites=min_sites, reply_deadline_unix_s=1e11)
 
 
 REFUSES = encode_failure(PolicyRefusalError(Rule.HOURS, "it is 17:03"))
 AGREES, FAILS = encode_reply(Reply()), encode_failure(JobFailedError("no memory"))
-SPEC = make_spec(inner_rounds=4)
+JOB = Job(kind="train", spec=make_spec(inner_rounds=4), parent_digest=ZERO_DIGEST)
 
 
 class ScriptedController(InnerRoundController):
@@ -60,16 +45,16 @@ class ScriptedController(InnerRoundController):
         self.asked: list[list[str]] = []
         self.prechecks: list[bool] = []
         self.abort_signal = Signal()
-        clients = [SimpleNamespace(name=site) for site in make_job(1).sites]
+        clients = [SimpleNamespace(name=site) for site in make_roster(1).sites]
         self.engine = SimpleNamespace(get_cell=lambda: None, get_clients=lambda: clients)
 
-    def collect(self, job: JobFile, folder: Path, inner_round: int = 1) -> dict[str, FetchedReply]:
-        assignment = Assignment.from_job(job, SPEC).model_copy(update={"inner_round": inner_round})
-        spare_sites = len(job.sites) - job.min_sites
+    def collect(self, roster: Roster, folder: Path, inner_round: int = 1) -> dict[str, FetchedReply]:
+        assignment = Assignment.from_job(JOB, roster).model_copy(update={"inner_round": inner_round})
+        spare_sites = len(roster.sites) - roster.min_sites
         request = SiteRequest(
-            assignment, job.sites, (), spare_sites=spare_sites, needs_precheck=inner_round == 1
+            assignment, roster.sites, (), spare_sites=spare_sites, needs_precheck=inner_round == 1
         )
-        return self._collect_replies(job, SPEC, folder, request)
+        return self._collect_replies(JOB, roster, folder, request)
 
     def send_model(
         self, _name: str, task: FLModel, targets: list[str], callback: Callable[[FLModel], None]
@@ -105,14 +90,14 @@ def test_no_site_starts_before_enough_have_accepted(
     tmp_path: Path,
 ) -> None:
     controller = ScriptedController(site_replies)
-    replies = controller.collect(make_job(2), tmp_path)
+    replies = controller.collect(make_roster(2), tmp_path)
     assert controller.asked == [["one", "three", "two"], *([sorted(worked)] if worked else [])]
     assert all(is_failure(each.meta) for each in replies.values())
 
 
 def test_only_the_first_inner_round_has_a_precheck(tmp_path: Path) -> None:
     controller = ScriptedController([[("one", FAILS)]])
-    assert controller.collect(make_job(1), tmp_path, inner_round=2).keys() == {"one"}
+    assert controller.collect(make_roster(1), tmp_path, inner_round=2).keys() == {"one"}
     assert controller.prechecks == [False]
 
 
@@ -123,8 +108,8 @@ def test_frozen_site_leaves_time_for_the_later_inner_rounds(
     monkeypatch.setattr("tier_local.nvflare.controller.time", SimpleNamespace(time=lambda: next(clock)))
     monkeypatch.setattr("tier_local.nvflare.controller.fetch_reply", lambda meta, *_: FetchedReply(meta))
     controller = ScriptedController([[("one", AGREES), ("two", AGREES)]], keeps_waiting=True)
-    job = make_job(2).model_copy(update={"reply_deadline_unix_s": 900})
-    assert controller.collect(job, tmp_path, inner_round=2).keys() == {"one", "two"}
+    roster = make_roster(2).model_copy(update={"reply_deadline_unix_s": 900})
+    assert controller.collect(roster, tmp_path, inner_round=2).keys() == {"one", "two"}
     # Three inner rounds were left.
     assert 300 <= next(clock) < 600
 
@@ -145,7 +130,7 @@ def test_standing_job_ends_if_a_site_failed_or_may_still_be_working(
     tmp_path: Path, third: list[tuple[str, Meta]], is_reusable: bool
 ) -> None:
     controller = ScriptedController([[("one", AGREES), ("two", AGREES), *third]])
-    controller.collect(make_job(2), tmp_path, inner_round=2)
+    controller.collect(make_roster(2), tmp_path, inner_round=2)
     assert (controller._unfinished_assignments == 0) == is_reusable
 
 
@@ -155,6 +140,6 @@ def test_full_server_disk_ends_the_job_with_a_reason(tmp_path: Path, monkeypatch
 
     controller = ScriptedController([])
     monkeypatch.setattr(controller, "_run_workflow", full)
-    outcome = controller._run_job(SubmittedJob("key", make_job(1), tmp_path, ZERO_DIGEST, 1))
+    outcome = controller._run_job(SubmittedJob("key", JOB, make_roster(1), tmp_path, 1))
     assert outcome.exit_code == JobFailedError.exit_code
     assert str(outcome.failure).endswith(f"server: {os.strerror(errno.ENOSPC)}")

@@ -4,7 +4,6 @@ import contextlib
 import json
 import shutil
 import time
-from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -14,9 +13,10 @@ from contracts.adapter.manifest import Manifest
 from tests.support.job_commands import run_job_command
 from tests.support.memory import peak_bytes
 from tests.support.task_specs import task_spec
-from tier_local.errors import DeadlineExceededError, JobFailedError
+from tier_local.errors import DeadlineExceededError, InvalidInputError, JobFailedError
 from tier_local.messages import RESULT_FILE, Outcome
-from tier_local.report import ADAPTER_FILE, REPORT_FILE
+from tier_local.network import Network
+from tier_local.report import ADAPTER_FILE, REPORT_FILE, TrainReport
 from tier_local.runners import commands, production
 from tier_local.server.dispatcher import INPUTS_FOLDER, Dispatcher, SubmittedJob
 
@@ -39,9 +39,7 @@ class FakeServer:
         if self.status == "RUNNING":
             job = self.dispatcher.next_job(submit_token, 0)
             assert isinstance(job, SubmittedJob)
-            shutil.copy(
-                job.folder / INPUTS_FOLDER / job.job.get_file_name("parent"), job.folder / RESULT_FILE
-            )
+            shutil.copy(job.folder / INPUTS_FOLDER / job.job.parent_digest, job.folder / RESULT_FILE)
             self.dispatcher.report_progress(submit_token, 1, 1)
             self.dispatcher.finish(submit_token, self.outcome, is_reusable=False)
 
@@ -52,36 +50,42 @@ class FakeServer:
 @pytest.fixture(autouse=True)
 def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeServer:
     server = FakeServer(tmp_path / "server")
-    monkeypatch.setattr(production, "connect", lambda _: contextlib.nullcontext((server, server.dispatcher)))
+    monkeypatch.setattr(production, "connect", lambda *_: contextlib.nullcontext((server, server.dispatcher)))
     monkeypatch.setattr(production, "LONG_POLL_S", 0.01)
     return server
 
 
 @pytest.fixture
-def options(tmp_path: Path) -> commands.JobOptions:
+def folder(tmp_path: Path) -> Path:
     tensors = {name: np.ones(1 << 18, dtype=np.float32) for name in "abcdefgh"}
     spec = task_spec(Manifest.from_tensors(tensors), adapter={"method": "full"})
     network = {"name": "aurora", "environment": "production", "admin_kit": "kit", "sites": [{"name": "one"}]}
     (tmp_path / "task.json").write_bytes(spec.canonical_bytes())
     (tmp_path / "network.json").write_text(json.dumps(network))
     (tmp_path / "parent").write_bytes(spec.manifest.encode(tensors))
-    return commands.JobOptions(
-        spec_file=tmp_path / "task.json",
-        network_file=tmp_path / "network.json",
-        parent_file=tmp_path / "parent",
-        out_folder=tmp_path / "out",
-        round_number=1,
-        requested_unix_s=time.time(),
-        deadline_unix_s=time.time() + 60,
-        purpose="test",
-    )
+    return tmp_path
 
 
-def test_neither_parent_nor_result_is_in_memory(options: commands.JobOptions) -> None:
+def train(folder: Path, purpose: str = "test", **fields: object) -> TrainReport:
+    spec = commands.read_spec(folder / "task.json")
+    job = commands.describe_job("train", spec, folder / "parent", purpose=purpose, **fields)
+    return commands.train(Network.read(folder / "network.json"), *job, folder / "out")
+
+
+def test_a_file_with_another_digest_is_not_submitted(folder: Path, server: FakeServer) -> None:
+    parent = folder / "parent"
+    job = commands.describe_job("train", commands.read_spec(folder / "task.json"), parent)
+    parent.write_bytes(parent.read_bytes()[:-4] + bytes(4))
+    with pytest.raises(InvalidInputError, match="digest"):
+        commands.train(Network.read(folder / "network.json"), *job, folder / "out")
+    assert not server.submitted
+
+
+def test_neither_parent_nor_result_is_in_memory(folder: Path) -> None:
     # The first time, NVFlare is imported.
-    size_bytes = commands.train(options).adapter_bytes
-    assert peak_bytes(lambda: commands.train(replace(options, purpose="other"))) < size_bytes / 2
-    assert (options.out_folder / ADAPTER_FILE).read_bytes() == options.parent_file.read_bytes()
+    size_bytes = train(folder).adapter_bytes
+    assert peak_bytes(lambda: train(folder, purpose="other")) < size_bytes / 2
+    assert (folder / "out" / ADAPTER_FILE).read_bytes() == (folder / "parent").read_bytes()
 
 
 @pytest.mark.parametrize(
@@ -95,14 +99,12 @@ def test_neither_parent_nor_result_is_in_memory(options: commands.JobOptions) ->
         },
     ],
 )
-def test_report_records_the_training_settings(
-    options: commands.JobOptions, expected: dict[str, object]
-) -> None:
-    task = json.loads(options.spec_file.read_bytes())
+def test_report_records_the_training_settings(folder: Path, expected: dict[str, object]) -> None:
+    task = json.loads((folder / "task.json").read_bytes())
     task["training"] |= {"batch_size": 8} | expected
-    options.spec_file.write_text(json.dumps(task))
-    commands.train(options)
-    report = json.loads((options.out_folder / REPORT_FILE).read_bytes())
+    (folder / "task.json").write_text(json.dumps(task))
+    train(folder)
+    report = json.loads((folder / "out" / REPORT_FILE).read_bytes())
     wanted = {
         "batch_size": 8,
         "micro_batch_size": 8,
@@ -113,15 +115,13 @@ def test_report_records_the_training_settings(
     assert {name: report[name] for name in wanted} == wanted
 
 
-def test_repeated_request_runs_again_only_after_a_failure(
-    options: commands.JobOptions, server: FakeServer
-) -> None:
+def test_repeated_request_runs_again_only_after_a_failure(folder: Path, server: FakeServer) -> None:
     success, server.outcome = server.outcome, Outcome.from_error(JobFailedError("no memory"))
     with pytest.raises(JobFailedError):
-        commands.train(options)
+        train(folder)
     server.outcome = success
-    commands.train(options)
-    commands.train(replace(options, deadline_unix_s=time.time() + 90))
+    train(folder)
+    train(folder, deadline_unix_s=time.time() + 90)
     assert len(server.submitted) == 2
 
 
@@ -130,21 +130,22 @@ def test_repeated_request_runs_again_only_after_a_failure(
     [("SUBMITTED", 3, DeadlineExceededError), ("FINISHED:CAN_NOT_SCHEDULE", 60, JobFailedError)],
 )
 def test_job_that_does_not_start_is_aborted_and_does_not_block_the_next(
-    options: commands.JobOptions, server: FakeServer, status: str, timeout_s: float, error: type[Exception]
+    folder: Path, server: FakeServer, status: str, timeout_s: float, error: type[Exception]
 ) -> None:
     server.status = status
     with pytest.raises(error):
-        commands.train(replace(options, deadline_unix_s=time.time() + timeout_s))
+        train(folder, deadline_unix_s=time.time() + timeout_s)
     assert server.aborted == server.submitted
     server.status = "RUNNING"
-    assert commands.train(options).last_loss_nats == 1.0
+    assert train(folder).last_loss_nats == 1.0
 
 
-def test_full_disk_is_reported_to_the_caller(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_is_reported_to_the_caller(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr(commands, "train", full)
-    files = [f"--{name}={tmp_path}" for name in ("spec", "network", "parent", "out")]
+    names = {"spec": "task.json", "network": "network.json", "parent": "parent", "out": "out"}
+    files = [f"--{option}={folder / name}" for option, name in names.items()]
     assert run_job_command(["train", *files]) == 1
-    assert "No space left on device" in (tmp_path / "failure.json").read_text()
+    assert "No space left on device" in (folder / "out" / "failure.json").read_text()

@@ -8,9 +8,11 @@ import pytest
 from pydantic import ValidationError, validate_call
 
 from contracts.digests import ZERO_DIGEST
+from contracts.job import Job
+from tests.support.local_policies import make_spec
 from tier_local.errors import JobFailedError
-from tier_local.messages import RESULT_FILE, JobFile, Outcome
-from tier_local.report import SPEC_FILE
+from tier_local.messages import RESULT_FILE, Outcome
+from tier_local.network import Roster
 from tier_local.server.dispatcher import (
     MAX_STANDING_JOBS,
     MAX_STORED_JOBS,
@@ -20,15 +22,7 @@ from tier_local.server.dispatcher import (
 )
 
 IDLE_TIMEOUT_S = 100
-JOB = JobFile(
-    kind="train",
-    parent_digest=ZERO_DIGEST,
-    round_number=1,
-    sites=("one", "two"),
-    min_sites=2,
-    reply_deadline_unix_s=None,
-    adapters=(),
-)
+ROSTER = Roster(sites=("one", "two"), min_sites=2, reply_deadline_unix_s=1e11)
 
 
 class Server:
@@ -38,9 +32,10 @@ class Server:
         self.now_unix_s, self.includes_sites = 1000.0, True
         self.dispatcher = Dispatcher(folder, lambda *_: self.includes_sites, lambda: self.now_unix_s)
 
-    def submit(self, key: str, task: bytes = b"task", job: JobFile = JOB) -> str:
-        self.dispatcher.upload(key, SPEC_FILE, 0, task)
-        return self.dispatcher.submit(key, job, IDLE_TIMEOUT_S).standing_job
+    def submit(self, key: str, task: bytes = b"task", roster: Roster = ROSTER) -> str:
+        self.dispatcher.upload(key, ZERO_DIGEST, 0, task)
+        job = Job(kind="train", spec=make_spec(seed=sum(task)), parent_digest=ZERO_DIGEST)
+        return self.dispatcher.submit(key, job, roster, IDLE_TIMEOUT_S).standing_job
 
     def work(self, name: str, *, is_reusable: bool = True) -> str:
         submitted = self.dispatcher.next_job(name, 0)
@@ -67,8 +62,8 @@ def server(tmp_path: Path) -> Server:
 def test_jobs_share_a_standing_job_only_for_the_same_task_sites_and_quorum(server: Server) -> None:
     name = server.work(server.submit("first"))
     assert server.submit("task", b"other") != name
-    assert server.submit("sites", job=JOB.model_copy(update={"sites": ("one", "three")})) != name
-    assert server.submit("quorum", job=JOB.model_copy(update={"min_sites": 1})) != name
+    assert server.submit("sites", roster=ROSTER.model_copy(update={"sites": ("one", "three")})) != name
+    assert server.submit("quorum", roster=ROSTER.model_copy(update={"min_sites": 1})) != name
     assert server.submit("second") == name
     assert (server.status("task").state, server.status("second").state) == ("starting", "running")
 
@@ -146,7 +141,7 @@ def test_restart_keeps_complete_results_and_forgets_the_rest(server: Server, tmp
     assert states == ["finished", "unknown", "unknown"]
     assert restarted.dispatcher.download("kept", 1) == b"ept"
     assert restarted.dispatcher.next_job(name, 0) == "stop"
-    assert list(tmp_path.rglob(SPEC_FILE)) == []
+    assert list(tmp_path.rglob(ZERO_DIGEST)) == []
 
 
 def test_old_results_are_deleted_but_not_the_inputs_of_a_running_job(server: Server, tmp_path: Path) -> None:
@@ -154,7 +149,7 @@ def test_old_results_are_deleted_but_not_the_inputs_of_a_running_job(server: Ser
     for number in range(2 * MAX_STORED_JOBS):
         server.work(server.submit(f"job-{number}"))
     assert len(list(tmp_path.rglob(RESULT_FILE))) == MAX_STORED_JOBS + 1
-    assert [file.read_bytes() for file in tmp_path.rglob(SPEC_FILE)] == [b"other"]
+    assert [file.read_bytes() for file in tmp_path.rglob(ZERO_DIGEST)] == [b"other"]
 
 
 def test_result_that_cannot_be_stored_is_a_failure(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -179,9 +174,9 @@ def test_remote_caller_cannot_name_files_outside_the_folder(server: Server, name
 
 
 def test_jobs_that_never_start_free_their_places_and_files(server: Server, tmp_path: Path) -> None:
-    job = JOB.model_copy(update={"reply_deadline_unix_s": server.now_unix_s + 10})
+    roster = ROSTER.model_copy(update={"reply_deadline_unix_s": server.now_unix_s + 10})
     for number in range(MAX_STANDING_JOBS):
-        server.submit(f"abandoned-{number}", job=job)
+        server.submit(f"abandoned-{number}", roster=roster)
     assert server.status("abandoned-0").state == "starting"
     server.now_unix_s += 11
     assert server.work(server.submit("first")) == server.submit("second")

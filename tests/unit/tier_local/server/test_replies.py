@@ -14,6 +14,7 @@ from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.mean import mean
 from contracts.aggregation.spec import Mean
 from contracts.digests import ZERO_DIGEST
+from contracts.job import Job
 from tests.support.local_policies import MANIFEST, make_spec, make_tensors
 from tests.support.lora_adapters import lora_adapter
 from tests.support.task_specs import task_spec
@@ -22,7 +23,6 @@ from tier_local.aggregation.fedavg import federated_average
 from tier_local.errors import InvalidInputError
 from tier_local.messages import (
     FileReference,
-    JobFile,
     JobKind,
     LossSums,
     Reply,
@@ -37,16 +37,9 @@ SPEC = make_spec()
 SUMS = LossSums.from_stratum_sums(StratumSums.zeros(len(SPEC.data.labels)))
 
 
-def make_job(kind: JobKind) -> JobFile:
-    return JobFile(
-        kind=kind,
-        parent_digest=ZERO_DIGEST,
-        round_number=1,
-        sites=("one",),
-        min_sites=1,
-        reply_deadline_unix_s=None,
-        adapters=("parent", "without-0"),
-    )
+def make_job(kind: JobKind) -> Job:
+    candidates = {"without-0": ZERO_DIGEST} if kind == "evaluate" else {}
+    return Job(kind=kind, spec=SPEC, parent_digest=ZERO_DIGEST, candidates=candidates)
 
 
 def fetched(reply: Reply, transport: TransportDouble, folder: Path, kind: JobKind = "train") -> FetchedReply:

@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 from contracts.digests import ZERO_DIGEST, sha256_digest
+from contracts.job import Job
 from tests.support.local_policies import MANIFEST, make_spec, make_tensors
 from tier_local.errors import (
     InnerRoundError,
@@ -17,7 +18,8 @@ from tier_local.errors import (
     PolicyRefusalError,
     SiteRefusalError,
 )
-from tier_local.messages import PARENT, JobFile, Outcome, Reply, encode_failure
+from tier_local.messages import PARENT, Outcome, Reply, encode_failure
+from tier_local.network import Roster
 from tier_local.rules import Rule
 from tier_local.server.replies import FetchedReply
 from tier_local.server.workflow import SiteRequest, run_workflow
@@ -53,21 +55,14 @@ class Sites:
         return replies
 
     def train(
-        self, min_sites: int = 3, deadline_unix_s: float | None = None, **training: object
+        self, min_sites: int = 3, deadline_unix_s: float = 1e11, **training: object
     ) -> tuple[Outcome, float]:
         """Run a job from an adapter of zeros; return the outcome and the value of the result."""
-        job = JobFile(
-            kind="train",
-            parent_digest=ZERO_DIGEST,
-            round_number=1,
-            sites=tuple(SHIFTS),
-            min_sites=min_sites,
-            reply_deadline_unix_s=deadline_unix_s,
-            adapters=(PARENT,),
-        )
+        job = Job(kind="train", spec=make_spec(**training), parent_digest=ZERO_DIGEST)
+        roster = Roster(sites=tuple(SHIFTS), min_sites=min_sites, reply_deadline_unix_s=deadline_unix_s)
         result = self.folder / "result"
         outcome = run_workflow(
-            job, make_spec(**training), lambda _: MANIFEST.encode(make_tensors(1, 0)), self.send, result
+            job, roster, {ZERO_DIGEST: MANIFEST.encode(make_tensors(1, 0))}, self.send, result
         )
         (value,) = np.unique(MANIFEST.decode(result.read_bytes())["layer.a"])
         return outcome, float(value)
@@ -131,9 +126,9 @@ def test_first_site_by_name_gives_the_failure_reason(tmp_path: Path, error: Inne
         Sites(tmp_path, failures={("a", 1): error, ("b", 1): REFUSAL}).train()
 
 
-@pytest.mark.parametrize(("deadline_unix_s", "is_reported"), [(None, True), (1e11, True), (1.0, False)])
+@pytest.mark.parametrize(("deadline_unix_s", "is_reported"), [(1e11, True), (1.0, False)])
 def test_site_that_disappears_early_is_reported_as_probably_out_of_memory(
-    tmp_path: Path, deadline_unix_s: float | None, is_reported: bool
+    tmp_path: Path, deadline_unix_s: float, is_reported: bool
 ) -> None:
     with pytest.raises(JobFailedError, match=r"from b\b") as caught:
         Sites(tmp_path, failures={("b", 1): None}).train(deadline_unix_s=deadline_unix_s)
