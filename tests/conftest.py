@@ -13,6 +13,8 @@ import httpx
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests.suites import SUITES, find_suite
+
 if TYPE_CHECKING:
     from tests.support.dashboard_scenario import Scenario
     from tests.support.databases import Databases
@@ -25,6 +27,7 @@ settings.register_profile("collegium", deadline=None, suppress_health_check=[Hea
 settings.load_profile("collegium")
 
 KINDS = ("sqlite", "postgresql")
+_SYSTEM_FIXTURES = ("postgresql", "s3", "namespaces")
 
 # Tests run in parallel on few cores, where torch and BLAS threads would busy-wait for each other.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
@@ -71,29 +74,46 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     """Say how to enable the skipped tests, which `-ra` lists with their reasons."""
     if skipped := terminalreporter.stats.get("skipped"):
         terminalreporter.section(f"{len(skipped)} tests skipped")
-        terminalreporter.write_line("To install their system packages and run them: sudo make test-deps test")
+        terminalreporter.write_line("To install their system packages: sudo make setup SYSTEM=1")
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--suite", choices=list(SUITES), help="run only the tests of this suite")
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Run each database test on one backend, chosen by hash; ``make check-deep`` runs both."""
-    if os.environ.get("COLLEGIUM_DEEP") == "1":
-        return
-    cases = {item.nodeid for item in items}
-    left_out = [item for item in items if _is_repetition(item, cases)]
-    if left_out:
-        config.hook.pytest_deselected(items=left_out)
-        items[:] = [item for item in items if item not in set(left_out)]
+    """Deselect the tests of other suites, and the repetitions on a second database."""
+    cases, is_deep = {item.nodeid for item in items}, os.environ.get("COLLEGIUM_DEEP") == "1"
+    left_out = {
+        item
+        for item in items
+        if config.getoption("suite") not in (None, _assign_suite(item))
+        or (not is_deep and _is_repetition(item, cases))
+    }
+    config.hook.pytest_deselected(items=list(left_out))
+    items[:] = [item for item in items if item not in left_out]
+
+
+def _assign_suite(item: pytest.Item) -> str:
+    markers = {marker.name for marker in item.iter_markers()}
+    # A fixture that is parametrised by backend requests its server only when it runs.
+    parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
+    if any(isinstance(each, str) and each in _SYSTEM_FIXTURES for each in (*item.fixturenames, *parameters)):
+        markers.add("system")
+    if (name := find_suite(item.path.relative_to(Path(__file__).parent), markers)) is None:
+        raise pytest.UsageError(f"{item.nodeid} belongs to no suite: add its folder to tests/suites.py")
+    return name
 
 
 def _is_repetition(item: pytest.Item, cases: Collection[str]) -> bool:
+    """Return whether a database test runs on the other backend instead, which is chosen by hash."""
     kinds = getattr(item, "callspec", None)
     if kinds is not None and "initial" in kinds.params:
         # Fault tests take minutes. Those that exist for one backend only are always kept.
         kind = kinds.params["initial"]
         (other,) = set(KINDS) - {kind}
         is_on_both = item.nodeid.replace(kind, other) in cases
-        may_go = is_on_both and item.get_closest_marker("quick") is None
-        return may_go and _is_other_kind(kind, item.nodeid.replace(kind, ""))
+        return is_on_both and _is_other_kind(kind, item.nodeid.replace(kind, ""))
     if item.get_closest_marker("both_databases") or kinds is None:
         return False
     if "module_databases" in kinds.params:

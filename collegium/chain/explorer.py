@@ -1,4 +1,4 @@
-"""Writes what a block explorer needs to verify the sources of a deployment: ``make explorer-input``.
+"""Writes what a block explorer needs to verify the sources of a deployment.
 
 It needs a checkout with ``contracts/evm/node_modules``: the wheel holds no Solidity sources.
 """

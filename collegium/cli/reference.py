@@ -1,4 +1,4 @@
-"""Generates the CLI reference page from the commands' own help. Run by `make tables`."""
+"""Generates the CLI reference page from the commands' own help. Run by `make generate`."""
 
 import inspect
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ _INTRODUCTION = """\
 # Command line
 
 Every command starts with `collegium` and accepts `--help`. Results go to stdout, and progress and errors to
-stderr. `make tables` generates this page from the code.
+stderr. `make generate` generates this page from the code.
 
 | Exit code | Meaning |
 |---|---|

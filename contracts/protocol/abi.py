@@ -1,4 +1,4 @@
-"""Loading and linking of the compiled contracts in ``evm/artifacts`` (built by ``make artifacts``).
+"""Loading and linking of the compiled contracts in ``evm/artifacts`` (built by ``make generate``).
 
 Deploying and calling contracts needs an RPC connection and is done elsewhere.
 """

@@ -20,7 +20,7 @@ _HEAD = """\
 _PAGE = """\
 # The hub's settings
 
-`make tables` generates this page from `orchestrator/settings.py`.
+`make generate` generates this page from `orchestrator/settings.py`.
 
 The hub has one settings file, `hub.toml`, which [`collegium hub init`](../how-to/deploy-hub.md) writes.
 Commands use the

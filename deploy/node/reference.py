@@ -15,7 +15,7 @@ def render_page() -> str:
     return f"""\
 # The settings of a node and of a hospital
 
-`make tables` generates this page from the code. [`init`](../how-to/deploy-network.md) writes the files.
+`make generate` generates this page from the code. [`init`](../how-to/deploy-network.md) writes the files.
 Relative paths are resolved against the file's folder.
 
 ## node.toml

@@ -1,4 +1,4 @@
-"""`make pictures`: save a screenshot of every showcase page to `docs/pictures`."""
+"""`python -m tests.browser.pictures`: save a screenshot of every showcase page to `docs/pictures`."""
 
 import sys
 import tempfile

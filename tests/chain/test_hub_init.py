@@ -44,7 +44,9 @@ def failures(hub: HubFolder) -> dict[str, str]:
     return found
 
 
+@pytest.mark.system
 def test_init_asks_for_funds_resumes_and_is_idempotent(hub: HubFolder) -> None:
+    require_program("nginx")
     options = [*hub.options(), *COUNCIL]
     output = hub.run_failing(1, *INIT, *options)
     relayer = chain.read_relayer_address(hub.settings)
@@ -70,7 +72,9 @@ class Killed(BaseException):
     """Simulates SIGKILL: no ``except Exception`` catches it."""
 
 
+@pytest.mark.system
 def test_init_resumes_after_a_kill_before_each_file(hub: HubFolder, monkeypatch: pytest.MonkeyPatch) -> None:
+    require_program("nginx")
     hub.give_relayer()
     options, rename, died_at = [*hub.options(), *COUNCIL], os.replace, set()
 
@@ -117,6 +121,7 @@ def test_invalid_init_options_cost_no_gas(hub: HubFolder) -> None:
     assert hub.anvil.rpc("eth_getTransactionCount", relayer, "latest") == "0x0"
 
 
+@pytest.mark.system
 def test_doctor_reports_each_misconfiguration(
     hub: HubFolder, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

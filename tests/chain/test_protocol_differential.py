@@ -1,7 +1,7 @@
 """Differential test: the contracts and the Python reference agree on reverts, events and views.
 
 Plays random sequences of valid and invalid calls with real signatures. A failure names its seed, and
-``play(seed)`` reproduces it. ``make check-deep`` (COLLEGIUM_DEEP=1) plays 2,000 sequences.
+``play(seed)`` reproduces it. ``make test SUITE=all DEEP=1`` (COLLEGIUM_DEEP=1) plays 2,000 sequences.
 """
 
 import os

@@ -3,7 +3,6 @@
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import cache
-from pathlib import Path
 
 import pytest
 
@@ -11,7 +10,6 @@ from tests.faults.consortium import NODES
 from tests.faults.hub import PHASES
 from tests.faults.snapshot import Snapshot, cases, initial_snapshot
 
-TIMEOUT_S = 900
 ON_SQLITE = pytest.mark.parametrize("initial", ["sqlite"], indirect=True)
 
 
@@ -48,18 +46,6 @@ def two_networks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Snapshot]
     """Two networks, and a task that both propose and vote in."""
     with initial_snapshot(tmp_path_factory.mktemp("faults-flower"), None, networks=NODES) as snapshot:
         yield snapshot
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Mark the tests as ``fault``, with a timeout that allows for a busy machine."""
-    for item in items:
-        if item.path.parent != Path(__file__).parent:
-            continue
-        if item.get_closest_marker("timeout") is None:
-            item.add_marker(pytest.mark.timeout(TIMEOUT_S))
-        if item.get_closest_marker("quick") is None:
-            item.add_marker(pytest.mark.fault)
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

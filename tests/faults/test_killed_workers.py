@@ -17,9 +17,6 @@ MAX_RUNS = 3
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize(
-    "initial", [pytest.param("sqlite", marks=pytest.mark.quick), "postgresql"], indirect=True
-)
 def test_worker_killed_at_its_first_commit_after_every_restart(initial: Snapshot) -> None:
     with initial.case("kill -9 in each life, after its first commit") as hub:
         hub.next_kill_point = KillPoint(1, "after")

@@ -1,4 +1,4 @@
-"""Training and the sandbox on a real GPU. Only `make test-gpu` collects these tests."""
+"""Training and the sandbox on a real GPU. Only `make test SUITE=gpu` collects these tests."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Skipping of tests that need a system program. `make test-deps` installs all of them."""
+"""Skipping of tests that need a system program. `make setup SYSTEM=1` installs all of them."""
 
 import os
 import shutil

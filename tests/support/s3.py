@@ -56,7 +56,7 @@ class S3Server:
 @contextmanager
 def running_s3(folder: Path, host: str = "127.0.0.1") -> Iterator[S3Server]:
     """Run a server until the block ends."""
-    assert PROGRAM is not None, "`make s3-server` installs it"
+    assert PROGRAM is not None, "`make setup SYSTEM=1` installs it"
     address = f"{host}:{reserve_port()}"
     server = S3Server(f"http://{address}", folder / "credentials")
     server.credentials_file.write_text(

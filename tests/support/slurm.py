@@ -46,7 +46,7 @@ PartitionName=closed Nodes=ALL State=DOWN
 def unavailable_reason() -> str | None:
     """Return why Slurm cannot run on this machine, or None if it can."""
     if not all(map(shutil.which, ("munged", "slurmctld", "slurmd", "srun"))):
-        return "Slurm is not installed: run `make test-deps`"
+        return "Slurm is not installed: run `make setup SYSTEM=1`"
     return network_hosts.unavailable_reason()
 
 

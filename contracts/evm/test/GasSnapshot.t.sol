@@ -3,7 +3,7 @@ pragma solidity ^0.8.30;
 
 import "./helpers/Base.sol";
 
-/// Checks the round of tests/bench/gas.py against gas.json (rewritten by `make gas-snapshot`) and the gas targets.
+/// Checks the round of tests/bench/gas.py against gas.json (rewritten by `python -m tests.bench.gas`) and the gas targets.
 /// Each call is an isolated transaction: storage is cold, and the base cost and the calldata are counted.
 /// forge-config: default.isolate = true
 contract GasSnapshotTest is Base {

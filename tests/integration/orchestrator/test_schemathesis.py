@@ -74,7 +74,7 @@ KNOWN = {
 }
 """Parameter values that exist in the hub."""
 STATELESS = settings(
-    # Per operation and role; `make check-deep` tries more.
+    # Per operation and role; `make test SUITE=all DEEP=1` tries more.
     max_examples=20 if os.environ.get("COLLEGIUM_DEEP") == "1" else 2,
     deadline=None,
     database=None,

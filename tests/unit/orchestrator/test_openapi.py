@@ -25,7 +25,7 @@ V1 = [
 
 
 def test_committed_document_matches_the_app() -> None:
-    assert build_openapi_schema() == DESCRIPTION, "run `make openapi`"
+    assert build_openapi_schema() == DESCRIPTION, "run `make generate`"
 
 
 def test_operation_ids_are_unique_and_hand_written() -> None:

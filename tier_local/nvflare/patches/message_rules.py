@@ -271,7 +271,7 @@ _INTRODUCTION = """\
 
 This page lists every message that an NVFlare process of a [federation](../explanation/inner-tier.md) can
 handle, and who may send it to whom. Anything not listed is refused.
-`*` stands for all topics of a channel. `make tables`
+`*` stands for all topics of a channel. `make generate`
 generates it from `tier_local/nvflare/patches/message_rules.py`, and `message_filter.py` enforces it.
 
 A site and its job processes accept messages only from their own server and from each other. The sender is

@@ -293,6 +293,7 @@ def test_init_rejects_a_folder_behind_a_users_symlink(root_folder: Path) -> None
     assert (root_folder / "roots").stat().st_uid == 0
 
 
+@pytest.mark.system
 @pytest.mark.skipif(shutil.which("setfacl") is None, reason="needs the package acl")
 def test_user_cannot_expose_root_files_to_the_site(root_folder: Path) -> None:
     records = link(root_folder / "users/records", with_mode(root_folder / "roots", 0o700))

@@ -1,4 +1,4 @@
-"""Real Hugging Face models at pinned commits: GPT-2, and other families in ``make check-deep``."""
+"""Real Hugging Face models at pinned commits: GPT-2, and other families in ``make test SUITE=all DEEP=1``."""
 
 import json
 import os

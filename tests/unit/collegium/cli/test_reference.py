@@ -5,4 +5,4 @@ from tests.support.paths import REPOSITORY
 
 
 def test_the_committed_page_matches_the_commands() -> None:
-    assert (REPOSITORY / "docs/reference/cli.md").read_text() == render_page(), "run `make tables`"
+    assert (REPOSITORY / "docs/reference/cli.md").read_text() == render_page(), "run `make generate`"

@@ -71,10 +71,11 @@ def test_new_file_documents_every_setting_and_its_value(config: Path) -> None:
 
 def test_reference_page_is_current() -> None:
     assert (REPOSITORY / "docs/reference/hub-settings.md").read_text() == render_settings_page(), (
-        "make tables"
+        "make generate"
     )
 
 
+@pytest.mark.system
 def test_systemd_accepts_the_units_and_rates_them_hardened(tmp_path: Path) -> None:
     require_program("systemd-analyze")
     values = initial_settings(DEFAULT_FILE, {"user": "collegium", "state_folder": "/srv/Büro 100%"})

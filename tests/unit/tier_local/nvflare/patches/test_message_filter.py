@@ -324,5 +324,5 @@ def test_every_message_kind_of_the_installed_nvflare_is_listed() -> None:
 
 def test_reference_page_is_current() -> None:
     assert Path("docs/reference/nvflare-messages.md").read_text() == render_markdown(), (
-        "`make tables` writes it again"
+        "`make generate` writes it again"
     )

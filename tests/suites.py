@@ -1,0 +1,136 @@
+"""The named test suites, and the command behind `make test SUITE=…`.
+
+A test belongs to the first suite that claims it. `conftest.py` fails the collection if none does.
+"""
+
+import argparse
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Sequence, Set
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import PurePath
+
+from tests.support.paths import REPOSITORY
+
+
+@dataclass(frozen=True)
+class Suite:
+    """Tests that run together.
+
+    Attributes:
+        paths: Files and folders below `tests`, slowest first.
+        marker: If set, only tests with this marker belong to the suite.
+        excluded_markers: Tests with one of these markers do not.
+        processes: The number of pytest processes.
+        shares_fixtures: Whether a file's tests must stay in one process.
+        prerequisites: Make targets that install what only this suite needs.
+    """
+
+    paths: tuple[str, ...]
+    marker: str | None = None
+    excluded_markers: tuple[str, ...] = ()
+    processes: int = 2
+    shares_fixtures: bool = True
+    prerequisites: tuple[str, ...] = ()
+
+    def claims(self, file: PurePath, markers: Set[str]) -> bool:
+        """Return whether a test with these markers, in this file below `tests`, fits the suite."""
+        return (
+            (self.marker is None or self.marker in markers)
+            and markers.isdisjoint(self.excluded_markers)
+            and f"{file}/".startswith(tuple(f"{path}/" for path in self.paths))
+        )
+
+
+SUITES = {
+    "core": Suite(
+        ("e2e/test_tabular_task.py", "integration", "chain", "property", "unit"),
+        excluded_markers=("slow", "fault", "system"),
+        processes=3,
+    ),
+    "hostile": Suite(("hostile",), processes=1),
+    "privacy": Suite(("e2e/test_private_task.py", "integration/tier_local/privacy")),
+    # Deadlines pass in real time here, so nothing may run beside these.
+    "deadlines": Suite(("e2e/test_misbehaving_networks.py", "faults/test_busy_machine.py"), processes=1),
+    "tier-faults": Suite(("e2e", "integration"), marker="fault"),
+    "hub-faults": Suite(("faults",), processes=3),
+    "hub": Suite(
+        ("integration/orchestrator", "integration/collegium", "integration/deploy/hub", "chain"), processes=3
+    ),
+    "tiers": Suite(("e2e", "integration", "property", "unit")),
+    "dashboard": Suite(("browser",)),
+    "examples": Suite(("examples",), shares_fixtures=False),
+    "bench": Suite(("bench",), shares_fixtures=False),
+    "compatibility": Suite(
+        ("compatibility",), processes=1, prerequisites=("tests/compatibility/hardhat/node_modules/.ready",)
+    ),
+    "network": Suite(("network",), processes=1),
+    "containers": Suite(("deploy/containers",), processes=1, prerequisites=("var/tools/.containers",)),
+    "deploy": Suite(("deploy",), processes=1),
+    "gpu": Suite(("gpu",), processes=1),
+}
+
+ROTATION = (
+    ("tiers",),
+    ("hub", "dashboard"),
+    ("tier-faults", "deadlines"),
+    ("examples", "bench", "compatibility"),
+    ("hub-faults",),
+    ("deploy", "network"),
+    ("containers",),
+)
+"""The suites that `rotation` stands for, from Monday to Sunday (UTC)."""
+
+
+def find_suite(file: PurePath, markers: Set[str]) -> str | None:
+    """Return the name of the suite of a test with these markers, in this file below `tests`."""
+    return next((name for name, suite in SUITES.items() if suite.claims(file, markers)), None)
+
+
+def parse_suites(text: str) -> list[str]:
+    """Expand a comma-separated list of suites, `all` (every suite but `gpu`) and `rotation`."""
+    choices: dict[str, Sequence[str]] = {name: [name] for name in SUITES}
+    choices["all"] = [name for name in SUITES if name != "gpu"]
+    choices["rotation"] = ROTATION[datetime.now(UTC).weekday()]
+    try:
+        return list(dict.fromkeys(name for choice in text.split(",") for name in choices[choice]))
+    except KeyError as error:
+        raise argparse.ArgumentTypeError(f"{error} is not one of: {', '.join(choices)}") from None
+
+
+def run_suite(name: str, pytest_arguments: Sequence[str]) -> bool:
+    """Install a suite's prerequisites, run it, and return whether it passed."""
+    suite = SUITES[name]
+    if suite.prerequisites and subprocess.call(["make", *suite.prerequisites], cwd=REPOSITORY):
+        return False
+    command = [sys.executable, "-m", "pytest", f"--suite={name}", *(f"tests/{path}" for path in suite.paths)]
+    if suite.processes > 1:
+        by_file = ["--dist=loadfile", "--no-loadscope-reorder"]
+        command += [
+            f"--numprocesses={suite.processes}",
+            *(by_file if suite.shares_fixtures else ["--maxschedchunk=1"]),
+        ]
+    # Some tests call make, which must not inherit this run's options and job server.
+    environment = {key: value for key, value in os.environ.items() if key != "MAKEFLAGS"}
+    return subprocess.call([*command, *pytest_arguments], cwd=REPOSITORY, env=environment) == 0
+
+
+def main() -> int:
+    """Run suites one after the other, and print how each ended."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("suites", type=parse_suites, help=parse_suites.__doc__)
+    parser.add_argument("pytest_arguments", nargs=argparse.REMAINDER)
+    options, results = parser.parse_args(), []
+    for name in options.suites:
+        start = time.monotonic()
+        results.append((name, run_suite(name, options.pytest_arguments), time.monotonic() - start))
+    for name, has_passed, duration_s in results:
+        sys.stdout.write(f"{name:14} {'passed' if has_passed else 'FAILED'} in {duration_s / 60:.1f} min\n")
+    return 0 if all(has_passed for _, has_passed, _ in results) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
