@@ -172,7 +172,7 @@ class _ChatLine(_Line):
             raise InvalidRecordError("messages", "a message is empty")
         if len(get_strata(data)) == 1:
             return 0
-        if self.stratum not in strata:
+        if self.stratum is None or self.stratum not in strata:
             raise InvalidRecordError("stratum", "not one of the task's strata")
         return strata[self.stratum]
 
