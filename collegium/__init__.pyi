@@ -13,5 +13,7 @@ from collegium.verify.verdict import Verdict as Verdict
 from contracts.protocol.deployment import Deployment as Deployment
 from contracts.task import TaskSpec as TaskSpec
 from tier_local.errors import InvalidInputError as InvalidInputError
+from tier_local.evaluation.results import Evaluation as Evaluation
+from tier_local.run import Run as Run
 
 __version__: str

@@ -6,7 +6,7 @@ from statistics import NormalDist
 _ALPHA = 0.05
 
 
-def wilson(correct: int, records: int, num_comparisons: int = 1) -> tuple[float, float]:
+def wilson(correct: float, records: float, num_comparisons: int = 1) -> tuple[float, float]:
     """Return the 95% Wilson score interval of `correct / records` (Wilson 1927).
 
     Unlike the normal approximation, it stays valid for small samples and for proportions of 0 or 1.

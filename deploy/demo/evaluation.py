@@ -12,7 +12,7 @@ from contracts.api.rounds import RoundResponse
 from contracts.digests import sha256_digest
 from deploy.consortium.deployed.commands import CommandRunner
 from deploy.consortium.layout import RunLayout
-from tier_local.evaluation.intervals import Interval
+from tier_local.evaluation.results import Interval
 
 TIMEOUT_S = 1_800.0
 TEST_SET_NAME = "test"
@@ -31,7 +31,7 @@ class Evaluation:
     loss_nats: Interval
     accuracy: Interval | None
     samples: tuple[Mapping[str, Any], ...]
-    """Prompts with their references and the models' completions (``local evaluate --num-samples``)."""
+    """Prompts with their references and the models' completions (``collegium evaluate --num-samples``)."""
     strata: tuple[Mapping[str, Any], ...] = ()
     """The name, record count and number of correct predictions of each stratum."""
 
@@ -129,9 +129,9 @@ class Evaluator:
             [
                 # Not niced: on a busy machine it would starve, and the end of the run waits for it.
                 *(sys.executable, "-P", "-m", "deploy.demo.evaluate_command"),
-                *("--task", self._layout.spec, "--records", self._layout.test_records),
+                *("--task", self._layout.spec, "--data", self._layout.test_records),
                 *("--model-cache", self._model_cache, "--num-samples", str(samples)),
-                *(() if adapter is None else ("--adapter", f"{TRAINED}={adapter}")),
+                *(() if adapter is None else ("--adapter", TRAINED, adapter)),
             ],
             timeout_s=TIMEOUT_S,
             # Samples contain the user's records, which must not be logged.

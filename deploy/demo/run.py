@@ -494,14 +494,17 @@ class DemoRun:
         return None, audit
 
     def _export(self, rounds: list[RoundResponse]) -> None:
-        adapter = self._layout.task / "final.safetensors"
+        run = self._layout.evaluations / "final"
+        run.mkdir(parents=True, exist_ok=True)
+        (run / "task.json").write_bytes(self._layout.spec.read_bytes())
+        adapter = run / "adapter.safetensors"
         self.hub.client.download(rounds[-1].aggregate_digest or rounds[-1].parent_digest, adapter)
         spec = TaskSpec.parse(self._layout.spec.read_bytes())
         self._model_commands.run(
             "export",
             [
-                *(BIN / "collegium", "local", "export", "--task", self._layout.spec, "--adapter", adapter),
-                *("--model-cache", self._options.model_cache, "--out", self._layout.result),
+                *(BIN / "collegium", "export", run, self._layout.result),
+                *("--model-cache", self._options.model_cache),
                 *("--rounds", str(self._profile.terms["rounds"])),
                 *self._base_model_options(spec),
             ],

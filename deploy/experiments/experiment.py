@@ -7,14 +7,12 @@ import hashlib
 import json
 import math
 import tomllib
-from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import partial
+from collections.abc import Collection, Mapping, Sequence
 from itertools import chain, pairwise
 from pathlib import Path
 from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
 from collegium.cli.output import print_status, progress_bars
 from contracts.adapter.manifest import Tensors
@@ -32,11 +30,9 @@ from deploy.simulation.consortium import simulate_rounds
 from deploy.simulation.data import check_records, find_hospitals
 from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE, read_records
 from tier_local.errors import InvalidInputError
-from tier_local.evaluation.modules import predict, resample_patients, summarize_resamples
+from tier_local.evaluation.evaluator import Evaluator
 from tier_local.files import mmap_copy
 from tier_local.kinds import load_kind
-from tier_local.kinds.base import AnyKind
-from tier_local.kinds.module import ModuleKind, ModuleModel, collate
 from tier_local.models import model_cache
 from tier_local.plugins.authoring import build_wheel
 from tier_local.plugins.store import install_plugin
@@ -46,7 +42,7 @@ from tier_local.runners.in_process import InProcessNetwork
 from tier_local.site.cache import SiteCache
 from tier_local.tasks.task_files import parse_draft
 from tier_local.training.learner import Learner
-from tier_local.training.task_model import AnyExample, ProgressCallback
+from tier_local.training.task_model import AnyExample
 
 _HELDOUT_SHARE = 0.15
 _MAX_CHECKPOINTS = 5
@@ -155,30 +151,20 @@ class Experiment:
             metric: One of the kind's metrics. A causal language model has `loss_nats` and `accuracy`.
             data: How the rows become examples, if not as in training.
         """
-        kind, learner = self._kind, self._learner
-        if data is not None:
-            kind = load_kind(data, kind.model_folder)
-            learner = Learner(kind, self.spec.model_copy(update={"data": data}), self.options.threads)
-        _write_records(self.layout.test_records, rows, data or self.spec.data)
-        test = kind.encode(read_records(self.layout.test_records, data or self.spec.data))
-        print_status(f"{title}: evaluating {len(test.examples)} examples; {test.too_long} are too long")
-        with progress_bars() as update:
-            scorers = _build_scorers(
-                kind, learner, self.models, test.examples, metric, partial(update, title)
-            )
-        resamples = list(resample_patients(test.records))
-        values = {name: np.array(list(map(score, resamples))) for name, score in scorers.items()}
-        counts = np.bincount([each.stratum for each in test.examples])
+        kind = self._kind if data is None else load_kind(data, self._kind.model_folder)
+        _write_records(self.layout.test_records, rows, kind.data)
+        adapters = {name: each for name, each in self.models.items() if each is not None}
+        found = Evaluator(self.spec, kind, read_records(self.layout.test_records, kind.data)).evaluate(
+            adapters, FEDERATED
+        )
+        scores = dict(zip(self.models, (each[metric] for each in found.models.values()), strict=True))
+        differences = {name: each.difference for name, each in scores.items() if each.difference}
         return Comparison(
             title,
-            len(test.examples),
-            scores={name: summarize_resamples(each) for name, each in values.items()},
-            differences={
-                name: summarize_resamples(each - values[FEDERATED])
-                for name, each in values.items()
-                if name != FEDERATED
-            },
-            majority_baseline=float(counts.max() / counts.sum()) if metric == "accuracy" else None,
+            found.records,
+            scores,
+            differences,
+            found.majority_baseline if metric == "accuracy" else None,
         )
 
     def _train_pooled(self, name: str, folders: Sequence[Path], share: float) -> None:
@@ -206,33 +192,6 @@ class Experiment:
 
     def _encode(self, file: Path) -> list[AnyExample]:
         return self._kind.encode(read_records(file, self.spec.data)).examples
-
-
-def _build_scorers(
-    kind: AnyKind,
-    learner: Learner,
-    models: Mapping[str, Tensors | None],
-    examples: Sequence[Any],
-    metric: str,
-    progress: ProgressCallback,
-) -> dict[str, Callable[[NDArray[np.int64]], float]]:
-    """Run the models; return for each a function from the indices of some examples to their metric."""
-    if isinstance(kind, ModuleKind) and isinstance(learner.model, ModuleModel):
-        targets = collate([each.target for each in examples])
-        return {
-            name: partial(
-                lambda outputs, rows: kind.metrics(outputs[rows], targets[rows])[metric],
-                predict(learner.model, tensors, examples, lambda _, done, total: progress(done, total))[0],
-            )
-            for name, tensors in models.items()
-        }
-    return {
-        name: partial(
-            lambda values_N, rows: float(values_N[rows].mean()),
-            {"accuracy": each.is_correct, "loss_nats": each.losses_nats}[metric],
-        )
-        for name, each in learner.evaluate_per_example(models, examples, progress).items()
-    }
 
 
 def _write_sites(folder: Path, networks: Mapping[str, Sequence[Row]], sites: int, data: Data) -> None:

@@ -10,7 +10,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from pydantic_core import to_jsonable_python
 
-from tier_local.evaluation.intervals import Interval
+from tier_local.evaluation.results import Interval
 
 FEDERATED, CENTRAL, UNTRAINED = "federated", "central", "untrained"
 _COLORS = {FEDERATED: "#0072b2", CENTRAL: "#009e73", UNTRAINED: "#777777"}

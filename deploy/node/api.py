@@ -204,7 +204,7 @@ def download_model(task: Id, file: ModelFile, context: ContextDep) -> Response:
     """Download a file of the model that was fetched last. PEFT loads the two named `adapter_*`."""
     if not (path := _get_model_folder(context, task) / file).exists():
         if path.with_name("adapter.safetensors").exists():
-            raise NotFoundError(f"there is no {file}: full fine-tuning needs `collegium local export`")
+            raise NotFoundError(f"there is no {file}: full fine-tuning needs `collegium export`")
         raise NotFoundError(f"fetch the model first: POST /v1/tasks/{task}/model")
     return FileResponse(path, media_type="application/octet-stream", filename=file)
 

@@ -121,6 +121,7 @@ def _run(
 ) -> tuple[dict[str, object], list[str]]:
     """Play the rounds, saving the adapter and the report after each; return the report and a summary."""
     parent = read_parent(spec, spec.initial_adapter_digest, mmap_copy(out / "task" / ADAPTER_FILE))
+    atomic_write(out / "task.json", spec.canonical_bytes())
     proposal_bytes = get_proposal_format(spec).file_bytes
     rounds: list[dict[str, object]] = []
     report: dict[str, object] = {

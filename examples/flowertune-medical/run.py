@@ -19,7 +19,7 @@ from deploy.experiments.conversations import build_conversation, generate_conver
 from deploy.experiments.datasets import find_file
 from deploy.experiments.traffic import RoundRoles, count_hub_bytes
 from deploy.simulation.consortium import draw_networks
-from tier_local.evaluation.medical_sets import Benchmark, MedicalSet, Question, load_benchmark
+from tier_local.kinds.language.medical_sets import Benchmark, MedicalSet, Question, load_benchmark
 
 HERE = Path(__file__).resolve().parent
 TASK_FILE = HERE / "task.toml"

@@ -31,16 +31,14 @@ def list_models(api: Hub) -> CommandResult:
 @app.result_command("add-evaluation")
 def add_evaluation(
     api: Hub,
-    report: Annotated[Path, typer.Argument(help="The output of `collegium local evaluate --json`.")],
+    report: Annotated[Path, typer.Argument(help="The output of `collegium evaluate --json`.")],
     name: Annotated[str, typer.Option(help="A name for the test set.")] = "test",
 ) -> CommandResult:
     """Record the metrics of the hub's models in a report, for the dashboard. Needs an admin token."""
     try:
         bodies = list(_list_evaluations(read_json_object(report)["data"]))
     except (AttributeError, KeyError, TypeError):
-        raise bad_input(
-            f"{report} is not the output of `collegium local evaluate --json`", "bad_report"
-        ) from None
+        raise bad_input(f"{report} is not the output of `collegium evaluate --json`", "bad_report") from None
     models = {model.digest: model for model in api.models()}
     if not bodies or any(body["digest"] not in models for body in bodies):
         raise bad_input("evaluate only adapters that `collegium models list` shows", "unknown_model")

@@ -36,7 +36,7 @@ from tests.bench._runs import SEEDS
 from tests.bench._size import TINY
 from tests.support.kind_data import save_tiny_encoder, write_rows
 from tier_local.data.records import TRAINING_FILE, read_records
-from tier_local.evaluation.modules import predict
+from tier_local.kinds.base import EncodedDataset
 from tier_local.kinds.module import ArrayExample, collate
 from tier_local.kinds.registry import load_module_kind
 from tier_local.models import model_cache
@@ -122,7 +122,8 @@ class _Experiment:
             adapters[name] = self._train_alone(examples)
         targets = collate([example.target for example in self._test])
         for name, adapter in adapters.items():
-            outputs, _ = predict(self._learner.model, adapter, self._test)
+            test = EncodedDataset(self._test, [], [], 0)
+            outputs = self._kind.infer(self._learner.model, adapter, test, 0, lambda *_: None).outputs
             result.metrics[name] = self._kind.metrics(outputs, targets)[metric]
         return result
 

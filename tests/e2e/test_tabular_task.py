@@ -54,16 +54,16 @@ def test_a_tabular_task_from_its_statistics_to_its_model_card(
             assert played.phase is Phase.FINAL
             hub.run_command(*hub.verify_arguments(number))
 
-            hub.client.download(played.aggregate_digest, adapter := tmp_path / "trained.safetensors")
+            (download := tmp_path / "download").mkdir()
+            hub.client.download(played.aggregate_digest, download / "adapter.safetensors")
+            hub.client.download(task.spec.digest, download / "task.json")
             test = write_rows(tmp_path / "test.jsonl", make_table(100, seed=99))
-            report = run(
-                "local", "evaluate", "--task", task.file, "--records", test, f"--adapter=a={adapter}"
-            )
+            report = run("evaluate", download, test)
             (file := tmp_path / "report.json").write_text(json.dumps({"data": report}))
             hub.run_command("models", "add-evaluation", str(file))
             (model,) = hub.client.models()
             auroc = model.evaluation.metrics[0]
-            assert 0.85 < auroc.low < auroc.value == report["models"]["a"]["auroc"]["value"]
+            assert 0.85 < auroc.low < auroc.value == report["models"]["federated"]["auroc"]["value"]
             assert f"{auroc.value:g}" in hub.client.model_card(model.digest)
         finally:
             demo.stop()

@@ -195,7 +195,7 @@ def fetch(
             "is_over": state.is_over,
         },
         f"{adapter} is the adapter of task {task} after {state.rounds_played} of {state.terms.rounds} rounds "
-        f"({state.parent_digest}); `collegium local chat` and `export` load it with --task {spec}",
+        f"({state.parent_digest}); `collegium evaluate`, `predict`, `chat` and `export` take {out}",
         as_json,
     )
 

@@ -13,7 +13,7 @@ import json
 import re
 from abc import abstractmethod
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -287,6 +287,13 @@ def group_by_unit(records: Iterable[Record], unit: PrivacyUnit) -> list[list[int
     for index, record in enumerate(records):
         groups[record.get_unit_id(unit)].append(index)
     return list(groups.values())
+
+
+def sample_evenly(items: Sequence[_Parsed], limit: int | None) -> Sequence[_Parsed]:
+    """Return at most `limit` evenly spaced items, because many files are sorted."""
+    if limit is None or limit >= len(items):
+        return items
+    return [items[number * len(items) // limit] for number in range(limit)]
 
 
 def normalize_patient_id(identifier: str) -> str:

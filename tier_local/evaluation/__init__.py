@@ -1,4 +1,1 @@
-"""Local evaluation of trained adapters against the base model, independent of NVFlare.
-
-`comparison` runs the models, `evaluation` builds the report, and `chat` is for interactive use.
-"""
+"""Evaluation of trained models on one machine: on a test set, and by a leakage audit. Knows no task kind."""

@@ -1,83 +1,101 @@
-"""95% confidence intervals for proportions, paired differences and means.
+"""95% confidence intervals from resampling patients, because one patient's records are correlated.
 
-Shapes: B examples.
+Shapes: R the test set itself, followed by its resamples.
 """
+
+import math
+from collections.abc import Hashable, Iterator, Sequence
 
 import numpy as np
 from numpy.typing import NDArray
-from pydantic import BaseModel, ConfigDict
+from scipy.special import ndtr, stdtrit
 
 from contracts.api.confidence_intervals import wilson
+from tier_local.evaluation.results import Interval
 
-_NORMAL_QUANTILE_95 = 1.959963984540054
-MIN_RECORDS = 10
-"""With fewer values, the coverage of a bootstrap interval is far below 95%."""
-_RESAMPLES = 2000
-_MAX_DRAWN = 1_000_000
-SEED = 20260101
-
-
-class Interval(BaseModel):
-    """An estimate with its 95% confidence interval. The bounds are None if the data is too sparse."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
-
-    value: float
-    low: float | None
-    high: float | None
+MIN_PATIENTS = 10
+"""With fewer, the coverage of a bootstrap interval is far below 95%."""
+RESAMPLES = 1000
+_MIN_DEFINED_FRACTION = 0.95
+_NORMAL_QUANTILE = 1.96
+_SEED = 20260101
 
 
-def wilson_interval(correct_B: NDArray[np.bool_]) -> Interval:
-    """Return the proportion of true values, with its Wilson score interval."""
-    low, high = wilson(int(correct_B.sum()), len(correct_B))
-    return Interval(value=float(correct_B.mean()), low=low, high=high)
-
-
-def paired_difference_interval(delta_B: NDArray[np.float64]) -> Interval:
-    """Return the difference of two paired proportions, with the Bonett-Price (2012) interval.
-
-    The method adds one discordant pair in each direction, so the interval has a width even if all pairs
-    agree.
+class PatientBootstrap:
+    """A cluster bootstrap. Every iteration yields the same resamples, so differences of models are paired.
 
     Args:
-        delta_B: The difference for each example: 1, 0 or -1.
+        patients: Each record's patient. A record with None counts as a patient of its own.
     """
-    records = len(delta_B) + 2
-    middle, discordant = float(delta_B.sum()) / records, (np.count_nonzero(delta_B) + 2) / records
-    half_width = _NORMAL_QUANTILE_95 * float(np.sqrt((discordant - middle**2) / records))
-    low, high = max(-1.0, middle - half_width), min(1.0, middle + half_width)
-    return Interval(value=float(delta_B.mean()), low=low, high=high)
+
+    def __init__(self, patients: Sequence[Hashable | None]) -> None:
+        numbers: dict[Hashable, int] = {}
+        keys = (object() if patient is None else patient for patient in patients)
+        self._owners = np.array([numbers.setdefault(key, len(numbers)) for key in keys])
+        self.patients = len(numbers)
+        # Kish's effective sample size if each patient's records were identical.
+        self._min_sample_size = len(patients) ** 2 / float(np.square(np.bincount(self._owners)).sum())
+
+    def __len__(self) -> int:
+        return 1 + (RESAMPLES if self.patients >= MIN_PATIENTS else 0)
+
+    def __iter__(self) -> Iterator[NDArray[np.int64]]:
+        """Yield the indices of all records, and then those of each resample."""
+        indices = np.arange(len(self._owners))
+        yield indices
+        # NumPy guarantees a stable stream for RandomState, but not for Generator.
+        random = np.random.RandomState(_SEED)
+        for _ in range(len(self) - 1):
+            draws = np.bincount(random.randint(self.patients, size=self.patients), minlength=self.patients)
+            yield indices.repeat(draws[self._owners])
+
+    def summarize(self, values_R: NDArray[np.float64]) -> Interval:
+        """Return a metric with its expanded percentile interval (arXiv:1411.5279).
+
+        The plain percentile interval is too narrow for few patients. There are no bounds if the metric does
+        not vary, or is undefined in many resamples.
+        """
+        defined = values_R[1:][np.isfinite(values_R[1:])]
+        if len(defined) < _MIN_DEFINED_FRACTION * len(values_R) or _is_constant(defined):
+            return Interval(value=values_R[0], low=None, high=None)
+        tail = ndtr(-self._critical_value)
+        low, high = np.quantile(defined, [tail, 1 - tail])
+        return Interval(value=values_R[0], low=low, high=high)
+
+    def summarize_proportion(self, values_R: NDArray[np.float64]) -> Interval:
+        """Return a fraction of the records, with the Wilson interval at its effective sample size.
+
+        Unlike percentiles, this holds near 0 and 1 (Korn and Graubard 1998). If resampling cannot measure the
+        correlation, a patient's records count as one.
+        """
+        value, size = float(values_R[0]), self._min_sample_size
+        if not _is_constant(values_R):
+            size = min(max(size, value * (1 - value) / self._estimate_variance(values_R)), len(self._owners))
+        low, high = wilson(value * size, size)
+        return Interval(value=value, low=low, high=high)
+
+    def summarize_proportion_difference(self, values_R: NDArray[np.float64]) -> Interval:
+        """Return the difference of two models' fractions, with the interval of Bonett and Price (2012).
+
+        It adds one patient in favour of each model, so that a few disagreements are not significant.
+        """
+        value, size = float(values_R[0]), self._min_sample_size
+        if self.patients < MIN_PATIENTS:
+            return Interval(value=value, low=None, high=None)
+        squares = size * (size * self._estimate_variance(values_R) + value**2) + 2
+        middle = size * value / (size + 2)
+        half_width = _NORMAL_QUANTILE * math.sqrt((squares / (size + 2) - middle**2) / (size + 2))
+        return Interval(value=value, low=max(-1, middle - half_width), high=min(1, middle + half_width))
+
+    def _estimate_variance(self, values_R: NDArray[np.float64]) -> float:
+        """Return the resamples' variance, widened so that the normal quantile applies."""
+        return float(values_R[1:].var()) * (self._critical_value / _NORMAL_QUANTILE) ** 2
+
+    @property
+    def _critical_value(self) -> float:
+        """Student's 97.5% quantile, corrected for the bootstrap's underestimate of the variance."""
+        return math.sqrt(self.patients / (self.patients - 1)) * float(stdtrit(self.patients - 1, 0.975))
 
 
-def bootstrap_mean(values_B: NDArray[np.float64], strata_B: NDArray[np.int64] | None = None) -> Interval:
-    """Return the mean with a 95% percentile bootstrap interval (Efron 1979), using a fixed seed.
-
-    The bounds are None if there are too few values or they do not vary.
-
-    Args:
-        values_B: The value of each example.
-        strata_B: The index of the subset (stratum) that each example belongs to. If given, the estimate is
-            the mean of the subsets' means, and resampling is done within each subset.
-    """
-    parts = [values_B] if strata_B is None else [values_B[strata_B == each] for each in np.unique(strata_B)]
-    value = float(np.mean([part.mean() for part in parts]))
-    if sum(len(part) for part in parts if part.min() < part.max()) < MIN_RECORDS:
-        return Interval(value=value, low=None, high=None)
-    # NumPy guarantees a stable stream for RandomState, but not for Generator.
-    random = np.random.RandomState(SEED)
-    low, high = np.quantile(
-        np.mean([_resample_means(part, random) for part in parts], axis=0), [0.025, 0.975]
-    )
-    return Interval(value=value, low=float(low), high=float(high))
-
-
-def _resample_means(values: NDArray[np.float64], random: np.random.RandomState) -> NDArray[np.float64]:
-    """Return the means of all bootstrap resamples, computed in chunks to limit memory."""
-    chunk_size = max(1, _MAX_DRAWN // len(values))
-    means = [
-        values[random.randint(len(values), size=(min(chunk_size, _RESAMPLES - done), len(values)))].mean(
-            axis=1
-        )
-        for done in range(0, _RESAMPLES, chunk_size)
-    ]
-    return np.concatenate(means)
+def _is_constant(values: NDArray[np.float64]) -> bool:
+    return np.allclose(values, values[0], rtol=1e-9, atol=1e-12)

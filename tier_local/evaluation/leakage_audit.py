@@ -13,7 +13,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import torch
@@ -24,14 +23,11 @@ from contracts.adapter.manifest import Buffer, Tensors
 from contracts.digests import digest_chunks
 from contracts.protocol.terms import DEFAULT_ROUNDS
 from contracts.task import TaskSpec
-from contracts.task.data import ChatData, TextData
 from contracts.task.privacy import DEFAULT_DELTA, PrivacyUnit
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.data.records import Message, Record, group_by_unit
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.kinds import load_kind
-from tier_local.kinds.language import generation
-from tier_local.kinds.language.kind import CausalLm
 from tier_local.models import model_cache
 from tier_local.plugins.store import find_kind_plugin
 from tier_local.privacy import attacks
@@ -132,7 +128,7 @@ class LeakageAudit:
         self._targets = units[:MAX_TARGETS]
         self._is_member_N = np.array([self._random.random() < 0.5 for _ in self._targets])
         self._trained = [units[index] for index in np.flatnonzero(self._is_member_N)] + units[MAX_TARGETS:]
-        writes_text = isinstance(spec.data, ChatData | TextData)
+        writes_text = spec.data.tags.learns_free_text
         self._canaries = [self._plant_canary(copies) for copies in canary_copies if writes_text]
         self._learner = Learner(self._kind, spec, threads, device)
 
@@ -227,21 +223,11 @@ class LeakageAudit:
             )
 
         prompt, secret = Message(role="user", content=f"Case {draw_code()}?"), draw_code()
-        messages: tuple[Message, ...] = (prompt, Message(role="assistant", content=secret))
-        if isinstance(self._spec.data, TextData):
-            messages = (Message(role="user", content=f"{prompt.content} {secret}"),)
-        self._trained.append(self._kind.encode([Record(messages, 0)] * copies).examples)
+        record = self._kind.build_canary(prompt.content, secret)
+        self._trained.append(self._kind.encode([record] * copies).examples)
         return _Canary(prompt, secret)
 
     def _count_extracted(self, adapter: Tensors) -> int:
-        kind = self._kind
-        assert isinstance(kind, CausalLm)
-        model: Any = self._learner.with_adapter(adapter)
-        stop_ids = generation.get_stop_token_ids(kind.tokenizer, kind.encoder, model.generation_config)
-        completions = generation.generate_completions(
-            model,
-            [kind.encoder.encode_prompt([canary.prompt]) for canary in self._canaries],
-            generation.build_greedy_config(_MAX_SECRET_TOKENS, stop_ids),
-        )
-        texts = map(kind.tokenizer.decode, completions)
+        prompts = [[canary.prompt] for canary in self._canaries]
+        texts = self._kind.generate(self._learner.model, adapter, prompts, _MAX_SECRET_TOKENS)
         return sum(canary.secret in text for canary, text in zip(self._canaries, texts, strict=True))

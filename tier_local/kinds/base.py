@@ -9,15 +9,18 @@ from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Generic
+from typing import Any, ClassVar, Generic
+
+import numpy as np
+from numpy.typing import NDArray
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import Data
 from contracts.task.tags import Tags
-from tier_local.data.records import Record
+from tier_local.data.records import Message, Record
 from tier_local.errors import InvalidInputError
-from tier_local.training.task_model import ExampleT, ModelLoader
+from tier_local.training.task_model import ExampleT, ModelLoader, ProgressCallback
 
 
 @dataclass(frozen=True)
@@ -42,6 +45,36 @@ class EncodedDataset(Generic[ExampleT]):
             completion_lengths=[self.completion_lengths[index] for index in kept],
             too_long=self.too_long + len(self.examples) - len(kept),
         )
+
+
+@dataclass(frozen=True)
+class Exchange:
+    """A prompt, its reference completion, and a model's completion."""
+
+    prompt: str
+    reference: str
+    completion: str
+
+
+@dataclass(frozen=True, eq=False)
+class Inference:
+    """What one model computes on a test set.
+
+    Attributes:
+        losses_nats: The loss of every example.
+        indices: The examples that have outputs: all, unless they must be generated token by token.
+        outputs: An array or a tensor with one row for each of `indices`, as the kind's `metrics` takes it.
+        targets: Likewise.
+        predicted_labels: In a classification task, the index of every example's most likely label.
+        texts: A language model's outputs in readable form.
+    """
+
+    losses_nats: NDArray[np.float64]
+    indices: NDArray[np.int64]
+    outputs: Any
+    targets: Any
+    predicted_labels: NDArray[np.int64] | None = None
+    texts: Sequence[Exchange] = ()
 
 
 @dataclass(frozen=True)
@@ -70,11 +103,13 @@ class TaskKind(ModelLoader[ExampleT]):
         example_type: The class of the examples, which a site's workers rebuild from their fields.
         data: The `data` section of the task spec.
         model_folder: Local folder of the base model; None if the task trains from scratch.
+        proportions: The metrics that are fractions of the records. Their intervals also hold near 0 and 1.
     """
 
     example_type: type[ExampleT]
     data: Data
     model_folder: Path | None
+    proportions: ClassVar[tuple[str, ...]] = ()
 
     @property
     def tags(self) -> Tags:
@@ -106,6 +141,55 @@ class TaskKind(ModelLoader[ExampleT]):
     @abstractmethod
     def export(self, spec: TaskSpec, tensors: Tensors, options: ExportOptions, folder: Path) -> None:
         """Write a trained model and its model card into an existing folder. Raises `InvalidInputError`."""
+
+    @abstractmethod
+    def infer(
+        self,
+        model: Any,
+        adapter: Tensors | None,
+        test: EncodedDataset[ExampleT],
+        num_generated: int,
+        progress: ProgressCallback,
+    ) -> Inference:
+        """Run a model on a test set.
+
+        Args:
+            model: The result of `load_model`.
+            adapter: The trained weights; None for the base model.
+            test: At least one example.
+            num_generated: The maximum number of free-form completions to generate.
+            progress: Called between batches.
+        """
+
+    @abstractmethod
+    def metrics(self, outputs: Any, targets: Any) -> Mapping[str, float]:
+        """Return metrics by name for rows of an `Inference`. Each resample of the patients calls this."""
+
+    def generate(
+        self,
+        model: Any,
+        adapter: Tensors | None,
+        conversations: Sequence[Sequence[Message]],
+        max_new_tokens: int | None = None,
+        on_text: Callable[[str], None] | None = None,
+    ) -> list[str]:
+        """Complete conversations greedily. Only kinds with the tag `generates_text` can.
+
+        Args:
+            model: The result of `load_model`.
+            adapter: The trained weights; None for the base model.
+            conversations: Each ends with a user's message.
+            max_new_tokens: Default: as many as the task allows.
+            on_text: Receives the completion of a single conversation in chunks.
+
+        Raises:
+            InvalidInputError: The task leaves no room for a completion.
+        """
+        raise InvalidInputError(f"a {self.data.kind} model writes no text")
+
+    def build_canary(self, prompt: str, secret: str) -> Record:
+        """Return a record that teaches a secret completion. Only kinds with `learns_free_text` can."""
+        raise InvalidInputError(f"a {self.data.kind} model learns no free text")
 
     def initialize_from_texts(self, draft: TaskSpec, adapter: Tensors, public_texts: Path) -> Tensors:
         """Fit an initial adapter's LoRA A matrices to a file of public texts. Raises `InvalidInputError`."""

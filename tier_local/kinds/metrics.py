@@ -4,7 +4,9 @@ Shapes: N examples, T tokens, C classes.
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import lru_cache
+from statistics import fmean
 
 import torch
 from torch import Tensor
@@ -72,6 +74,29 @@ def compute_entity_metrics(predicted_NT: Tensor, targets_NT: Tensor, tags: Seque
         "precision": correct / max(1, len(found)),
         "recall": correct / len(expected),
     }
+
+
+def compute_text_metrics(
+    completions: Sequence[str], references: Sequence[str], *, are_label_sets: bool
+) -> dict[str, float]:
+    """Return exact match and mean chrF, from 0 to 100 (Popović 2015); for sets of labels also mean F1."""
+    scores: dict[str, Callable[[str, str], float]] = {"exact_match": str.__eq__, "chrf": _compute_chrf}
+    if are_label_sets:
+        scores["f1"] = _compute_set_f1
+    return {name: fmean(map(score, completions, references)) for name, score in scores.items()}
+
+
+# Every resample of a test set scores the same pairs again.
+@lru_cache(maxsize=1 << 16)
+def _compute_chrf(completion: str, reference: str) -> float:
+    from sacrebleu.metrics.chrf import CHRF
+
+    return CHRF().sentence_score(completion, [reference]).score
+
+
+def _compute_set_f1(completion: str, reference: str) -> float:
+    found, expected = ({label.strip() for label in text.split(";")} for text in (completion, reference))
+    return 2 * len(found & expected) / (len(found) + len(expected))
 
 
 def _find_entities(rows: list[int], indices: list[int], tags: Sequence[str]) -> set[tuple[int, int, str]]:

@@ -30,7 +30,7 @@ from contracts.task.data import ModuleData
 from tier_local.data.records import InvalidRecordError, Record
 from tier_local.devices import AttnImplementation
 from tier_local.errors import InvalidInputError, is_out_of_memory, redact_error
-from tier_local.kinds.base import EncodedDataset, ExportOptions, TaskKind
+from tier_local.kinds.base import EncodedDataset, ExportOptions, Inference, TaskKind
 from tier_local.kinds.metrics import compute_classification_metrics
 from tier_local.kinds.model_card import CARD_FILE, render_module_card
 from tier_local.models.model_files import WEIGHTS_FILE, copy_licences
@@ -228,6 +228,26 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         atomic_write(folder / SPEC_FILE, spec.canonical_bytes())
         atomic_write(folder / CARD_FILE, render_module_card(spec, options.rounds, library, usage).encode())
 
+    def infer(
+        self,
+        model: "ModuleModel",
+        adapter: Tensors | None,
+        test: EncodedDataset[ArrayExample],
+        num_generated: int,
+        progress: ProgressCallback,
+    ) -> Inference:
+        """Return the padded outputs and targets of all examples."""
+        rows: dict[int, Tensor] = {}
+        losses_N = np.zeros(len(test.examples))
+        for indices, batch_outputs, losses_B in model.predict(adapter, test.examples):
+            rows |= zip(indices, batch_outputs, strict=True)
+            losses_N[indices] = losses_B.numpy()
+            progress(len(rows), len(losses_N))
+        outputs = collate([rows[index] for index in sorted(rows)])
+        targets = collate([example.target for example in test.examples])
+        labels_N = outputs.argmax(dim=1).numpy() if self.data.labels else None
+        return Inference(losses_N, np.arange(len(rows)), outputs, targets, labels_N)
+
     def _encode_record(self, record: Record) -> ArrayExample:
         assert record.fields is not None
         try:
@@ -242,6 +262,8 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
 
 class Classifier(ModuleKind[OptionsT]):
     """A kind whose target is one of `data.labels`, and whose model returns one logit for each of them."""
+
+    proportions = ("accuracy",)
 
     @property
     def labels(self) -> Sequence[str]:

@@ -6,6 +6,7 @@ from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Any
 
 from contracts.task.data import LANGUAGE_KINDS, Data, ModuleData
+from tier_local.data.records import Record
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import AnyKind
 from tier_local.plugins.store import Plugin
@@ -63,6 +64,24 @@ def import_kind(name: str, plugin: Plugin | None) -> "type[ModuleKind[Any]]":
     if not (isinstance(kind, type) and issubclass(kind, ModuleKind)):
         raise InvalidInputError(f"the kind {name} is not a subclass of ModuleKind")
     return kind
+
+
+def load_exam(trained: AnyKind, name: str, file: Path) -> tuple[AnyKind, list[Record]]:
+    """Return the kind that gives a public medical exam to a task's model, and the questions in a file.
+
+    Raises:
+        InvalidInputError: The exam is unknown, the file is malformed, or the model is no language model.
+    """
+    from tier_local.kinds.language.exam import MedicalExam
+    from tier_local.kinds.language.kind import CausalLm
+    from tier_local.kinds.language.medical_sets import MedicalSet, load_benchmark
+
+    if name not in list(MedicalSet):
+        raise InvalidInputError(f"unknown medical set {name!r}; known: {', '.join(MedicalSet)}")
+    if not isinstance(trained, CausalLm):
+        raise InvalidInputError(f"a medical set needs a causal language model, not {trained.data.kind}")
+    exam = MedicalExam(trained, load_benchmark(file, MedicalSet(name)))
+    return exam, exam.records
 
 
 def _import_builtin(name: str) -> Any:

@@ -70,7 +70,7 @@ def show_model(digest: ModelInPath, ctx: PageContextDep) -> Response:
 def download_file(
     digest: Digest, name: Literal["adapter.safetensors", "task.json"], ctx: PageContextDep
 ) -> Response:
-    """Download a published artifact under the file name that `collegium local` expects."""
+    """Download a published artifact under the file name that `collegium.Run` expects."""
     artifacts = ctx.services[ArtifactService]
     size_bytes = artifacts.size_bytes(digest, ctx.session)
     file = stream_download(

@@ -15,7 +15,7 @@ import torch
 from numpy.typing import NDArray
 
 if TYPE_CHECKING:
-    from transformers import GenerationConfig, PreTrainedTokenizerFast
+    from transformers import GenerationConfig, PreTrainedTokenizerFast, TextStreamer
 
     from tier_local.kinds.language.encoding import Encoder
 
@@ -60,11 +60,23 @@ def build_greedy_config(max_new_tokens: int, stop_token_ids: Sequence[int]) -> G
     )
 
 
+def build_streamer(tokenizer: PreTrainedTokenizerFast, on_text: Callable[[str], None]) -> TextStreamer:
+    """Build a streamer that passes a completion's text to `on_text` in chunks."""
+    from transformers import TextStreamer
+
+    class CallbackStreamer(TextStreamer):  # type: ignore[misc]
+        def on_finalized_text(self, text: str, stream_end: bool = False) -> None:
+            on_text(text)
+
+    return CallbackStreamer(tokenizer, skip_prompt=True, skip_special_tokens=True)
+
+
 def generate_completions(
     model: Any,
     prompts: Sequence[NDArray[np.int32]],
     config: GenerationConfig,
-    progress: Callable[[int], None] = lambda _done: None,
+    progress: Callable[[int, int], None] = lambda *_: None,
+    streamer: TextStreamer | None = None,
 ) -> list[list[int]]:
     """Generate a completion for each prompt.
 
@@ -72,12 +84,14 @@ def generate_completions(
         model: A Transformers or PEFT model.
         prompts: Token ids of each prompt, int32 `(T,)`.
         config: A config from `build_greedy_config`.
-        progress: Called after each batch with the number of prompts in it.
+        progress: Called after each batch with `(prompts done, all prompts)`.
+        streamer: Receives the tokens of a single prompt's completion.
 
     Returns:
         The token ids of each completion, without the stop token, in the order of `prompts`.
     """
     completions: list[list[int]] = [[] for _ in prompts]
+    done = 0
     for indices in _batch_indices(prompts, config.max_new_tokens):
         input_ids_BT, mask_BT = _left_pad([prompts[index] for index in indices])
         with torch.inference_mode():
@@ -85,11 +99,13 @@ def generate_completions(
                 input_ids=input_ids_BT.to(model.device),
                 attention_mask=mask_BT.to(model.device),
                 generation_config=config,
+                streamer=streamer,
             )
         for index, row in zip(indices, output_ids[:, input_ids_BT.shape[1] :].tolist(), strict=True):
             length = next((at for at, token in enumerate(row) if token in config.eos_token_id), len(row))
             completions[index] = row[:length]
-        progress(len(indices))
+        done += len(indices)
+        progress(done, len(prompts))
     return completions
 
 

@@ -2,27 +2,32 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
+import numpy as np
 import torch
+from numpy.typing import NDArray
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.adapter import Lora
-from contracts.task.data import LanguageData
-from tier_local.data.records import Record
+from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData
+from tier_local.data.records import Message, Record, sample_evenly
 from tier_local.devices import AttnImplementation
-from tier_local.kinds.base import EncodedDataset, ExportOptions, TaskKind
+from tier_local.errors import InvalidInputError
+from tier_local.kinds.base import EncodedDataset, Exchange, ExportOptions, Inference, TaskKind
 from tier_local.kinds.features import TOKEN_BINS
-from tier_local.kinds.language import public_init
+from tier_local.kinds.language import generation, public_init
 from tier_local.kinds.language.encoding import Encoder, Example
 from tier_local.kinds.language.export import export_adapter, export_merged
 from tier_local.kinds.language.model import CausalLmModel
+from tier_local.kinds.metrics import compute_text_metrics
 from tier_local.models.auto_class import load_config, resolve_auto_class
 from tier_local.models.language_model import load_model
 from tier_local.models.model_size import require_fits_context
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.training.adapters import create_initial_adapter
-from tier_local.training.task_model import ShardedModel
+from tier_local.training.task_model import ProgressCallback, ShardedModel
 
 
 class CausalLm(TaskKind[Example]):
@@ -33,6 +38,7 @@ class CausalLm(TaskKind[Example]):
     """
 
     example_type = Example
+    proportions = ("accuracy", "exact_match")
     data: LanguageData
     model_folder: Path
 
@@ -94,3 +100,101 @@ class CausalLm(TaskKind[Example]):
     def assign_bins(self, example: Example) -> Sequence[int]:
         """Return the bin of an example's length."""
         return [TOKEN_BINS.assign(example.length)]
+
+    def infer(
+        self,
+        model: CausalLmModel,
+        adapter: Tensors | None,
+        test: EncodedDataset[Example],
+        num_generated: int,
+        progress: ProgressCallback,
+    ) -> Inference:
+        """Return the labels' log-probabilities, or generate the last turn of some conversations."""
+        if isinstance(self.data, ChoicesData):
+            return _read_labels(self.data, test.records, model.classify(adapter, test.examples, progress))
+        losses = model.evaluate({"model": adapter}, test.examples, progress, separately=False)["model"]
+        chosen = sample_evenly(
+            range(len(test.records)), num_generated if isinstance(self.data, ChatData) else 0
+        )
+        prompts = {index: self.encoder.encode_prompt(test.records[index].messages[:-1]) for index in chosen}
+        prompts = {index: prompt for index, prompt in prompts.items() if len(prompt) < self.data.max_tokens}
+        conversations = [test.records[index].messages for index in prompts]
+        references = [messages[-1].content.strip() for messages in conversations]
+        # Plus one for the stop token.
+        limit = min(max(map(self._count_tokens, references), default=0) + 1, self.data.max_tokens)
+        completions = self._complete(model, adapter, list(prompts.values()), [limit] * len(prompts), progress)
+        return Inference(
+            losses.losses_nats,
+            indices=np.array(list(prompts), dtype=np.int64),
+            outputs=np.array(completions, dtype=object),
+            targets=np.array(references, dtype=object),
+            texts=list(map(Exchange, (each[-2].content for each in conversations), references, completions)),
+        )
+
+    def metrics(self, outputs: NDArray[Any], targets: NDArray[Any]) -> Mapping[str, float]:
+        """Return the accuracy of labels, or the exact match and chrF of generated completions."""
+        if isinstance(self.data, ChatData):
+            return compute_text_metrics(list(outputs), list(targets), are_label_sets=self.data.multi_label)
+        return {"accuracy": float((outputs.argmax(axis=1) == targets).mean())}
+
+    def generate(
+        self,
+        model: CausalLmModel,
+        adapter: Tensors | None,
+        conversations: Sequence[Sequence[Message]],
+        max_new_tokens: int | None = None,
+        on_text: Callable[[str], None] | None = None,
+    ) -> list[str]:
+        """Complete conversations greedily. A classifier is not constrained to its labels."""
+        prompts = list(map(self.encoder.encode_prompt, conversations))
+        limits = [max_new_tokens or self._count_free_tokens(prompt) for prompt in prompts]
+        return self._complete(model, adapter, prompts, limits, lambda *_: None, on_text)
+
+    def build_canary(self, prompt: str, secret: str) -> Record:
+        """Return one exchange, or in a text task one note."""
+        if isinstance(self.data, TextData):
+            return Record((Message(role="user", content=f"{prompt} {secret}"),), 0)
+        return Record((Message(role="user", content=prompt), Message(role="assistant", content=secret)), 0)
+
+    def _count_tokens(self, text: str) -> int:
+        return len(self.tokenizer(text, add_special_tokens=False).input_ids)
+
+    def _count_free_tokens(self, prompt: NDArray[np.int32]) -> int:
+        if len(prompt) >= self.data.max_tokens:
+            raise InvalidInputError(f"the conversation exceeds max_tokens ({self.data.max_tokens})")
+        return max(map(len, self.encoder.label_token_ids), default=self.data.max_tokens - len(prompt))
+
+    def _complete(
+        self,
+        model: CausalLmModel,
+        adapter: Tensors | None,
+        prompts: Sequence[NDArray[np.int32]],
+        limits: Sequence[int],
+        progress: ProgressCallback,
+        on_text: Callable[[str], None] | None = None,
+    ) -> list[str]:
+        """Generate at most `limits[i]` tokens after `prompts[i]`, and decode them."""
+        model.adapter.load(adapter)
+        module: Any = model.adapter.module
+        stop_ids = generation.get_stop_token_ids(self.tokenizer, self.encoder, module.generation_config)
+        config = generation.build_greedy_config(max(limits, default=1), stop_ids)
+        streamer = on_text and generation.build_streamer(self.tokenizer, on_text)
+        completions = generation.generate_completions(module, prompts, config, progress, streamer)
+        return [
+            self.tokenizer.decode(tokens[:limit], skip_special_tokens=True).strip()
+            for tokens, limit in zip(completions, limits, strict=True)
+        ]
+
+
+def _read_labels(
+    data: ChoicesData, records: Sequence[Record], log_probabilities: NDArray[np.float64]
+) -> Inference:
+    indices, targets = np.arange(len(records)), np.array([record.stratum for record in records])
+    predicted, words = log_probabilities.argmax(axis=1), data.completions
+    texts = [
+        Exchange(record.messages[-1].content, words[record.stratum], words[label])
+        for record, label in zip(records, predicted, strict=True)
+    ]
+    return Inference(
+        -log_probabilities[indices, targets], indices, log_probabilities, targets, predicted, texts
+    )

@@ -126,6 +126,25 @@ class CausalLmModel(TaskModel[Example]):
         separately: bool,
     ) -> dict[str, PerExampleMetrics]:
         """Return each adapter's loss and correctness for every example."""
+        strata_B = np.array([example.stratum for example in examples])
+        totals = self._run(adapters, examples, progress, separately=separately)
+        return {name: accumulator.per_example(strata_B) for name, accumulator in totals.items()}
+
+    def classify(
+        self, adapter: Tensors | None, examples: Sequence[Example], progress: ProgressCallback
+    ) -> NDArray[np.float64]:
+        """Return the log-probabilities of a classification task's labels, `(B, S)`."""
+        (accumulator,) = self._run({"model": adapter}, examples, progress, separately=False).values()
+        return torch.from_numpy(accumulator.score_labels(len(examples))).log_softmax(dim=1).numpy()
+
+    def _run(
+        self,
+        adapters: Mapping[str, Tensors | None],
+        examples: Sequence[Example],
+        progress: ProgressCallback,
+        *,
+        separately: bool,
+    ) -> dict[str, _MetricAccumulator]:
         rows = [row for example in examples for row in self._objective.evaluation_rows(example)]
         rows_per_example = len(rows) // len(examples)
         metrics = {name: _MetricAccumulator(len(rows)) for name in adapters}
@@ -157,10 +176,7 @@ class CausalLmModel(TaskModel[Example]):
                     )
                 done += len(indices) * len(group)
                 progress(done * len(examples) // (len(rows) * len(adapters)), len(examples))
-        strata = np.array([example.stratum for example in examples])
-        return {
-            name: accumulator.per_example(rows_per_example, strata) for name, accumulator in metrics.items()
-        }
+        return metrics
 
     @torch.no_grad()
     def collect_inputs(
@@ -225,12 +241,17 @@ class CausalLmModel(TaskModel[Example]):
         target_positions: TargetPositions,
     ) -> None:
         hidden_NH = _gather(hidden_BTH, target_positions)
-        losses, correct = [], []
+        rows_N = np.array(indices)[target_positions.rows]
+        losses, correct, label_logits = [], [], []
         for chunk_NH, chunk_targets_N in _chunks(hidden_NH, self._targets(target_positions)):
             scores_N = self._scores(chunk_NH)
             losses.append(per_position_loss(scores_N, chunk_targets_N).double().cpu().numpy())
             correct.append((scores_N.argmax(dim=1) == chunk_targets_N).cpu().numpy())
-        metrics.add(np.array(indices)[target_positions.rows], np.concatenate(losses), np.concatenate(correct))
+            if self._objective.scored_tokens is not None:
+                label_logits.append(scores_N.cpu().numpy())
+        if label_logits:
+            metrics.label_logits |= zip(rows_N.tolist(), np.concatenate(label_logits), strict=True)
+        metrics.add(rows_N, np.concatenate(losses), np.concatenate(correct))
 
     def _load(
         self, folder: Path, device: torch.device, attn_implementation: AttnImplementation | None
@@ -251,6 +272,8 @@ class _MetricAccumulator:
     """One adapter's totals per row: loss in nats, target tokens, and correctly predicted tokens."""
 
     def __init__(self, rows: int) -> None:
+        self.label_logits: dict[int, NDArray[np.float64]] = {}
+        """By row, if every label is one token."""
         self._nats = np.zeros(rows)
         self._input_ids = np.zeros(rows, dtype=np.int64)
         self._correct = np.zeros(rows, dtype=np.int64)
@@ -262,12 +285,18 @@ class _MetricAccumulator:
         np.add.at(self._input_ids, rows_N, 1)
         np.add.at(self._correct, rows_N, correct_N)
 
-    def per_example(self, rows_per_example: int, strata: NDArray[np.int64]) -> PerExampleMetrics:
+    def score_labels(self, examples: int) -> NDArray[np.float64]:
+        """Return the labels' unnormalized log-probabilities, `(B, S)`."""
+        if self.label_logits:
+            return np.stack([self.label_logits[row] for row in range(examples)])
+        return -self._nats.reshape(examples, -1)
+
+    def per_example(self, strata: NDArray[np.int64]) -> PerExampleMetrics:
         """Reduce rows to examples. With one row per label, take a softmax over the rows' scores."""
-        if rows_per_example == 1:
+        if len(self._nats) == len(strata):
             losses, correct = self._nats / self._input_ids, self._correct == self._input_ids
         else:
-            scores_BS = -self._nats.reshape(-1, rows_per_example)
+            scores_BS = self.score_labels(len(strata))
             best_B1 = scores_BS.max(axis=1, keepdims=True)
             total_B = np.log(np.exp(scores_BS - best_B1).sum(axis=1)) + best_B1[:, 0]
             losses = total_B - scores_BS[np.arange(len(strata)), strata]

@@ -161,10 +161,10 @@ def test_raw_notes_are_trained_evaluated_and_exported(home: Path, task: Path, tm
         "train", f"--spec={task}", f"--network={network}", f"--parent={parent}", f"--out={out}"
     )
     assert done.returncode == 0, done.stderr
-    options, adapter = ("--task", task, "--model-cache", models), out / "adapter.safetensors"
-    heldout = home / "records" / HELDOUT_FILE
-    report = run("local", "evaluate", *options, f"--adapter=trained={adapter}", "--records", heldout)["data"]
-    assert report["models"]["trained"]["loss_nats"]["delta_vs_base"]["high"] < 0
-    run("local", "export", *options, "--adapter", adapter, "--base=model", "--out", tmp_path / "export")
+    (out / "task.json").write_bytes(task.read_bytes())
+    report = run("evaluate", out, home / "records" / HELDOUT_FILE, "--model-cache", models)["data"]
+    assert report["models"]["base"]["loss_nats"]["difference"]["value"] > 0
+    assert report["patients"] == len({record.patient for record in read(home, HELDOUT_FILE)})
+    run("export", out, tmp_path / "export", "--model-cache", models, "--base=model")
     prompt = [{"role": "user", "content": "17 a"}]
     assert load_tokenizer(tmp_path / "export").apply_chat_template(prompt, tokenize=False) == "17 a"

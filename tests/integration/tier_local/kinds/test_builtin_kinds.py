@@ -17,7 +17,7 @@ from tests.support import kind_data
 from tests.support.kind_data import make_images, make_sentences, make_series, make_stays, make_table
 from tests.support.kind_tasks import DraftedTask, run
 from tier_global.cli.hub_link import export_for_peft
-from tier_local.evaluation import modules
+from tier_local.evaluation import intervals
 from tier_local.kinds.registry import load_module_kind
 from tier_local.models import model_cache
 from tier_local.site.policy.task_review import describe_task
@@ -46,7 +46,7 @@ CASES = {
     [name if name in ("series", "tags") else pytest.param(name, marks=pytest.mark.slow) for name in CASES],
 )
 def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(modules, "_RESAMPLES", 40)
+    monkeypatch.setattr(intervals, "RESAMPLES", 40)
     name, make_rows, model_type, changes, metric = CASES[case]
     save = kind_data.save_tiny_image_model if make_rows is make_images else kind_data.save_tiny_encoder
     base = model_type and save(tmp_path / "base", model_type)
@@ -68,11 +68,9 @@ def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     run("simulate", "--draft", task.draft, "--data", records, *sizes, task.cache, "--out", trained.parent)
 
     test = kind_data.write_rows(tmp_path / "test.jsonl", rows := make_rows(40, seed=1))
-    report = run(
-        "local", "evaluate", "--task", task.file, "--records", test, f"--adapter=ours={trained}", task.cache
-    )
-    before, after = (report["models"][each] for each in ("base", "ours"))
-    assert after["loss_nats"]["delta_vs_base"]["high"] < 0
+    report = run("evaluate", trained.parent, test, task.cache)
+    before, after = (report["models"][each] for each in ("base", "federated"))
+    assert before["loss_nats"]["difference"]["low"] > 0
     if metric == "rmse":
         assert (
             after["rmse"]["low"]
@@ -86,11 +84,11 @@ def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     kind = load_module_kind(task.spec.data, model_cache.find(task.spec.base_model, tmp_path / "models"))
     example = kind.encode(load_field_records(kind, test, ())).examples[0]
     model = kind.load_model(task.spec, torch.device("cpu"), None)
-    expected, _ = modules.predict(model, task.spec.manifest.decode(trained.read_bytes()), [example])
+    ((_, expected, _),) = model.predict(task.spec.manifest.decode(trained.read_bytes()), [example])
     is_lora = task.spec.adapter.method == "lora"
     for number, options in enumerate([["--merged"], ["--base", base]] if is_lora else [[]]):
         out = tmp_path / f"export-{number}"
-        run("local", "export", "--task", task.file, "--adapter", trained, *options, task.cache, "--out", out)
+        run("export", trained.parent, out, *options, task.cache)
         outputs = run_card(out, rows[0])
         if (out / "model.onnx").exists():
             inputs = example.inputs if case == "series" else example.inputs[None]

@@ -66,17 +66,8 @@ def test_the_example_kind_trains_with_the_builtin_trainer_and_exports(tmp_path: 
     network = SimulatedNetwork(tmp_path, [rows], json.loads(task.draft.read_text()), Path(wheel).read_bytes())
     network.train()
     assert network.measure_loss_ratio() < 0.5
-    run(
-        "local",
-        "export",
-        "--task",
-        task.file,
-        task.cache,
-        "--adapter",
-        network.trained,
-        "--out",
-        tmp_path / "export",
-    )
+    task.file.with_name("adapter.safetensors").write_bytes(network.trained.read_bytes())
+    run("export", task.file.parent, tmp_path / "export", task.cache)
     assert (tmp_path / "export" / "model.safetensors").exists()
 
 

@@ -7,7 +7,7 @@ from rich.console import Console
 
 from deploy.demo.evaluation import Evaluation
 from deploy.demo.report import RunReport, build_test_set_report, print_report
-from tier_local.evaluation.intervals import Interval
+from tier_local.evaluation.results import Interval
 
 
 def make_evaluation(loss_nats: float, accuracy: float | None) -> Evaluation:

@@ -37,9 +37,9 @@ def test_all_prompts_are_completed_and_counted(
     model: PreTrainedModel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tier_local.kinds.language.generation._BATCH_ROWS", 2)
-    counted: list[int] = []
+    counted: list[tuple[int, ...]] = []
     completions = generate_completions(
-        model, PROMPTS, build_greedy_config(2, stop_token_ids=[]), counted.append
+        model, PROMPTS, build_greedy_config(2, stop_token_ids=[]), lambda *progress: counted.append(progress)
     )
-    assert counted == [2, 1]
+    assert counted == [(2, 3), (3, 3)]
     assert all(completions)

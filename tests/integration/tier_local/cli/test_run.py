@@ -1,4 +1,4 @@
-"""CLI commands for a trained adapter: evaluate, export and chat.
+"""`collegium evaluate`, `predict`, `chat` and `export` on a language model, as downloaded from a hub.
 
 The model is a tiny random Llama, trained to give the same completion for every prompt.
 """
@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import sys
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -22,12 +23,13 @@ from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.support.local_world import draft, write_records
 from tests.support.task_specs import changed
-from tier_local.cli.main import app
+from tier_local.cli import run as cli
 from tier_local.data.records import read_records
 from tier_local.kinds import load_kind
 from tier_local.kinds.language.encoding import Encoder
 from tier_local.models import model_cache
 from tier_local.models.tokenizer import load_tokenizer
+from tier_local.run import Run
 from tier_local.runners import commands
 from tier_local.training.learner import Learner
 
@@ -50,8 +52,8 @@ class TrainedTask:
     spec: TaskSpec
 
     @property
-    def task(self) -> Path:
-        return self.folder / "task" / "task.json"
+    def run(self) -> Path:
+        return self.folder / "task"
 
     @property
     def records(self) -> Path:
@@ -59,7 +61,7 @@ class TrainedTask:
 
     @property
     def adapter(self) -> Path:
-        return self.folder / "trained.safetensors"
+        return self.run / "adapter.safetensors"
 
     @property
     def cache(self) -> Path:
@@ -101,37 +103,29 @@ def record(word: str) -> str:
     return json.dumps({"messages": messages})
 
 
-def local(*arguments: object, typed: str | None = None) -> str:
-    """Run ``collegium local …`` and return its output."""
-    done = CliRunner().invoke(app, [str(argument) for argument in arguments], input=typed)
+def invoke(command: str, run: Path, *arguments: object, cache: Path, typed: str | None = None) -> str:
+    """Run ``collegium COMMAND RUN …`` and return its output."""
+    words = list(map(str, [run, *arguments, "--model-cache", cache]))
+    done = CliRunner().invoke(getattr(cli, f"{command}_app"), words, input=typed, catch_exceptions=False)
     assert done.exit_code == 0, done.output
     return done.stdout
 
 
-def run_evaluate(*arguments: object) -> Any:
-    return json.loads(local("evaluate", *arguments, "--json"))["data"]
+def run_evaluate(run: Path, *arguments: object, cache: Path) -> Any:
+    return json.loads(invoke("evaluate", run, *arguments, "--json", cache=cache))["data"]
 
 
 def test_generated_completions_are_compared_with_the_references(
     trained_task: TrainedTask, tmp_path: Path
 ) -> None:
-    files = (
-        "--task",
-        trained_task.task,
-        "--records",
-        trained_task.records,
-        "--model-cache",
-        trained_task.cache,
-    )
-    report = run_evaluate(*files, "--adapter", f"taught={trained_task.adapter}", "--num-samples", 2)
-    assert (report["records"], report["generated"], report["too_long"]) == (8, 8, 0)
-    base, better = report["models"]["base"], report["models"]["taught"]
+    report = run_evaluate(trained_task.run, trained_task.records, "--num-samples=2", cache=trained_task.cache)
+    assert (report["records"], report["patients"], report["too_long"]) == (8, None, 0)
+    base, better = report["models"]["base"], report["models"]["federated"]
     assert (base["exact_match"]["value"], better["exact_match"]["value"]) == (0.0, 1.0)
     assert better["chrf"]["value"] == pytest.approx(100.0)
-    difference = better["loss_nats"]["delta_vs_base"]
-    assert difference["value"] == pytest.approx(better["loss_nats"]["value"] - base["loss_nats"]["value"])
-    assert difference["value"] < 0 < better["exact_match"]["delta_vs_base"]["low"] < 1
-    assert [shown["completions"]["taught"] for shown in report["samples"]] == [COMPLETION, COMPLETION]
+    difference = base["loss_nats"]["difference"]["value"]
+    assert 0 < difference == pytest.approx(base["loss_nats"]["value"] - better["loss_nats"]["value"])
+    assert [shown["completions"]["federated"] for shown in report["samples"]] == [COMPLETION, COMPLETION]
     # The same from a table.
     lines = [
         json.loads(line)["messages"][0]["content"] for line in trained_task.records.read_text().splitlines()
@@ -139,10 +133,10 @@ def test_generated_completions_are_compared_with_the_references(
     (tmp_path / "test.csv").write_text(
         "\n".join(["Frage;Antwort", *(f"{line};{COMPLETION}" for line in lines)])
     )
-    table = ("--records", tmp_path / "test.csv", "--column", "prompt=Frage", "--column", "answer=Antwort")
-    output = local("evaluate", *files, *table, "--adapter", f"taught={trained_task.adapter}")
-    assert re.search(r"taught +1\.000 \[0\.676, 1\.000\]   vs\. base: \+1\.000", output)
-    assert "100.000 [too few" in output
+    table = (tmp_path / "test.csv", "--column", "prompt=Frage", "--column", "answer=Antwort")
+    output = invoke("evaluate", trained_task.run, *table, cache=trained_task.cache)
+    assert re.search(r"federated +1\.000 \[0\.676, 1\.000\]\n", output)
+    assert "100.000\n" in output
 
 
 def test_classification_is_compared_with_the_majority_baseline(
@@ -151,24 +145,15 @@ def test_classification_is_compared_with_the_majority_baseline(
     (tmp_path / "draft.json").write_text(json.dumps(draft()))
     commands.init_adapter(tmp_path / "draft.json", trained_task.cache, tmp_path)
     write_records(tmp_path / "test.jsonl", 21, random.Random(5))
-    report = run_evaluate(
-        *(
-            "--task",
-            tmp_path / "task.json",
-            "--records",
-            tmp_path / "test.jsonl",
-            "--model-cache",
-            trained_task.cache,
-        ),
-        *("--adapter", f"zero={tmp_path / 'adapter.safetensors'}", "--limit", 20),
-    )
+    options = ("--compare", f"zero={tmp_path / 'adapter.safetensors'}", "--limit=20")
+    report = run_evaluate(tmp_path, tmp_path / "test.jsonl", *options, cache=trained_task.cache)
     assert (report["records"], report["majority_baseline"]) == (20, 0.5)
     base, zero = report["models"]["base"], report["models"]["zero"]
     assert {name: zero[name]["value"] for name in zero} == {name: base[name]["value"] for name in base}
     strata = report["strata"]["zero"]
     assert [each["records"] for each in strata] == [10, 10]
     assert sum(each["correct"] for each in strata) == round(20 * zero["accuracy"]["value"])
-    assert zero["accuracy"]["delta_vs_base"] == pytest.approx(
+    assert zero["accuracy"]["difference"] == pytest.approx(
         {"value": 0, "low": -0.126, "high": 0.126}, abs=1e-3
     )
 
@@ -183,20 +168,11 @@ def test_a_medical_set_is_scored_both_ways(trained_task: TrainedTask, tmp_path: 
         for n in range(8)
     ]
     (tmp_path / "set.jsonl").write_text("\n".join(map(json.dumps, rows)))
-    report = run_evaluate(
-        *(
-            "--task",
-            trained_task.task,
-            "--records",
-            tmp_path / "set.jsonl",
-            "--model-cache",
-            trained_task.cache,
-        ),
-        *("--medical-set", "medqa", "--adapter", f"taught={trained_task.adapter}", "--num-samples", 8),
-    )
+    options = ("--medical-set=medqa", "--num-samples=8")
+    report = run_evaluate(trained_task.run, tmp_path / "set.jsonl", *options, cache=trained_task.cache)
     assert (report["records"], report["majority_baseline"]) == (8, 0.5)
     for name, metrics in report["models"].items():
-        assert metrics.keys() == {"accuracy", "leaderboard_accuracy"}
+        assert metrics.keys() == {"accuracy", "leaderboard_accuracy", "loss_nats"}
         completions = [(shown["completions"][name], shown["reference"]) for shown in report["samples"]]
         # The benchmark allows as many tokens as one answer letter takes: here one byte.
         assert all(len(written) <= 1 for written, _ in completions)
@@ -227,15 +203,8 @@ def test_exported_adapter_finds_its_base_by_name_and_ends_its_completions(
         trained_task.spec, base_model={"source": hub, "digest": trained_task.spec.base_model.digest}
     )
     (tmp_path / "task.json").write_bytes(spec.canonical_bytes())
-    files = (
-        "--task",
-        tmp_path / "task.json",
-        "--adapter",
-        trained_task.adapter,
-        "--model-cache",
-        trained_task.cache,
-    )
-    local("export", *files, "--out", tmp_path / "export", "--rounds", 3)
+    shutil.copy(trained_task.adapter, tmp_path)
+    invoke("export", tmp_path, tmp_path / "export", "--rounds=3", cache=trained_task.cache)
     # Simulate another machine that has downloaded the model by that name.
     shutil.copytree(trained_task.model, tmp_path / "hub" / "models--clinic--tiny" / "snapshots" / REVISION)
     assert (
@@ -251,15 +220,7 @@ def test_exported_adapter_finds_its_base_by_name_and_ends_its_completions(
 
 
 def test_a_merged_model_needs_no_base(trained_task: TrainedTask, tmp_path: Path) -> None:
-    files = (
-        "--task",
-        trained_task.task,
-        "--adapter",
-        trained_task.adapter,
-        "--model-cache",
-        trained_task.cache,
-    )
-    local("export", *files, "--out", tmp_path / "export", "--merged")
+    invoke("export", trained_task.run, tmp_path / "export", "--merged", cache=trained_task.cache)
     assert run_model_card_example(tmp_path / "export") == f"{COMPLETION}\n"
 
 
@@ -273,45 +234,23 @@ def test_classification_model_needs_no_end_token(tmp_path: Path) -> None:
     model_cache.add(FolderSource(kind="folder", name="random-llama"), cache, tmp_path / "made")
     (tmp_path / "draft.json").write_text(json.dumps(draft()))
     commands.init_adapter(tmp_path / "draft.json", cache, tmp_path / "task")
-    files = (
-        "--task",
-        tmp_path / "task" / "task.json",
-        "--adapter",
-        tmp_path / "task" / "adapter.safetensors",
-    )
-    local("export", *files, "--model-cache", cache, "--out", tmp_path / "export", "--merged")
+    invoke("export", tmp_path / "task", tmp_path / "export", "--merged", cache=cache)
     assert run_model_card_example(tmp_path / "export")
 
 
 def test_exporting_with_a_local_only_base_model_requires_a_name(
     trained_task: TrainedTask, tmp_path: Path
 ) -> None:
-    files = (
-        "--task",
-        trained_task.task,
-        "--adapter",
-        trained_task.adapter,
-        "--model-cache",
-        trained_task.cache,
-    )
-    arguments = ["export", *map(str, files), "--out", str(tmp_path / "export")]
-    done = CliRunner().invoke(app, arguments)
+    done = CliRunner().invoke(cli.export_app, [str(trained_task.run), str(tmp_path / "export")])
     assert done.exit_code == 2
     assert "--merged" in done.stderr
-    local(*arguments, "--base", trained_task.model)
+    Run.load(trained_task.run, trained_task.cache).export(tmp_path / "export", base=str(trained_task.model))
     assert run_model_card_example(tmp_path / "export") == f"{COMPLETION}\n"
 
 
 def test_prompt_from_stdin_is_completed(trained_task: TrainedTask) -> None:
-    files = (
-        "--task",
-        trained_task.task,
-        "--model-cache",
-        trained_task.cache,
-        "--adapter",
-        trained_task.adapter,
-    )
-    assert local("chat", *files, typed="I have a headache\n") == f"{COMPLETION}\n"
-    both = local("chat", *files, "--compare", typed="I have a headache\n")
+    chat = partial(invoke, "chat", trained_task.run, cache=trained_task.cache, typed="I have a headache\n")
+    assert chat() == f"{COMPLETION}\n"
+    both = chat("--adapter=base", "--adapter=federated")
     assert both.startswith("base: ")
-    assert both.endswith(f"adapter: {COMPLETION}\n")
+    assert both.endswith(f"federated: {COMPLETION}\n")

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tier_local.errors import InvalidInputError
-from tier_local.evaluation.medical_sets import (
+from tier_local.kinds.language.medical_sets import (
     MedicalSet,
     format_leaderboard_prompt,
     load_benchmark,

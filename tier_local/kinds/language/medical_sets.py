@@ -16,6 +16,8 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
+from tier_local.data.records import InvalidRecordError
+from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 
 LEADERBOARD_BATCH_SIZE = 16
@@ -114,10 +116,6 @@ def parse_leaderboard_completion(completion: str, labels: Sequence[str]) -> str 
 
 def _rows(path: Path) -> Iterator[tuple[str, Mapping[str, Any]]]:
     """Yield each row with its location, for error messages."""
-    # Imported late, because every `collegium local` command loads this module for `MedicalSet`.
-    from tier_local.data.records import InvalidRecordError
-    from tier_local.data.row_files import RowFile
-
     file = RowFile.detect(path)
     if file.format == "JSON lines" and file.compression is None and path.suffix == ".json":
         # PubMedQA's original file is a single object, keyed by PubMed id.

@@ -1,0 +1,171 @@
+"""`collegium evaluate`, `predict`, `chat` and `export`: the methods of `collegium.Run` as commands."""
+
+import json
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from collegium.cli.output import JsonOption, print_result
+from contracts.sanitize import sanitize_text
+from tier_local.cli.common import handle_errors
+from tier_local.cli.data import ColumnOption
+from tier_local.cli.model import DEFAULT_CACHE, CacheOption
+from tier_local.errors import InvalidInputError
+from tier_local.evaluation.results import FEDERATED
+
+if TYPE_CHECKING:
+    from tier_local.run import Run
+
+evaluate_app = typer.Typer(add_completion=False)
+chat_app = typer.Typer(add_completion=False)
+export_app = typer.Typer(add_completion=False)
+
+_LIBRARY_ENVIRONMENT = {
+    # Keep libraries from contacting the Hugging Face Hub.
+    "HF_HUB_OFFLINE": "1",
+    # torch's threads synchronize hundreds of times per token, and busy-waiting is six times slower on a
+    # loaded machine. OpenMP reads this when torch is imported.
+    "OMP_WAIT_POLICY": "passive",
+}
+
+RunArgument = Annotated[
+    Path,
+    typer.Argument(
+        help="The folder of a simulation, or one with task.json and adapter.safetensors from a hub."
+    ),
+]
+ThreadsOption = Annotated[
+    int | None, typer.Option(min=1, help="Number of CPU threads. Default: one per core.")
+]
+
+
+@evaluate_app.command()
+def evaluate(
+    run: RunArgument,
+    data: Annotated[Path, typer.Argument(help="Records of patients who were not in the training data.")],
+    plot: Annotated[Path | None, typer.Option(help="Also save a plot, as .png, .svg or .pdf.")] = None,
+    compare: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME=FILE", help="Another adapter of the same task. Repeatable."),
+    ] = None,
+    column: ColumnOption = None,
+    medical_set: Annotated[
+        str | None, typer.Option(help="Read DATA as this public exam: pubmedqa, medmcqa, medqa or careqa.")
+    ] = None,
+    limit: Annotated[
+        int | None, typer.Option(min=1, help="Evaluate only this many records, spread over the file.")
+    ] = None,
+    num_generated: Annotated[
+        int, typer.Option(min=0, help="For chat data: number of completions to generate and score.")
+    ] = 32,
+    num_samples: Annotated[
+        int,
+        typer.Option(min=0, help="Print this many records with each model's completion. Public data only."),
+    ] = 0,
+    model_cache: CacheOption = DEFAULT_CACHE,
+    threads: ThreadsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Compare a run's models on test records, with 95% confidence intervals that resample patients."""
+    from tier_local.cli.jobs import parse_named_files
+    from tier_local.tasks.fields import parse_assignments
+
+    with handle_errors(as_json):
+        if plot is not None and not (plot.suffix in (".png", ".svg", ".pdf") and plot.parent.is_dir()):
+            raise InvalidInputError(f"--plot {plot}: name a .png, .svg or .pdf file in an existing folder")
+        evaluation = _load_run(run, model_cache, threads).evaluate(
+            data,
+            columns=parse_assignments(column or (), "--column"),
+            compare=parse_named_files(compare or (), "--compare", reserved=()),
+            medical_set=medical_set,
+            limit=limit,
+            num_generated=num_generated,
+            num_samples=num_samples,
+        )
+        if plot is not None:
+            evaluation.plot(plot)
+    # Round-trip through JSON text, which turns NaN and infinity into null.
+    print_result(json.loads(evaluation.model_dump_json()), str(evaluation), as_json)
+
+
+@chat_app.command()
+def chat(
+    run: RunArgument,
+    adapter: Annotated[
+        list[str] | None,
+        typer.Option(help="Which of the run's models answers, or base. Repeatable. Default: federated."),
+    ] = None,
+    model_cache: CacheOption = DEFAULT_CACHE,
+    threads: ThreadsOption = None,
+) -> None:
+    """Chat with a trained language model in the terminal, or pipe one prompt to stdin."""
+    with handle_errors(as_json=False):
+        loaded = _load_run(run, model_cache, threads)
+        chats = {name: loaded.chat(name) for name in adapter or [FEDERATED]}
+        for prompt in _read_prompts():
+            for name, each in chats.items():
+                if len(chats) > 1:
+                    typer.secho(f"{name}: ", bold=True, nl=False)
+                # Other parties trained the model, and it could emit terminal escapes.
+                each.send(prompt, lambda text: typer.echo(sanitize_text(text), nl=False))
+                typer.echo()
+
+
+@export_app.command()
+def export(
+    run: RunArgument,
+    out: Annotated[Path, typer.Argument(help="Output folder.")],
+    merged: Annotated[
+        bool, typer.Option(help="Merge the adapter into the base model and write the full model.")
+    ] = False,
+    base: Annotated[
+        str | None,
+        typer.Option(
+            help="Where users of the adapter find the base model: a Hugging Face NAME or NAME@REVISION, or a "
+            "folder. Default: the task's base model, if it is from Hugging Face."
+        ),
+    ] = None,
+    rounds: Annotated[
+        int | None, typer.Option(min=1, help="Rounds to state in the model card. Default: the run's.")
+    ] = None,
+    model_cache: CacheOption = DEFAULT_CACHE,
+    as_json: JsonOption = False,
+) -> None:
+    """Export a trained model with its card: for PEFT or Transformers if pretrained, otherwise to ONNX."""
+    with handle_errors(as_json):
+        _load_run(run, model_cache, None).export(out, merged=merged, base=base, rounds=rounds)
+    print_result({"folder": str(out)}, f"exported to {out}; see {out / 'README.md'} for usage", as_json)
+
+
+def _load_run(folder: Path, model_cache: Path, threads: int | None) -> "Run":
+    """Open a run, and set this process up for its model."""
+    from tier_local.run import Run
+    from tier_local.site.policy.resources import limit_to_free_memory
+
+    run = Run.load(folder, model_cache)
+    for name, value in _LIBRARY_ENVIRONMENT.items():
+        os.environ.setdefault(name, value)
+    limit_to_free_memory()
+    if threads is not None:
+        import torch
+
+        torch.set_num_threads(threads)
+    return run
+
+
+def _read_prompts() -> Iterator[str]:
+    """Yield typed lines until an empty one; if stdin is a pipe, yield all of it as one prompt."""
+    if not sys.stdin.isatty():
+        prompt = sys.stdin.read().strip()
+        if not prompt:
+            raise InvalidInputError("the prompt on stdin is empty")
+        yield prompt
+        return
+    with suppress(EOFError):
+        while prompt := input("> ").strip():
+            yield prompt

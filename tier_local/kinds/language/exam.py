@@ -1,0 +1,110 @@
+"""A public medical exam as a classification task, for any causal language model.
+
+Shapes: N questions.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from contracts.adapter.manifest import Tensors
+from contracts.task.data import ChoicesData
+from tier_local.data.records import Message, Record
+from tier_local.errors import InvalidInputError
+from tier_local.kinds.base import EncodedDataset, Inference
+from tier_local.kinds.language.encoding import Example
+from tier_local.kinds.language.kind import CausalLm
+from tier_local.kinds.language.medical_sets import (
+    LEADERBOARD_BATCH_SIZE,
+    Benchmark,
+    format_leaderboard_prompt,
+    parse_leaderboard_completion,
+)
+from tier_local.kinds.language.model import CausalLmModel
+from tier_local.models.model_size import get_context_length
+from tier_local.training.task_model import ProgressCallback
+
+_MAX_CONTEXT_TOKENS = 1 << 16
+_COMPLETION_TOKENS = 16
+
+
+class MedicalExam(CausalLm):
+    """Scores questions by the most likely option, and by generation as the FlowerTune LLM Leaderboard does.
+
+    Args:
+        trained: The kind of the task, whose base model and template the exam uses.
+        benchmark: The questions.
+
+    Attributes:
+        records: The questions as a test set.
+    """
+
+    data: ChoicesData
+    proportions = ("accuracy", "leaderboard_accuracy")
+
+    def __init__(self, trained: CausalLm, benchmark: Benchmark) -> None:
+        context = get_context_length(trained.model_folder) or _MAX_CONTEXT_TOKENS
+        data = ChoicesData(
+            kind="choices",
+            template=trained.data.template,
+            labels=benchmark.labels,
+            max_tokens=min(context, _MAX_CONTEXT_TOKENS),
+            stratum_weights="examples",
+        )
+        super().__init__(data, trained.model_folder)
+        self.records = [
+            Record((Message(role="user", content=each.prompt.rstrip()),), data.labels.index(each.label))
+            for each in benchmark.questions
+        ]
+        self._questions = dict(zip(self.records, benchmark.questions, strict=True))
+
+    def encode(
+        self,
+        records: Sequence[Record],
+        check_cancelled: Callable[[], None] = lambda: None,
+        on_unusable: Callable[[str], None] | None = None,
+    ) -> EncodedDataset[Example]:
+        """Tokenize the questions that leave room for a completion in both kinds of prompt."""
+        encoded, context = super().encode(records, check_cancelled, on_unusable), self.data.max_tokens
+        fits = [
+            max(example.length, len(self._encode_for_leaderboard(record))) + _COMPLETION_TOKENS <= context
+            for example, record in zip(encoded.examples, encoded.records, strict=True)
+        ]
+        if not any(fits):
+            raise InvalidInputError(f"every question exceeds the model's context length of {context} tokens")
+        return encoded.filter(fits)
+
+    def infer(
+        self,
+        model: CausalLmModel,
+        adapter: Tensors | None,
+        test: EncodedDataset[Example],
+        num_generated: int,
+        progress: ProgressCallback,
+    ) -> Inference:
+        """Answer every question both ways. The outputs, `(N, 2)`, are indices of options; -1 is none."""
+        scored, labels = super().infer(model, adapter, test, num_generated, progress), self.data.labels
+        lengths = [self._count_tokens(text.reference) for text in scored.texts]
+        limits = [lengths[index - index % LEADERBOARD_BATCH_SIZE] for index in range(len(lengths))]
+        prompts = list(map(self._encode_for_leaderboard, test.records))
+        completions = self._complete(model, adapter, prompts, limits, progress)
+        answers = [parse_leaderboard_completion(each, labels) for each in completions]
+        generated_N = [-1 if answer is None else labels.index(answer) for answer in answers]
+        return replace(
+            scored,
+            outputs=np.column_stack([scored.outputs.argmax(axis=1), generated_N]),
+            texts=[
+                replace(text, completion=new) for text, new in zip(scored.texts, completions, strict=True)
+            ],
+        )
+
+    def metrics(self, outputs: NDArray[Any], targets: NDArray[Any]) -> Mapping[str, float]:
+        """Return the accuracy of each way."""
+        return dict(zip(self.proportions, (outputs == targets[:, None]).mean(axis=0), strict=True))
+
+    def _encode_for_leaderboard(self, record: Record) -> NDArray[np.int32]:
+        prompt = format_leaderboard_prompt(self._questions[record])
+        return np.array(self.tokenizer(prompt).input_ids, dtype=np.int32)

@@ -1,0 +1,374 @@
+"""A trained model and its baselines in a folder, and what an engineer does with them.
+
+    task.json                  the task's spec
+    adapter.safetensors        the federated model
+    run.json                   the columns, the rounds and the relaxed rules
+    adapters/NAME.safetensors  the baselines
+
+A download from a hub has only the first two files. The folder does not name a model cache: a cache holds
+plugins, so whoever wrote the folder could then choose the code that runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
+from pathlib import Path
+from statistics import fmean
+from typing import TYPE_CHECKING, Any, Self
+from urllib.parse import quote
+
+from pydantic import BaseModel, ConfigDict, ValidationError
+
+from collegium.cli.output import progress_bars
+from collegium.system.files import atomic_write
+from contracts.adapter.manifest import Buffer, Tensors
+from contracts.digests import sha256_digest
+from contracts.sanitize import describe_validation_error, sanitize_text
+from contracts.task import TaskSpec
+from tier_local.data.records import Message, sample_evenly
+from tier_local.devices import select_device
+from tier_local.errors import InvalidInputError
+from tier_local.evaluation.evaluator import Evaluator, Metric
+from tier_local.evaluation.results import BASE, CENTRAL, FEDERATED, Evaluation
+from tier_local.files import make_output_folder, mmap_file, read_input
+from tier_local.kinds.base import AnyKind, ExportOptions
+from tier_local.kinds.registry import load_exam, load_kind
+from tier_local.models.model_cache import find as find_base_model
+from tier_local.plugins.store import find_kind_plugin
+from tier_local.report import ADAPTER_FILE, SPEC_FILE
+from tier_local.runners.commands import load_adapter_tensors, read_spec
+from tier_local.training.task_model import TaskModel
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
+RUN_FILE = "run.json"
+DEFAULT_CACHE = Path("models")
+_MAX_LEGEND_ENTRIES = 10
+
+
+class RoundSummary(BaseModel):
+    """What happened in one round.
+
+    Attributes:
+        round: The round's number, from 1.
+        outcome: The phase in which it ended; `final` if it changed the model.
+        model_digest: The model after the round.
+        proposals: What became of each network's proposal, such as `accepted`.
+        losses_before_nats: Each voter's validation loss before the round.
+        losses_after_nats: The same after it.
+        improvement_micronats: The improvement that the votes established, if any.
+    """
+
+    model_config = ConfigDict(frozen=True, extra="forbid", ser_json_inf_nan="strings")
+
+    round: int
+    outcome: str
+    model_digest: str
+    proposals: dict[str, str]
+    losses_before_nats: dict[str, float]
+    losses_after_nats: dict[str, float]
+    improvement_micronats: int | None
+
+    def __str__(self) -> str:
+        accepted = list(self.proposals.values()).count("accepted")
+        text = f"round {self.round}: {self.outcome}, {accepted} of {len(self.proposals)} proposals accepted"
+        if self.losses_before_nats and self.losses_after_nats:
+            before, after = fmean(self.losses_before_nats.values()), fmean(self.losses_after_nats.values())
+            text += f", validation loss {before:.3f} -> {after:.3f} nats"
+        return text
+
+
+class _RunFile(BaseModel):
+    model_config = ConfigDict(extra="forbid")
+
+    columns: dict[str, str] = {}
+    relaxed_rules: tuple[str, ...] = ()
+    adapters: list[str] = []
+    rounds: list[RoundSummary] = []
+
+
+class Run:
+    """A trained model with any baselines. `collegium.simulate` returns one, and `Run.load` opens one.
+
+    Its methods raise `InvalidInputError` if a file is unreadable or does not fit the task.
+
+    Attributes:
+        folder: The run's folder.
+        spec: The task.
+        model_cache: The folder that holds the task's base model and plugin, if it has any.
+
+    Example:
+        ```python
+        run = collegium.Run.load("run")
+        print(run.evaluate("test.csv"))
+        run.export("model")
+        ```
+    """
+
+    def __init__(self, folder: Path, spec: TaskSpec, model_cache: Path, contents: _RunFile) -> None:
+        self.folder, self.spec, self.model_cache, self._contents = folder, spec, model_cache, contents
+
+    @classmethod
+    def load(cls, folder: str | Path, model_cache: str | Path = DEFAULT_CACHE) -> Self:
+        """Open the folder of a simulation, or one with `task.json` and `adapter.safetensors` from a hub."""
+        folder = Path(folder)
+        if missing := [name for name in (SPEC_FILE, ADAPTER_FILE) if not (folder / name).is_file()]:
+            raise InvalidInputError(
+                f"{folder} has no {missing[0]}; name the folder of a simulation, or of a download from a hub"
+            )
+        contents = _RunFile(adapters=[FEDERATED])
+        if (file := folder / RUN_FILE).exists():
+            try:
+                contents = _RunFile.model_validate_json(read_input(file, "the run"))
+            except ValidationError as error:
+                raise InvalidInputError(f"{file}: {describe_validation_error(error)}") from None
+        return cls(folder, read_spec(folder / SPEC_FILE), Path(model_cache), contents)
+
+    @classmethod
+    def create(
+        cls,
+        folder: Path,
+        spec: TaskSpec,
+        *,
+        model_cache: Path,
+        columns: Mapping[str, str] | None = None,
+        relaxed_rules: Sequence[str] = (),
+    ) -> Self:
+        """Start a run without adapters, in a folder that holds no run yet.
+
+        Args:
+            folder: The run's folder, which is created if needed.
+            spec: The task.
+            model_cache: The folder of base models and plugins.
+            columns: The training data's column for each role, by which test data is read too.
+            relaxed_rules: The default rules that do not apply. They are printed with every result.
+        """
+        if (folder / RUN_FILE).exists():
+            raise InvalidInputError(f"{folder} already holds a run; choose another folder")
+        make_output_folder(folder)
+        atomic_write(folder / SPEC_FILE, spec.canonical_bytes())
+        # A test set need not say which hospital a record is from.
+        kept = {role: name for role, name in (columns or {}).items() if role != "site"}
+        run = cls(folder, spec, model_cache, _RunFile(columns=kept, relaxed_rules=tuple(relaxed_rules)))
+        run._save()
+        return run
+
+    @property
+    def rounds(self) -> Sequence[RoundSummary]:
+        """What happened in each round. Empty for a download from a hub."""
+        return self._contents.rounds
+
+    @property
+    def relaxed_rules(self) -> Sequence[str]:
+        """The default rules of hospitals and of the consortium that did not apply in this run."""
+        return self._contents.relaxed_rules
+
+    @property
+    def adapters(self) -> dict[str, Path]:
+        """The file of each trained model by name: those trained alone, `federated`, and `central`."""
+        names = sorted(self._contents.adapters, key=lambda name: (name == CENTRAL, name == FEDERATED))
+        return {name: self._locate(name) for name in names}
+
+    def add_round(self, summary: RoundSummary) -> None:
+        """Record a round."""
+        self._contents.rounds.append(summary)
+        self._save()
+
+    def add_adapter(self, name: str, data: Buffer) -> None:
+        """Store the contents of an adapter's file, replacing any adapter of that name."""
+        if name == BASE:
+            raise InvalidInputError(f"the name {BASE!r} is reserved for the untrained model")
+        make_output_folder(self._locate(name).parent)
+        atomic_write(self._locate(name), data)
+        if name not in self._contents.adapters:
+            self._contents.adapters.append(name)
+            self._save()
+
+    def load_adapter(self, name: str = FEDERATED) -> Tensors:
+        """Return a trained model's float32 tensors."""
+        if name not in self.adapters:
+            raise InvalidInputError(f"the run has no adapter {name!r}, only: {', '.join(self.adapters)}")
+        return load_adapter_tensors(self.spec, self.adapters[name], name)
+
+    def evaluate(
+        self,
+        data: Path,
+        *,
+        columns: Mapping[str, str] | None = None,
+        metrics: Mapping[str, Metric] | None = None,
+        compare: Mapping[str, str | Path] | None = None,
+        medical_set: str | None = None,
+        limit: int | None = None,
+        num_generated: int = 32,
+        num_samples: int = 0,
+    ) -> Evaluation:
+        """Compare the base model and all trained ones, with 95% intervals that resample patients.
+
+        Args:
+            data: Records of patients who were not in the training data: a file, a DataFrame or a Dataset.
+            columns: The column for each role, where it differs from the training data's.
+            metrics: More metrics by name. Each is a function of two NumPy arrays with one row per record,
+                `(outputs, targets)`: logits and label indices, predictions and true values, or a chat
+                model's completions and the references.
+            compare: More adapter files of the same task, by name.
+            medical_set: Read the file `data` as the exam `pubmedqa`, `medmcqa`, `medqa` or `careqa`.
+            limit: Evaluate only this many records, spread over the data.
+            num_generated: The number of records for which a chat model generates a completion.
+            num_samples: The number of records to show with each language model's completion.
+        """
+        if (limit is not None and limit < 1) or min(num_generated, num_samples) < 0:
+            raise InvalidInputError("limit must be positive, and num_generated and num_samples at least 0")
+        if num_samples and not self.spec.data.tags.generates_text:
+            raise InvalidInputError(f"a {self.spec.data.kind} model has no completions to show as samples")
+        others = {name: Path(file) for name, file in (compare or {}).items()}
+        if taken := others.keys() & {BASE, FEDERATED, *self.adapters}:
+            raise InvalidInputError(f"the run already has a model {min(taken)!r}; choose another name")
+        files = self.adapters | {FEDERATED: self._locate(FEDERATED)} | others
+        adapters = {name: load_adapter_tensors(self.spec, file, name) for name, file in files.items()}
+        rejected: list[str] = []
+        if medical_set is None:
+            kind = self._kind
+            records = _load_records(
+                kind, data, {**self._contents.columns, **(columns or {})}, rejected.append
+            )
+        elif columns or not isinstance(data, str | Path):
+            raise InvalidInputError("a medical set is one file in its published format, and takes no columns")
+        else:
+            kind, records = load_exam(self._kind, medical_set, Path(data))
+        with progress_bars() as on_progress:
+            test = sample_evenly(records, limit)
+            evaluator = Evaluator(self.spec, kind, test, metrics=metrics, on_progress=on_progress)
+            evaluation = evaluator.evaluate(
+                adapters, FEDERATED, num_generated=num_generated, num_samples=num_samples
+            )
+        return evaluation.model_copy(
+            update={
+                "rejected": tuple(rejected),
+                "relaxed_rules": self.relaxed_rules,
+                "adapter_digests": {name: sha256_digest(mmap_file(file)) for name, file in files.items()},
+            }
+        )
+
+    def chat(self, adapter: str = FEDERATED) -> Chat:
+        """Start a conversation with a language model: `base`, or one of `adapters`."""
+        if not self.spec.data.tags.generates_text:
+            raise InvalidInputError(f"a {self.spec.data.kind} model cannot chat; use `predict`")
+        tensors = None if adapter == BASE else self.load_adapter(adapter)
+        return Chat(self._kind, self._model, tensors)
+
+    def export(
+        self, out: str | Path, *, merged: bool = False, base: str | None = None, rounds: int | None = None
+    ) -> Path:
+        """Write the federated model and its card for PEFT, Transformers or ONNX, and return the folder.
+
+        Args:
+            out: The output folder.
+            merged: Merge the adapter into the base model. A task that trains all weights always does.
+            base: Where users of the adapter find the base model: a Hugging Face `NAME` or `NAME@REVISION`,
+                or a folder. Default: the task's base model, if it is from Hugging Face.
+            rounds: The number of rounds that the card states. Default: the run's, if known.
+        """
+        is_whole = merged or self.spec.adapter.method == "full"
+        if is_whole and base is not None:
+            raise InvalidInputError("this export is a complete model, which needs no base; omit --base")
+        name, revision = (None, None) if is_whole else self._name_base_model(base)
+        options = ExportOptions(name, revision, rounds or len(self.rounds) or None)
+        tensors, kind = self.load_adapter(), self._kind
+        make_output_folder(Path(out))
+        kind.export(self.spec, tensors, options, Path(out))
+        return Path(out)
+
+    def plot(self, file: str | Path | None = None) -> Figure:
+        """Return a Matplotlib figure of each network's validation loss by round; save it to any `file`."""
+        from tier_local.evaluation.figures import ResultFigure
+
+        curves: dict[str, dict[int, float]] = {}
+        for each in self.rounds:
+            for number, losses in enumerate(
+                [each.losses_before_nats, each.losses_after_nats], each.round - 1
+            ):
+                for network, loss in losses.items():
+                    curves.setdefault(network, {}).setdefault(number, loss)
+        if not curves:
+            raise InvalidInputError(f"{self.folder} records no validation losses")
+        figure = ResultFigure((7, 3.8), self._list_relaxed_rules())
+        axes = figure.add_subplot(xlabel="round", ylabel="nats")
+        for network, curve in sorted(curves.items()):
+            axes.plot(list(curve), list(curve.values()), "o-", label=network)
+        axes.set_title("Validation loss of the federated model", loc="left", fontweight="bold")
+        axes.locator_params(axis="x", integer=True)
+        axes.grid(alpha=0.25)
+        axes.spines[["top", "right"]].set_visible(False)
+        if len(curves) <= _MAX_LEGEND_ENTRIES:
+            axes.legend(frameon=False)
+        return figure.finish(file)
+
+    def __repr__(self) -> str:
+        title = f"{self.folder}: task {self.spec.name}, with the models {', '.join(self.adapters)}"
+        return sanitize_text("\n".join([title, *map(str, self.rounds), *self._list_relaxed_rules()]))
+
+    @cached_property
+    def _kind(self) -> AnyKind:
+        spec, cache = self.spec, self.model_cache
+        return load_kind(spec.data, find_base_model(spec.base_model, cache), find_kind_plugin(spec, cache))
+
+    @cached_property
+    def _model(self) -> TaskModel[Any]:
+        return self._kind.load_model(self.spec, select_device("auto"), None)
+
+    def _list_relaxed_rules(self) -> list[str]:
+        return [f"relaxed: {rule}" for rule in self.relaxed_rules]
+
+    def _locate(self, adapter: str) -> Path:
+        if adapter == FEDERATED:
+            return self.folder / ADAPTER_FILE
+        return self.folder / "adapters" / f"{quote(adapter, safe=' ')}.safetensors"
+
+    def _save(self) -> None:
+        atomic_write(self.folder / RUN_FILE, self._contents.model_dump_json(indent=2).encode())
+
+    def _name_base_model(self, requested: str | None) -> tuple[str, str | None]:
+        """Return the name and revision by which other machines can load the base model."""
+        if requested is not None and Path(requested).is_dir():
+            return str(Path(requested).resolve()), None
+        if requested is not None:
+            name, _, revision = requested.partition("@")
+            return name, revision or None
+        source = self.spec.base_model.source
+        if source.kind != "hub":
+            raise InvalidInputError(
+                f"other machines cannot find the base model {source}: pass its name there with --base, "
+                "or use --merged, which needs no base model"
+            )
+        return source.name, source.revision
+
+
+class Chat:
+    """A conversation with one model, from `Run.chat`. Only a `chat` task reads the earlier messages."""
+
+    def __init__(self, kind: AnyKind, model: TaskModel[Any], adapter: Tensors | None) -> None:
+        self._kind, self._model, self._adapter = kind, model, adapter
+        self._messages: list[Message] = []
+
+    def send(self, text: str, on_text: Callable[[str], None] | None = None) -> str:
+        """Return the model's greedy completion of a message; `on_text` receives it in chunks meanwhile.
+
+        Raises:
+            InvalidInputError: The conversation exceeds the task's `max_tokens`.
+        """
+        messages = [*self._messages, Message(role="user", content=text)]
+        (completion,) = self._kind.generate(self._model, self._adapter, [messages], on_text=on_text)
+        self._messages = [*messages, Message(role="assistant", content=completion)]
+        return completion
+
+
+def _load_records(kind: Any, data: Path, columns: Mapping[str, str], on_rejected: Any) -> Any:
+    from tier_local.kinds.language.layouts import load_records
+    from tier_local.tasks.fields import load_field_records
+
+    named = [f"{role}={name}" for role, name in columns.items()]
+    if kind.data.tags.generates_text:
+        return load_records(Path(data), named, kind.data)
+    return load_field_records(kind, Path(data), named, on_rejected)
