@@ -13,10 +13,13 @@ from flwr.app import Message
 from flwr.proto.message_pb2 import ObjectTree
 from flwr.server.superlink.linkstate import InMemoryLinkState
 
+from collegium.system.patching import patch
+
 
 class HardenedLinkState(InMemoryLinkState):
     """Link state in which a reply cannot reuse a request's ID, and every chunk needs its session."""
 
+    @patch(InMemoryLinkState, "store_message_and_object_tree", "d923164b9a43").override
     def store_message_and_object_tree(
         self, message: Message, object_tree: ObjectTree, session_id: str
     ) -> tuple[bool, list[str]]:
@@ -44,6 +47,7 @@ class HardenedLinkState(InMemoryLinkState):
             if message.metadata.reply_to_message_id and not missing:
                 self._cleanup_push_session(session_id, cleanup_messages=False)
 
+    @patch(InMemoryLinkState, "store_message_res", "eb87ef46bd4e").override
     def store_message_res(self, message: Message) -> str | None:
         """Store a node's reply in the SuperLink, and return its message ID, or None if it is rejected.
 
@@ -54,6 +58,7 @@ class HardenedLinkState(InMemoryLinkState):
                 return None
             return super().store_message_res(message)
 
+    @patch(InMemoryLinkState, "store_object", "b349ba10e880").override
     def store_object(self, run_id: int, session_id: str, object_id: str, object_content: bytes) -> bool:
         """Store one uploaded chunk of a Flower message, and return whether it was accepted.
 

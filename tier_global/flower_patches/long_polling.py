@@ -19,13 +19,11 @@ import re
 from collections.abc import Hashable, Iterator
 from contextlib import contextmanager, suppress
 from http import HTTPStatus
-from typing import TYPE_CHECKING
 
 from flwr.supercore.protobuf.client import ProtobufClient
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-if TYPE_CHECKING:
-    from uvicorn import Server
+from collegium.system.patching import patch
 
 MAX_WAIT_S = 25
 """The longest hold. Flower's clients time out after 30 seconds, and then ask again."""
@@ -99,15 +97,17 @@ class LongPolls:
             del self._waiting[event]
 
 
-def patch_uvicorn(server_type: "type[Server]", polls: LongPolls) -> None:
+def patch_uvicorn(polls: LongPolls) -> None:
     """Make uvicorn's server class wake only once per second, and release the long polls when it stops."""
+    # Imported late, because the clients that use this module run no server.
+    from uvicorn import Server
 
-    async def main_loop(self: "Server") -> None:
+    async def main_loop(self: Server) -> None:
         while not await self.on_tick(0):
             await asyncio.sleep(_SERVER_TICK_S)
         polls.close()
 
-    server_type.main_loop = main_loop  # type: ignore[method-assign]
+    patch(Server, "main_loop", "13e1246be198").replace(main_loop)
 
 
 def _is_empty(response: list[Message]) -> bool:

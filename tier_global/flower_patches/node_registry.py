@@ -19,6 +19,7 @@ from flwr.supercore.object_store import ObjectStore
 from flwr.superlink.federation import FederationManager
 
 from collegium.system.files import PARTIAL_PREFIX, atomic_write
+from collegium.system.patching import patch
 
 log = logging.getLogger("collegium.superlink")
 
@@ -50,6 +51,7 @@ class PersistentNodeState(InMemoryLinkState):
             except (OSError, ValueError, TypeError, LookupError) as error:
                 log.error("cannot read a node's registration; register the node again: %s", error)
 
+    @patch(InMemoryLinkState, "create_node", "5f816679f2b1").override
     def create_node(
         self,
         owner_aid: str,
@@ -91,6 +93,7 @@ class PersistentNodeState(InMemoryLinkState):
                 owner_aid, owner_name, public_key, heartbeat_interval, location=location, name=name
             )
 
+    @patch(InMemoryLinkState, "delete_node", "72a7774cc88c").override
     def delete_node(self, owner_aid: str, node_id: int) -> None:
         """Unregister a node and delete its file; raise ValueError if the owner has no such node."""
         with self.lock:

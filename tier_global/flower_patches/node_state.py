@@ -13,8 +13,11 @@ from flwr.app import Error
 from flwr.supernode.nodestate import nodestate_factory
 from flwr.supernode.nodestate.in_memory_nodestate import InMemoryNodeState
 
+from collegium.system.patching import patch
+
 
 class _NodeState(InMemoryNodeState):
+    @patch(InMemoryNodeState, "_store_error_replies", "a5b0558f47e8").override
     def _store_error_replies(self, run_ids: set[int], error: Error) -> None:
         with self.lock_msg_store:
             for message_id, entry in self.msg_store.items():
@@ -27,4 +30,4 @@ class _NodeState(InMemoryNodeState):
 
 def patch_node_state() -> None:
     """Make this process's SuperNode reply to an expired task's message, so that the hub repeats it."""
-    vars(nodestate_factory).update(InMemoryNodeState=_NodeState)
+    patch(nodestate_factory, "InMemoryNodeState", "d903f0581012").replace(_NodeState)

@@ -20,6 +20,7 @@ from flwr.proto.message_pb2 import ObjectTree
 from flwr.supercore.inflatable.inflatable_object import iterate_object_tree
 from flwr.supercore.object_store.in_memory_object_store import InMemoryObjectStore
 
+from collegium.system.patching import patch
 from tier_global.flower.wire import MAX_MESSAGE_BYTES
 
 
@@ -56,6 +57,7 @@ class HardenedObjectStore(InMemoryObjectStore):
         finally:
             self._in_node_announcement = False
 
+    @patch(InMemoryObjectStore, "preregister", "f618dd0f6deb").override
     def preregister(self, run_id: int, object_tree: ObjectTree) -> list[str]:
         """Register the chunks of a Flower message before their upload, and return the missing ones' IDs.
 
@@ -82,6 +84,7 @@ class HardenedObjectStore(InMemoryObjectStore):
                     self._quotas.pop(chunk.object_id, None)
             return missing
 
+    @patch(InMemoryObjectStore, "get_object_tree", "1a4c32047c0f").override
     def get_object_tree(self, object_id: str) -> ObjectTree:
         """Return the tree of chunk IDs that make up a Flower message, flattened if it is a node's reply."""
         with self.lock_store:
@@ -89,6 +92,7 @@ class HardenedObjectStore(InMemoryObjectStore):
                 return _flatten(object_id, self.store[object_id].child_object_ids)
             return super().get_object_tree(object_id)
 
+    @patch(InMemoryObjectStore, "put", "7c56ca609aff").override
     def put(self, object_id: str, object_content: bytes) -> None:
         """Store a chunk of a Flower message; in a node's reply, count it against the reply's size limit.
 
@@ -106,6 +110,7 @@ class HardenedObjectStore(InMemoryObjectStore):
             if with_room:
                 with_room[0].left_bytes -= size_bytes
 
+    @patch(InMemoryObjectStore, "delete", "e7836f24269d").override
     def delete(self, object_id: str) -> None:
         """Delete an unreferenced chunk of a Flower message, and its unreferenced descendants."""
         with self.lock_store:

@@ -28,6 +28,7 @@ from flwr.supercore.inflatable.inflatable_utils import inflate_object_from_conte
 from flwr.supercore.runtime import RuntimeHttpClient
 from flwr.superlink.grid import HttpGrid
 
+from collegium.system.patching import patch
 from tier_global.errors import MalformedMessageError, SetupError
 from tier_global.flower.wire import MAX_MESSAGE_BYTES
 from tier_global.flower_patches.long_polling import set_wait
@@ -86,6 +87,7 @@ class ReplyFetcher:
             raise SetupError("the coordinator needs a SuperLink and cannot run in Flower's simulation")
         return cls(grid._runtime_client, grid.node, grid.run.run_id)
 
+    @patch(HttpGrid, "pull_messages", "0ddcc977a02a").override
     def collect(self, request_ids: Collection[str]) -> dict[str, ReplyOrError]:
         """Download what has arrived of the nodes' replies, and return the finished ones by request ID.
 

@@ -16,7 +16,6 @@ Tests: ``tests/unit/tier_global/flower_patches/test_superlink.py``, ``tests/comp
 
 import logging
 
-import uvicorn
 from flwr.server.superlink.linkstate import linkstate_factory
 from flwr.supercore.object_store import object_store_factory
 from flwr.supercore.utils import get_flwr_home
@@ -26,6 +25,7 @@ from flwr.superlink.routers.fleet import node_auth
 from starlette.middleware import Middleware
 
 from collegium.system.clock_skew import MAX_CLOCK_SKEW_S
+from collegium.system.patching import patch
 from tier_global.flower_patches.link_state import HardenedLinkState
 from tier_global.flower_patches.log_filter import LogRateLimitFilter
 from tier_global.flower_patches.long_polling import LongPolls, patch_uvicorn
@@ -53,20 +53,23 @@ def run_patched_superlink(*, authenticates_nodes: bool) -> None:
     Args:
         authenticates_nodes: Whether the options include ``--enable-supernode-auth``.
     """
-    object_store_factory.InMemoryObjectStore = HardenedObjectStore  # type: ignore[attr-defined]
-    linkstate_factory.InMemoryLinkState = SuperLinkState  # type: ignore[attr-defined]
-    vars(node_auth).update(SYSTEM_TIME_TOLERANCE=MAX_CLOCK_SKEW_S, TIMESTAMP_TOLERANCE=0)
+    patch(object_store_factory, "InMemoryObjectStore", "750d2c8c7706").replace(HardenedObjectStore)
+    patch(linkstate_factory, "InMemoryLinkState", "a3ce38320023").replace(SuperLinkState)
+    patch(node_auth, "SYSTEM_TIME_TOLERANCE", "15f8f4b8bd19").replace(MAX_CLOCK_SKEW_S)
+    patch(node_auth, "TIMESTAMP_TOLERANCE", "6f210745f903").replace(0)
     SuperLinkState.folder = get_flwr_home() / "nodes"
     logging.getLogger("flwr").addFilter(LogRateLimitFilter())
     # The access log would let unauthenticated clients fill the disk. It is filtered rather than disabled
     # because uvicorn's configuration enables the logger again.
     logging.getLogger("uvicorn.access").addFilter(lambda _: False)
     polls = LongPolls()
-    patch_uvicorn(uvicorn.Server, polls)
-    extensions.get_middleware = lambda: (
-        Middleware(NodeListEndpoint, authenticates_nodes=authenticates_nodes),
-        Middleware(RegisteredNodesMiddleware),
-        Middleware(LongPollMiddleware, polls=polls),
-        Middleware(RepliesOnlyMiddleware),
+    patch_uvicorn(polls)
+    patch(extensions, "get_middleware", "0d6e301d771f").replace(
+        lambda: (
+            Middleware(NodeListEndpoint, authenticates_nodes=authenticates_nodes),
+            Middleware(RegisteredNodesMiddleware),
+            Middleware(LongPollMiddleware, polls=polls),
+            Middleware(RepliesOnlyMiddleware),
+        )
     )
     flower_superlink()

@@ -20,7 +20,6 @@ import time
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
-import uvicorn
 from flwr.supernode import fleet_http_connection, start_client_internal
 from flwr.supernode import main as runtime_api
 from flwr.supernode.cli import flower_supernode
@@ -28,6 +27,7 @@ from flwr.supernode.fleet_http_client import FleetHttpClient
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from collegium.http.ca_bundle import ca_bundle_path
+from collegium.system.patching import patch
 from tier_global.flower_patches.long_polling import (
     ACQUIRE_TASK_PATH,
     MAX_WAIT_S,
@@ -93,9 +93,8 @@ def _enable_long_polling() -> None:
 
         return app
 
-    patch_uvicorn(uvicorn.Server, polls)
-    vars(fleet_http_connection).update(FleetHttpClient=_LongPollingFleetClient)
-    vars(runtime_api).update(create_app=create_long_polling_app)
-    vars(start_client_internal).update(
-        _pull_and_store_message=wait_for_message, time=SimpleNamespace(sleep=wait_for_reply_chunk)
-    )
+    patch_uvicorn(polls)
+    patch(fleet_http_connection, "FleetHttpClient", "5d521742bbae").replace(_LongPollingFleetClient)
+    patch(runtime_api, "create_app", "df371c8c1eaf").replace(create_long_polling_app)
+    patch(start_client_internal, "_pull_and_store_message", "28c84c729fc1").replace(wait_for_message)
+    patch(start_client_internal, "time", "0f921ab14b61").replace(SimpleNamespace(sleep=wait_for_reply_chunk))

@@ -1,29 +1,29 @@
-"""A site's connections to its server, through proxies and NAT.
+"""The transport drivers that a server's and a site's processes register with NVFlare.
 
-Replaces: `TcpDriver.connect` at a site, and `HeartbeatMonitor._check_heartbeat`.
-
-Why: NVFlare connects without a proxy or a timeout. It pings an idle peer but ignores a missing reply,
-so a connection that a NAT has dropped stays open until the kernel gives up, after about 16 minutes.
+NVFlare's own TCP driver connects without a proxy or a timeout, and listens as `listener` describes. These
+keep its scheme `stcp`: NVFlare has a fixed list of the schemes that imply TLS, and a new one is not in it.
 
 Tests: `tests/integration/tier_local/runners/test_connections.py`.
 """
 
 import logging
-import socket
+import os
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Any, Literal
-from weakref import WeakKeyDictionary
+from functools import partial
+from pathlib import Path
+from typing import Any, ClassVar, Literal
 
-from nvflare.fuel.f3.comm_error import CommError
+from nvflare.fuel.f3.communicator import driver_mgr
 from nvflare.fuel.f3.drivers.driver_params import DriverParams
 from nvflare.fuel.f3.drivers.socket_conn import SocketConnection
 from nvflare.fuel.f3.drivers.tcp_driver import TcpDriver
-from nvflare.fuel.f3.sfm.constants import Types
-from nvflare.fuel.f3.sfm.heartbeat_monitor import HEARTBEAT_TICK, HeartbeatMonitor
 
+from collegium.system.patching import patch
 from tier_local.files import atomic_write_unsynced
-from tier_local.nvflare.listener import shut_down
+from tier_local.nvflare.listener import ConcurrentHandshakeServer, QueuedConnection, serve_connection
+from tier_local.nvflare.member_listener import MemberListener
+from tier_local.nvflare.patches.drivers import skip_driver_search
+from tier_local.nvflare.patches.heartbeats import close_when_silent
 from tier_local.provisioning.connection import (
     CONNECTION_FILE,
     ClientGreeting,
@@ -31,92 +31,86 @@ from tier_local.provisioning.connection import (
     ConnectionState,
     connect_to_server,
 )
-from tier_local.provisioning.kit import Kit
+from tier_local.provisioning.kit import Kit, Role
+from tier_local.provisioning.members import MEMBERS_VARIABLE
 
-_PING_AFTER_S = 15
-_CLOSE_AFTER_S = 35
+Purpose = Literal["main", "job"]
 
 _log = logging.getLogger(__name__)
 
 
-@dataclass
-class _Silence:
-    last_frame_unix_s: float = 0.0
-    seconds: int = 0
-
-
-_monitored: WeakKeyDictionary[socket.socket, _Silence] = WeakKeyDictionary()
-
-
-def use_server_connection(kit: Kit, purpose: Literal["main", "job"]) -> None:
-    """Make this process reach the server through `connect_to_server`, and reconnect if it goes silent.
+def register_driver(kit: Kit, purpose: Purpose) -> None:
+    """Make the driver for the kit's role the only one in this process.
 
     Args:
-        kit: The site's workspace. The main process writes `CONNECTION_FILE` into it.
-        purpose: Whether this is the site's main process or a job's.
+        kit: The workspace. A site's main process writes `CONNECTION_FILE` into it.
+        purpose: Whether this is the main process or a job's.
+
+    Raises:
+        RuntimeError: NVFlare has loaded a driver already, and would keep using that one.
     """
-    original_connect = TcpDriver.connect
+    if driver_mgr.drivers:
+        raise RuntimeError("NVFlare has loaded its drivers already; register ours before the first cell")
+    _Driver.kit, _Driver.purpose = kit, purpose
+    if kit.role is Role.SERVER:
+        driver_mgr.register(_ServerDriver)
+    else:
+        driver_mgr.register(_SiteDriver)
+        _SiteDriver.publish(ConnectionState())
+    skip_driver_search()
 
-    def publish(state: ConnectionState) -> None:
-        if purpose == "main":
-            # A full disk must not close the connection.
-            with suppress(OSError):
-                atomic_write_unsynced(kit.folder / CONNECTION_FILE, state.model_dump_json().encode())
 
-    def connect(driver: Any, connector: Any) -> None:
+class _Driver(TcpDriver):  # type: ignore[misc] # NVFlare ships no types
+    # Class attributes, because NVFlare creates a driver without arguments.
+    kit: ClassVar[Kit]
+    purpose: ClassVar[Purpose]
+
+    @patch(TcpDriver, "listen", "f5b0393d7a5c").override
+    def listen(self, connector: Any) -> None:
+        self.connector = connector
+        self.server = self.open_listener(connector)
+        self.server.serve_forever()
+
+    def open_listener(self, connector: Any) -> ConcurrentHandshakeServer:
+        return ConcurrentHandshakeServer(self, connector, SocketConnection)
+
+
+class _ServerDriver(_Driver):
+    """Never blocks on a site that does not read. The main process serves only the network's members."""
+
+    def open_listener(self, connector: Any) -> ConcurrentHandshakeServer:
+        wrap = partial(QueuedConnection, self.kit.server_name)
+        if self.purpose == "job":
+            return ConcurrentHandshakeServer(self, connector, wrap)
+        return MemberListener(self.kit.name, Path(os.environ[MEMBERS_VARIABLE]), self, connector, wrap)
+
+
+class _SiteDriver(_Driver):
+    """Reaches the server through proxies, and reconnects if it goes silent."""
+
+    @patch(TcpDriver, "connect", "31c4164cf6e3").override
+    def connect(self, connector: Any) -> None:
         host, port = (connector.params[name.value] for name in (DriverParams.HOST, DriverParams.PORT))
-        server_host, server_port = kit.server_address()
+        server_host, server_port = self.kit.server_address()
         if (host.lower(), int(port)) != (server_host.lower(), server_port):
-            original_connect(driver, connector)
+            super().connect(connector)
             return
-        driver.connector = connector
+        self.connector = connector
         try:
-            tls, reply = connect_to_server(kit, ClientGreeting(purpose=purpose))
+            tls, reply = connect_to_server(self.kit, ClientGreeting(purpose=self.purpose))
         except ConnectionFailedError as error:
             # NVFlare tries again when this returns.
             _log.warning("not connected (%s): %s", error.code, error)
-            publish(ConnectionState(code=error.code, detail=str(error)))
+            self.publish(ConnectionState(code=error.code, detail=str(error)))
             return
         close_when_silent(tls)
-        publish(ConnectionState(is_connected=True, server_version=reply.version))
-        connection = SocketConnection(tls, connector, secure=True)
-        driver.add_connection(connection)
-        connection.read_loop()
-        driver.close_connection(connection)
-        publish(ConnectionState())
+        self.publish(ConnectionState(is_connected=True, server_version=reply.version))
+        serve_connection(self, SocketConnection(tls, connector, secure=True))
+        self.publish(ConnectionState())
 
-    publish(ConnectionState())
-    TcpDriver.connect = connect
-
-
-def close_when_silent(connection: socket.socket) -> None:
-    """Ping the peer of an NVFlare connection while it is idle, and close it if nothing arrives for 35 s.
-
-    Installs the patch of `HeartbeatMonitor`. Other connections are only pinged, at NVFlare's own interval.
-    """
-    HeartbeatMonitor._check_heartbeat = _check_heartbeats
-    _monitored[connection] = _Silence()
-
-
-def _check_heartbeats(monitor: Any) -> None:
-    for peer in list(monitor.conns.values()):
-        if (silence := _monitored.get(peer.conn.sock)) is None:
-            if monitor.curr_time - peer.last_activity > monitor.interval:
-                _ping(peer)
-            continue
-        # Count ticks instead of reading a clock, so that a suspended process does not blame its peer.
-        is_silent = peer.last_activity == silence.last_frame_unix_s
-        silence.seconds = silence.seconds + HEARTBEAT_TICK if is_silent else 0
-        silence.last_frame_unix_s = peer.last_activity
-        if silence.seconds >= _CLOSE_AFTER_S:
-            _log.warning("closing the connection %s: nothing arrived for %d s", peer.conn, silence.seconds)
-            shut_down(peer.conn.sock)
-        elif silence.seconds >= _PING_AFTER_S:
-            _ping(peer)
-
-
-def _ping(peer: Any) -> None:
-    # A send on a dead connection holds the lock, and would block the monitor too.
-    if not peer.lock.locked():
-        with suppress(CommError):
-            peer.send_heartbeat(Types.PING)
+    @classmethod
+    def publish(cls, state: ConnectionState) -> None:
+        if cls.purpose == "main":
+            # A full disk must not close the connection.
+            with suppress(OSError):
+                atomic_write_unsynced(cls.kit.folder / CONNECTION_FILE, state.model_dump_json().encode())

@@ -21,9 +21,10 @@ from nvflare.fuel.f3.mpm import MainProcessMonitor
 from nvflare.fuel.utils import waiter_utils
 
 from collegium.system.garbage_collection import reduce_full_collections, restore_full_collections
+from collegium.system.patching import patch
 from tier_local.errors import InnerRoundError
 from tier_local.messages import load_site_file
-from tier_local.nvflare.driver import use_server_connection
+from tier_local.nvflare.driver import register_driver
 from tier_local.nvflare.main_process import load_kit_from_arguments, tune_garbage_collector
 from tier_local.nvflare.patches.filtered_cell import apply_patches
 from tier_local.site.policy.resources import hide_gpus
@@ -43,14 +44,14 @@ def main() -> int:
     role = sys.argv.pop(1)
     kit = load_kit_from_arguments()
     apply_patches(kit)
-    waiter_utils._SMALL_WAIT = _ABORT_CHECK_SECONDS
+    register_driver(kit, "job")
+    patch(waiter_utils, "_SMALL_WAIT", "aa87a92b60f8").replace(_ABORT_CHECK_SECONDS)
     if role == "site":
         from nvflare.private.fed.app.client import worker_process as process
 
         # Finish the imports that both threads need before the second thread starts.
         import tier_local.nvflare.executor  # noqa: F401
 
-        use_server_connection(kit, "job")
         _preload_learner(_site_name())
     else:
         # At the end of a job NVFlare would import torch, only to clean up tensor downloads that we never

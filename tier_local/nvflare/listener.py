@@ -1,8 +1,6 @@
 """TCP listener and connections on which one peer cannot block the others.
 
-Replaces: `tcp_driver.TcpStreamServer` and, on the server, `socket_conn.SocketConnection`.
-
-Why: NVFlare performs the TLS handshake in its accept loop without a timeout, so one silent client blocks all
+NVFlare performs the TLS handshake in its accept loop without a timeout, so one silent client blocks all
 new connections. Here each handshake has its own thread and a timeout. NVFlare also sends from shared threads,
 which block on a peer that does not read. Here each of the server's connections has its own writer thread.
 
@@ -14,7 +12,7 @@ import socket
 import ssl
 import threading
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from queue import SimpleQueue
 from typing import Any, ClassVar
 
@@ -23,6 +21,9 @@ from nvflare.fuel.f3.drivers.driver_params import DriverParams
 from nvflare.fuel.f3.drivers.socket_conn import SocketConnection
 from nvflare.fuel.f3.drivers.tcp_driver import TcpStreamServer
 from nvflare.fuel.hci.security import get_certificate_common_name
+
+from collegium.system.patching import patch
+from tier_local.nvflare.patches.heartbeats import shut_down
 
 HANDSHAKE_SECONDS = 10.0
 MAX_HANDSHAKES = 200
@@ -34,15 +35,23 @@ MAX_QUEUED_BYTES = 32 << 20
 
 
 class ConcurrentHandshakeServer(TcpStreamServer):  # type: ignore[misc] # NVFlare ships no types
-    """NVFlare's TCP server, with concurrent TLS handshakes and a connection limit per peer."""
+    """NVFlare's TCP server, with concurrent TLS handshakes and a connection limit per peer.
+
+    Args:
+        driver: The driver that is told about connections.
+        connector: NVFlare's address and TLS settings.
+        wrap: Creates the connection for an accepted socket, from the arguments of `SocketConnection`.
+    """
 
     daemon_threads = True
 
-    def __init__(self, *args: Any) -> None:
+    @patch(TcpStreamServer, "__init__", "643fe1816442").override
+    def __init__(self, driver: Any, connector: Any, wrap: Callable[..., SocketConnection]) -> None:
+        self._wrap = wrap
         self._lock = threading.Lock()
         self._open: dict[socket.socket, str | None] = {}
         """Each open connection's certificate name, oldest first. None during the handshake."""
-        super().__init__(*args)
+        super().__init__(driver, connector)
         self.socket.do_handshake_on_connect = False
 
     def serve_forever(self, poll_interval: float = 60.0) -> None:
@@ -71,7 +80,7 @@ class ConcurrentHandshakeServer(TcpStreamServer):  # type: ignore[misc] # NVFlar
             request.settimeout(None)
         peer_name = get_certificate_common_name(request.getpeercert())
         with self._slot(peer_name, MAX_CONNECTIONS, request):
-            super().finish_request(request, client_address)
+            serve_connection(self.driver, self._wrap(request, self.connector, secure=True))
 
     def authorize(self, connection: ssl.SSLSocket) -> bool:
         """Return whether to serve a peer whose certificate is valid. Subclasses may refuse some."""
@@ -93,29 +102,28 @@ class ConcurrentHandshakeServer(TcpStreamServer):  # type: ignore[misc] # NVFlar
                 self._open.pop(connection, None)
 
 
-def shut_down(connection: socket.socket) -> None:
-    """Interrupt all reads and writes on a socket, leaving it to its users to close it.
-
-    Closing it here would free the descriptor for the next connection, which would get their pending writes.
-    """
-    with contextlib.suppress(OSError):
-        # Not SSLSocket.shutdown, which discards the TLS state that other threads are using.
-        socket.socket.shutdown(connection, socket.SHUT_RDWR)
+def serve_connection(driver: Any, connection: SocketConnection) -> None:
+    """Pass a connection's frames to NVFlare until it ends."""
+    driver.add_connection(connection)
+    connection.read_loop()
+    driver.close_connection(connection)
 
 
 class QueuedConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships no types
-    """Connection whose sends never block: frames are queued for its own writer thread."""
+    """Connection whose sends never block: frames are queued for its own writer thread.
+
+    Args:
+        server_name: The server's certificate name, which its own job processes also use.
+    """
 
     closing: bool
-    server: ClassVar[str | None] = None
-    """The server's certificate name, which its own job processes also use."""
     _lock = threading.Lock()
     _queued_bytes: ClassVar[Counter[str]] = Counter()
 
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
+    def __init__(self, server_name: str, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._peer_name = str(self.get_conn_properties().get(DriverParams.PEER_CN.value))
-        if self._peer_name == self.server:
+        if self._peer_name == server_name:
             # Count each server job separately: sites influence how much one job receives, and must not affect
             # another job that way.
             self._queued_bytes = Counter[str]()  # type: ignore[misc] # shadows the shared counter
@@ -123,6 +131,7 @@ class QueuedConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships 
         self._writer = threading.Thread(target=self._write, name="write-frames", daemon=True)
         self._writer.start()
 
+    @patch(SocketConnection, "send_frame", "72233d71f2b2").override
     def send_frame(self, frame: Any) -> None:
         """Queue a frame for the writer thread, without blocking. Drops it if the connection is closing.
 
@@ -140,12 +149,14 @@ class QueuedConnection(SocketConnection):  # type: ignore[misc] # NVFlare ships 
             self.close()
             raise CommError(CommError.TIMEOUT, f"{self._peer_name} is not reading its messages")
 
+    @patch(SocketConnection, "read_loop", "9cba00381a12").override
     def read_loop(self) -> None:
         """Read until the connection ends, then stop the writer thread."""
         super().read_loop()
         self.close()
         self._writer.join()
 
+    @patch(SocketConnection, "close", "0f8724e20543").override
     def close(self) -> None:
         """Close the connection and discard unsent frames."""
         with self._lock:

@@ -9,17 +9,14 @@ Tests: `tests/integration/tier_local/runners/test_production.py`.
 
 import argparse
 import gc
-import os
 import sys
 from pathlib import Path
 
 from nvflare.fuel.f3.mpm import MainProcessMonitor
 
-from tier_local.nvflare.driver import use_server_connection
-from tier_local.nvflare.member_listener import enforce_membership
+from tier_local.nvflare.driver import register_driver
 from tier_local.nvflare.patches.filtered_cell import apply_patches
 from tier_local.provisioning.kit import Kit, Role
-from tier_local.provisioning.members import MEMBERS_VARIABLE
 
 
 def load_kit_from_arguments() -> Kit:
@@ -49,15 +46,14 @@ def main() -> int:
     """
     kit = load_kit_from_arguments()
     apply_patches(kit)
+    register_driver(kit, "main")
     if kit.role is Role.SERVER:
         from nvflare.private.fed.app.server import server_train as process
 
-        enforce_membership(kit, Path(os.environ[MEMBERS_VARIABLE]))
         tune_garbage_collector()
     else:
         from nvflare.private.fed.app.client import client_train as process
 
-        use_server_connection(kit, "main")
     arguments = process.parse_arguments()
     return int(
         MainProcessMonitor.run(main_func=process.main, run_dir=arguments.workspace, args=arguments) or 0

@@ -1,8 +1,6 @@
 """The server's listener, which serves only the members of the network.
 
-Replaces: `tcp_driver.TcpStreamServer` in the server's main process.
-
-Why: NVFlare accepts every certificate from the CA until it expires, also that of a removed hospital or a
+NVFlare accepts every certificate from the CA until it expires, also that of a removed hospital or a
 stolen key. It also lists a site as connected for ten minutes after its last message.
 
 Tests: `tests/integration/tier_local/runners/test_connections.py`.
@@ -11,27 +9,19 @@ Tests: `tests/integration/tier_local/runners/test_connections.py`.
 import logging
 import ssl
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import Any
 
-from nvflare.fuel.f3.drivers import tcp_driver
-
 from tier_local.errors import InvalidInputError
-from tier_local.nvflare.driver import close_when_silent
-from tier_local.nvflare.listener import ConcurrentHandshakeServer, shut_down
+from tier_local.nvflare.listener import ConcurrentHandshakeServer
+from tier_local.nvflare.patches.heartbeats import close_when_silent, shut_down
 from tier_local.provisioning.connection import ALPN_PROTOCOL, ClientGreeting, Refusal, ServerGreeting
-from tier_local.provisioning.kit import NODE_NAME_MARKER, Certificate, Kit
+from tier_local.provisioning.kit import NODE_NAME_MARKER, Certificate
 from tier_local.provisioning.members import read_members
 
 _CHECK_INTERVAL_S = 1.0
 
 _log = logging.getLogger(__name__)
-
-
-def enforce_membership(kit: Kit, members_folder: Path) -> None:
-    """Make the server of `kit` refuse and disconnect every key that is not in its member list."""
-    tcp_driver.TcpStreamServer = partial(_MemberListener, kit.name, members_folder)
 
 
 @dataclass(frozen=True)
@@ -41,7 +31,9 @@ class _Peer:
     """Set for the connection of a site's main process."""
 
 
-class _MemberListener(ConcurrentHandshakeServer):
+class MemberListener(ConcurrentHandshakeServer):
+    """Listener that refuses and disconnects every key that is not in the member list."""
+
     def __init__(self, own_name: str, members_folder: Path, *args: Any) -> None:
         self._own_name, self._members_folder = own_name, members_folder
         self._peers: dict[ssl.SSLSocket, _Peer] = {}
@@ -49,9 +41,11 @@ class _MemberListener(ConcurrentHandshakeServer):
         self.ssl_context.set_alpn_protocols([ALPN_PROTOCOL])
 
     def serve_forever(self, poll_interval: float = _CHECK_INTERVAL_S) -> None:
+        """Accept connections, and check the member list at every interval."""
         super().serve_forever(poll_interval)
 
     def authorize(self, connection: ssl.SSLSocket) -> bool:
+        """Exchange greetings, and return whether the peer is a member that wants to stay connected."""
         certificate = Certificate.from_der(connection.getpeercert(binary_form=True) or b"")
         name, members = certificate.common_name, self._read_members()
         refusal, greeting = self._find_refusal(certificate, members), None
@@ -81,6 +75,7 @@ class _MemberListener(ConcurrentHandshakeServer):
                     shut_down(connection)
 
     def shutdown_request(self, request: Any) -> None:
+        """Close a connection and forget its peer."""
         self._peers.pop(request, None)
         super().shutdown_request(request)
 

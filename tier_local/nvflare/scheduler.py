@@ -1,7 +1,7 @@
 """Job scheduler that tolerates failing sites and ends jobs that can no longer finish.
 
-Replaces: `DefaultJobScheduler` (the server's kit names this subclass; a job cannot), the engine's
-`validate_targets`, `job_runner.check_client_replies`, and the callback for job failure reports.
+Replaces: `DefaultJobScheduler` (the server's kit names this subclass; a job cannot), and the callback for
+job failure reports.
 
 Why: NVFlare ends a job when any one site fails, even if enough others remain. Conversely, a job whose
 required site or server was restarted runs forever. Here such a job fails promptly, so that it can be
@@ -27,9 +27,11 @@ from nvflare.fuel.f3.cellnet.utils import make_reply
 from nvflare.fuel.f3.message import Message as CellMessage
 from nvflare.private.admin_defs import Message, MsgHeader, ReturnCode
 from nvflare.private.defs import JobFailureMsgKey
-from nvflare.private.fed.server import job_runner
 from nvflare.private.fed.utils.fed_utils import extract_participants
 from nvflare.private.scheduler_constants import ShareableHeader
+
+from collegium.system.patching import patch
+from tier_local.nvflare.patches.job_start import tolerate_missing_sites
 
 _MAX_REPLY_CHARACTERS = 200
 """Maximum length of a site's reply text, which NVFlare stores with the job."""
@@ -38,6 +40,7 @@ _MAX_REPLY_CHARACTERS = 200
 class InnerJobScheduler(DefaultJobScheduler):  # type: ignore[misc] # NVFlare ships no types
     """NVFlare's scheduler, adapted to jobs that do not need all of their sites."""
 
+    @patch(DefaultJobScheduler, "_check_client_resources", "65ce6ebb5468").override
     def _check_client_resources(
         self, job: Job, resource_reqs: dict[str, dict[str, Any]], fl_ctx: FLContext
     ) -> dict[str, tuple[bool, str]]:
@@ -72,7 +75,7 @@ class InnerJobScheduler(DefaultJobScheduler):  # type: ignore[misc] # NVFlare sh
             # Any job that the store lists as running belonged to a server that died.
             fl_ctx.get_engine().job_runner.update_abnormal_finished_jobs((), fl_ctx)
         elif event_type == EventType.SYSTEM_START:
-            _tolerate_missing_sites_at_start(fl_ctx.get_engine())
+            tolerate_missing_sites()
             fl_ctx.get_engine().server.cell.register_request_cb(
                 channel=CellChannel.SERVER_MAIN,
                 topic=CellChannelTopic.REPORT_JOB_FAILURE,
@@ -83,15 +86,6 @@ class InnerJobScheduler(DefaultJobScheduler):  # type: ignore[misc] # NVFlare sh
             _tolerate_site_failures(get_event_job_id(fl_ctx), fl_ctx)
         elif event_type == EventType.CLIENT_HEARTBEAT_PROCESSED:
             _fail_jobs_of_restarted_site(fl_ctx.get_peer_context().get_identity_name(), fl_ctx)
-
-
-def _tolerate_missing_sites_at_start(engine: Any) -> None:
-    """Let a job start without a site that has just disconnected; NVFlare would abort the job."""
-    find = engine.validate_targets
-    engine.validate_targets = lambda sites: (find(sites)[0], [])
-    # The original requires a reply from every site. Silent sites are dropped later, and the job fails by
-    # itself if too few remain.
-    job_runner.check_client_replies = lambda **_asked: []
 
 
 def _remove_stale_sessions(server: Any) -> None:

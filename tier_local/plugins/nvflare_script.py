@@ -19,6 +19,7 @@ from nvflare.client.config import ConfigKey, ExchangeFormat, TransferType
 from nvflare.client.in_process.api import InProcessClientAPI
 from nvflare.fuel.data_event.data_bus import DataBus
 
+from collegium.system.patching import patch
 from tier_local.plugins.context import TrainerError, TrainingContext
 
 
@@ -27,6 +28,7 @@ class _ModelSent(BaseException):
 
 
 class _OneRoundApi(InProcessClientAPI):  # type: ignore[misc] # NVFlare ships no types
+    @patch(InProcessClientAPI, "send", "20da91526a3a").override
     def send(self, model: FLModel, clear_cache: bool = True) -> None:
         raise _ModelSent(model)
 

@@ -10,7 +10,9 @@ Tests: `tests/integration/deploy/node/test_inner_backend.py`.
 
 from nvflare.fuel.f3.comm_config import CommConfigurator
 
+from collegium.system.patching import patch
+
 
 def skip_config_search() -> None:
     """Make NVFlare use its default transport settings in this process, without searching for a file."""
-    CommConfigurator._config_loaded = True
+    patch(CommConfigurator, "_config_loaded", "c486f59e4b02").replace(True)

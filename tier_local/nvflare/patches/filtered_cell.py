@@ -27,7 +27,7 @@ from nvflare.fuel.f3.cellnet.core_cell import CoreCell
 from nvflare.fuel.f3.cellnet.defs import MessageHeaderKey, MessageType, ReturnCode, ReturnReason
 from nvflare.fuel.f3.cellnet.utils import make_reply
 from nvflare.fuel.f3.comm_error import CommError
-from nvflare.fuel.f3.drivers import socket_conn, tcp_driver
+from nvflare.fuel.f3.drivers import socket_conn
 from nvflare.fuel.f3.drivers.driver_params import DriverParams
 from nvflare.fuel.f3.message import Message
 from nvflare.fuel.f3.sfm.conn_manager import ConnManager, NullConnection
@@ -40,10 +40,9 @@ from nvflare.private.admin_defs import MsgHeader, error_reply
 from nvflare.private.admin_defs import ReturnCode as AdminReturnCode
 from nvflare.private.defs import ERROR_MSG_PREFIX, CellChannel, new_cell_message
 
+from collegium.system.patching import patch
 from contracts.sanitize import sanitize_excerpt, sanitize_line, truncate_middle
-from tier_local.nvflare.listener import ConcurrentHandshakeServer, QueuedConnection
 from tier_local.nvflare.patches.admin_commands import check_admin_command
-from tier_local.nvflare.patches.drivers import load_only_tcp_driver
 from tier_local.nvflare.patches.inbound_limiter import (
     MAX_FRAME_BYTES,
     InboundLimiter,
@@ -113,6 +112,7 @@ def apply_patches(kit: Kit) -> None:
             """The cells of sites that reported that they cannot deploy or start a job."""
             self.add_incoming_reply_filter(ADMIN_CHANNEL, "*", self.sanitize_admin_reply)
 
+        @patch(CoreCell, "process_message", "4b76ba9aed11").override
         def process_message(self, endpoint: Any, connection: Any, app_id: int, message: Message) -> None:
             """Pass a message to NVFlare only if it is authentic, permitted and within the limits.
 
@@ -138,6 +138,7 @@ def apply_patches(kit: Kit) -> None:
             super().process_message(endpoint, connection, app_id, message)
             inbound.settle(message)
 
+        @patch(CoreCell, "_try_find_ep", "650c4c99c2d8").override
         def _try_find_ep(self, target: str, message: Message) -> Any:
             """Find the next hop, but never route between a job and its own site indirectly.
 
@@ -148,6 +149,7 @@ def apply_patches(kit: Kit) -> None:
             is_to_parent = target == self.get_fqcn().rpartition(".")[0]
             return None if is_to_parent and next_hop is not None and next_hop.name != target else next_hop
 
+        @patch(CoreCell, "register_request_cb", "f3df54202484").override
         def register_request_cb(
             self, channel: str, topic: str, cb: Callable[..., Any], *args: Any, **kwargs: Any
         ) -> None:
@@ -182,9 +184,7 @@ def apply_patches(kit: Kit) -> None:
             admin_reply.body, reply.payload = body, admin_reply
 
     escape_log_records()
-    load_only_tcp_driver()
-    cell_module.CoreCell = FilteredCell
-    tcp_driver.TcpStreamServer = ConcurrentHandshakeServer
+    patch(cell_module, "CoreCell", "34009cbe4f6b").replace(FilteredCell)
     reject_file_references()
     restrict_decodable_types()
     resolve_datums_once()
@@ -192,25 +192,26 @@ def apply_patches(kit: Kit) -> None:
     reduce_stream_overhead()
     restrict_handshakes()
     disable_array_downloads()
-    Auditor.add_event, Auditor.add_job_event = map(
-        _sanitize_audit_fields, (Auditor.add_event, Auditor.add_job_event)
+    patch(Auditor, "add_event", "42d5f08afd7d").replace(_sanitize_audit_fields(Auditor.add_event))
+    patch(Auditor, "add_job_event", "c5f9a704aea1").replace(_sanitize_audit_fields(Auditor.add_job_event))
+    patch(socket_conn, "MAX_FRAME_SIZE", "89462e0db7a8").replace(MAX_FRAME_BYTES)
+    patch(ConnManager, "process_frame", "71690f1e5802").replace(process_frame_with_limit)
+    patch(TxTask, "remove_task", "4bae71b15aac").replace(lambda sent: pending.forget_stream(sent))
+    patch(cell_module.Adapter, "call", "d616d2fe4027").replace(
+        lambda adapter, *args, **kwargs: pending.read(adapter, *args, **kwargs)
     )
-    socket_conn.MAX_FRAME_SIZE = MAX_FRAME_BYTES
-    ConnManager.process_frame = process_frame_with_limit
-    TxTask.remove_task = lambda sent: pending.forget_stream(sent)
-    cell_module.Adapter.call = lambda adapter, *args, **kwargs: pending.read(adapter, *args, **kwargs)
     if kit.role is Role.SERVER:
         from nvflare.private.fed.server.client_manager import ClientManager
 
-        ClientManager._set_client_props = staticmethod(_set_minimal_client_props)
-        Cell._register_request_cb = _register_filtered_callback
-        QueuedConnection.server = names.server
-        socket_conn.SocketConnection = QueuedConnection
+        patch(ClientManager, "_set_client_props", "67797a8e503b").replace(
+            staticmethod(_set_minimal_client_props)
+        )
+        patch(Cell, "_register_request_cb", "5cc8ff0e153c").replace(_register_filtered_callback)
     # Trust only the network's own CA, not the system's CA bundle.
     os.environ["SSL_CERT_FILE"] = str(kit.root_certificate_file)
     os.environ["SSL_CERT_DIR"] = str(kit.root_certificate_file.parent)
     # Otherwise one malformed reply from a site would end the server's job process.
-    cell_module._is_server_job_cell = lambda _info: False
+    patch(cell_module, "_is_server_job_cell", "0f19fc435a0e").replace(lambda _info: False)
 
 
 def _set_minimal_client_props(client: Any, fqcn: str, _context: Any) -> None:

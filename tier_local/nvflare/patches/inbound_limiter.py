@@ -31,6 +31,7 @@ from nvflare.fuel.f3.streaming.byte_receiver import RxTask
 from nvflare.fuel.f3.streaming.byte_streamer import TxTask
 from nvflare.fuel.f3.streaming.stream_const import StreamHeaderKey
 
+from collegium.system.patching import patch
 from tier_local.nvflare.patches.message_filter import MessageRefusedError, get_chunk_sender, is_from
 from tier_local.nvflare.patches.message_rules import REPLY_CHANNEL, Party
 
@@ -256,7 +257,8 @@ def _frame_slots(manager: Any, connection: Any) -> threading.BoundedSemaphore:
 
 def disable_statistics() -> None:
     """Disable NVFlare's message statistics, which grow without limit under keys that peers choose."""
-    HistPool.record_value = CounterPool.increment = lambda *_args, **_more: None
+    patch(HistPool, "record_value", "3c196e6dae84").replace(lambda *_args, **_more: None)
+    patch(CounterPool, "increment", "5fcc309da7a7").replace(lambda *_args, **_more: None)
 
 
 _update_endpoint, _close_connection = ConnManager.update_endpoint, ConnManager.close_connection
@@ -294,5 +296,6 @@ def restrict_handshakes() -> None:
             if endpoint and not endpoint.connections and endpoint in manager.sfm_endpoints.values():
                 del manager.sfm_endpoints[endpoint.endpoint.name]
 
-    ConnManager.get_dict_payload = staticmethod(get_dict_payload)
-    ConnManager.update_endpoint, ConnManager.close_connection = update_endpoint, close_connection
+    patch(ConnManager, "get_dict_payload", "76e5664815d8").replace(staticmethod(get_dict_payload))
+    patch(ConnManager, "update_endpoint", "e7ef1f11f5f6").replace(update_endpoint)
+    patch(ConnManager, "close_connection", "46e6d2573cd5").replace(close_connection)

@@ -21,6 +21,8 @@ from nvflare.fuel.f3.message import Message
 from nvflare.private.defs import SpecialTaskName
 from nvflare.private.fed.server.server_command_agent import ServerCommandAgent
 
+from collegium.system.patching import patch
+
 _HOLD_S = 15.0
 """Must be shorter than the request timeout in the sites' kits."""
 
@@ -84,8 +86,8 @@ def enable_long_polling() -> None:
             has_new_task.clear()
             responses.release()
 
-    WFCommServer._schedule_task = schedule_and_notify
-    ServerCommandAgent.execute_command = lambda agent, request: responses.handle(
-        request, lambda: execute_command(agent, request)
+    patch(WFCommServer, "_schedule_task", "2eb12ea13fee").replace(schedule_and_notify)
+    patch(ServerCommandAgent, "execute_command", "d33f520dd595").replace(
+        lambda agent, request: responses.handle(request, lambda: execute_command(agent, request))
     )
     threading.Thread(target=release_forever, name="long-polling", daemon=True).start()

@@ -30,6 +30,8 @@ from nvflare.fuel.utils.fobs.datum import Datum, DatumRef
 from nvflare.fuel.utils.fobs.decomposer import DataClassDecomposer, Decomposer, Internalizer
 from nvflare.private.defs import CellChannel
 
+from collegium.system.patching import patch
+
 
 class FileInMessageError(ValueError):
     """A message refers to a file or carries one."""
@@ -38,12 +40,15 @@ class FileInMessageError(ValueError):
 class _RejectingDatumDecomposer(Decomposer):  # type: ignore[misc] # NVFlare ships no types
     """Decomposer that rejects an inline `Datum`. Legitimate messages contain only references to them."""
 
+    @patch(Decomposer, "supported_type", "f5dc97395ca4").override
     def supported_type(self) -> Any:
         return Datum
 
+    @patch(Decomposer, "decompose", "9ef9908d0faf").override
     def decompose(self, target: Any, manager: Any = None) -> NoReturn:
         raise FileInMessageError("a Datum cannot be serialized inline")
 
+    @patch(Decomposer, "recompose", "b8d1812d136e").override
     def recompose(self, data: Any, manager: Any = None) -> NoReturn:
         raise FileInMessageError("the message refers to a file")
 
@@ -51,6 +56,7 @@ class _RejectingDatumDecomposer(Decomposer):  # type: ignore[misc] # NVFlare shi
 class _SingleUseDatumRefDecomposer(DataClassDecomposer):  # type: ignore[misc] # NVFlare ships no types
     """Decomposer that resolves a `DatumRef` immediately and consumes its datum."""
 
+    @patch(DataClassDecomposer, "recompose", "e9181e47eb25").override
     def recompose(self, data: Any, manager: Any = None) -> Any:
         return manager.datums.pop(super().recompose(data, manager).datum_id).value
 
@@ -58,15 +64,17 @@ class _SingleUseDatumRefDecomposer(DataClassDecomposer):  # type: ignore[misc] #
 def reject_file_references() -> None:
     """Patch NVFlare's decoder in this process to reject every message that refers to or carries a file."""
     # fobs.register would keep the decomposer that is already registered.
-    fobs._decomposers[get_class_name(Datum)] = _RejectingDatumDecomposer()
-    lobs.get_datum_dir = _refuse_file
+    patch(fobs, "_decomposers", "5d42ef2388d6").replace_item(
+        get_class_name(Datum), _RejectingDatumDecomposer()
+    )
+    patch(lobs, "get_datum_dir", "3c0c4aba92e9").replace(_refuse_file)
 
 
 def restrict_decodable_types() -> None:
     """Patch NVFlare's decoder in this process to accept only registered types, not any that a peer names."""
     # NVFlare registers the rest of what a round needs before the first message can come.
     fobs.register_enum_types(DataKind, JobMetaKey, ParamsType)
-    fobs._type_name_whitelist = set()
+    patch(fobs, "_type_name_whitelist", "3c387fe3ca9e").replace(set())
 
 
 def resolve_datums_once() -> None:
@@ -76,15 +84,16 @@ def resolve_datums_once() -> None:
     could reference one datum a thousand times and have it repeated in the reply's cookies. NVFlare would also
     rescan the decoded data for references at every level of nesting.
     """
-    fobs._decomposers[get_class_name(DatumRef)] = _SingleUseDatumRefDecomposer(DatumRef)
-    Internalizer.internalize = lambda _internalizer, target: target
+    patch(fobs, "_decomposers", "5d42ef2388d6").replace_item(
+        get_class_name(DatumRef), _SingleUseDatumRefDecomposer(DatumRef)
+    )
+    patch(Internalizer, "internalize", "b3558372fa9c").replace(lambda _internalizer, target: target)
 
 
 def disable_array_downloads() -> None:
     """Patch NVFlare in this process to never download arrays that an incoming message refers to."""
     channels = frozenset({CellChannel.SERVER_COMMAND, CellChannel.AUX_COMMUNICATION, OBJ_DOWNLOADER_CHANNEL})
-    # A class-level property covers every cell from its first message, and ignores assignments.
-    Cell.decode_pass_through_channels = property(lambda _cell: channels, lambda _cell, _value: None)
+    patch(Cell, "decode_pass_through_channels", "242d74603f84").freeze(channels)
 
 
 def _refuse_file() -> NoReturn:

@@ -15,13 +15,15 @@ from typing import Any
 from nvflare.fuel.f3.streaming.blob_streamer import ConsumableBufferList
 from nvflare.fuel.f3.streaming.byte_receiver import RxTask
 
+from collegium.system.patching import patch
+
 _removals = sched.scheduler()
 
 
 def reduce_stream_overhead() -> None:
     """Monkey-patch NVFlare to receive a message without starting a thread or formatting its bytes."""
-    RxTask._schedule_remove_task = _schedule_removal
-    ConsumableBufferList.__repr__ = object.__repr__
+    patch(RxTask, "_schedule_remove_task", "612fca2223c4").replace(_schedule_removal)
+    patch(ConsumableBufferList, "__repr__", "3a72f255775b").replace(object.__repr__)
 
 
 def _schedule_removal(task: Any, ttl_s: float | None = None) -> None:

@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 from nvflare.fuel.f3.comm_error import CommError
-from nvflare.fuel.f3.drivers import socket_conn, tcp_driver
 
 from tests.chain.world import wait_until
 from tests.support.certificates import self_signed
@@ -28,7 +27,12 @@ class ListenerRig:
         driver = SimpleNamespace(add_connection=self.served.put, close_connection=lambda _connection: None)
         files = {"ca_cert": str(certificate), "server_cert": str(certificate), "server_key": str(key)}
         params = {"scheme": "stcp", "secure": True, "host": "127.0.0.1", "port": 0, **files}
-        self.server = tcp_driver.TcpStreamServer(driver, SimpleNamespace(params=params))
+        self.server_name = "server"
+        self.server = listener.ConcurrentHandshakeServer(
+            driver,
+            SimpleNamespace(params=params),
+            lambda *args, **kwargs: listener.QueuedConnection(self.server_name, *args, **kwargs),
+        )
         self._trust = ssl.create_default_context(cafile=str(certificate))
         self._trust.load_cert_chain(certificate, key)
 
@@ -47,9 +51,7 @@ class ListenerRig:
 
 
 @pytest.fixture
-def port(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ListenerRig]:
-    monkeypatch.setattr(tcp_driver, "TcpStreamServer", listener.ConcurrentHandshakeServer)
-    monkeypatch.setattr(socket_conn, "SocketConnection", listener.QueuedConnection)
+def port(tmp_path: Path) -> Iterator[ListenerRig]:
     opened = ListenerRig(*self_signed(tmp_path))
     thread = threading.Thread(target=opened.server.serve_forever, daemon=True)
     thread.start()
@@ -110,7 +112,7 @@ def test_unread_data_of_one_server_job_does_not_disconnect_another(
 ) -> None:
     frame = bytes(8 << 20)  # more than the socket buffer
     monkeypatch.setattr(listener, "MAX_QUEUED_BYTES", len(frame))
-    monkeypatch.setattr(listener.QueuedConnection, "server", "localhost")
+    port.server_name = "localhost"
     (busy, to_busy), (reader, to_reader) = port.both_ends(), port.both_ends()
     with busy, reader:
         to_busy.send_frame(frame)

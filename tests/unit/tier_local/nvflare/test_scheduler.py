@@ -7,11 +7,13 @@ import pytest
 from nvflare.apis.shareable import Shareable
 from nvflare.private.admin_defs import Message
 from nvflare.private.fed.server import job_runner
+from nvflare.private.fed.server.server_engine import ServerEngine
 
+from tests.support.nvflare_patches import restore_nvflare
+from tier_local.nvflare.patches.job_start import tolerate_missing_sites
 from tier_local.nvflare.scheduler import (
     InnerJobScheduler,
     _remove_stale_sessions,
-    _tolerate_missing_sites_at_start,
 )
 
 
@@ -52,10 +54,11 @@ def test_malformed_reply_counts_as_unavailable(reply: object) -> None:
 
 def test_a_site_that_signs_out_while_a_job_starts_is_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """NVFlare would abort the job for all sites."""
-    monkeypatch.setattr(job_runner, "check_client_replies", None)
-    engine = SimpleNamespace(validate_targets=lambda _sites: (["one"], ["two"]))
-    _tolerate_missing_sites_at_start(engine)
-    assert engine.validate_targets(["one", "two"]) == (["one"], [])
+    restore_nvflare(monkeypatch)
+    clients = SimpleNamespace(get_all_clients_from_inputs=lambda _sites: (["one"], ["two"]))
+    engine = SimpleNamespace(client_manager=clients)
+    tolerate_missing_sites()
+    assert ServerEngine.validate_targets(engine, ["one", "two"]) == (["one"], [])
     replies = job_runner.check_client_replies(replies=[], client_sites=["two"], command="start", strict=False)
     assert replies == []
 
