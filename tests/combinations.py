@@ -30,7 +30,6 @@ from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tier_local.models import model_cache
 from tier_local.privacy import noise
 from tier_local.privacy.masking import Identity
-from tier_local.runners import commands
 from tier_local.site.policy.egress import EgressEvent, read_rows
 from tier_local.site.policy.peers import format_public_key, load_peer_key
 
@@ -104,7 +103,7 @@ def run_combination(name: str, folder: Path) -> dict[str, Any]:
     network = _create_network(name, folder)
     with _reproducible_sites():
         network.train()
-        vote = commands.evaluate(network.options(), {"trained": network.trained}).losses_nats
+        vote = network.evaluate(trained=network.trained).losses_nats
     return {
         "spec": network.spec.digest,
         "adapter": sha256_digest(network.trained.read_bytes()),
