@@ -19,9 +19,9 @@ app = typer.Typer(
     cls=RootGroup,
     no_args_is_help=True,
     add_completion=False,
+    rich_markup_mode=None,
     pretty_exceptions_enable=False,
-    help="Federated learning across hospital networks, without a trusted third party."
-    "\n\nExit codes: 0 success, 1 failure, 2 invalid usage or input, 3 refused, 4 timed out.",
+    help="Federated learning across hospital networks, without a trusted third party.",
 )
 
 

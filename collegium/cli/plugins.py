@@ -1,13 +1,15 @@
 """Lazy loading of the `collegium` command's subcommands from entry points.
 
 Each entry point in the group `collegium.commands` names a Typer app. Several packages can contribute to one
-command group: the apps `node` and `node.admin` are merged into `collegium node`.
+command group: the apps `node` and `node.admin` are merged into `collegium node`. An app that has a name of
+its own becomes a subgroup instead.
 
 When run as root, a command rejects every path argument that another user controls. A parameter declared with
 `readable=False` is exempt: its command must check the path itself, or open it only after dropping privileges.
 """
 
 import os
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from importlib.metadata import EntryPoint, entry_points
@@ -19,7 +21,7 @@ from typer.core import TyperArgument, TyperGroup
 from typer.main import get_command
 from typer.utils import get_params_from_function
 
-from collegium.cli.catalog import CATALOG
+from collegium.cli.catalog import CATALOG, CommandInfo
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import fail
 from collegium.system.privileges import UnsafePathError, require_root_only
@@ -40,6 +42,22 @@ class RootGroup(TyperGroup):
         entries = _find_entry_points().get(cmd_name)
         return _LazyCommand(cmd_name, entries) if entries else None
 
+    def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands by role, without the frames that would make the help exceed one screen."""
+        entries, sections = _find_entry_points(), defaultdict(list)
+        for name in self.list_commands(ctx):
+            info = _describe(name, entries[name])
+            sections[info.role].append((name, info.summary))
+        sections["Options"] = [
+            (each.opts[0], each.help or "") for each in self.params if isinstance(each, click.Option)
+        ]
+        self.format_usage(ctx, formatter)
+        formatter.write(f"{self.help}\n")
+        for title, rows in sections.items():
+            formatter.write_heading(click.style(title, bold=True))
+            for name, summary in rows:
+                formatter.write(f"  {name:<10} {summary}\n")
+
     def invoke(self, ctx: click.Context) -> Any:
         """Run the subcommand. If it lacks a dependency, name the extra to install and exit with code 1."""
         with _explain_missing_extra(ctx):
@@ -47,13 +65,10 @@ class RootGroup(TyperGroup):
 
 
 class _LazyCommand(click.Command):
-    """Placeholder that describes a command in `--help` and loads it on invocation."""
+    """Placeholder that loads a command on invocation."""
 
     def __init__(self, name: str, entries: list[EntryPoint]) -> None:
-        info = CATALOG.get(name)
-        package = entries[0].module.partition(".")[0]
-        super().__init__(name, help=info.summary if info else f"Provided by the package {package}.")
-        self.rich_help_panel = info.role if info else "Plugins"
+        super().__init__(name)
         self._entries = entries
 
     def make_context(
@@ -76,6 +91,11 @@ def load_command(name: str) -> click.Command:
     return _load(name, _find_entry_points()[name])
 
 
+def _describe(name: str, entries: list[EntryPoint]) -> CommandInfo:
+    package = entries[0].module.partition(".")[0]
+    return CATALOG.get(name) or CommandInfo("Plugins", f"Provided by the package {package}.")
+
+
 def _find_entry_points() -> dict[str, list[EntryPoint]]:
     by_command: dict[str, list[EntryPoint]] = {}
     for entry in sorted(entry_points(group=ENTRY_POINT_GROUP), key=lambda entry: entry.name):
@@ -84,11 +104,17 @@ def _find_entry_points() -> dict[str, list[EntryPoint]]:
 
 
 def _load(name: str, entries: list[EntryPoint]) -> click.Command:
-    command, *additions = (get_command(entry.load()) for entry in entries)
+    additions = [get_command(entry.load()) for entry in entries]
+    if entries[0].name == name:
+        command = additions.pop(0)
+    else:
+        command = TyperGroup(help=_describe(name, entries).summary, no_args_is_help=True)
     command.name = name
     if isinstance(command, click.Group):
         for addition in additions:
-            subcommands = addition.commands.values() if isinstance(addition, click.Group) else [addition]
+            subcommands = [addition]
+            if isinstance(addition, click.Group) and not addition.name:
+                subcommands = list(addition.commands.values())
             for subcommand in subcommands:
                 # The first definition wins, so a plugin cannot replace a command of the main app.
                 command.commands.setdefault(subcommand.name or "", subcommand)

@@ -1,4 +1,4 @@
-"""`collegium sandbox`: run a program with restricted file and network access."""
+"""`collegium hospital sandbox`: run a program with restricted file and network access."""
 
 import os
 import sys
@@ -22,6 +22,6 @@ class _PassThroughCommand(TyperCommand):
 def sandbox(context: typer.Context) -> None:
     """Run a program with restricted file and network access.
 
-    Usage: collegium sandbox --read FOLDER --write FOLDER --connect PORT -- PROGRAM ARGUMENTS
+    Usage: collegium hospital sandbox --read FOLDER --write FOLDER --connect PORT -- PROGRAM ARGUMENTS
     """
     os.execv(sys.executable, [sys.executable, "-P", "-m", "collegium.system.sandbox", *context.args])

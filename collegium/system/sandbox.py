@@ -387,7 +387,7 @@ def _check_result(what: str, result: int) -> int:
 
 def _parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
-        prog="collegium sandbox",
+        prog="collegium hospital sandbox",
         description="Run a command with access to only the listed paths and ports.",
     )
     parser.add_argument("--read", type=Path, action="append", default=[], metavar="PATH")

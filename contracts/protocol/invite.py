@@ -24,7 +24,7 @@ class InvalidInviteError(ProtocolError):
 
 
 class Invite(BaseModel):
-    """The file that ``collegium enrolment invite`` writes and ``collegium node init`` reads."""
+    """The file that ``collegium admin enrolment invite`` writes and ``collegium node init`` reads."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", hide_input_in_errors=True)
 
@@ -74,4 +74,6 @@ class Invite(BaseModel):
             return cls.model_validate_json(text)
         except ValidationError as error:
             fault = describe_validation_error(error, "the file")
-            raise InvalidInviteError(f"not an invite from `collegium enrolment invite` ({fault})") from None
+            raise InvalidInviteError(
+                f"not an invite from `collegium admin enrolment invite` ({fault})"
+            ) from None

@@ -171,7 +171,9 @@ class DemoHub:
         """Create a one-time dashboard link for the auditor, and return it with instructions."""
         token_file = str(self.layout.tokens / "auditor")
         # The link is a credential, so it must not be logged.
-        link = self.run_command("dashboard-link", "--token-file", token_file, secret_output=True)["url"]
+        link = self.run_command("admin", "dashboard-link", "--token-file", token_file, secret_output=True)[
+            "url"
+        ]
         return (
             f"Dashboard: {link}\n"
             "  Open the link and press Sign in. It works once, within 15 minutes.\n"

@@ -89,7 +89,8 @@ def exec_component(component: Component, settings: Settings) -> NoReturn:
     if component is Component.WORKER:
         write_flower_connection(settings)
     os.execv(
-        COLLEGIUM_EXECUTABLE, [str(COLLEGIUM_EXECUTABLE), "serve" if component is Component.API else "worker"]
+        COLLEGIUM_EXECUTABLE,
+        [str(COLLEGIUM_EXECUTABLE), "hub", "serve" if component is Component.API else "worker"],
     )
 
 

@@ -55,7 +55,9 @@ def check_token_expiry(unit: UnitOfWork, now_unix_s: int) -> str | None:
     )
     numbers = ", ".join(map(str, unit.scalars(query.order_by(TokenRecord.id).limit(10))))
     return (
-        f"these tokens expire within 30 days: {numbers}; run `collegium tokens rotate`" if numbers else None
+        f"these tokens expire within 30 days: {numbers}; run `collegium admin tokens rotate`"
+        if numbers
+        else None
     )
 
 

@@ -186,7 +186,7 @@ def _revoke_credentials(settings: Settings) -> list[str]:
     if users:
         report += [
             f"these users need a new passkey, unless they have left since the backup: {', '.join(users)}",
-            "let an admin back in with `collegium dashboard-link --user NAME`; under Settings, Users, "
+            "let an admin back in with `collegium admin dashboard-link --user NAME`; under Settings, Users, "
             "that admin removes departed users and creates a link for each of the others",
         ]
     if settings.oidc_issuer is not None:

@@ -1,19 +1,13 @@
-"""``collegium worker``: the orchestrator's worker, plus the hub's periodic maintenance."""
+"""``collegium hub worker``: the orchestrator's worker, plus the hub's periodic maintenance."""
 
 from dataclasses import replace
 
 import typer
 
-from collegium.chain.client import EndpointPool, Rpc
 from collegium.cli.output import exit_on_error
 from collegium.system.garbage_collection import restore_full_collections
 from deploy.hub.errors import translate_errors
-from deploy.hub.maintenance import Maintenance
-from deploy.hub.superlink_client import SuperLinkRuns
 from orchestrator.cli.server import ConfigOption, become_hub_user, require_hardened_settings, require_schema
-from orchestrator.composition import open_artifacts
-from orchestrator.settings import Settings
-from orchestrator.worker.loop import Worker, build_worker, run
 
 app = typer.Typer(add_completion=False)
 
@@ -23,26 +17,33 @@ app = typer.Typer(add_completion=False)
 @translate_errors()
 def worker(_config: ConfigOption = None) -> None:
     """Run the hub's worker: index the chain, relay signed messages, advance rounds and raise alerts."""
+    # Imported late, because every `collegium hub` command loads this module.
+    from collegium.chain.client import EndpointPool, Rpc
+    from deploy.hub.maintenance import Maintenance
+    from deploy.hub.superlink_client import SuperLinkRuns
+    from orchestrator.composition import open_artifacts
+    from orchestrator.settings import Settings
+    from orchestrator.worker.loop import Worker, build_worker, run
+
+    def build_with_maintenance(settings: Settings) -> Worker:
+        built = build_worker(
+            settings, None if settings.flower_home is None else SuperLinkRuns(settings.flower_home)
+        )
+        # In development without Flower, rounds are coordinated externally and need no maintenance.
+        if settings.flower_home is not None or not settings.development:
+            outbox, chain = (
+                built.outbox,
+                Rpc(EndpointPool(settings.chain_rpc_urls()), settings.deployment().chain_id),
+            )
+            maintenance = Maintenance(
+                settings, outbox.database, outbox.clock, open_artifacts(settings), chain, outbox.lane.sender
+            )
+            built.maintenance = maintenance.run_once
+            built.reconciler = replace(built.reconciler, can_run_round=maintenance.may_request)
+        return built
+
     settings = become_hub_user()
     require_hardened_settings(settings)
     require_schema(settings)
     restore_full_collections()
-    run(settings, _build_worker_with_maintenance)
-
-
-def _build_worker_with_maintenance(settings: Settings) -> Worker:
-    built = build_worker(
-        settings, None if settings.flower_home is None else SuperLinkRuns(settings.flower_home)
-    )
-    # In development without Flower, rounds are coordinated externally and need no maintenance.
-    if settings.flower_home is not None or not settings.development:
-        outbox, chain = (
-            built.outbox,
-            Rpc(EndpointPool(settings.chain_rpc_urls()), settings.deployment().chain_id),
-        )
-        maintenance = Maintenance(
-            settings, outbox.database, outbox.clock, open_artifacts(settings), chain, outbox.lane.sender
-        )
-        built.maintenance = maintenance.run_once
-        built.reconciler = replace(built.reconciler, can_run_round=maintenance.may_request)
-    return built
+    run(settings, build_with_maintenance)

@@ -1,4 +1,4 @@
-"""`collegium artifacts`: upload files to the hub and download them by digest."""
+"""`collegium task artifacts`: upload files to the hub and download them by digest."""
 
 from pathlib import Path
 from typing import Annotated
@@ -9,7 +9,9 @@ from collegium.cli.output import CommandGroup, CommandResult
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import translate_file_errors
 
-app = CommandGroup(no_args_is_help=True, help="Upload and download adapters, reports and specs by digest.")
+app = CommandGroup(
+    name="artifacts", no_args_is_help=True, help="Upload and download adapters, reports and specs by digest."
+)
 
 
 @app.result_command("put")

@@ -1,4 +1,4 @@
-"""`collegium dashboard-link`: create a one-time sign-in link for the dashboard."""
+"""`collegium admin dashboard-link`: create a one-time sign-in link for the dashboard."""
 
 from contextlib import closing
 from typing import TYPE_CHECKING, Annotated

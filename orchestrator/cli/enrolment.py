@@ -1,4 +1,4 @@
-"""`collegium enrolment`: invite networks, and approve or refuse their enrolments."""
+"""`collegium admin enrolment`: invite networks, and approve or refuse their enrolments."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -15,7 +15,9 @@ from orchestrator.cli.waiting import Wait, action_result
 if TYPE_CHECKING:
     from contracts.api.enrolment import EnrolmentResponse
 
-app = CommandGroup(no_args_is_help=True, help="Invite networks and review their enrolments.")
+app = CommandGroup(
+    name="enrolment", no_args_is_help=True, help="Invite networks and review their enrolments."
+)
 
 _HOUR_S = 3600
 

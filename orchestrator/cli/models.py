@@ -20,7 +20,7 @@ app = CommandGroup(no_args_is_help=True, help="List trained adapters and manage 
 
 @app.result_command("list")
 def list_models(api: Hub) -> CommandResult:
-    """List the adapters of final rounds, newest first. Download one with `collegium artifacts get`."""
+    """List the adapters of final rounds, newest first. Download one with `collegium task artifacts get`."""
     return list_result(
         api.models(),
         lambda each: f"{each.digest}  task {each.task}, round {each.round}" + ", newest" * each.is_latest,

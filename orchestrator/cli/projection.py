@@ -1,4 +1,4 @@
-"""`collegium projection`: check or rebuild the projection. Runs on the hub's machine."""
+"""`collegium hub projection`: check or rebuild the projection. Runs on the hub's machine."""
 
 import os
 from collections.abc import Iterator
@@ -17,9 +17,11 @@ if TYPE_CHECKING:
     from orchestrator.settings import Settings
     from orchestrator.worker.projection_repair import ProjectionRepair
 
-app = CommandGroup(no_args_is_help=True, help="Check or rebuild the database's copy of the chain state.")
+app = CommandGroup(
+    name="projection", no_args_is_help=True, help="Check or rebuild the database's copy of the chain state."
+)
 
-_LEASE_HOLDER = "collegium projection rebuild"
+_LEASE_HOLDER = "collegium hub projection rebuild"
 _MAX_SWAP_S = 120
 
 
@@ -37,7 +39,7 @@ def check(settings: HubSettings) -> CommandResult:
         difference, last = repair.first_difference()
         audit_local_operation(settings, "check_projection")
     if difference is not None:
-        message = f"{difference}; run `collegium projection rebuild` to fix it"
+        message = f"{difference}; run `collegium hub projection rebuild` to fix it"
         raise CommandError(message, code="projection_differs")
     return CommandResult(
         {"block": last.number}, f"the projection matches the chain up to block {last.number}"

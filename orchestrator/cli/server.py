@@ -1,4 +1,4 @@
-"""`collegium serve`, and the settings helpers for commands that run on the hub's machine."""
+"""`collegium hub serve`, and the settings helpers for commands that run on the hub's machine."""
 
 import os
 import sys

@@ -1,4 +1,4 @@
-"""`collegium tokens`: manage API tokens. Secrets are written to private files and never printed."""
+"""`collegium admin tokens`: manage API tokens. Secrets are written to private files and never printed."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from contracts.api.events import WebhookSecretResponse
     from contracts.api.identity import TokenResponse, TokenSecretResponse
 
-app = CommandGroup(no_args_is_help=True, help="Create, list, rotate and revoke API tokens.")
+app = CommandGroup(name="tokens", no_args_is_help=True, help="Create, list, rotate and revoke API tokens.")
 
 _DAY_S = 86_400
 OutOption = Annotated[Path, typer.Option("--out", help="File to write the secret to.")]

@@ -1,4 +1,4 @@
-"""`collegium treasury`: payments, which go directly to the chain and never through the hub."""
+"""`collegium council treasury`: payments, which go directly to the chain and never through the hub."""
 
 from typing import Annotated
 
@@ -9,7 +9,9 @@ from orchestrator.cli import inputs
 from orchestrator.cli.inputs import PayerContext, TaskOption
 
 app = CommandGroup(
-    no_args_is_help=True, help="Fund tasks and settle payouts directly on chain, without the hub."
+    name="treasury",
+    no_args_is_help=True,
+    help="Fund tasks and settle payouts directly on chain, without the hub.",
 )
 
 

@@ -1,4 +1,4 @@
-"""`collegium webhooks`: manage webhooks and inspect their deliveries."""
+"""`collegium admin webhooks`: manage webhooks and inspect their deliveries."""
 
 from itertools import islice
 from pathlib import Path
@@ -13,7 +13,9 @@ from orchestrator.cli.tokens import write_secret
 if TYPE_CHECKING:
     from contracts.api.events import DeliveryResponse
 
-app = CommandGroup(no_args_is_help=True, help="Manage webhooks and inspect their deliveries.")
+app = CommandGroup(
+    name="webhooks", no_args_is_help=True, help="Manage webhooks and inspect their deliveries."
+)
 
 NumberOption = Annotated[int, typer.Option("--webhook", min=1, help="The webhook ID.")]
 

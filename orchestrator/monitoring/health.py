@@ -39,7 +39,7 @@ def readiness(services: ServicesDep, response: Response) -> ReadyResponse:
             not_ready, warnings = split_by_severity(load_endpoint_health(unit))
             warnings += tuple(load_alerts(unit).values())
             if unit[ProjectionRepository].last_block() is None:
-                not_ready = ("the worker has not read the chain yet; is `collegium worker` running?",)
+                not_ready = ("the worker has not read the chain yet; is `collegium hub worker` running?",)
     except DatabaseUnavailableError:
         not_ready = ("the database is unavailable or is not migrated; run `collegium hub doctor`",)
         warnings = ()

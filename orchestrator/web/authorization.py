@@ -27,7 +27,7 @@ from orchestrator.web.services import Services, get_services
 
 _READING = frozenset({"GET", "HEAD"})
 
-_bearer = HTTPBearer(auto_error=False, description="A token from `collegium tokens`.")
+_bearer = HTTPBearer(auto_error=False, description="A token from `collegium admin tokens`.")
 
 
 def get_client_address(request: Request) -> str:

@@ -1,4 +1,4 @@
-"""Runs ``collegium serve`` on SQLite in a subprocess, for benchmarks."""
+"""Runs ``collegium hub serve`` on SQLite in a subprocess, for benchmarks."""
 
 import os
 import signal
@@ -82,7 +82,9 @@ def served_hub(folder: Path, **settings: str) -> Iterator[ServedHub]:
         "COLLEGIUM_PORT": str(port),
         **settings,
     }
-    with process([Path(sys.executable).with_name("collegium"), "serve"], folder, environment) as running:
+    with process(
+        [Path(sys.executable).with_name("collegium"), "hub", "serve"], folder, environment
+    ) as running:
         wait_until_ready(f"http://127.0.0.1:{port}/healthz", running)
         yield ServedHub(port, token, running.pid, database_url)
 

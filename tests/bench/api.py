@@ -1,9 +1,9 @@
 """Compares an API read with an empty FastAPI endpoint, both served by uvicorn with the same settings.
 
-The read is an authenticated request for a final round of four nodes, from ``collegium serve`` on SQLite; the
-response has a few kilobytes. The baseline returns ``{}`` and has no middleware, authentication or database.
-64 keep-alive clients send requests back to back. The two servers are measured alternately, and the fastest
-time slice of each counts.
+The read is an authenticated request for a final round of four nodes, from ``collegium hub serve`` on SQLite;
+the response has a few kilobytes. The baseline returns ``{}`` and has no middleware, authentication or
+database. 64 keep-alive clients send requests back to back. The two servers are measured alternately, and the
+fastest time slice of each counts.
 """
 
 import sys

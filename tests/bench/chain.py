@@ -1,9 +1,9 @@
 """Relays the signed messages of 200 nodes in 20 rounds through the API, the outbox and Anvil.
 
-``collegium serve`` and ``collegium worker`` run on SQLite. Anvil mines each transaction immediately, and also
-four blocks per second. Each round draws the contracts' maximum of 16 proposers and 64 voters, which gives 208
-messages from at most 80 nodes. To involve all nodes, two tasks of ten rounds run concurrently. Messages are
-signed with each node's key and posted by 64 concurrent clients.
+``collegium hub serve`` and ``collegium hub worker`` run on SQLite. Anvil mines each transaction immediately,
+and also four blocks per second. Each round draws the contracts' maximum of 16 proposers and 64 voters, which
+gives 208 messages from at most 80 nodes. To involve all nodes, two tasks of ten rounds run concurrently.
+Messages are signed with each node's key and posted by 64 concurrent clients.
 
 The rate is the number of messages divided by the time from the last on-chain approval to the close of the
 last round, including draws and waiting for blocks. A message is lost if the API accepted it but the chain
@@ -231,8 +231,8 @@ def set_up(stack: ExitStack, folder: Path, nodes: int, **settings: str) -> Conso
         "COLLEGIUM_PORT": str(port),
         **settings,
     }
-    server = stack.enter_context(process([COLLEGIUM, "serve"], folder, environment))
-    worker = stack.enter_context(process([COLLEGIUM, "worker"], folder, environment))
+    server = stack.enter_context(process([COLLEGIUM, "hub", "serve"], folder, environment))
+    worker = stack.enter_context(process([COLLEGIUM, "hub", "worker"], folder, environment))
     wait_until_ready(f"http://127.0.0.1:{port}/readyz", server)
     headers = {"Authorization": f"Bearer {token}"}
     limits = httpx.Limits(max_connections=CLIENTS, max_keepalive_connections=CLIENTS)

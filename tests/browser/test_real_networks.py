@@ -84,7 +84,7 @@ def test_a_task_that_was_drafted_in_the_dashboard_is_trained_and_exported(
     run: Run, tabs: Tabs, tmp_path: Path
 ) -> None:
     layout, admin = run.copy.layout, tabs.open(run.copy.hub_url)
-    link = run.collegium("dashboard-link", "--token-file", layout.tokens / "admin", "--json")
+    link = run.collegium("admin", "dashboard-link", "--token-file", layout.tokens / "admin", "--json")
     admin.goto(json.loads(link)["data"]["url"])
     press(admin, "Sign in")
     follow(admin, "Tasks", "New task")

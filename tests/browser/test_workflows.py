@@ -129,7 +129,7 @@ def consortium(browser: Browser, tmp_path_factory: pytest.TempPathFactory) -> It
 
 @pytest.fixture(scope="module")
 def admin(consortium: Consortium) -> Page:
-    """The first admin, signed in with a link like that of `collegium dashboard-link --user`."""
+    """The first admin, signed in with a link like that of `collegium admin dashboard-link --user`."""
     return consortium.with_passkey(
         UserService(consortium.hub.database, consortium.hub.clock)
         .create_local_link("Ada", is_new_admin=True)

@@ -178,30 +178,32 @@ def test_treasury_commands_work_without_a_hub(world: World) -> None:
         return world.views.read(int, "Treasury", view, *arguments)
 
     def settled() -> list[str]:
-        items = run("treasury settle --task 1 --key-file payer")["items"]
+        items = run("council treasury settle --task 1 --key-file payer")["items"]
         return [each["kind"] for each in items if each["refused"] is None]
 
     task, silent = world.create_task(), next(iter(world.nodes))
-    assert_fails(f"treasury fund --task 1 --amount {10**28} --key-file payer", 3, "ERC20InsufficientBalance")
-    run(f"treasury fund --task 1 --amount {POOL} --key-file payer")
+    assert_fails(
+        f"council treasury fund --task 1 --amount {10**28} --key-file payer", 3, "ERC20InsufficientBalance"
+    )
+    run(f"council treasury fund --task 1 --amount {POOL} --key-file payer")
     assert read("fundedOf", task) == POOL
     world.play_round(task, Script(silent_voters=frozenset({silent})))
     assert settled() == ["book"]
     for missing in (COLLATERAL // 100, 0):
-        paid = run(f"treasury deposit --task 1 --node {silent} --key-file payer")["deposited"]
+        paid = run(f"council treasury deposit --task 1 --node {silent} --key-file payer")["deposited"]
         assert paid == {silent: str(missing)}
     world.execute_action(Cancel(task=task))
     world.anvil.pass_time(DEFAULT_TERMS.appeal_s)
     assert set(settled()) == {"claim", "refund", "withdraw"}
     assert (read("totalOwed"), settled()) == (0, [])
     Path("deployment.json").write_bytes(world.deployment.model_copy(update={"treasury": None}).to_json())
-    assert_fails("treasury fund --task 1 --amount 1 --key-file payer", 3, "no Treasury")
+    assert_fails("council treasury fund --task 1 --amount 1 --key-file payer", 3, "no Treasury")
 
 
 def test_a_round_is_voided_and_a_fine_waived_once(hub: Hub, world: World) -> None:
     task, silent = world.create_task(rounds=1), next(iter(world.nodes))
     world.play_round(task, Script(silent_voters=frozenset({silent})))
-    run("treasury settle --task 1 --key-file payer")
+    run("council treasury settle --task 1 --key-file payer")
     hub.step()
     for call in (VoidRound(task=task, round=1), Waive(task=task, round=1, node=silent)):
         file = world.signed(call)

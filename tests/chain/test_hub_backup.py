@@ -119,7 +119,7 @@ def test_backup_older_than_the_chain_restores_and_catches_up(
     with running_worker(hub) as worker:
         assert anchor_all(hub, worker) > anchored
     assert hub.run(*VERIFY, *lost.split())["gaps"] == [[saved + 1, anchored]]
-    hub.run("projection", "check")
+    hub.run("hub", "projection", "check")
 
 
 def test_restore_does_not_revive_revoked_credentials(anvil: Anvil, tmp_path: Path) -> None:
@@ -127,7 +127,7 @@ def test_restore_does_not_revive_revoked_credentials(anvil: Anvil, tmp_path: Pat
     world, node = World(anvil, tmp_path, hub.settings.deployment(), ()), NETWORKS[0].address
     anvil.give_gas(world.lane.sender)
     world.execute_action(Admit(node=node, signer=node, group=1))
-    hub.run("dashboard-link", "--user", "Ada", "--new-admin")
+    hub.run("admin", "dashboard-link", "--user", "Ada", "--new-admin")
     with running_worker(hub) as worker:
         worker.indexer.run_once()
         with worker.outbox.database.write() as unit:
@@ -145,7 +145,7 @@ def test_restore_does_not_revive_revoked_credentials(anvil: Anvil, tmp_path: Pat
         assert [unit.count(table) for table in (PasskeyRecord, SessionRecord, Subscription)] == [0, 0, 0]
         with pytest.raises(NotAllowedError):
             require_not_dismissed(unit, node)
-    hub.run("dashboard-link", "--user", "Ada")
+    hub.run("admin", "dashboard-link", "--user", "Ada")
 
 
 def _die(*_: object) -> None:

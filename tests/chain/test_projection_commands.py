@@ -1,4 +1,4 @@
-"""``collegium projection …`` on a real chain: exit codes and audit log entries."""
+"""``collegium hub projection …`` on a real chain: exit codes and audit log entries."""
 
 import json
 import re
@@ -45,7 +45,7 @@ class Hub:
     def run(self, *arguments: str, **environment: str) -> tuple[int, dict[str, Any]]:
         """Run a command and return its exit code and JSON output."""
         done = runner.invoke(
-            app, ["projection", *arguments, "--json"], env={**self.environment, **environment}
+            app, ["hub", "projection", *arguments, "--json"], env={**self.environment, **environment}
         )
         envelope: dict[str, Any] = json.loads(done.stdout)
         return done.exit_code, envelope
@@ -78,7 +78,7 @@ def test_difference_is_detected_and_repaired(hub: Hub) -> None:
     assert (code, envelope["error"]["code"]) == (1, "projection_differs")
     assert re.match(r"chain_documents\b.*round.*0000000001/0000000001", envelope["error"]["message"])
     assert "deadline_unix_s is 1," in envelope["error"]["message"]
-    assert "collegium projection rebuild" in envelope["error"]["message"]
+    assert "collegium hub projection rebuild" in envelope["error"]["message"]
     code, envelope = hub.run("rebuild", "--scratch", str(hub.scratch))
     assert (code, envelope["ok"]) == (0, True)
     assert list(hub.scratch.iterdir()) == []

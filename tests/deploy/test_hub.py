@@ -71,9 +71,9 @@ def test_profile_never_sends_its_token_to_another_url(deployed: Consortium) -> N
 
 def test_root_opens_the_database_as_the_hubs_user(deployed: Consortium) -> None:
     assert deployed.cli_json("audit verify --from-database")["rows"] > 0
-    code, output = deployed.hub.attempt("collegium projection rebuild --scratch /root")
+    code, output = deployed.hub.attempt("collegium hub projection rebuild --scratch /root")
     assert (code, "--scratch" in output) == (2, True), output
-    assert deployed.cli_json("projection rebuild --scratch /tmp")["block"] > 0
+    assert deployed.cli_json("hub projection rebuild --scratch /tmp")["block"] > 0
 
 
 def test_internet_facing_users_cannot_read_secrets(deployed: Consortium) -> None:
@@ -111,7 +111,7 @@ def test_admitted_networks_flower_key_is_registered_automatically(deployed: Cons
     ).json()["secret"]
     body = statement(secret, domain=domain, flower_key=key.decode())
     assert deployed.request("POST", "/v1/enrolments", json=body).is_success
-    digest = deployed.cli_json("enrolment approve 1")["action"]
+    digest = deployed.cli_json("admin enrolment approve 1")["action"]
     assert registered(deployed) == 0
     deployed.sign(digest)
     until(lambda: registered(deployed) == 1, WAIT_S, "the Flower key")
@@ -169,7 +169,7 @@ def test_foreground_supervisor_restarts_components_and_leaves_no_orphans(deploye
     )
     deployed.wait_until_ready()
     assert "already running" in deployed.hub.attempt("collegium hub start")[1]
-    markers = (" serve", "collegium worker", "-m tier_global.superlink --port", "nginx: master")
+    markers = (" serve", "collegium hub worker", "-m tier_global.superlink --port", "nginx: master")
     before = [pid for pid, line in parts(deployed).items() if any(marker in line for marker in markers)]
     assert len(before) == len(markers)
     for pid in before:

@@ -158,7 +158,7 @@ def leave(
         {"node": settings.address, "revoked": tasks},
         f"{settings.address} no longer approves any task; you can stop the node. Keep its key: points and "
         "collateral are paid to it. Once your pay has arrived (it is held while a group's owner is "
-        "dismissed), the hub's admin ends the membership with `collegium enrolment end`",
+        "dismissed), the hub's admin ends the membership with `collegium admin enrolment end`",
         as_json,
     )
 

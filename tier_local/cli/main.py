@@ -4,7 +4,6 @@ import typer
 
 from tier_local.cli.data import data_app
 from tier_local.cli.model import kinds, model_app
-from tier_local.cli.policy import egress_app, policy_app
 
 app = typer.Typer(
     help="Check data, evaluate and export on this machine; inspect a policy and the egress log.",
@@ -12,7 +11,5 @@ app = typer.Typer(
     no_args_is_help=True,
 )
 app.command()(kinds)
-app.add_typer(policy_app, name="policy")
-app.add_typer(egress_app, name="egress")
 app.add_typer(model_app, name="model")
 app.add_typer(data_app, name="data")

@@ -23,7 +23,7 @@ from tier_local.site.policy.schema import read_policy
 RESTORE_NOTICE = (
     "The site is paused. The backup lacks the withdrawals, revoked approvals, policy changes and privacy "
     "budget spent since then, and it has no records or models. Bring these up to date, and then run "
-    "`collegium hospital resume`. Private tasks also need `collegium privacy recover`."
+    "`collegium hospital resume`. Private tasks also need `collegium hospital privacy recover`."
 )
 
 

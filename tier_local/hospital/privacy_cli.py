@@ -1,4 +1,4 @@
-"""``collegium privacy``: a hospital's leakage audit, privacy budget and key for secure aggregation."""
+"""``collegium hospital privacy``: the leakage audit, privacy budget and key for secure aggregation."""
 
 import os
 from collections.abc import Iterator
@@ -16,7 +16,9 @@ from tier_local.hospital.cli import ConfigOption, TaskOption, open_hospital, rea
 if TYPE_CHECKING:
     from tier_local.site.policy.privacy_budget import BudgetReport
 
-app = typer.Typer(help="Audit what a task leaks, and show the privacy budget.", no_args_is_help=True)
+app = typer.Typer(
+    name="privacy", help="Audit what a task leaks, and show the privacy budget.", no_args_is_help=True
+)
 
 
 @app.command()
@@ -134,7 +136,7 @@ def _open_report(path: Path) -> Iterator[TextIO]:
 
 def _describe_budget(report: "BudgetReport") -> Iterator[str]:
     if report.needs_recovery:
-        yield "These values are from a backup. Run `collegium privacy recover`."
+        yield "These values are from a backup. Run `collegium hospital privacy recover`."
     if not report.tasks:
         yield "No privacy budget has been spent."
     for task in report.tasks:

@@ -33,7 +33,7 @@ def fund_task(
     money.
 
     Args:
-        commands: Runs ``collegium treasury``.
+        commands: Runs ``collegium council treasury``.
         layout: The run's paths.
         hub: Provides the chain's URL.
         task: The task's number.
@@ -45,7 +45,7 @@ def fund_task(
             "treasury",
             [
                 BIN / "collegium",
-                *("treasury", *payment, "--task", str(task), "--rpc-url", hub.rpc_url),
+                *("council", "treasury", *payment, "--task", str(task), "--rpc-url", hub.rpc_url),
                 *("--deployment", layout.deployment, "--key-file", layout.funder_key),
             ],
             timeout_s=READY_TIMEOUT_S,

@@ -400,7 +400,9 @@ def _responses(
 
 def _council(unit: UnitOfWork) -> CouncilState:
     if (council := unit[ProjectionRepository].council()) is None:
-        raise UnavailableError("the worker has not read who the council is; is `collegium worker` running?")
+        raise UnavailableError(
+            "the worker has not read who the council is; is `collegium hub worker` running?"
+        )
     return council
 
 

@@ -85,7 +85,7 @@ def join(site: Site, at_hub: Shell, hub: Hub, name: str, number: int) -> Network
     output = shell.run(PAGE["node"].replace("--site", f"--api-port {8120 + number} --site"))
     settle_bridges(shell)
     (ca_fingerprint,) = re.findall(rf"CA fingerprint:\s+(\S*{_FINGERPRINT})", output)
-    hub.execute_action(hub.cli_json(f"enrolment approve {number}")["action"])
+    hub.execute_action(hub.cli_json(f"admin enrolment approve {number}")["action"])
 
     for file, count in (("train.jsonl", 24), ("heldout.jsonl", 8)):
         write_records(folder / "records" / file, count, random.Random(count + number))

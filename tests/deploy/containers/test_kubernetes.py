@@ -168,7 +168,7 @@ def test_standby_worker_takes_over_when_the_lease_holder_is_killed(site: Site, h
     invite = hub.request("POST", "/v1/enrolments/invites", json={"network": "aurora", "group": 1}).json()
     body = statement(invite["secret"], domain=domain, flower_key=spelled)
     assert hub.request("POST", "/v1/enrolments", json=body).is_success
-    action, killed = hub.cli_json("enrolment approve 1")["action"], lease_holder(site)
+    action, killed = hub.cli_json("admin enrolment approve 1")["action"], lease_holder(site)
 
     site.shell.run(f"podman kill {rounds_container(killed)}")
     hub.execute_action(action)
@@ -197,7 +197,7 @@ def join(site: Site, hub: Hub, name: str, group: int) -> tuple[Pod, Pod]:
     shell.run(PAGE["invite"], GROUP=str(group))
     (hub.folder / f"{name}.invite").rename(folder / "invite")
     (fingerprint,) = re.findall(r"CA fingerprint:\s+(\S+)", node.shell.run(PAGE["node"]))
-    hub.execute_action(hub.cli_json(f"enrolment approve {group}")["action"])
+    hub.execute_action(hub.cli_json(f"admin enrolment approve {group}")["action"])
     hospital.shell.run(PAGE["hospital"], CA_FINGERPRINT=fingerprint)
     node.call("certify", KEY=hospital.call("request")["fingerprint"])
     hospital.call("install")

@@ -131,7 +131,7 @@ def run_command(environment: dict[str, str], *arguments: str) -> Any:
 
 def start(environment: dict[str, str], folder: Path, name: str) -> subprocess.Popen[bytes]:
     log = (folder / f"{name}.log").open("ab")
-    return subprocess.Popen([COLLEGIUM, name], env=environment, stdout=log, stderr=log)
+    return subprocess.Popen([COLLEGIUM, "hub", name], env=environment, stdout=log, stderr=log)
 
 
 def write_key(path: Path, chain: Anvil) -> str:
@@ -276,4 +276,4 @@ def test_a_task_of_two_rounds(hub: Hub, tmp_path: Path) -> None:
     assert finished["status"] == "finished"
     credited = sum(line["points"] for state in (first, second) for line in state["points"])
     assert sum(finished["points"].values()) == credited > 0
-    assert hub.command("rounds", "watch", "--task", str(task))["rounds"][1]["phase"] == "final"
+    assert hub.command("task", "rounds", "watch", "--task", str(task))["rounds"][1]["phase"] == "final"

@@ -1,4 +1,4 @@
-"""Human-readable description of a policy, for `collegium local policy explain`."""
+"""Human-readable description of a policy, for `collegium hospital policy explain`."""
 
 from collections.abc import Iterator
 

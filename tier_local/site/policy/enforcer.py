@@ -793,7 +793,8 @@ class PolicyEnforcer:
         assert spec.privacy is not None
         if (self._state_folder / RESTORED_FILE).exists():
             raise PolicyRefusalError(
-                Rule.PRIVACY_BUDGET, "the site was restored from a backup; run `collegium privacy recover`"
+                Rule.PRIVACY_BUDGET,
+                "the site was restored from a backup; run `collegium hospital privacy recover`",
             )
         return TaskAccount(log, policy, spec.digest, spec.privacy)
 

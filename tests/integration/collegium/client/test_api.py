@@ -255,7 +255,7 @@ def test_artifact_commands(rig: Rig, url: str, tmp_path: Path) -> None:
 
     def collegium(*arguments: str) -> tuple[int, Any]:
         options = ["--url", url, "--token-file", str(token), "--json"]
-        done = CliRunner().invoke(app, ["artifacts", *arguments, *options])
+        done = CliRunner().invoke(app, ["task", "artifacts", *arguments, *options])
         envelope = json.loads(done.stdout)
         return done.exit_code, envelope.get("data") or envelope["error"]["code"]
 

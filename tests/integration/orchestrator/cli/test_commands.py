@@ -115,7 +115,19 @@ def get_status(url: str, secret: str) -> int:
 def test_token_lifecycle(rig: Rig, runner: CommandRunner, tmp_path: Path) -> None:
     admin = runner.token_file("admin", bearer(rig.admin))
     out = tmp_path / "export.token"
-    create = ("tokens", "create", "--name", "export", "--role", "auditor", "--days", "7", "--out", str(out))
+    create = (
+        "admin",
+        "tokens",
+        "create",
+        "--name",
+        "export",
+        "--role",
+        "auditor",
+        "--days",
+        "7",
+        "--out",
+        str(out),
+    )
     code, made = runner.as_holder(admin, *create, "--operation", "list_tasks", "--operation", "list_nodes")
     assert (code, made["role"], made["operations"]) == (
         ExitCode.OK,
@@ -127,33 +139,33 @@ def test_token_lifecycle(rig: Rig, runner: CommandRunner, tmp_path: Path) -> Non
     secret = runner.written(out)
     assert get_status(runner.url, secret) == 200
 
-    code, listed = runner.as_holder(admin, "tokens", "list")
+    code, listed = runner.as_holder(admin, "admin", "tokens", "list")
     assert code == ExitCode.OK
     assert {item["name"] for item in listed["items"]} >= {"admin", "auditor", "coordinator", "export"}
     assert all("secret" not in item for item in listed["items"])
 
     rotated = tmp_path / "rotated.token"
-    rotate = ("tokens", "rotate", "--out", str(rotated))
+    rotate = ("admin", "tokens", "rotate", "--out", str(rotated))
     code, again = runner.as_holder(admin, *rotate, "--token", str(made["token"]))
     assert (code, again["token"]) == (ExitCode.OK, made["token"])
     new_secret = runner.written(rotated)
     assert (get_status(runner.url, secret), get_status(runner.url, new_secret)) == (401, 200)
 
-    assert runner.as_holder(admin, "tokens", "revoke", "--token", str(made["token"])) == (
+    assert runner.as_holder(admin, "admin", "tokens", "revoke", "--token", str(made["token"])) == (
         ExitCode.OK,
         {"token": made["token"]},
     )
     assert get_status(runner.url, new_secret) == 401
-    assert runner.as_holder(rotated, "tokens", "list") == (ExitCode.REFUSED, "unauthenticated")
+    assert runner.as_holder(rotated, "admin", "tokens", "list") == (ExitCode.REFUSED, "unauthenticated")
 
 
 def test_caller_rotates_its_own_token(rig: Rig, runner: CommandRunner, tmp_path: Path) -> None:
     auditor = runner.token_file("auditor", bearer(rig.auditor))
-    code, _ = runner.as_holder(auditor, "tokens", "rotate", "--out", str(auditor))
+    code, _ = runner.as_holder(auditor, "admin", "tokens", "rotate", "--out", str(auditor))
     assert code == ExitCode.OK
     assert get_status(runner.url, bearer(rig.auditor)) == 401
     assert get_status(runner.url, runner.written(auditor)) == 200
-    assert runner.as_holder(auditor, "tokens", "list")[0] == ExitCode.OK
+    assert runner.as_holder(auditor, "admin", "tokens", "list")[0] == ExitCode.OK
 
 
 def test_refused_request_leaves_no_file(rig: Rig, runner: CommandRunner, tmp_path: Path) -> None:
@@ -162,23 +174,26 @@ def test_refused_request_leaves_no_file(rig: Rig, runner: CommandRunner, tmp_pat
         runner.token_file("admin", bearer(rig.admin)),
     )
     out = tmp_path / "new.token"
-    create = ("tokens", "create", "--name", "x", "--out", str(out), "--role")
+    create = ("admin", "tokens", "create", "--name", "x", "--out", str(out), "--role")
     assert runner.as_holder(auditor, *create, "admin") == (ExitCode.REFUSED, "not_allowed")
     assert runner.as_holder(admin, *create, "emperor") == (ExitCode.BAD_INPUT, "invalid_request")
     assert runner.as_holder(admin, *create, "operator") == (ExitCode.BAD_INPUT, "unprocessable")
-    assert runner.as_holder(admin, "tokens", "revoke", "--token", "99")[0] == ExitCode.BAD_INPUT
+    assert runner.as_holder(admin, "admin", "tokens", "revoke", "--token", "99")[0] == ExitCode.BAD_INPUT
     assert not out.exists()
     (tmp_path / "file").write_text("no folder")
-    nowhere = ("tokens", "rotate", "--token", "1", "--out", str(tmp_path / "file" / "token"))
+    nowhere = ("admin", "tokens", "rotate", "--token", "1", "--out", str(tmp_path / "file" / "token"))
     assert runner.as_holder(admin, *nowhere) == (ExitCode.BAD_INPUT, "bad_file")
     assert get_status(runner.url, bearer(rig.admin)) == 200, "nothing was replaced that could not be kept"
-    assert runner.as_holder(tmp_path / "none", "tokens", "list") == (ExitCode.BAD_INPUT, "bad_token_file")
+    assert runner.as_holder(tmp_path / "none", "admin", "tokens", "list") == (
+        ExitCode.BAD_INPUT,
+        "bad_token_file",
+    )
 
 
 def test_a_round_is_watched_to_its_end(rig: Rig, runner: CommandRunner) -> None:
     rig.start_task()
     auditor = runner.token_file("auditor", bearer(rig.auditor))
-    watch = ("rounds", "watch", "--task", "1", "--url", runner.url, "--token-file", str(auditor))
+    watch = ("task", "rounds", "watch", "--task", "1", "--url", runner.url, "--token-file", str(auditor))
     with ThreadPoolExecutor(1) as thread:
         watching = thread.submit(CliRunner().invoke, app, [*watch, "--round", "1", "--json"])
         subscribers = rig.app.state.services[EventFeed]
@@ -194,11 +209,11 @@ def test_a_round_is_watched_to_its_end(rig: Rig, runner: CommandRunner) -> None:
     rig.round_in("training", 2)
     rig.sign_action(rig.post("/v1/tasks/1/pause", {}))
     rig.round_in("aborted", 2)
-    assert runner.as_holder(auditor, "rounds", "watch", "--task", "1", "--round", "2") == (
+    assert runner.as_holder(auditor, "task", "rounds", "watch", "--task", "1", "--round", "2") == (
         ExitCode.FAILED,
         "not_final",
     )
-    assert runner.as_holder(auditor, "rounds", "watch", "--task", "9")[0] == ExitCode.BAD_INPUT
+    assert runner.as_holder(auditor, "task", "rounds", "watch", "--task", "9")[0] == ExitCode.BAD_INPUT
 
 
 def test_unreachable_hub_and_wait_timeout(
@@ -207,7 +222,7 @@ def test_unreachable_hub_and_wait_timeout(
     admin = runner.token_file("admin", bearer(rig.admin))
     rig.execute_create_task()
     rig.step_until(lambda: rig.admin.get("/v1/tasks/1").is_success)
-    watch = ("rounds", "watch", "--task", "1", "--timeout-s", "0.5")
+    watch = ("task", "rounds", "watch", "--task", "1", "--timeout-s", "0.5")
     assert runner.as_holder(admin, *watch) == (ExitCode.TIMED_OUT, "timed_out")
     # No council member signs.
     assert runner.as_holder(admin, "task", "pause", "--task", "1", "--wait", "--timeout-s", "0.5") == (
@@ -216,7 +231,7 @@ def test_unreachable_hub_and_wait_timeout(
     )
     monkeypatch.setattr("collegium.client.session.MAX_ATTEMPTS", 1)
     runner.url = "http://127.0.0.1:9"
-    assert runner.as_holder(admin, "tokens", "list") == (ExitCode.FAILED, "unreachable")
+    assert runner.as_holder(admin, "admin", "tokens", "list") == (ExitCode.FAILED, "unreachable")
 
 
 @pytest.fixture
@@ -261,7 +276,7 @@ def test_a_node_signs_in(rig: Rig, runner: CommandRunner, node_config: Path, tmp
     )
     assert runner.run(*login) == (ExitCode.OK, {"node": NODE.address, "file": str(out)})
     runner.written(out)
-    code, listed = runner.as_holder(out, "tokens", "list")
+    code, listed = runner.as_holder(out, "admin", "tokens", "list")
     assert code == ExitCode.OK
     assert {item["node"] for item in listed["items"]} == {NODE.address}
 
@@ -286,13 +301,13 @@ def test_browser_session_is_revoked_immediately(rig: Rig, runner: CommandRunner)
         runner.token_file(name, bearer(client))
         for name, client in (("admin", rig.admin), ("auditor", rig.auditor))
     )
-    code, listed = runner.as_holder(auditor, "sessions", "list")
+    code, listed = runner.as_holder(auditor, "admin", "sessions", "list")
     assert (code, [item["name"] for item in listed["items"]]) == (ExitCode.OK, ["ada (SSO)", "bob (SSO)"])
     number = str(listed["items"][0]["session"])
-    assert runner.as_holder(auditor, "sessions", "end", "--session", number)[0] == ExitCode.REFUSED
-    assert runner.as_holder(admin, "sessions", "end", "--session", number)[0] == ExitCode.OK
+    assert runner.as_holder(auditor, "admin", "sessions", "end", "--session", number)[0] == ExitCode.REFUSED
+    assert runner.as_holder(admin, "admin", "sessions", "end", "--session", number)[0] == ExitCode.OK
     assert [sessions.authenticate(secret) is None for secret in secrets] == [True, False]
-    assert runner.as_holder(admin, "sessions", "end", "--session", number) == (
+    assert runner.as_holder(admin, "admin", "sessions", "end", "--session", number) == (
         ExitCode.BAD_INPUT,
         "not_found",
     )

@@ -247,7 +247,7 @@ def test_without_single_sign_on_an_admin_gets_a_link_on_the_hubs_machine(
     scenario: Scenario, browser: TestClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("COLLEGIUM_TOKEN_FILE", raising=False)
-    arguments = ["dashboard-link", "--url", ORIGIN, "--json"]
+    arguments = ["admin", "dashboard-link", "--url", ORIGIN, "--json"]
     assert "nobody_named" in CliRunner().invoke(collegium, arguments).stdout
     (empty := tmp_path / "empty").mkdir()
     monkeypatch.chdir(empty)

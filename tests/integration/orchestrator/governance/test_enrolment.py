@@ -283,7 +283,9 @@ def run_hub_command(url: str, rig: Rig, folder: Path, *arguments: str) -> Result
     """Run one of the council's CLI commands."""
     token = folder / "admin-token"
     token.write_text(rig.admin.headers["Authorization"].removeprefix("Bearer "))
-    return run.invoke(hub_app, ["enrolment", *arguments, "--url", url, "--token-file", str(token), "--json"])
+    return run.invoke(
+        hub_app, ["admin", "enrolment", *arguments, "--url", url, "--token-file", str(token), "--json"]
+    )
 
 
 @pytest.mark.slow

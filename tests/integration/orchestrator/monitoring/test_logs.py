@@ -116,13 +116,13 @@ def test_requeued_intent_takes_the_new_correlation_id(rig: Rig) -> None:
 
 
 class Process:
-    """``collegium serve`` or ``collegium worker`` with its log."""
+    """``collegium hub serve`` or ``collegium hub worker`` with its log."""
 
     def __init__(self, folder: Path, command: str, environment: dict[str, str]) -> None:
         self.log = folder / f"{command}.log"
         with self.log.open("wb") as output:
             self.process = subprocess.Popen(
-                [COLLEGIUM, command], env=os.environ | environment, stdout=output, stderr=output
+                [COLLEGIUM, "hub", command], env=os.environ | environment, stdout=output, stderr=output
             )
 
     def eventually(self, condition: Callable[[], object]) -> None:

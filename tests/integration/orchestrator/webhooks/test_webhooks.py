@@ -682,7 +682,7 @@ def test_webhook_commands(rig: Rig, receiver: Receiver, tmp_path: Path) -> None:
 
     def command(url: str, *arguments: str, exit_code: int = 0) -> Any:
         options = ("--url", url, "--token-file", str(token_file), "--json")
-        done = CliRunner().invoke(app, ["webhooks", *arguments, *options])
+        done = CliRunner().invoke(app, ["admin", "webhooks", *arguments, *options])
         assert done.exit_code == exit_code, done.output
         return json.loads(done.stdout)
 

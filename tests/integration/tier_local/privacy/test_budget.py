@@ -65,7 +65,7 @@ def test_a_hospital_stops_when_the_budget_is_spent(
     spent = [0.0]
     for _ in range(releases):
         assert work_anew(site, task, kind) is None
-        report = run("privacy", "budget", "--config", site.home)
+        report = run("hospital", "privacy", "budget", "--config", site.home)
         assert spent[-1] < report["tasks"][0]["epsilon"] <= report["datasets"][0]["epsilon"] < 8
         spent.append(report["tasks"][0]["epsilon"])
     assert (report["tasks"][0]["unit"], report["unprotected_releases"]) == ("patient", 0)
@@ -165,8 +165,18 @@ def test_a_restore_does_not_bring_spent_budget_back(
     shutil.copytree(old / "records", site.home / "records", dirs_exist_ok=True)
     site.run("resume")
     assert work_anew(site, task) is Rule.PRIVACY_BUDGET
-    run("privacy", "recover", "--config", site.home, "--old-state", site.home / "state", exit_code=2)
     run(
+        "hospital",
+        "privacy",
+        "recover",
+        "--config",
+        site.home,
+        "--old-state",
+        site.home / "state",
+        exit_code=2,
+    )
+    run(
+        "hospital",
         "privacy",
         "recover",
         "--config",

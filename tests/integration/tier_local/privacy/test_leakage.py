@@ -46,7 +46,16 @@ def test_an_audit_finds_memorization_and_sends_nothing(
     report, records = tmp_path / "audit.html", (site.home / "records/train.jsonl").read_text().count("\n")
     site.run("withdraw", "--line=1")
     result = run(
-        "privacy", "audit", "--task", overfitting.file, "--rounds=1", "--config", site.home, "--out", report
+        "hospital",
+        "privacy",
+        "audit",
+        "--task",
+        overfitting.file,
+        "--rounds=1",
+        "--config",
+        site.home,
+        "--out",
+        report,
     )
     assert result["auc"] > 0.5 + result["chance_margin"]
     assert result["epsilon_lower_bound"] > 0
@@ -126,6 +135,6 @@ def test_a_private_draft_with_a_from_public_texts_learns(tmp_path: Path) -> None
         "--rounds=1",
         "--threads=1",
     )
-    result = run("privacy", "audit", *options, "--out", tmp_path / "audit.html")
+    result = run("hospital", "privacy", "audit", *options, "--out", tmp_path / "audit.html")
     assert result["heldout_loss_nats"] < result["base_loss_nats"]
     assert read_spec(tmp_path / "task.json").training.secure_aggregation

@@ -102,7 +102,7 @@ def test_a_missing_extra_is_named(other_packages: list[str]) -> None:
 
 def test_a_missing_extra_is_named_when_a_command_imports_it_late(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "uvicorn", None)
-    done = runner.invoke(app, ["serve"])
+    done = runner.invoke(app, ["hub", "serve"])
     assert done.exit_code == ExitCode.FAILED
     assert "collegium[hub]" in done.stderr
 
@@ -110,6 +110,15 @@ def test_a_missing_extra_is_named_when_a_command_imports_it_late(monkeypatch: py
 def test_every_command_has_a_description() -> None:
     entries = entry_points(group=plugins.ENTRY_POINT_GROUP)
     assert {entry.name.partition(".")[0] for entry in entries} == CATALOG.keys()
+
+
+def test_help_fits_one_screen_and_starts_with_the_front_door() -> None:
+    lines = runner.invoke(app, ["--help"]).stdout.splitlines()
+    assert len(lines) <= 30
+    assert max(map(len, lines)) <= 80
+    listed = [line.split()[0] for line in lines if line.startswith(" ")]
+    assert listed[:8] == ["draft", "check", "simulate", "evaluate", "predict", "chat", "export", "submit"]
+    assert set(listed) == {*CATALOG, "--version", "--profile"}
 
 
 def test_every_positional_argument_has_help() -> None:
@@ -124,7 +133,7 @@ def test_the_sandbox_command_passes_its_arguments_on(monkeypatch: pytest.MonkeyP
     executed: list[str] = []
     monkeypatch.setattr(os, "execv", lambda _, arguments: executed.extend(arguments))
     arguments = ["--read", "/srv", "--", "python", "--help"]
-    assert runner.invoke(app, ["sandbox", *arguments]).exit_code == ExitCode.OK
+    assert runner.invoke(app, ["hospital", "sandbox", *arguments]).exit_code == ExitCode.OK
     assert executed[-6:] == ["collegium.system.sandbox", *arguments]
 
 
@@ -171,7 +180,7 @@ def test_a_list_prints_one_line_for_each_item_on_stdout(count: int) -> None:
     [
         (["node", "list"], "no_hub", "--url and --token-file"),
         (
-            ["rounds", "watch", "--task", "1", "--url", "http://127.0.0.1:9", "--token-file", "no"],
+            ["task", "rounds", "watch", "--task", "1", "--url", "http://127.0.0.1:9", "--token-file", "no"],
             "bad_token_file",
             "no",
         ),
@@ -214,7 +223,7 @@ def test_daemons_name_their_missing_settings(monkeypatch: pytest.MonkeyPatch, tm
     monkeypatch.setenv("COLLEGIUM_DATABASE_URL", f"sqlite:///{tmp_path}/hub.sqlite3")
 
     def error_output(command: str) -> str:
-        done = runner.invoke(app, [command])
+        done = runner.invoke(app, ["hub", command])
         assert done.exit_code == ExitCode.BAD_INPUT
         return done.stderr
 
@@ -242,7 +251,7 @@ def test_commands_that_several_roles_share_load_without_any_extra() -> None:
     code = (
         f"import sys; sys.modules.update(dict.fromkeys({optional}))\n"
         "from collegium.cli.plugins import load_command\n"
-        "for name in ('node', 'task', 'local', 'council', 'audit', 'models', 'tokens'): load_command(name)"
+        "for name in ('node', 'task', 'local', 'council', 'audit', 'models', 'admin'): load_command(name)"
     )
     subprocess.run([sys.executable, "-c", code], timeout=60, check=True)
 

@@ -1,4 +1,4 @@
-"""`collegium local policy` and `egress`: inspect a hospital's policy and its egress log."""
+"""`collegium hospital policy` and `egress`: inspect a hospital's policy and its egress log."""
 
 import time
 from collections.abc import Iterator
@@ -15,8 +15,12 @@ if TYPE_CHECKING:
     from tier_local.site.policy.egress import EgressRow
     from tier_local.site.policy.schema import Policy, Refusal
 
-policy_app = typer.Typer(help="Validate and explain a hospital's policy.", no_args_is_help=True)
-egress_app = typer.Typer(help="Inspect the log of data that left the hospital.", no_args_is_help=True)
+policy_app = typer.Typer(
+    name="policy", help="Validate and explain a hospital's policy.", no_args_is_help=True
+)
+egress_app = typer.Typer(
+    name="egress", help="Inspect the log of data that left the hospital.", no_args_is_help=True
+)
 
 PolicyArgument = Annotated[Path, typer.Argument(metavar="FILE", readable=False, help="The policy file.")]
 StateArgument = Annotated[
@@ -24,13 +28,13 @@ StateArgument = Annotated[
 ]
 SpecOption = Annotated[
     Path | None,
-    typer.Option("--spec", help="Check this task spec too; exit with 3 if a rule refuses it now."),
+    typer.Option("--task", help="Check this task spec too; exit with 3 if a rule refuses it now."),
 ]
 
 
 @policy_app.command()
 def check(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption = False) -> None:
-    """Validate a policy and its file permissions. With --spec, check whether it permits a task."""
+    """Validate a policy and its file permissions. With --task, check whether it permits a task."""
     policy = _load_policy(file, as_json)
     data = {"site": policy.site, "digest": policy.digest}
     _require_permitted(file, policy, spec, as_json)
@@ -39,7 +43,7 @@ def check(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption = F
 
 @policy_app.command()
 def explain(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption = False) -> None:
-    """Describe what a policy permits. With --spec, list the rules that would refuse a task."""
+    """Describe what a policy permits. With --task, list the rules that would refuse a task."""
     from tier_local.site.policy.description import describe_policy
 
     policy = _load_policy(file, as_json)

@@ -1,4 +1,4 @@
-"""Tests for the output and exit codes of ``collegium local policy`` and ``collegium local egress``."""
+"""Tests for the output and exit codes of ``collegium hospital policy`` and ``collegium hospital egress``."""
 
 import json
 from pathlib import Path
@@ -6,18 +6,18 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner, Result
 
+from collegium.cli.main import app
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.network_policy import NetworkPolicy
 from tests.support.job_commands import run_job_command
 from tests.support.local_policies import PARENT_DIGEST, PRIVACY_LIMITS, Hospital, make_private, make_tensors
-from tier_local.cli.main import app
 from tier_local.site.policy.egress import LOG_FILE
 from tier_local.site.policy.enforcer import SiteResult
 from tier_local.site.policy.schema import read_policy
 
 
 def run(*arguments: object) -> Result:
-    return CliRunner().invoke(app, [str(argument) for argument in arguments])
+    return CliRunner().invoke(app, ["hospital", *map(str, arguments)])
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def trained_hospital(hospital: Hospital) -> Hospital:
 
 @pytest.mark.parametrize("command", ["check", "explain"])
 def test_policy_that_permits_the_task_passes(hospital: Hospital, command: str) -> None:
-    done = run("policy", command, hospital.policy_file, "--spec", hospital.folder / "task.json")
+    done = run("policy", command, hospital.policy_file, "--task", hospital.folder / "task.json")
     assert done.exit_code == 0, done.output
     assert read_policy(hospital.policy_file).digest in done.stdout
 
@@ -53,7 +53,7 @@ def test_policy_that_permits_the_task_passes(hospital: Hospital, command: str) -
 def test_every_violated_rule_is_listed(hospital: Hospital, command: str) -> None:
     hospital.permit(tasks=[PARENT_DIGEST], base_models=[PARENT_DIGEST])
     (hospital.folder / "STOP").touch()
-    done = run("policy", command, hospital.policy_file, "--spec", hospital.folder / "task.json", "--json")
+    done = run("policy", command, hospital.policy_file, "--task", hospital.folder / "task.json", "--json")
     assert done.exit_code == 3
     envelope = json.loads(done.stdout)
     assert envelope["error"]["code"] == "refused"
@@ -70,8 +70,8 @@ def test_an_unusable_policy_is_bad_input(hospital: Hospital) -> None:
 
 
 def test_invalid_spec_is_bad_input(hospital: Hospital) -> None:
-    assert run("policy", "check", hospital.policy_file, "--spec", hospital.policy_file).exit_code == 2
-    assert run("policy", "check", hospital.policy_file, "--spec", hospital.folder / "no").exit_code == 2
+    assert run("policy", "check", hospital.policy_file, "--task", hospital.policy_file).exit_code == 2
+    assert run("policy", "check", hospital.policy_file, "--task", hospital.folder / "no").exit_code == 2
 
 
 def test_explain_describes_every_limit(hospital: Hospital) -> None:
