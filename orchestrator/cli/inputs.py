@@ -23,7 +23,8 @@ DeploymentOption = Annotated[
 ]
 RpcUrlOption = Annotated[str, typer.Option(envvar="COLLEGIUM_RPC_URL", help="The chain's JSON-RPC URL.")]
 PayerOption = Annotated[
-    Path, typer.Option(help="Key file of the paying account. Never use the relayer's key.")
+    Path,
+    typer.Option("--payer-key-file", help="Key file of the paying account. Never use the relayer's key."),
 ]
 TaskOption = Annotated[int, typer.Option("--task", min=1, max=(1 << 63) - 1, help="The task ID.")]
 

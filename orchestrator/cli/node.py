@@ -15,14 +15,14 @@ app = CommandGroup(no_args_is_help=True, help="List and admit the networks' node
 @app.result_command("admit")
 def admit(
     name: Annotated[str, typer.Option(help="Display name.")],
-    address: Annotated[str, typer.Option(help="The node's account address, its permanent identity.")],
+    address: Annotated[
+        str, typer.Option("--node", help="The node's account address, its permanent identity.")
+    ],
     group: Annotated[
         int, typer.Option(help="A new group ID (from 1), or an existing one whose owner has consented.")
     ],
     api: Hub,
-    signer: Annotated[
-        str | None, typer.Option(help="Address of its signing key. Default: --address.")
-    ] = None,
+    signer: Annotated[str | None, typer.Option(help="Address of its signing key. Default: --node.")] = None,
     wait_s: Wait = None,
 ) -> CommandResult:
     """Draft the governance action that admits a node. Needs an admin token."""

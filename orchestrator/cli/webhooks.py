@@ -22,7 +22,9 @@ NumberOption = Annotated[int, typer.Option("--webhook", min=1, help="The webhook
 
 @app.result_command("create")
 def create(
-    receiver: Annotated[str, typer.Option(help="Public HTTPS URL that receives the events.")],
+    receiver: Annotated[
+        str, typer.Option("--webhook-url", help="Public HTTPS URL that receives the events.")
+    ],
     secret_file: Annotated[
         Path, typer.Option(help="New file for the signing secret, which is issued only once.")
     ],

@@ -89,13 +89,13 @@ def test_council_key_is_private_and_never_overwritten() -> None:
 def test_governance_action_can_be_executed_without_a_hub(world: World) -> None:
     run(f"council draft admit node={NODE} signer={NODE} group=9 --out action")
     run("council sign action --key-file a", "yes\n")
-    assert_fails("council send action --key-file payer", 2, "signatures of 2")
+    assert_fails("council send action --payer-key-file payer", 2, "signatures of 2")
     shown = CliRunner().invoke(app, ["council", "show", "action", "--typed-data"])
     by_wallet = Account.sign_typed_data(COUNCIL_KEYS[1], full_message=json.loads(shown.stdout)).signature
     run(f"council sign action --member {MEMBERS[1]} --signature 0x{bytes(by_wallet).hex()}")
-    run("council send action --key-file payer")
+    run("council send action --payer-key-file payer")
     assert world.views.node(NODE).group == 9
-    assert_fails("council send action --key-file payer", 3, "ActionAlreadyExecuted")
+    assert_fails("council send action --payer-key-file payer", 3, "ActionAlreadyExecuted")
 
 
 def test_sign_needs_confirmation_and_rejects_foreign_or_long_lived_actions(world: World) -> None:
@@ -178,32 +178,34 @@ def test_treasury_commands_work_without_a_hub(world: World) -> None:
         return world.views.read(int, "Treasury", view, *arguments)
 
     def settled() -> list[str]:
-        items = run("council treasury settle --task 1 --key-file payer")["items"]
+        items = run("council treasury settle --task 1 --payer-key-file payer")["items"]
         return [each["kind"] for each in items if each["refused"] is None]
 
     task, silent = world.create_task(), next(iter(world.nodes))
     assert_fails(
-        f"council treasury fund --task 1 --amount {10**28} --key-file payer", 3, "ERC20InsufficientBalance"
+        f"council treasury fund --task 1 --amount {10**28} --payer-key-file payer",
+        3,
+        "ERC20InsufficientBalance",
     )
-    run(f"council treasury fund --task 1 --amount {POOL} --key-file payer")
+    run(f"council treasury fund --task 1 --amount {POOL} --payer-key-file payer")
     assert read("fundedOf", task) == POOL
     world.play_round(task, Script(silent_voters=frozenset({silent})))
     assert settled() == ["book"]
     for missing in (COLLATERAL // 100, 0):
-        paid = run(f"council treasury deposit --task 1 --node {silent} --key-file payer")["deposited"]
+        paid = run(f"council treasury deposit --task 1 --node {silent} --payer-key-file payer")["deposited"]
         assert paid == {silent: str(missing)}
     world.execute_action(Cancel(task=task))
     world.anvil.pass_time(DEFAULT_TERMS.appeal_s)
     assert set(settled()) == {"claim", "refund", "withdraw"}
     assert (read("totalOwed"), settled()) == (0, [])
     Path("deployment.json").write_bytes(world.deployment.model_copy(update={"treasury": None}).to_json())
-    assert_fails("council treasury fund --task 1 --amount 1 --key-file payer", 3, "no Treasury")
+    assert_fails("council treasury fund --task 1 --amount 1 --payer-key-file payer", 3, "no Treasury")
 
 
 def test_a_round_is_voided_and_a_fine_waived_once(hub: Hub, world: World) -> None:
     task, silent = world.create_task(rounds=1), next(iter(world.nodes))
     world.play_round(task, Script(silent_voters=frozenset({silent})))
-    run("council treasury settle --task 1 --key-file payer")
+    run("council treasury settle --task 1 --payer-key-file payer")
     hub.step()
     for call in (VoidRound(task=task, round=1), Waive(task=task, round=1, node=silent)):
         file = world.signed(call)

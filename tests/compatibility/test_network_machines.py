@@ -226,7 +226,7 @@ def test_invite_to_round_works_after_moving_the_folders(
         *(
             "--ca-fingerprint",
             node["ca_fingerprint"],
-            "--data-folder",
+            "--data",
             made_at / "site" / "Befunde ä",
             "--threads",
             1,
@@ -360,7 +360,7 @@ def test_init_as_root_gives_each_component_its_own_user(
             "--ca-fingerprint",
             node["ca_fingerprint"],
         ),
-        *("--data-folder", records),
+        *("--data", records),
     )
     machine.run("cp", site_request["request"], tmp_path / "request.zip")
     certify = ("node", "certify", "nord", "--request", tmp_path / "request.zip")
@@ -369,12 +369,12 @@ def test_init_as_root_gives_each_component_its_own_user(
         machine.data(*certify, "--fingerprint", site_request["fingerprint"])["signed_file"],
         site_request["signed_file"],
     )
-    assert "--data-folder FOLDER" in machine.collegium("hospital", "start", exit_code=2)
+    assert "--data FOLDER" in machine.collegium("hospital", "start", exit_code=2)
     files = "umask 077; mkdir $0; cd $0; touch train.jsonl names.csv; ln -s /etc/shadow heldout.jsonl"
     machine.run("sh", "-c", files, records)
     assert "may now read" not in machine.collegium("hospital", "init")
-    assert "may now read" in machine.collegium("hospital", "init", "--data-folder", records)
-    assert "may now read" not in machine.collegium("hospital", "init", "--data-folder", records)
+    assert "may now read" in machine.collegium("hospital", "init", "--data", records)
+    assert "may now read" not in machine.collegium("hospital", "init", "--data", records)
     for name, exit_code in (("train.jsonl", 0), ("names.csv", 1), ("heldout.jsonl", 1)):
         machine.run(
             "runuser", "-u", "collegium-hospital", "--", "cat", f"{records}/{name}", exit_code=exit_code

@@ -123,7 +123,7 @@ def test_old_backup_restores_on_an_empty_machine(deployed: Consortium) -> None:
     assert deployed.request("PUT", path, content=ARTIFACT).is_success
     hub.run(BACKUP_PAGE["backup"])
     ca_certificate = hub.file("/etc/collegium/tls/ca.pem").read_bytes()
-    deployed.sign(deployed.cli_json(f"node admit --name later --address 0x{'12' * 20} --group 2")["action"])
+    deployed.sign(deployed.cli_json(f"node admit --name later --node 0x{'12' * 20} --group 2")["action"])
     rows = deployed.cli_json("audit verify")["rows"]
     until(
         lambda: deployed.cli_json("audit verify")["anchored_rows"] >= rows,

@@ -223,7 +223,7 @@ def cross_evaluate(
     network: NetworkOption,
     adapter: Annotated[list[str], typer.Option(metavar="NAME=FILE", help="A model to evaluate. Repeatable.")],
     out: OutOption,
-    timeout_seconds: Annotated[float, typer.Option(min=1, help="Time limit.")] = DEFAULT_JOB_SECONDS,
+    timeout_s: Annotated[float, typer.Option(min=1, help="Time limit.")] = DEFAULT_JOB_SECONDS,
 ) -> None:
     """Evaluate models at each hospital that consents; print the site × model matrix and write report.json."""
     from rich.console import Console
@@ -236,7 +236,7 @@ def cross_evaluate(
     models = parse_named_files(adapter, "--adapter", reserved=[PARENT])
     with _show_progress(out):
         report = commands.cross_evaluate(
-            Network.read(network), commands.read_spec(spec), models, out.resolve(), timeout_seconds
+            Network.read(network), commands.read_spec(spec), models, out.resolve(), timeout_s
         )
     table = Table("Site", "Records", *models, "Left out", title="Held-out loss", box=None)
     for site, row in report.sites.items():
@@ -262,16 +262,14 @@ def flock(
     out: Annotated[Path, _path_option(help="Folder for the round counter and the latest result.")],
     score: Annotated[FlockScore, typer.Option(help="What `evaluate` returns as accuracy.")],
     port: Annotated[int, typer.Option(min=1, max=65535, help="The port on 127.0.0.1.")] = 5000,
-    timeout_seconds: Annotated[
-        float, typer.Option(min=1, help="Time limit of a call.")
-    ] = DEFAULT_JOB_SECONDS,
+    timeout_s: Annotated[float, typer.Option(min=1, help="Time limit of a call.")] = DEFAULT_JOB_SECONDS,
 ) -> None:
     """Serve FLock's model protocol, so that a FLock client sees this network as one participant."""
     from tier_local.flock.participant import Participant
     from tier_local.flock.server import serve_calls
 
     sign = 1 if score is FlockScore.LOSS else -1
-    serve_calls(Participant(spec, network, initial_adapter, out.resolve(), sign, timeout_seconds), port)
+    serve_calls(Participant(spec, network, initial_adapter, out.resolve(), sign, timeout_s), port)
 
 
 @_job_command

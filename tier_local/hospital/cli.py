@@ -61,7 +61,9 @@ def init(
     data_folder: Annotated[
         Path | None,
         typer.Option(
-            readable=False, help="Folder with train.jsonl and heldout.jsonl. Default: the site's own."
+            "--data",
+            readable=False,
+            help="Folder with train.jsonl and heldout.jsonl. Default: the site's own.",
         ),
     ] = None,
     model: Annotated[str | None, typer.Option(help="Base model to fetch now: hub:NAME or a folder.")] = None,
@@ -147,7 +149,7 @@ def init(
                     "--name": (name, hospital.name),
                     "--network": (network, hospital.network),
                     "--ca-fingerprint": (ca_fingerprint, hospital.ca_fingerprint),
-                    "--data-folder": (records and records.resolve(), hospital.data_folder.resolve()),
+                    "--data": (records and records.resolve(), hospital.data_folder.resolve()),
                     "--model-cache": (model_cache and model_cache.resolve(), hospital.model_cache.resolve()),
                     "--threads": (threads, hospital.threads),
                     "--device": (device, hospital.device),

@@ -218,7 +218,7 @@ def prepare_kit(hospital: HospitalSettings, settings_file: Path) -> Kit:
         if not os.access(folder, os.R_OK | os.X_OK):
             raise InvalidInputError(
                 f"{folder} is missing, or the site's user cannot read it; {settings_file} names it. "
-                "To grant access to records, run as root: `collegium hospital init --data-folder FOLDER`"
+                "To grant access to records, run as root: `collegium hospital init --data FOLDER`"
             )
     if requires_gpu(hospital.site_file().local_device):
         # Likewise, the sandbox allows only the device files that exist now.

@@ -46,7 +46,7 @@ def fund_task(
             [
                 BIN / "collegium",
                 *("council", "treasury", *payment, "--task", str(task), "--rpc-url", hub.rpc_url),
-                *("--deployment", layout.deployment, "--key-file", layout.funder_key),
+                *("--deployment", layout.deployment, "--payer-key-file", layout.funder_key),
             ],
             timeout_s=READY_TIMEOUT_S,
         )

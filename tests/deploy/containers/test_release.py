@@ -111,7 +111,7 @@ def test_a_hospitals_commands_work(dist: Path, tmp_path: Path) -> None:
     shell = role_shell("hospital", tmp_path)
     shell.run(
         "collegium hospital init --folder site --name nord --network aurora "
-        f"--ca-fingerprint {'ab' * 32} --data-folder ."
+        f"--ca-fingerprint {'ab' * 32} --data ."
     )
     assert "ok     policy" in shell.attempt("collegium hospital doctor --config site")[1]
     shell.run("python -c 'import tier_local.training.learner'")

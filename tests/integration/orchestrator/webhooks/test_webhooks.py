@@ -689,7 +689,7 @@ def test_webhook_commands(rig: Rig, receiver: Receiver, tmp_path: Path) -> None:
     with serving(rig) as url:
         create = (
             "create",
-            "--receiver",
+            "--webhook-url",
             receiver.url,
             "--secret-file",
             str(secret_file),

@@ -61,7 +61,7 @@ def test_a_hospital_gets_its_kit_and_renews_it(node: Path, tmp_path: Path) -> No
     ca_digest = provision.read_ca_fingerprint(node.with_name("ca"))
     init = ["init", "--folder", tmp_path / "site", "--name", "hospital-1", "--network", NETWORK]
     assert "--ca-fingerprint is missing" in error_message(command(hospital_cli.app, *init))
-    init += ["--data-folder", tmp_path, "--ca-fingerprint"]
+    init += ["--data", tmp_path, "--ca-fingerprint"]
     assert "ca_fingerprint" in error_message(command(hospital_cli.app, *init, "12:34"))
     request = parse_data(command(hospital_cli.app, *init, UNKNOWN_FINGERPRINT))
     assert parse_data(command(hospital_cli.app, *init, UNKNOWN_FINGERPRINT)) == request
