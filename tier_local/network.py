@@ -47,7 +47,7 @@ class Site(BaseModel):
     name: SiteName
     data_folder: Path | None = None
     policy_file: Path | None = None
-    """The hospital's policy. Without one, a site on this machine allows everything."""
+    """The hospital's policy. Without one, each job gets the default policy and a new state folder."""
     state_folder: Path | None = None
     """The folder for the hospital's egress log."""
     policy_digest: Digest | None = None

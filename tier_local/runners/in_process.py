@@ -4,6 +4,7 @@
 simulate`. The server's and the sites' code is the same as in a deployed network, so the results are the same.
 """
 
+import logging
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
@@ -46,12 +47,15 @@ from tier_local.report import PROGRESS_FILE, Loss, Progress, Stage
 from tier_local.server.replies import FetchedReply, fetch_reply
 from tier_local.server.workflow import SiteRequest, run_workflow
 from tier_local.site.cache import SiteCache
+from tier_local.site.policy.enforcer import SITE_LOG_FILE
+from tier_local.site.simulated import create_simulated_hospital, find_opt_ins
 from tier_local.site.trainer import handle_assignment
 
 _WORK_FOLDER = ".simulator"
 """Subfolder of a job's output folder. The name is fixed, so that a job removes what a killed one left."""
-_CHECKPOINTS_FOLDER = ".checkpoints"
-"""Subfolder of a job's output folder, for sites without a state folder. Removed once training succeeds."""
+_HOSPITALS_FOLDER = ".hospitals"
+"""Subfolder of a job's output folder, for sites configured without a policy. Removed once the job succeeds."""
+_log = logging.getLogger(__name__)
 
 
 class InProcessRunner:
@@ -73,15 +77,15 @@ class InProcessRunner:
             DeadlineExceededError: The deadline passed. It is checked between steps.
         """
         work, monitor = out / _WORK_FOLDER, _JobMonitor(job, len(network.sites), out, self._on_progress)
+        hospitals = [_add_default_policy(network, site, job, out) for site in network.sites]
         work.mkdir(mode=0o700, exist_ok=True)
-        files = {site.name: _build_site_file(network, site, work) for site in network.sites}
+        files = {site.name: _build_site_file(network, site, work) for site in hospitals}
         roster = network.build_roster(job.deadline_unix_s)
         sites, adapter = _LocalSites(job, roster, files, work, self._cache, monitor.update), None
         try:
             outcome = sites.run(inputs)
             if job.kind == "train" and not job.is_dry_run:
                 adapter = mmap_copy(work / RESULT_FILE)
-                shutil.rmtree(out / _CHECKPOINTS_FOLDER, ignore_errors=True)
             monitor.finish()
         except _Cancelled as cancelled:
             raise DeadlineExceededError(str(cancelled)) from None
@@ -89,6 +93,11 @@ class InProcessRunner:
             outcome = Outcome.from_error(error)
         finally:
             shutil.rmtree(work, ignore_errors=True)
+        _show_local_logs(
+            out / _HOSPITALS_FOLDER, has_failed=bool(outcome.failure or outcome.dry_run_failures)
+        )
+        if outcome.failure is None:
+            shutil.rmtree(out / _HOSPITALS_FOLDER, ignore_errors=True)
         return outcome.model_copy(update={"heartbeats": tuple(sites.heartbeats.values())}), adapter
 
     def close(self) -> None:
@@ -105,7 +114,7 @@ def run_in_process(
 
 @dataclass(frozen=True)
 class InProcessNetwork:
-    """A network whose sites run in this process, without policies.
+    """A network whose sites run in this process, under the default policy.
 
     Its methods raise `InnerRoundError` if a site fails, for example on an invalid record.
 
@@ -179,16 +188,13 @@ class InProcessNetwork:
         roster = Roster(
             sites=tuple(self.data_folders), min_sites=len(self.data_folders), reply_deadline_unix_s=1e11
         )
+        sites = tuple(Site(name=name, data_folder=folder) for name, folder in self.data_folders.items())
+        network = Network(
+            name="simulation", sites=sites, model_cache=self.model_cache, threads_per_site=self.threads
+        )
         files = {
-            name: SiteFile(
-                site=name,
-                data_folder=folder,
-                model_cache=self.model_cache,
-                threads=self.threads,
-                progress_file=work / PROGRESS_FILE,
-                is_simulated=True,
-            )
-            for name, folder in self.data_folders.items()
+            site.name: _build_site_file(network, _add_default_policy(network, site, job, work), work)
+            for site in sites
         }
         total = _TotalProgress(len(files))
 
@@ -201,10 +207,33 @@ class InProcessNetwork:
         return outcome
 
 
+def _add_default_policy(network: Network, site: Site, job: Job, out: Path) -> Site:
+    """Give a site that names no policy the default one, with its consent to this job."""
+    if site.policy_file is not None:
+        return site
+    assert site.data_folder is not None
+    opt_ins = find_opt_ins(job.spec, [each.name for each in network.sites], job.destination)
+    if opt_ins:
+        _log.warning("%s has the default policy, except for: %s", site.name, ", ".join(opt_ins))
+    return create_simulated_hospital(
+        out / _HOSPITALS_FOLDER / site.name, site.name, site.data_folder, job.spec, opt_ins
+    )
+
+
+def _show_local_logs(folder: Path, *, has_failed: bool) -> None:
+    """Warn of what the temporary hospitals tell only their own staff: causes of failure, and skipped records."""
+    for file in sorted(folder.glob(f"*/state/{SITE_LOG_FILE}")):
+        for line in dict.fromkeys(each.partition(" ")[2] for each in file.read_text().splitlines()):
+            if has_failed or line.startswith("skipped"):
+                _log.warning("%s: %s", file.parents[1].name, line)
+
+
 def _build_site_file(network: Network, site: Site, work: Path) -> SiteFile:
     # `Network` requires both in this environment.
     assert site.data_folder is not None
     assert network.model_cache is not None
+    assert site.policy_file is not None
+    assert site.state_folder is not None
     return SiteFile(
         site=site.name,
         data_folder=site.data_folder,
@@ -217,7 +246,6 @@ def _build_site_file(network: Network, site: Site, work: Path) -> SiteFile:
         is_simulated=True,
         policy_file=site.policy_file,
         state_folder=site.state_folder,
-        checkpoint_folder=work.with_name(_CHECKPOINTS_FOLDER) / site.name,
     )
 
 
