@@ -205,4 +205,4 @@ def scenario(tmp_path: Path) -> Iterator["Scenario"]:
 @pytest.fixture
 def no_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     """Keep a site that runs in the test process from limiting that process's memory."""
-    monkeypatch.setattr("tier_local.site.trainer.limit_to_free_memory", lambda: None)
+    monkeypatch.setattr("tier_local.site.model.limit_to_free_memory", lambda: None)

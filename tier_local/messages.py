@@ -1,19 +1,16 @@
 """Messages and files that the network's server and its sites exchange in a job.
 
-The server reads the job's `Job` and sends each site an `Assignment`. A site takes its local settings from
-its own `SiteFile`, which no job can change, and returns a `Reply` or a failure. Messages carry only text and
-numbers in NVFlare's metadata; adapters are fetched separately (`transfers`).
+The server sends a site a `Request`, and gets a `Reply` or a failure. Neither trusts the other. Messages carry
+only text and numbers in NVFlare's metadata; adapters are fetched separately (`transfers`).
 
 This module imports neither torch nor NVFlare.
 """
 
-import os
 from collections.abc import Mapping
-from pathlib import Path
-from typing import Annotated, Any, Literal, Self
+from typing import Annotated, Any, ClassVar, Literal, Self, get_args
 
 import numpy as np
-from pydantic import BaseModel, ConfigDict, Field, ValidationError, model_validator
+from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError, model_validator
 
 from collegium.cli.exit_codes import ExitCode
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
@@ -23,11 +20,10 @@ from contracts.digests import Digest
 from contracts.errors import ProtocolError
 from contracts.job import Job
 from contracts.protocol.terms import MAX_ROUNDS
-from contracts.sanitize import describe_validation_error
 from contracts.task import TaskSpec
 from contracts.task.recipe import Recipe, list_proposals
 from contracts.traffic import Traffic
-from tier_local.devices import AttnImplementation, DeviceSetting, DeviceType
+from tier_local.devices import DeviceType
 from tier_local.errors import (
     InnerRoundError,
     InvalidInputError,
@@ -42,8 +38,6 @@ from tier_local.report import ExclusionReason, SiteLosses
 from tier_local.rules import Rule
 from tier_local.site.policy.schema import Destination
 from tier_local.training.scoring import StratumSums
-from tier_local.workers.agent import WorkerPlan
-from tier_local.workers.settings import WorkerSettings
 
 JobKind = Literal["train", "evaluate", "statistics"]
 JOB_KIND_LABELS: Mapping[JobKind, str] = {"train": "training", "evaluate": "voting"}
@@ -54,7 +48,7 @@ PARENT = "parent"
 """Key of the parent among a job's adapters."""
 
 _FAILURE = "failure"
-_ASSIGNMENT = "assignment"
+_REQUEST = "request"
 _REPLY = "reply"
 _HEARTBEAT = "heartbeat"
 
@@ -66,17 +60,6 @@ class _StrictModel(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
 
-class _JsonFile(_StrictModel):
-    @classmethod
-    def read(cls, path: Path) -> Self:
-        """Read and validate the JSON file at `path`."""
-        return cls.model_validate_json(path.read_bytes())
-
-    def write(self, path: Path) -> None:
-        """Write this object to `path` as JSON."""
-        path.write_text(self.model_dump_json(indent=2))
-
-
 class FileReference(_StrictModel):
     """Address of a published file: the NVFlare cell that serves it, and its id there."""
 
@@ -84,21 +67,8 @@ class FileReference(_StrictModel):
     reference: str
 
 
-class MaskRequest(_StrictModel):
-    """Asks a site to mask its finished result for one sum, over the sites that `keys` names."""
-
-    part: MaskedPart
-    keys: Annotated[dict[SiteName, SignedKey], Field(max_length=100)]
-
-
-class UnmaskRequest(_StrictModel):
-    """Asks a site for the seed of its self mask, with every site's signature on the cohort."""
-
-    signatures: Annotated[dict[SiteName, Hex], Field(max_length=100)]
-
-
-class Assignment(_StrictModel):
-    """The work that the server requests from every site."""
+class JobHeader(_StrictModel):
+    """What a site is told about a job. All requests of the job carry the same header."""
 
     kind: JobKind
     spec: str
@@ -106,74 +76,151 @@ class Assignment(_StrictModel):
     parent_digest: Digest
     round_number: Annotated[int, Field(ge=1, le=MAX_ROUNDS)]
     """The task's round, which determines the learning rate."""
-    inner_round: Annotated[int, Field(ge=1)] = 1
-    inner_rounds: Annotated[int, Field(ge=1, le=2**53)] = 1
-    """Number of assignments that the server plans for this job, for progress and timeouts.
-
-    With gradient averaging these are the steps; in the first assignment, their upper limit.
-    """
-    average_digest: Digest | None = None
-    """Digest of what replaces the parent: the last average, or in a cycle the last site's adapter."""
-    adapters: Annotated[dict[str, FileReference], Field(max_length=MAX_CONTRIBUTIONS + 1)]
-    """The adapters' canonical files, under the same names as in the `Job`."""
-    adapter_digests: Annotated[dict[str, Digest], Field(max_length=MAX_CONTRIBUTIONS + 1)] = {}
-    """Digests of the adapters from which the server removed an outer optimizer's momentum, by name."""
-    recipes: Annotated[dict[str, Recipe], Field(max_length=MAX_CONTRIBUTIONS)] = {}
-    """Further adapters to evaluate, by name, which the site computes from the parent and `proposals`."""
-    proposals: Annotated[dict[Digest, FileReference], Field(max_length=MAX_CONTRIBUTIONS)] = {}
-    """The round's proposal files, by digest."""
     approved_policy_digests: dict[SiteName, Digest] = {}
-    """Copied from the `Job`. Each site compares its entry with its current policy."""
-    is_precheck: bool = False
-    """Whether the site only says if it would accept the work. No adapters are included then."""
-    is_dry_run: bool = False
-    """Like `is_precheck`, but the site also checks its base model, tokenizer and device."""
+    """The digests with which the network approved the task. Each site compares its own with its policy."""
     destination: Destination = "consortium"
     members: Annotated[tuple[SiteName, ...], Field(max_length=100)] = ()
     """The sites of a swarm, or of a job with secure aggregation."""
-    masking: MaskRequest | UnmaskRequest | None = None
-    """If set, the site takes this step of secure aggregation instead of working."""
-    updates: Annotated[dict[SiteName, FileReference], Field(max_length=100)] = {}
-    """The members' encrypted updates. If there are any, the site aggregates them instead of training."""
-
-    @model_validator(mode="after")
-    def _check_average(self) -> Self:
-        if self.average_digest is None and self.inner_round > 1:
-            raise ValueError("every inner round but the first starts from an average")
-        return self
-
-    @model_validator(mode="after")
-    def _check_recipes(self) -> Self:
-        if self.recipes and (self.kind != "evaluate" or self.recipes.keys() & self.adapters.keys()):
-            raise ValueError("recipes are only for evaluation, and need names of their own")
-        if len(self.adapters) + len(self.recipes) > MAX_CONTRIBUTIONS + 1:
-            raise ValueError(f"at most {MAX_CONTRIBUTIONS} adapters are evaluated besides the parent")
-        if not self.is_precheck and sorted(self.proposals) != list_proposals(self.recipes.values()):
-            raise ValueError("the proposals must be exactly those that the recipes use")
-        return self
 
     @classmethod
     def from_job(cls, job: Job, roster: Roster) -> Self:
-        """Build the server's first training or evaluation request to the sites, with `adapters` empty."""
-        spec = job.spec
+        """Describe a job to the sites of a roster."""
+        training = job.spec.training
         return cls(
             kind=job.kind,
-            spec=spec.canonical_bytes().decode(),
+            spec=job.spec.canonical_bytes().decode(),
             parent_digest=job.parent_digest,
             round_number=job.round_number,
-            inner_rounds=spec.training.max_inner_rounds if job.kind == "train" else 1,
-            adapters={},
             approved_policy_digests=roster.approved_policy_digests,
-            is_dry_run=job.is_dry_run,
             destination=job.destination,
-            members=roster.sites
-            if spec.training.workflow == "swarm" or spec.training.secure_aggregation
-            else (),
+            members=roster.sites if training.workflow == "swarm" or training.secure_aggregation else (),
         )
+
+
+class InnerRound(_StrictModel):
+    """A request's position in a training job. Other jobs have only the default one."""
+
+    number: Annotated[int, Field(ge=1)] = 1
+    total: Annotated[int, Field(ge=1, le=2**53)] = 1
+    """The number that the server plans, for progress and timeouts.
+
+    With gradient averaging these are the steps; in the first request, their upper limit.
+    """
+    start_digest: Digest | None = None
+    """Digest of what replaces the parent: the last average, or in a cycle the last site's adapter."""
+
+    @model_validator(mode="after")
+    def _check_start(self) -> Self:
+        if self.start_digest is None and self.number > 1:
+            raise ValueError("every inner round but the first starts from an average")
+        return self
+
+
+class _Request(_StrictModel):
+    job_kinds: ClassVar[tuple[JobKind, ...]] = get_args(JobKind)
+    """The jobs in which this request can occur. The policy judges a request by its job's kind."""
+
+    job: JobHeader
+    inner_round: InnerRound = InnerRound()
+
+    @model_validator(mode="after")
+    def _check_job(self) -> Self:
+        if self.job.kind not in self.job_kinds:
+            raise ValueError(f"a job of the kind {self.job.kind} has no such request")
+        if self.job.kind != "train" and self.inner_round != InnerRound():
+            raise ValueError("only training has inner rounds")
+        return self
 
     def count_earlier_inner_rounds(self, spec: TaskSpec) -> int:
         """Return the number of inner rounds that the task has had before this one, in all of its rounds."""
-        return (self.round_number - 1) * spec.training.inner_rounds + self.inner_round - 1
+        return (self.job.round_number - 1) * spec.training.inner_rounds + self.inner_round.number - 1
+
+
+class _AdapterRequest(_Request):
+    adapters: Annotated[dict[str, FileReference], Field(max_length=1)] = {}
+    """The canonical file of the adapter to start from, under the name `PARENT`."""
+    adapter_digests: Annotated[dict[str, Digest], Field(max_length=MAX_CONTRIBUTIONS + 1)] = {}
+    """Digests of the adapters from which the server removed an outer optimizer's momentum, by name."""
+
+
+class Precheck(_Request):
+    """Asks whether the site's policy would accept the job."""
+
+    type: Literal["precheck"] = "precheck"
+
+
+class DryRun(_Request):
+    """Like `Precheck`, but the site also checks its base model, tokenizer and device."""
+
+    type: Literal["dry_run"] = "dry_run"
+
+
+class Train(_AdapterRequest):
+    """Asks for one inner round of training, or with gradient averaging for one gradient."""
+
+    job_kinds = ("train",)
+    type: Literal["train"] = "train"
+
+
+class Evaluate(_AdapterRequest):
+    """Asks for the held-out losses of the parent and of candidates."""
+
+    job_kinds = ("evaluate",)
+    type: Literal["evaluate"] = "evaluate"
+    adapters: Annotated[dict[str, FileReference], Field(max_length=MAX_CONTRIBUTIONS + 1)] = {}
+    """The canonical files of `PARENT` and of the candidates that are sent whole, by name."""
+    recipes: Annotated[dict[str, Recipe], Field(max_length=MAX_CONTRIBUTIONS)] = {}
+    """Further candidates by name, which the site computes from the parent and `proposals`."""
+    proposals: Annotated[dict[Digest, FileReference], Field(max_length=MAX_CONTRIBUTIONS)] = {}
+    """The round's proposal files, by digest."""
+
+    @model_validator(mode="after")
+    def _check_recipes(self) -> Self:
+        if self.recipes.keys() & self.adapters.keys():
+            raise ValueError("recipes need names of their own")
+        if len(self.adapters) + len(self.recipes) > MAX_CONTRIBUTIONS + 1:
+            raise ValueError(f"at most {MAX_CONTRIBUTIONS} adapters are evaluated besides the parent")
+        if sorted(self.proposals) != list_proposals(self.recipes.values()):
+            raise ValueError("the proposals must be exactly those that the recipes use")
+        return self
+
+
+class Statistics(_Request):
+    """Asks for counts of the site's records."""
+
+    job_kinds = ("statistics",)
+    type: Literal["statistics"] = "statistics"
+
+
+class Aggregate(_AdapterRequest):
+    """Asks a swarm's aggregator for the average of the members' encrypted updates."""
+
+    job_kinds = ("train",)
+    type: Literal["aggregate"] = "aggregate"
+    updates: Annotated[dict[SiteName, FileReference], Field(max_length=100)] = {}
+
+
+class Mask(_Request):
+    """Asks a site to mask its finished result for one sum, over the sites that `keys` names."""
+
+    job_kinds = ("train", "evaluate")
+    type: Literal["mask"] = "mask"
+    part: MaskedPart
+    keys: Annotated[dict[SiteName, SignedKey], Field(max_length=100)]
+    adapters: Annotated[dict[str, FileReference], Field(max_length=1)] = {}
+    """For `lora_A`, an adapter with the result of the sum `lora_B`, under the name `PARENT`."""
+
+
+class Unmask(_Request):
+    """Asks a site for the seed of its self mask, with every site's signature on the cohort."""
+
+    job_kinds = ("train", "evaluate")
+    type: Literal["unmask"] = "unmask"
+    signatures: Annotated[dict[SiteName, Hex], Field(max_length=100)]
+
+
+Request = Precheck | DryRun | Train | Evaluate | Statistics | Aggregate | Mask | Unmask
+_REQUESTS: TypeAdapter[Request] = TypeAdapter(Annotated[Request, Field(discriminator="type")])
 
 
 class LossSums(_StrictModel):
@@ -235,72 +282,6 @@ class Reply(_StrictModel):
     self_mask_seed: Hex32 | None = None
 
 
-class SiteFile(_JsonFile):
-    """A site's local settings. Neither jobs nor other sites can change them."""
-
-    site: SiteName
-    data_folder: Path
-    dataset: str | None = None
-    """Set during a job if `data_folder` is that of a named data set."""
-    model_cache: Path
-    threads: int
-    device: DeviceSetting = "auto"
-    attn_implementation: AttnImplementation | None = None
-    workers: WorkerSettings | None = None
-    """None works in the site's own process."""
-    idle_timeout_seconds: float | None = None
-    """Idle time after which the model is freed. None keeps it until the cache is closed."""
-    progress_file: Path
-    recipient: str = "the network's server"
-    """Who receives the replies, as written to the egress log."""
-    is_simulated: bool = False
-    """Whether the whole network runs on this machine. Only then may a site work without a policy."""
-    policy_file: Path | None = None
-    """The hospital's own policy."""
-    state_folder: Path | None = None
-    """Holds the egress log and the checkpoints. Always set together with `policy_file`."""
-    checkpoint_folder: Path | None = None
-    """Holds the checkpoints of a site without a state folder. If both are None, it saves none."""
-    certificate_expires_unix_s: int | None = None
-    """Expiry of the site's TLS certificate, if it has one. The server sees it on every connection anyway."""
-    key_file: Path | None = None
-    """The certificate's private key, which signs the site's messages in secure aggregation."""
-
-    @property
-    def worker_plan(self) -> WorkerPlan | None:
-        """The settings from which the site's worker processes are started, or None if it has no workers."""
-        if self.workers is None:
-            return None
-        return WorkerPlan(
-            settings=self.workers, device=self.device, threads=self.threads, model_cache=self.model_cache
-        )
-
-    @property
-    def local_device(self) -> DeviceSetting:
-        """The device that the site uses on its own machine: `cpu` if its workers run elsewhere."""
-        return "cpu" if self.workers is not None and self.workers.is_remote else self.device
-
-    @classmethod
-    def load(cls, folder: Path, site: str) -> Self:
-        """Read a site's local settings from `<site>.json` in `folder`.
-
-        Raises:
-            InvalidInputError: The file is missing or invalid.
-        """
-        path = folder / f"{site}.json"
-        try:
-            return cls.read(path)
-        except OSError as error:
-            raise InvalidInputError(f"cannot read the site file {path}: {error.strerror}") from error
-        except ValidationError as error:
-            raise InvalidInputError(
-                f"site file {path}: {describe_validation_error(error, 'the file')}"
-            ) from error
-
-
-SITE_FILES_VARIABLE = "COLLEGIUM_SITE_FILES"
-"""Environment variable that tells a site's processes which folder holds their `SiteFile`."""
-
 RESULT_FILE = "adapter.safetensors"
 
 
@@ -354,35 +335,21 @@ class Outcome(_StrictModel):
         return cls(failure=str(error), exit_code=code)
 
 
-def load_site_file(site: str) -> SiteFile:
-    """Read a site's local settings from `$COLLEGIUM_SITE_FILES/<site>.json`.
-
-    Raises:
-        InvalidInputError: The variable is not set, or the file is missing or invalid.
-    """
-    folder = os.environ.get(SITE_FILES_VARIABLE)
-    if folder is None:
-        raise InvalidInputError(f"the site was started without {SITE_FILES_VARIABLE}")
-    return SiteFile.load(Path(folder), site)
-
-
-def encode_assignment(assignment: Assignment) -> Meta:
+def encode_request(request: Request) -> Meta:
     """Encode the server's work request to the sites as NVFlare message metadata."""
-    return {_ASSIGNMENT: assignment.model_dump(mode="json")}
+    return {_REQUEST: request.model_dump(mode="json")}
 
 
-def decode_assignment(meta: Mapping[str, Any]) -> Assignment:
+def decode_request(meta: Mapping[str, Any]) -> Request:
     """Parse and validate the server's work request from the metadata of an NVFlare message.
 
     Raises:
         InvalidInputError: It is missing or invalid.
     """
     try:
-        return Assignment.model_validate(meta.get(_ASSIGNMENT))
+        return _REQUESTS.validate_python(meta.get(_REQUEST))
     except ValidationError as error:
-        raise InvalidInputError(
-            "the assignment is malformed, or from another version of Collegium"
-        ) from error
+        raise InvalidInputError("the request is malformed, or from another version of Collegium") from error
 
 
 def encode_reply(reply: Reply) -> Meta:

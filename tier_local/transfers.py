@@ -18,11 +18,8 @@ CHUNK_BYTES = 512 << 10
 """Kept small, because the server holds several copies of a chunk for each downloading site."""
 
 
-class FileTransport(Protocol):
-    """Transport of files between the processes of a job."""
-
-    def publish(self, file: BinaryIO) -> FileReference:
-        """Make a file available for download. Takes ownership of it; it must not change afterwards."""
+class FileSource(Protocol):
+    """The receiving half of a transport."""
 
     def fetch(self, reference: FileReference, into: BinaryIO, size_bytes: int) -> None:
         """Download a file that another process has published.
@@ -35,6 +32,13 @@ class FileTransport(Protocol):
         Raises:
             JobFailedError: The size differs, the file is not published, or the sender stopped.
         """
+
+
+class FileTransport(FileSource, Protocol):
+    """Transport of files between the processes of a job."""
+
+    def publish(self, file: BinaryIO) -> FileReference:
+        """Make a file available for download. Takes ownership of it; it must not change afterwards."""
 
 
 def publish_adapter(
@@ -70,7 +74,7 @@ def publish_chunks(transport: FileTransport, chunks: Iterable[Buffer], folder: P
 
 
 def fetch_adapter(
-    transport: FileTransport,
+    transport: FileSource,
     manifest: Manifest,
     reference: FileReference,
     folder: Path,
@@ -93,9 +97,7 @@ def fetch_adapter(
     return manifest.decode(fetch_file(transport, reference, manifest.file_bytes, folder), digest=digest)
 
 
-def fetch_file(
-    transport: FileTransport, reference: FileReference, size_bytes: int, folder: Path
-) -> memoryview:
+def fetch_file(transport: FileSource, reference: FileReference, size_bytes: int, folder: Path) -> memoryview:
     """Download a file into an unnamed temporary file, and return a memory map of it, unvalidated.
 
     Args:

@@ -1,7 +1,7 @@
 """A site that replies without a model; everything else is real.
 
 ``install`` copies this file into a site's kit. ``Launcher`` starts it as a script, which runs
-``tier_local.nvflare.job_process`` with the trainer replaced.
+``tier_local.nvflare.job_process`` with the handlers replaced.
 """
 
 import json
@@ -18,12 +18,13 @@ from nvflare.apis.fl_context import FLContext
 from contracts.adapter.slices import iter_named_slices
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
-from tier_local.messages import PARENT, LossSums, Meta, Reply, SiteFile, decode_assignment, encode_reply
+from tier_local.messages import PARENT, Evaluate, LossSums, Reply, Train, decode_request, encode_reply
 from tier_local.nvflare import job_process
 from tier_local.nvflare.launchers import SiteJobLauncher
-from tier_local.site import trainer
+from tier_local.site import handlers
 from tier_local.site.adapters import AdapterLoader
 from tier_local.site.cache import SiteCache
+from tier_local.site.settings import SiteFile
 from tier_local.transfers import FileTransport, publish_chunks
 
 
@@ -50,21 +51,21 @@ def install(kit: Path) -> None:
     resources.write_text(json.dumps(fields))
 
 
-def _handle_assignment(
+def _handle_request(
     site: SiteFile,
     task: Mapping[str, Any],
     transport: FileTransport,
     cache: SiteCache | None = None,
     *_: object,
     **__: object,
-) -> Meta:
+) -> Any:
     """Train by adding random values from [0, 1). The loss is |1 - mean| of the first slice."""
-    assignment = decode_assignment(task)
-    if assignment.is_precheck:
+    request = decode_request(task)
+    if not isinstance(request, Train | Evaluate):
         return encode_reply(Reply())
-    spec, cache = TaskSpec.parse(assignment.spec.encode()), cache or SiteCache()
-    adapters = AdapterLoader(site, assignment, spec, transport, cache.adapters).load(lambda: None)
-    if assignment.kind == "evaluate":
+    spec, cache = TaskSpec.parse(request.job.spec.encode()), cache or SiteCache()
+    adapters = AdapterLoader(site, request, spec, transport, cache.adapters).load(lambda: None)
+    if request.job.kind == "evaluate":
         sums, strata = {}, len(get_strata(spec.data))
         for name, alias in adapters.aliases.items():
             loss_nats = abs(1 - float(next(iter_named_slices(adapters.distinct[alias or PARENT]))[1].mean()))
@@ -80,6 +81,6 @@ def _handle_assignment(
 
 
 if __name__ == "__main__":
-    trainer.handle_assignment = _handle_assignment
+    handlers.handle_request = _handle_request
     job_process._preload_learner = lambda site: None
     sys.exit(job_process.main())

@@ -22,7 +22,7 @@ from tier_local.aggregation import masked_sums
 from tier_local.data.records import TRAINING_FILE
 from tier_local.evaluation.leakage_audit import AuditResult
 from tier_local.kinds import load_kind
-from tier_local.messages import MaskRequest, Reply, UnmaskRequest
+from tier_local.messages import Mask, Reply, Unmask
 from tier_local.privacy.masking import Identity, MaskingSession
 from tier_local.training.learner import Learner
 
@@ -132,9 +132,9 @@ def _count_masking_bytes(seed: int) -> float:
         terms = masked_sums.iter_update_terms(task.spec, part, adapter, adapter, adapter)
         size_bytes += sum(map(len, own.mask(terms, masked_sums.UPDATE_RESOLUTION)))
         messages += [
-            MaskRequest(part=part, keys=keys),
+            Mask(part=part, keys=keys),
             Reply(cohort_signature=signatures["hospital-0"]),
-            UnmaskRequest(signatures=signatures),
+            Unmask(signatures=signatures),
             Reply(self_mask_seed=own.reveal(signatures)),
         ]
     return (

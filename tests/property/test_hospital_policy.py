@@ -14,15 +14,9 @@ from hypothesis import strategies as st
 from tests.support.local_policies import NOON_UNIX_S, PRIVACY_LIMITS, Hospital, make_private, make_tensors
 from tier_local.errors import PolicyRefusalError
 from tier_local.site.policy.budgets import DAY_S
-from tier_local.site.policy.egress import (
-    EgressRow,
-    PrivacyEvent,
-    TrainingEvent,
-    read_rows,
-    verify_log,
-)
-from tier_local.site.policy.enforcer import SiteResult
+from tier_local.site.policy.egress import EgressRow, PrivacyEvent, TrainingEvent, read_rows, verify_log
 from tier_local.site.policy.schema import AllowedHours, Policy, WorkRequest, find_refusals
+from tier_local.site.results import Update, Vote
 
 DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 MONDAY = datetime(2026, 6, 1, tzinfo=UTC)
@@ -201,19 +195,18 @@ def test_no_job_sequence_exceeds_a_step_or_privacy_budget(history: Sequence[tupl
 def _apply_step(hospital: Hospital, what: str, seed: int, left: list[bytes]) -> None:
     try:
         round_number = 1 if what == "leaves again" else seed + 2
-        enforcer = hospital.enforcer(
-            "evaluate" if what == "evaluates" else "train", round_number=round_number
-        )
-        enforcer.admit(hospital.spec)
+        permit = hospital.admit("evaluate" if what == "evaluates" else "train", round_number=round_number)
         if what == "dies before the work":
             return
-        enforcer.begin_work(24)
+        hospital.begin(permit)
         if what == "dies before the door":
             return
-        adapter = None if what == "evaluates" else make_tensors(0 if what == "leaves again" else seed + 1)
-        result = enforcer.release_result(SiteResult(adapter=adapter, metrics={"records": 24}))
-        if result.adapter is not None:
-            left.append(hospital.spec.manifest.encode(result.adapter))
+        if what == "evaluates":
+            permit.release(Vote({}))
+        else:
+            adapter = make_tensors(0 if what == "leaves again" else seed + 1)
+            permit.release(Update(adapter))
+            left.append(hospital.spec.manifest.encode(adapter))
     except PolicyRefusalError:
         pass
 

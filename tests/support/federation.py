@@ -19,13 +19,13 @@ from nvflare.fuel.flare_api.flare_api import new_secure_session
 from deploy.consortium.deployed.ports import reserve_port
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import COMMAND, REPOSITORY, LocalWorld
-from tier_local.messages import SiteFile
 from tier_local.nvflare.admin_session import admin_session
 from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.provision import issue_kit, provision_locally, read_ca_fingerprint
 from tier_local.report import Progress
 from tier_local.runners.participant import LOG_FILE
+from tier_local.site.settings import SiteFile
 
 NETWORK = "aurora"
 SITES = ("hospital-1", "hospital-2")

@@ -2,17 +2,26 @@
 
 import json
 import time
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
 
 from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec
 from contracts.task import TaskSpec
+from contracts.task.data import get_strata
+from tests.support.site_requests import build_request
 from tests.support.task_specs import task_spec
-from tier_local.site.policy.enforcer import JobContext, PolicyEnforcer
+from tests.support.transport_double import TransportDouble
+from tier_local.data.records import Record
+from tier_local.kinds.base import EncodedDataset
+from tier_local.site.permit import Permit, SitePolicy
 from tier_local.site.policy.schema import DataUse
+from tier_local.site.records import RecordCache
+from tier_local.site.settings import SiteFile
 
 NOON_UNIX_S = 1_780_000_000
 PARENT_DIGEST = "0x" + "22" * 32
@@ -100,6 +109,7 @@ class Hospital:
     folder: Path
     now_unix_s: float = NOON_UNIX_S
     spec: TaskSpec = field(default_factory=make_spec)
+    transport: TransportDouble = field(default_factory=TransportDouble)
 
     @property
     def policy_file(self) -> Path:
@@ -115,22 +125,50 @@ class Hospital:
         self.policy_file.chmod(0o600)
         return self
 
-    def job_context(self, use: DataUse = "train", **changes: Any) -> JobContext:
-        """Return the context of a job at this hospital."""
-        job_context = JobContext(
+    @property
+    def policy(self) -> SitePolicy:
+        """The policy enforcer, as a new job process would create it."""
+        site = SiteFile(
             site="hospital-1",
-            use=use,
-            parent_digest=PARENT_DIGEST,
             data_folder=self.folder / "records",
+            model_cache=self.folder / "models",
+            threads=1,
+            progress_file=self.folder / "progress.json",
             recipient="the server of aurora",
-            approved_policy_digest=None,
+            policy_file=self.policy_file,
+            state_folder=self.state,
         )
-        return replace(job_context, **changes)
+        return SitePolicy(site, self.transport, lambda: self.now_unix_s)
 
-    def enforcer(self, use: DataUse = "train", **changes: Any) -> PolicyEnforcer:
-        """Return a policy enforcer, as a new job process would create it."""
-        job_context = self.job_context(use, **changes)
-        return PolicyEnforcer(job_context, self.policy_file, self.state, now_unix_s=lambda: self.now_unix_s)
+    def admit(self, use: DataUse = "train", **fields: Any) -> Permit:
+        """Return the permit for a request; see `build_request`."""
+        return self.policy.admit(build_request(self.spec, use, **({"parent_digest": PARENT_DIGEST} | fields)))
+
+    def store(self, texts: Iterable[str]) -> None:
+        """Replace the training and the held-out records."""
+        label = get_strata(self.spec.data)[0]
+        lines = "".join(json.dumps({"text": text, "label": label}) + "\n" for text in texts)
+        (self.folder / "records").mkdir(exist_ok=True)
+        for name in ("train.jsonl", "heldout.jsonl"):
+            (self.folder / "records" / name).write_text(lines)
+
+    def begin(self, permit: Permit, records: int = 24) -> Permit:
+        """Store this many records, and open them with a permit."""
+        self.store(f"note {number}" for number in range(records))
+        read_texts(permit)
+        return permit
+
+
+def read_texts(permit: Permit) -> list[str]:
+    """Return the texts of a permit's records. Each character counts as a token of the completion."""
+
+    def encode(records: Sequence[Record], *_: object) -> EncodedDataset[Any]:
+        return EncodedDataset(
+            list(records), list(records), [len(each.messages[0].content) for each in records], 0
+        )
+
+    kind: Any = SimpleNamespace(encode=encode)
+    return [each.messages[0].content for each in permit.records(kind, RecordCache()).selection.records]
 
 
 def make_tensors(seed: int, scale: float = 1.0) -> dict[str, FloatArray]:

@@ -13,22 +13,15 @@ from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import draft
+from tests.support.site_requests import build_request
 from tests.support.transport_double import TransportDouble
-from tier_local.messages import (
-    PARENT,
-    Assignment,
-    JobKind,
-    Meta,
-    SiteFile,
-    decode_failure,
-    decode_reply,
-    encode_assignment,
-)
+from tier_local.messages import PARENT, JobKind, Meta, decode_failure, decode_reply, encode_request
 from tier_local.models.model_cache import add
 from tier_local.plugins.store import install_plugin
 from tier_local.runners import commands
 from tier_local.site.cache import SiteCache
-from tier_local.site.trainer import handle_assignment
+from tier_local.site.handlers import handle_request
+from tier_local.site.settings import SiteFile
 from tier_local.transfers import publish_adapter
 
 WORD = "Zyxwvut"
@@ -75,14 +68,14 @@ def run_assignment(
     """Have the hospital train or evaluate the adapter ``parent``, and return its reply."""
     transport = TransportDouble()
     offered = publish_adapter(transport, spec.manifest, spec.manifest.decode(parent), site.data_folder.parent)
-    assignment = Assignment(
-        kind=kind,
-        spec=spec.canonical_bytes().decode(),
+    request = build_request(
+        spec,
+        kind,
         parent_digest=parent_digest or sha256_digest(parent),
         round_number=1,
         adapters={PARENT: offered},
     )
-    return handle_assignment(site, encode_assignment(assignment), transport, cache)
+    return handle_request(site, encode_request(request), transport, cache)
 
 
 def main(folder: Path, trainer: str, wheel: str | None = None) -> None:

@@ -1,4 +1,4 @@
-"""The first hospital of a `LocalWorld`, with a policy, to which a test sends training assignments."""
+"""The first hospital of a `LocalWorld`, with a policy, to which a test sends training requests."""
 
 import json
 from dataclasses import dataclass, field
@@ -8,12 +8,14 @@ from typing import Any
 from contracts.task import TaskSpec
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import LocalWorld
+from tests.support.site_requests import build_request
 from tests.support.transport_double import TransportDouble
 from tier_local.data.records import read_records_by_line
-from tier_local.messages import PARENT, Assignment, Meta, SiteFile, decode_reply, encode_assignment
+from tier_local.messages import PARENT, Meta, decode_reply, encode_request
 from tier_local.site.cache import SiteCache
+from tier_local.site.handlers import handle_request
 from tier_local.site.policy import consent
-from tier_local.site.trainer import handle_assignment
+from tier_local.site.settings import SiteFile
 from tier_local.transfers import fetch_adapter, publish_adapter
 
 
@@ -38,7 +40,7 @@ class TrainingSite:
         (self.world.folder / "policy.json").write_text(json.dumps(fields))
 
     def request(self, inner_round: int = 1, **changes: Any) -> Meta:
-        """Send a training assignment with `changes`, and return the reply."""
+        """Send a training request with `changes`, and return the reply."""
         folder, spec = self.world.folder, self.spec
         site = SiteFile(
             site="hospital-1",
@@ -50,19 +52,12 @@ class TrainingSite:
             state_folder=self.state,
         )
         parent = spec.manifest.decode(self.world.initial_adapter_file.read_bytes())
-        assignment = Assignment(
-            kind="train",
-            spec=spec.canonical_bytes().decode(),
-            parent_digest=spec.initial_adapter_digest,
-            round_number=1,
-            inner_round=inner_round,
-            average_digest=spec.initial_adapter_digest if inner_round > 1 else None,
-            adapters={PARENT: publish_adapter(self.transport, spec.manifest, parent, folder)},
-        ).model_copy(update=changes)
-        return handle_assignment(site, encode_assignment(assignment), self.transport, self.cache)
+        adapters = {PARENT: publish_adapter(self.transport, spec.manifest, parent, folder)}
+        request = build_request(spec, inner_round=inner_round, **({"adapters": adapters} | changes))
+        return handle_request(site, encode_request(request), self.transport, self.cache)
 
     def train(self, inner_round: int = 1, **changes: Any) -> tuple[bytes, dict[str, Any]]:
-        """Send a training assignment that must succeed, and return the adapter's file and the metrics."""
+        """Send a training request that must succeed, and return the adapter's file and the metrics."""
         reply, manifest = decode_reply(self.request(inner_round, **changes)), self.spec.manifest
         assert reply.adapter is not None
         adapter = fetch_adapter(self.transport, manifest, reply.adapter, self.world.folder)

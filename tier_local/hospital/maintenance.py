@@ -15,10 +15,10 @@ from tier_local.provisioning.kit import CONFIG_FOLDERS, Kit
 from tier_local.runners.participant import get_running_pid
 from tier_local.site.policy import consent, egress
 from tier_local.site.policy.approval import OFFERED_TASKS_FOLDER, replace_policy
-from tier_local.site.policy.enforcer import SITE_LOG_FILE
 from tier_local.site.policy.peers import PEER_KEY_FILE
 from tier_local.site.policy.privacy_budget import RESTORED_FILE
 from tier_local.site.policy.schema import read_policy
+from tier_local.site.settings import SITE_LOG_FILE
 
 RESTORE_NOTICE = (
     "The site is paused. The backup lacks the withdrawals, revoked approvals, policy changes and privacy "

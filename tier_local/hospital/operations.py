@@ -44,7 +44,6 @@ from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy import approval, consent, privacy_budget
 from tier_local.site.policy.approval import DEFAULT_DATASET
 from tier_local.site.policy.egress import lock_egress_log
-from tier_local.site.policy.enforcer import SITE_LOG_FILE
 from tier_local.site.policy.peers import format_public_key, load_peer_key
 from tier_local.site.policy.schema import (
     DataUse,
@@ -55,6 +54,7 @@ from tier_local.site.policy.schema import (
     require_kill_switch_off,
 )
 from tier_local.site.policy.task_review import Risk, describe_task, find_risks
+from tier_local.site.settings import SITE_LOG_FILE
 
 if TYPE_CHECKING:
     from tier_local.evaluation.leakage_audit import LeakageAudit

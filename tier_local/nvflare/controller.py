@@ -1,4 +1,4 @@
-"""NVFlare controller of a standing job: delivers each job's assignments to the sites and fetches the replies.
+"""NVFlare controller of a standing job: delivers each job's messages to the sites and fetches the replies.
 
 A precheck comes first: no site starts until enough sites have accepted. Otherwise a hospital could spend its
 daily budget on a job that fails because another one refuses.
@@ -25,23 +25,21 @@ from contracts.api.status import SiteHeartbeat
 from contracts.errors import ProtocolError
 from contracts.job import Job
 from contracts.sanitize import sanitize_excerpt
-from tier_local.errors import (
-    PROCESS_KILLED_MESSAGE,
-    InnerRoundError,
-    JobFailedError,
-    ServerUnavailableError,
-)
+from tier_local.errors import PROCESS_KILLED_MESSAGE, InnerRoundError, JobFailedError, ServerUnavailableError
 from tier_local.files import mmap_file
 from tier_local.messages import (
     JOB_KIND_LABELS,
     RESULT_FILE,
-    Assignment,
+    DryRun,
     DryRunFailure,
+    JobHeader,
     Meta,
     Outcome,
+    Precheck,
+    Request,
     decode_failure,
     decode_refusal_rule,
-    encode_assignment,
+    encode_request,
     is_failure,
     update_heartbeat,
 )
@@ -74,7 +72,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         # Site failures are handled here, so NVFlare must not abort the job on them.
         super().__init__(persistor_id="", ignore_result_error=True)
         self._heartbeats: dict[str, SiteHeartbeat] = {}
-        self._unfinished_assignments = 0
+        self._unfinished_messages = 0
         self._report_progress: Callable[[int, int], None] = lambda _done, _total: None
 
     def run(self) -> None:
@@ -89,7 +87,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                     return
                 if submitted != "idle":
                     outcome, has_worked = self._run_job(submitted), True
-                    is_reusable = not (self._unfinished_assignments or self._is_over(submitted.roster))
+                    is_reusable = not (self._unfinished_messages or self._is_over(submitted.roster))
                     dispatcher.finish(name, outcome, is_reusable=is_reusable)
         except ServerUnavailableError:
             # An abort also interrupts the calls to the dispatcher.
@@ -129,10 +127,8 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
     def _dry_run(self, job: Job, roster: Roster) -> Iterator[DryRunFailure]:
         """Yield whatever would prevent each site from training or voting."""
         for kind in JOB_KIND_LABELS:
-            assignment = Assignment.from_job(job, roster).model_copy(
-                update={"kind": kind, "is_precheck": True}
-            )
-            replies = self._broadcast(assignment, roster.sites, partial(self._is_over, roster))
+            message = DryRun(job=JobHeader.from_job(job, roster).model_copy(update={"kind": kind}))
+            replies = self._broadcast(message, roster.sites, partial(self._is_over, roster))
             metas = {_site_name(response): response.meta for response in replies}
             for site in roster.sites:
                 if site not in metas:
@@ -171,7 +167,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                 )
                 if request.reply_kind == "work":
                     self._report_progress(
-                        *_count_replies(roster, request.assignment, request.turn + len(fetches))
+                        *_count_replies(roster, request.message, request.turn + len(fetches))
                     )
                 remaining -= is_failure(response.meta)
                 if remaining < request.min_replies:
@@ -191,13 +187,13 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
     def _request_work(
         self,
         request: SiteRequest,
-        publish: Callable[[], Assignment],
+        publish: Callable[[], Request],
         should_stop: Callable[[], bool],
     ) -> Iterator[FLModel]:
         """Yield the refusals of the job's precheck and then, if enough sites accept, the work's replies."""
         accepted, declined = 0, set()
         if request.needs_precheck:
-            precheck = request.assignment.model_copy(update={"is_precheck": True})
+            precheck = Precheck(job=request.message.job)
             for response in self._broadcast(precheck, request.sites, should_stop):
                 if is_failure(response.meta):
                     declined.add(_site_name(response))
@@ -211,9 +207,9 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         yield from self._broadcast(publish(), set(request.sites) - declined, should_stop)
 
     def _broadcast(
-        self, assignment: Assignment, sites: Collection[str], should_stop: Callable[[], bool]
+        self, message: Request, sites: Collection[str], should_stop: Callable[[], bool]
     ) -> Iterator[FLModel]:
-        """Send an assignment and yield replies until all have arrived, `should_stop`, or no site is left."""
+        """Send a message and yield replies until all have arrived, `should_stop`, or no site is left."""
         # If a site replied only to the later of two tasks, NVFlare would remove the earlier one twice and
         # then stop removing tasks.
         self.cancel_all_tasks(fl_ctx=self.fl_ctx)
@@ -223,10 +219,10 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
             return
         received: queue.SimpleQueue[FLModel] = queue.SimpleQueue()
         # NVFlare requires parameters or metrics in every message.
-        task = FLModel(metrics={}, meta=encode_assignment(assignment))
-        self.send_model(_NVFLARE_TASK[assignment.kind], task, targets, callback=received.put)
-        if not assignment.is_precheck:
-            self._unfinished_assignments += len(targets)
+        task = FLModel(metrics={}, meta=encode_request(message))
+        self.send_model(_NVFLARE_TASK[message.job.kind], task, targets, callback=received.put)
+        if not isinstance(message, Precheck | DryRun):
+            self._unfinished_messages += len(targets)
         count = 0
         while count < len(targets) and not should_stop():
             # Check this before reading the queue, so that a last-moment reply is not lost.
@@ -238,8 +234,8 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                     return
             else:
                 count += 1
-                if not assignment.is_precheck and not _needs_restart(response.meta):
-                    self._unfinished_assignments -= 1
+                if not isinstance(message, Precheck | DryRun) and not _needs_restart(response.meta):
+                    self._unfinished_messages -= 1
                 self._record_heartbeat(response)
                 yield response
 
@@ -250,19 +246,19 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
 
 def _share_deadline(roster: Roster, request: SiteRequest) -> float:
     """Return when a request has used its share of the time that is left until the reply deadline."""
-    assignment = request.assignment
-    now_unix_s, rounds_left = time.time(), assignment.inner_rounds - assignment.inner_round + 1
+    message = request.message
+    now_unix_s, rounds_left = time.time(), message.inner_round.total - message.inner_round.number + 1
     # The first inner round also loads the model and tokenizes the records.
-    shares = min(2, rounds_left) if assignment.inner_round == 1 else rounds_left
+    shares = min(2, rounds_left) if message.inner_round.number == 1 else rounds_left
     return now_unix_s + request.time_share * (roster.reply_deadline_unix_s - now_unix_s) / (
         shares * request.turns - request.turn
     )
 
 
-def _count_replies(roster: Roster, assignment: Assignment, received: int) -> tuple[int, int]:
+def _count_replies(roster: Roster, message: Request, received: int) -> tuple[int, int]:
     """Return a job's progress in replies. Sites do not report their steps, which would reveal their size."""
     sites = len(roster.sites)
-    return (assignment.inner_round - 1) * sites + received, assignment.inner_rounds * sites
+    return (message.inner_round.number - 1) * sites + received, message.inner_round.total * sites
 
 
 def _needs_restart(reply: Meta) -> bool:

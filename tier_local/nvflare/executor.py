@@ -1,4 +1,4 @@
-"""NVFlare executor that passes a site's tasks to `trainer`.
+"""NVFlare executor that passes a site's tasks to `handlers`.
 
 The site's kit allow-lists this class. A job refers to it by name and brings no code.
 """
@@ -11,18 +11,19 @@ from nvflare.app_common.abstract.fl_model import FLModel
 from nvflare.app_common.utils.fl_model_utils import FLModelUtils
 
 from tier_local.errors import InvalidInputError
-from tier_local.messages import Meta, encode_failure, load_site_file
 from tier_local.nvflare.file_transfer import CellTransport
-from tier_local.site import trainer
+from tier_local.site import handlers
 from tier_local.site.cache import SiteCache
-from tier_local.site.policy.enforcer import strip_error_details
+from tier_local.site.failures import strip_error_details
+from tier_local.site.permit import Released, reject
+from tier_local.site.settings import load_site_file
 
 _CHUNK_TIMEOUT_SECONDS = 30.0
 """Timeout for fetching one chunk of an adapter. Generous, because the server serves all sites."""
 
 
 class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
-    """NVFlare executor that runs every assignment of a standing job at a hospital, and keeps its model."""
+    """NVFlare executor that runs every request of a standing job at a hospital, and keeps its model."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -41,7 +42,7 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
         Returns the reply as an NVFlare `Shareable`. Failures are encoded in it, not raised.
 
         Args:
-            task_name: Unused; the assignment says what to do.
+            task_name: Unused; the request says what to do.
             shareable: The server's message.
             fl_ctx: NVFlare's context, which identifies the site.
             abort_signal: Cancels file transfers when triggered.
@@ -51,19 +52,19 @@ class HospitalExecutor(Executor):  # type: ignore[misc] # NVFlare ships no types
         except InvalidInputError as error:
             # The message contains local paths, and without a site file no policy permits sending it.
             self.log_error(fl_ctx, str(error))
-            return _to_shareable(encode_failure(strip_error_details(error)))
+            return _to_shareable(reject(strip_error_details(error)))
         transport = CellTransport(fl_ctx.get_engine().get_cell(), abort_signal, _CHUNK_TIMEOUT_SECONDS)
         # The server sends a new task only after it has fetched the previous inner round's adapter.
         self._close_transport()
         self._transport = transport
         task = FLModelUtils.from_shareable(shareable).meta
-        return _to_shareable(trainer.handle_assignment(site, task, transport, self._cache))
+        return _to_shareable(handlers.handle_request(site, task, transport, self._cache))
 
     def _close_transport(self) -> None:
         if self._transport is not None:
             self._transport.close()
 
 
-def _to_shareable(meta: Meta) -> Any:
+def _to_shareable(meta: Released) -> Any:
     # NVFlare requires parameters or metrics in every message.
     return FLModelUtils.to_shareable(FLModel(metrics={}, meta=meta))

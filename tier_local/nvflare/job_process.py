@@ -23,12 +23,12 @@ from nvflare.fuel.utils import waiter_utils
 from collegium.system.garbage_collection import reduce_full_collections, restore_full_collections
 from collegium.system.patching import patch
 from tier_local.errors import InnerRoundError
-from tier_local.messages import load_site_file
 from tier_local.nvflare.driver import register_driver
 from tier_local.nvflare.main_process import load_kit_from_arguments, tune_garbage_collector
 from tier_local.nvflare.patches.filtered_cell import apply_patches
 from tier_local.site.policy.resources import hide_gpus
 from tier_local.site.policy.schema import read_policy
+from tier_local.site.settings import load_site_file
 
 _ABORT_CHECK_SECONDS = 1.0
 """Interval at which a pending request checks whether the job was aborted. NVFlare uses 0.1 s."""
@@ -81,12 +81,8 @@ def _site_name() -> str:
 def _preload_learner(site: str) -> None:
     """Import the training libraries in a thread, unless the site has no policy and will refuse."""
     with suppress(InnerRoundError):
-        own = load_site_file(site)
-        if own.policy_file is not None:
-            # Must happen before torch can initialize CUDA.
-            hide_gpus(read_policy(own.policy_file).resources)
-        elif not own.is_simulated:
-            return
+        # Must happen before torch can initialize CUDA.
+        hide_gpus(read_policy(load_site_file(site).policy_file).resources)
         threading.Thread(target=_load_learner, name="load-learner").start()
 
 

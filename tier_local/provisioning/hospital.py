@@ -18,13 +18,13 @@ from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE
 from tier_local.devices import AttnImplementation, DeviceSetting, require_device_files, requires_gpu
 from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
-from tier_local.messages import SiteFile
 from tier_local.models import model_cache
 from tier_local.network import SiteName
 from tier_local.provisioning import provision
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.site.policy.approval import DEFAULT_DATASET
 from tier_local.site.policy.defaults import build_default_policy, write_policy
+from tier_local.site.settings import SiteFile
 from tier_local.workers.settings import WorkerSettings
 
 SETTINGS_FILE = "hospital.toml"

@@ -22,9 +22,9 @@ from cryptography.x509.oid import NameOID
 from collegium.system.files import atomic_write
 from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder, read_input, read_user_text
-from tier_local.messages import SiteFile
 from tier_local.provisioning.job_folder import CONTROLLER_CLASS, EXECUTOR_CLASS
 from tier_local.server.dispatcher import MAX_STANDING_JOBS
+from tier_local.site.settings import SiteFile
 
 _T = TypeVar("_T")
 

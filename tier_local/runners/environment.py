@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 import tier_local
-from tier_local.messages import SITE_FILES_VARIABLE
+from tier_local.site.settings import SITE_FILES_VARIABLE
 from tier_local.transfers import CHUNK_BYTES
 from tier_local.workers.agent import LAUNCH_CREDENTIALS
 

@@ -23,9 +23,8 @@ from tier_local.runners.sandbox_profiles import build_site_profile, has_dedicate
 from tier_local.site.policy import consent
 from tier_local.site.policy.description import ANY_TASK_WARNING
 from tier_local.site.policy.egress import lock_egress_log
-from tier_local.site.policy.enforcer import CLOCK_TOLERANCE_S
 from tier_local.site.policy.schema import read_policy, require_kill_switch_off
-from tier_local.site.trainer import select_dataset
+from tier_local.site.scope import CLOCK_TOLERANCE_S
 from tier_local.workers.launcher import serve_launches
 
 _DEVICE_TIMEOUT_S = 600
@@ -140,7 +139,7 @@ def _check_withdrawals(hospital: HospitalSettings) -> str:
 def _select_data_folders(hospital: HospitalSettings, spec: TaskSpec | None) -> list[Path]:
     if spec is None:
         return list(hospital.find_datasets().values()) or [hospital.data_folder]
-    name = select_dataset(hospital.site_file(), spec.canonical_bytes().decode()).dataset
+    name = hospital.site_file().select_dataset(spec.digest).dataset
     return [hospital.data_folder / (name or "")]
 
 

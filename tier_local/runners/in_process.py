@@ -29,16 +29,18 @@ from tier_local.files import mmap_chunks, mmap_copy
 from tier_local.messages import (
     JOB_KIND_LABELS,
     RESULT_FILE,
-    Assignment,
+    DryRun,
     DryRunFailure,
     FileReference,
+    JobHeader,
     JobKind,
     Meta,
     Outcome,
-    SiteFile,
+    Precheck,
+    Request,
     decode_failure,
     decode_refusal_rule,
-    encode_assignment,
+    encode_request,
     is_failure,
     update_heartbeat,
 )
@@ -47,14 +49,14 @@ from tier_local.report import PROGRESS_FILE, Loss, Progress, Stage
 from tier_local.server.replies import FetchedReply, fetch_reply
 from tier_local.server.workflow import SiteRequest, run_workflow
 from tier_local.site.cache import SiteCache
-from tier_local.site.policy.enforcer import SITE_LOG_FILE
+from tier_local.site.handlers import handle_request
+from tier_local.site.settings import SITE_LOG_FILE, SiteFile
 from tier_local.site.simulated import create_simulated_hospital, find_opt_ins
-from tier_local.site.trainer import handle_assignment
 
 _WORK_FOLDER = ".simulator"
 """Subfolder of a job's output folder. The name is fixed, so that a job removes what a killed one left."""
 _HOSPITALS_FOLDER = ".hospitals"
-"""Subfolder of a job's output folder, for sites configured without a policy. Removed once the job succeeds."""
+"""Subfolder of a job's output folder, for sites that name no policy. Removed once the job succeeds."""
 _log = logging.getLogger(__name__)
 
 
@@ -221,7 +223,7 @@ def _add_default_policy(network: Network, site: Site, job: Job, out: Path) -> Si
 
 
 def _show_local_logs(folder: Path, *, has_failed: bool) -> None:
-    """Warn of what the temporary hospitals tell only their own staff: causes of failure, and skipped records."""
+    """Warn of what these hospitals tell only their own staff: causes of failure, and skipped records."""
     for file in sorted(folder.glob(f"*/state/{SITE_LOG_FILE}")):
         for line in dict.fromkeys(each.partition(" ")[2] for each in file.read_text().splitlines()):
             if has_failed or line.startswith("skipped"):
@@ -251,7 +253,7 @@ def _build_site_file(network: Network, site: Site, work: Path) -> SiteFile:
 
 @dataclass(frozen=True)
 class _LocalSites:
-    """The sites of one job. Takes the place of NVFlare's controller, and delivers assignments by a call."""
+    """The sites of one job. Takes the place of NVFlare's controller, and delivers messages by a call."""
 
     job: Job
     roster: Roster
@@ -269,25 +271,28 @@ class _LocalSites:
 
     def _dry_run(self) -> Iterator[DryRunFailure]:
         for kind in JOB_KIND_LABELS:
-            assignment = Assignment.from_job(self.job, self.roster).model_copy(update={"kind": kind})
+            message = DryRun(job=JobHeader.from_job(self.job, self.roster).model_copy(update={"kind": kind}))
             for site in self.roster.sites:
-                meta = self._precheck(site, assignment)
+                meta = self._deliver(site, message, _LocalTransport())
                 if (failure := decode_failure(meta)) is not None:
-                    message, rule = sanitize_excerpt(failure[1]), decode_refusal_rule(meta)
-                    yield DryRunFailure(site=site, kind=kind, message=message, rule=rule)
+                    reason, rule = sanitize_excerpt(failure[1]), decode_refusal_rule(meta)
+                    yield DryRunFailure(site=site, kind=kind, message=reason, rule=rule)
 
     def _send(self, request: SiteRequest) -> dict[str, FetchedReply]:
         replies: dict[str, FetchedReply] = {}
         if request.needs_precheck:
             # Ask all sites before the first request, so that none spends its budget on a job that fails.
-            metas = {site: self._precheck(site, request.assignment) for site in request.sites}
+            metas = {
+                site: self._deliver(site, Precheck(job=request.message.job), _LocalTransport())
+                for site in request.sites
+            }
             replies = {site: FetchedReply(meta) for site, meta in metas.items() if is_failure(meta)}
         with closing(_LocalTransport()) as transport:
-            assignment = request.publish(transport, self.job.spec.manifest, self.work)
+            message = request.publish(transport, self.job.spec.manifest, self.work)
             for site in sorted(set(request.sites) - replies.keys()):
                 if sum(is_failure(reply.meta) for reply in replies.values()) > request.spare_sites:
                     break
-                meta = self._deliver(site, assignment, transport)
+                meta = self._deliver(site, message, transport)
                 request.meter.add(Traffic(sent_bytes=transport.pop_copied_bytes()))
                 replies[site] = fetch_reply(
                     meta, self.job, self.job.spec, self.work, transport, request.reply_kind
@@ -295,12 +300,9 @@ class _LocalSites:
                 request.meter.add(Traffic(received_bytes=transport.pop_copied_bytes()))
         return replies
 
-    def _precheck(self, site: str, assignment: Assignment) -> Meta:
-        return self._deliver(site, assignment.model_copy(update={"is_precheck": True}), _LocalTransport())
-
-    def _deliver(self, site: str, assignment: Assignment, transport: "_LocalTransport") -> Meta:
-        task, on_progress = encode_assignment(assignment), partial(self.on_progress, site)
-        meta = handle_assignment(self.files[site], task, transport, self.cache, on_progress)
+    def _deliver(self, site: str, message: Request, transport: "_LocalTransport") -> Meta:
+        task, on_progress = encode_request(message), partial(self.on_progress, site)
+        meta = handle_request(self.files[site], task, transport, self.cache, on_progress)
         self.heartbeats[site] = update_heartbeat(self.heartbeats.get(site), site, meta)
         return meta
 

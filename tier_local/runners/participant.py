@@ -23,12 +23,12 @@ from collegium.system.processes import ProcessTree
 from collegium.system.sandbox import SandboxError, require_sandbox_support
 from collegium.system.supervisor import SignalWaiter
 from tier_local.errors import InvalidInputError, JobFailedError
-from tier_local.messages import SiteFile
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.provisioning.kit_checks import check_certificate
 from tier_local.provisioning.members import MEMBERS_VARIABLE, find_members_folder, read_members
 from tier_local.runners.environment import SERVER_ENVIRONMENT, SITE_ENVIRONMENT, build_federation_environment
 from tier_local.runners.sandbox_profiles import build_kit_profile, make_workspace, scratch_folder
+from tier_local.site.settings import SiteFile
 from tier_local.workers.launcher import serve_launches
 
 LOG_FILE = "collegium.log"

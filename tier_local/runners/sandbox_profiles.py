@@ -12,9 +12,9 @@ from pathlib import Path
 from collegium.system.sandbox import Sandbox
 from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE
 from tier_local.devices import may_use_gpu
-from tier_local.messages import SiteFile
 from tier_local.provisioning.kit import SITE_FILES_FOLDER, Kit, Role
 from tier_local.provisioning.members import find_members_folder
+from tier_local.site.settings import SiteFile
 
 _READ_BY_NVFLARE = ("startup", "local", SITE_FILES_FOLDER)
 _LINKED_INTO_KIT = ("progress.json", "log.txt", "error_log.txt")
@@ -41,12 +41,11 @@ def build_kit_profile(kit: Kit) -> Sandbox:
 
 def build_site_profile(site: SiteFile) -> Sandbox:
     """Return a site's sandbox rules: read its data, models and policy, write its state, use its device."""
-    writes = () if site.state_folder is None else (site.state_folder,)
     # Local workers start inside this sandbox, so it must permit all that theirs does.
     plan, gpus = site.worker_plan, may_use_gpu(site.local_device)
     return Sandbox(
         read=tuple(path for path in _readable_paths(site) if path.exists()),
-        write=writes,
+        write=(site.state_folder,),
         gpus=gpus,
         nccl=gpus and plan is not None and plan.build_sandbox().nccl,
     )
@@ -97,7 +96,7 @@ def _readable_paths(site: SiteFile) -> Iterator[Path]:
     yield site.data_folder
     # Listed separately, because they may be symlinks to another disk.
     yield from (site.data_folder / name for name in (TRAINING_FILE, HELDOUT_FILE))
-    if site.policy_file is not None and site.policy_file.exists():
+    if site.policy_file.exists():
         yield site.policy_file.parent if has_dedicated_folder(site, site.policy_file) else site.policy_file
 
 

@@ -30,12 +30,19 @@ from tier_local.errors import PROCESS_KILLED_MESSAGE, InvalidInputError, JobFail
 from tier_local.files import mmap_chunks
 from tier_local.messages import (
     PARENT,
-    Assignment,
+    Aggregate,
+    Evaluate,
+    InnerRound,
+    JobHeader,
+    Mask,
     MaskedPart,
-    MaskRequest,
     Outcome,
+    Precheck,
     Reply,
-    UnmaskRequest,
+    Request,
+    Statistics,
+    Train,
+    Unmask,
     decode_failure,
     decode_refusal_rule,
 )
@@ -55,13 +62,13 @@ _WORK_TIME_SHARE, _MASKING_TIME_SHARE = 0.8, 0.3
 
 @dataclass(frozen=True)
 class SiteRequest:
-    """An assignment to deliver, with its recipients and its named adapters, which may be loaded lazily."""
+    """A message to deliver, with its recipients and its named adapters, which may be loaded lazily."""
 
-    assignment: Assignment
+    message: Request
     sites: Collection[str]
     adapters: Iterable[tuple[str, Tensors]]
     proposals: Mapping[str, Buffer] = field(default_factory=dict)
-    """The files that the assignment's recipes use, by digest."""
+    """The files that the message's recipes use, by digest."""
     meter: TrafficMeter = field(default_factory=TrafficMeter)
     """The server's transport must count here the bytes that it moves for this request."""
     updates: Mapping[str, Buffer] = field(default_factory=dict)
@@ -84,11 +91,16 @@ class SiteRequest:
     @property
     def reply_kind(self) -> ReplyKind:
         """The kind of work requested from the sites."""
-        if (masking := self.assignment.masking) is not None:
-            return masking.part if isinstance(masking, MaskRequest) else "seed"
-        return "precheck" if self.assignment.is_precheck else "average" if self.updates else "work"
+        match self.message:
+            case Mask():
+                return self.message.part
+            case Unmask():
+                return "seed"
+            case Precheck():
+                return "precheck"
+        return "average" if self.updates else "work"
 
-    def publish(self, transport: FileTransport, manifest: Manifest, folder: Path) -> Assignment:
+    def publish(self, transport: FileTransport, manifest: Manifest, folder: Path) -> Request:
         """Offer this request's adapters for download; return the message that tells sites where they are.
 
         Args:
@@ -101,9 +113,8 @@ class SiteRequest:
             {name: publish_chunks(transport, split_buffer(data), folder) for name, data in each.items()}
             for each in (self.proposals, self.updates)
         )
-        return self.assignment.model_copy(
-            update={"adapters": files, "proposals": proposals, "updates": updates}
-        )
+        published = {"adapters": files, "proposals": proposals, "updates": updates}
+        return self.message.model_copy(update={name: each for name, each in published.items() if each})
 
 
 Send = Callable[[SiteRequest], Mapping[str, FetchedReply]]
@@ -144,20 +155,27 @@ def run_workflow(
             )
         roster = roster.model_copy(update={"min_sites": max(roster.min_sites, MIN_MASKING_SITES)})
     sites = _Participants(roster, send, {digest: inputs[digest] for digest in job.proposal_digests})
-    assignment = Assignment.from_job(job, roster).model_copy(
-        update={"adapter_digests": digests, "recipes": job.recipes}
-    )
+    header = JobHeader.from_job(job, roster)
     if job.kind == "train":
+        first = InnerRound(total=spec.training.max_inner_rounds)
+        message = Train(job=header, inner_round=first, adapter_digests=digests)
         with tempfile.TemporaryFile(dir=result_file.parent) as moments_file:
             optimizer = ServerAdamW(spec, moments_file) if spec.training.gradient_averaging else None
-            outcome = _train(sites, assignment, spec, adapters[PARENT], optimizer, result_file)
+            outcome = _train(sites, message, spec, adapters[PARENT], optimizer, result_file)
     elif job.kind == "statistics":
-        outcome = _aggregate_statistics(sites.request(assignment, ()).values())
+        outcome = _aggregate_statistics(sites.request(Statistics(job=header), ()).values())
     elif spec.training.secure_aggregation:
-        total = _SecureSums(sites, assignment, adapters.items()).collect("vote")
+        total = _SecureSums(
+            sites,
+            Evaluate(job=header, adapter_digests=digests).model_copy(update={"recipes": job.recipes}),
+            adapters.items(),
+        ).collect("vote")
         outcome = _aggregate_losses(spec, [masked_sums.read_vote_sums(spec, job.evaluated_adapters, total)])
     else:
-        replies = sites.request(assignment, adapters.items())
+        replies = sites.request(
+            Evaluate(job=header, adapter_digests=digests).model_copy(update={"recipes": job.recipes}),
+            adapters.items(),
+        )
         outcome = _aggregate_losses(spec, [each.sums for each in replies.values()])
         if job.destination == "site_report":
             outcome = outcome.model_copy(update={"site_losses": _list_site_losses(spec, replies, sites)})
@@ -182,16 +200,14 @@ class _Participants:
         self._has_asked = False
 
     def request(
-        self, assignment: Assignment, adapters: Iterable[tuple[str, Tensors]], time_share: float = 1.0
+        self, message: Request, adapters: Iterable[tuple[str, Tensors]], time_share: float = 1.0
     ) -> dict[str, FetchedReply]:
-        """Send an assignment to all remaining sites; see `send`."""
-        return self.send(
-            SiteRequest(assignment, self.active, adapters, self._proposals, time_share=time_share)
-        )
+        """Send a message to all remaining sites; see `send`."""
+        return self.send(SiteRequest(message, self.active, adapters, self._proposals, time_share=time_share))
 
     def send(self, request: SiteRequest, *, needs_all: bool = False) -> dict[str, FetchedReply]:
         """Return the successful replies in order of site name, or raise if too few sites remain."""
-        needs_precheck, self._has_asked = not (self._has_asked or request.assignment.is_precheck), True
+        needs_precheck, self._has_asked = not (self._has_asked or isinstance(request.message, Precheck)), True
         required = len(self.active) if needs_all else self._roster.min_sites
         spare_sites = len(self.active) - required
         replies = self._send(
@@ -236,10 +252,10 @@ class _SecureSums:
     """Server side of `secure_aggregation`. The constructor has the sites do the work and send their keys."""
 
     def __init__(
-        self, sites: _Participants, assignment: Assignment, adapters: Iterable[tuple[str, Tensors]]
+        self, sites: _Participants, message: Request, adapters: Iterable[tuple[str, Tensors]]
     ) -> None:
-        self.replies = sites.request(assignment, adapters, _WORK_TIME_SHARE)
-        self._sites, self._assignment = sites, assignment.model_copy(update={"recipes": {}})
+        self.replies = sites.request(message, adapters, _WORK_TIME_SHARE)
+        self._sites, self._message = sites, message
         self._is_cohort_fixed = False
         earlier = {site: each.reply.earlier_cohort for site, each in self.replies.items()}
         for cohort in earlier.values():
@@ -248,14 +264,15 @@ class _SecureSums:
 
     def collect(self, part: MaskedPart, adapters: Sequence[tuple[str, Tensors]] = ()) -> UnmaskedSum:
         """Have the sites mask their results, again after every drop-out, and unmask the sum."""
+        job, inner = self._message.job, self._message.inner_round
         while True:
             keys = {site: key for site in self._sites.active if (key := self.replies[site].reply.masking_key)}
-            uploads = self._request(MaskRequest(part=part, keys=keys), adapters)
+            uploads = self._request(Mask(job=job, inner_round=inner, part=part, keys=keys), adapters)
             if uploads.keys() == keys.keys():
                 break
         self._is_cohort_fixed = True
         signatures = {site: each.reply.cohort_signature or "" for site, each in uploads.items()}
-        seeds = self._request(UnmaskRequest(signatures=signatures), ())
+        seeds = self._request(Unmask(job=job, inner_round=inner, signatures=signatures), ())
         return UnmaskedSum(
             [each.encrypted_update for each in uploads.values() if each.encrypted_update],
             [each.reply.self_mask_seed for each in seeds.values() if each.reply.self_mask_seed],
@@ -271,16 +288,15 @@ class _SecureSums:
         return result
 
     def _request(
-        self, step: MaskRequest | UnmaskRequest, adapters: Sequence[tuple[str, Tensors]]
+        self, step: Mask | Unmask, adapters: Sequence[tuple[str, Tensors]]
     ) -> dict[str, FetchedReply]:
-        assignment = self._assignment.model_copy(update={"masking": step})
-        request = SiteRequest(assignment, self._sites.active, adapters, time_share=_MASKING_TIME_SHARE)
+        request = SiteRequest(step, self._sites.active, adapters, time_share=_MASKING_TIME_SHARE)
         return self._sites.send(request, needs_all=self._is_cohort_fixed)
 
 
 def _train(
     sites: _Participants,
-    assignment: Assignment,
+    message: Train,
     spec: TaskSpec,
     adapter: Tensors,
     optimizer: ServerAdamW | None,
@@ -289,36 +305,39 @@ def _train(
     training = spec.training
     history: list[dict[str, Reply]] = []
 
-    def run_inner_round(assignment: Assignment, start: Tensors) -> Iterable[bytes | memoryview]:
+    def run_inner_round(message: Train, start: Tensors) -> Iterable[bytes | memoryview]:
         if training.workflow != "fedavg":
             run = _train_cyclic if training.workflow == "cyclic" else _train_swarm
-            by_site, trained = run(sites, assignment, spec, start)
+            by_site, trained = run(sites, message, spec, start)
             history.append(by_site)
             return spec.manifest.iter_chunks(trained)
         if training.secure_aggregation:
-            sums = _SecureSums(sites, assignment, [(PARENT, start)])
+            sums = _SecureSums(sites, message, [(PARENT, start)])
             replies, tensors, weights = sums.replies, [sums.average(spec, start, result_file.parent)], [1]
         else:
-            replies = sites.request(assignment, [(PARENT, start)])
+            replies = sites.request(message, [(PARENT, start)])
             weights = compute_site_weights(training, [each.reply.records for each in replies.values()])
             tensors = [each.adapter for each in replies.values() if each.adapter is not None]
         history.append({site: each.reply for site, each in replies.items()})
         if optimizer is None:
             return federated_average(tensors, weights, spec, start)
         step = StepRange(len(history) - 1, len(history), _count_inner_rounds(training, history[0]))
-        (learning_rate,) = compute_learning_rates(training, assignment.round_number, step)
+        (learning_rate,) = compute_learning_rates(training, message.job.round_number, step)
         return optimizer.step(start, tensors, weights, learning_rate)
 
-    result = run_inner_round(assignment, adapter)
+    result = run_inner_round(message, adapter)
     inner_rounds = _count_inner_rounds(training, history[0])
-    assignment = assignment.model_copy(update={"inner_rounds": inner_rounds})
     for next_round in range(2, inner_rounds + 1):
         average = mmap_chunks(result, result_file.parent)
         adapter = spec.manifest.decode(average)
-        assignment = assignment.model_copy(
-            update={"inner_round": next_round, "average_digest": sha256_digest(average)}
+        message = message.model_copy(
+            update={
+                "inner_round": InnerRound(
+                    number=next_round, total=inner_rounds, start_digest=sha256_digest(average)
+                )
+            }
         )
-        result = run_inner_round(assignment, adapter)
+        result = run_inner_round(message, adapter)
     with result_file.open("wb") as file:
         file.writelines(result)
     if len(sites.active) == 1 and sites.left_out:
@@ -330,33 +349,42 @@ def _train(
 
 
 def _train_cyclic(
-    sites: _Participants, assignment: Assignment, spec: TaskSpec, adapter: Tensors
+    sites: _Participants, message: Train, spec: TaskSpec, adapter: Tensors
 ) -> tuple[dict[str, Reply], Tensors]:
     """Pass the adapter from site to site once (doi:10.1093/jamia/ocy017); return replies and result."""
-    if assignment.inner_round == 1:
-        sites.request(assignment.model_copy(update={"is_precheck": True}), ())
+    if message.inner_round.number == 1:
+        sites.request(Precheck(job=message.job, inner_round=message.inner_round), ())
     # The result leans towards the last site's records, so the order rotates from round to round.
-    first = (assignment.round_number - 1) % len(sites.active)
+    first = (message.job.round_number - 1) % len(sites.active)
     order, replies = sites.active[first:] + sites.active[:first], {}
     for turn, site in enumerate(order):
-        request = SiteRequest(assignment, [site], [(PARENT, adapter)], turn=turn, turns=len(order))
+        request = SiteRequest(message, [site], [(PARENT, adapter)], turn=turn, turns=len(order))
         if (fetched := sites.send(request).get(site)) is not None:
             assert fetched.adapter is not None
             replies[site], adapter = fetched.reply, fetched.adapter
             digest = digest_chunks(spec.manifest.iter_chunks(adapter))
-            assignment = assignment.model_copy(update={"average_digest": digest})
+            message = message.model_copy(
+                update={"inner_round": message.inner_round.model_copy(update={"start_digest": digest})}
+            )
     return replies, adapter
 
 
 def _train_swarm(
-    sites: _Participants, assignment: Assignment, spec: TaskSpec, start: Tensors
+    sites: _Participants, message: Train, spec: TaskSpec, start: Tensors
 ) -> tuple[dict[str, Reply], Tensors]:
     """Relay the sites' encrypted updates to the aggregator; return their replies and its average."""
-    replies, aggregator = sites.request(assignment, [(PARENT, start)]), select_aggregator(spec, assignment)
+    replies, aggregator = sites.request(message, [(PARENT, start)]), select_aggregator(spec, message)
     updates = {site: each.encrypted_update for site, each in replies.items() if each.encrypted_update}
-    average = sites.send(SiteRequest(assignment, [aggregator], [(PARENT, start)], updates=updates))[
-        aggregator
-    ].adapter
+    average = sites.send(
+        SiteRequest(
+            Aggregate(
+                job=message.job, inner_round=message.inner_round, adapter_digests=message.adapter_digests
+            ),
+            [aggregator],
+            [(PARENT, start)],
+            updates=updates,
+        )
+    )[aggregator].adapter
     assert average is not None
     return {site: each.reply for site, each in replies.items()}, average
 

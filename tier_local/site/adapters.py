@@ -1,9 +1,9 @@
-"""Loading of an assignment's adapters at a site: from its cache, by download, or by aggregation.
+"""Loading of a request's adapters at a site: from its cache, by download, or by aggregation.
 
 For a vote, the server sends the round's proposals and recipes, and the site computes the aggregates. One of
 them usually becomes the next round's parent, which the site then need not download.
 
-Nothing here reads a record. The server is not trusted: `Assignment` limits the numbers of files and recipes,
+Nothing here reads a record. The server is not trusted: `Request` limits the numbers of files and recipes,
 the task fixes every file's size, and a file is cached only under a digest that the site has computed itself.
 """
 
@@ -23,8 +23,9 @@ from contracts.task.proposal import decode_proposal, get_proposal_format
 from contracts.task.recipe import Recipe
 from tier_local.errors import InvalidInputError
 from tier_local.files import mmap_chunks
-from tier_local.messages import PARENT, Assignment, FileReference, SiteFile
-from tier_local.transfers import FileTransport, fetch_adapter, fetch_file
+from tier_local.messages import PARENT, Aggregate, Evaluate, FileReference, Train
+from tier_local.site.settings import SiteFile
+from tier_local.transfers import FileSource, fetch_adapter, fetch_file
 
 MAX_CACHED_FILES = 2 * MAX_CONTRIBUTIONS + 2
 """Fits the largest vote: the parent, the proposals, their aggregate and its leave-one-out variants."""
@@ -57,7 +58,7 @@ class AdapterCache:
 
 @dataclass(frozen=True)
 class SiteAdapters:
-    """The adapters of an assignment.
+    """The adapters of a request.
 
     Attributes:
         distinct: The adapters by name. Of identical ones, only the first is included.
@@ -69,59 +70,60 @@ class SiteAdapters:
 
 
 class AdapterLoader:
-    """Loader of the adapters of one assignment at one site.
+    """Loader of the adapters of one request at one site.
 
     Args:
         site: The site's local settings.
-        assignment: The server's request.
+        request: The server's request.
         spec: The task, which the hospital's policy has admitted.
         transport: Downloads the files that are not cached.
-        cache: The task's files from earlier assignments.
+        cache: The task's files from earlier requests.
     """
 
     def __init__(
         self,
         site: SiteFile,
-        assignment: Assignment,
+        request: Train | Evaluate | Aggregate,
         spec: TaskSpec,
-        transport: FileTransport,
+        transport: FileSource,
         cache: AdapterCache,
     ) -> None:
-        self._assignment, self._spec, self._transport, self._cache = assignment, spec, transport, cache
-        self._folder, self._owner = site.progress_file.parent, (site.site, site.data_folder)
+        self._request, self._spec, self._transport, self._cache = request, spec, transport, cache
+        self._folder, self._owner = site.work_folder, (site.site, site.data_folder)
         self._files = cache.files[self._owner]
 
     def load(self, check_permitted: Callable[[], None]) -> SiteAdapters:
         """Return the validated, memory-mapped adapters, calling `check_permitted` before each aggregate.
 
         Raises:
-            InnerRoundError: The assignment has no parent, or a download fails.
+            InnerRoundError: The request has no parent, or a download fails.
             ProtocolError: A file is malformed or has the wrong digest.
             OSError: The disk is full.
         """
-        assignment, manifest = self._assignment, self._spec.manifest
-        if PARENT not in assignment.adapters:
-            raise InvalidInputError("the assignment has no parent")
-        if assignment.average_digest is not None:
+        request, manifest = self._request, self._spec.manifest
+        if PARENT not in request.adapters:
+            raise InvalidInputError("the request has no parent")
+        if request.inner_round.start_digest is not None:
             # An inner round's average is used once, so it is not cached.
             average = fetch_adapter(
                 self._transport,
                 manifest,
-                assignment.adapters[PARENT],
+                request.adapters[PARENT],
                 self._folder,
-                assignment.average_digest,
+                request.inner_round.start_digest,
             )
             return SiteAdapters({PARENT: average}, {PARENT: PARENT})
         files: dict[str, _File | None] = {PARENT: self._parent}
         distinct: dict[str, Tensors] = {PARENT: manifest.decode(self._parent.data)}
-        for name in sorted(assignment.adapters.keys() - {PARENT}):
+        for name in sorted(request.adapters.keys() - {PARENT}):
             files[name] = self._fetch(
-                assignment.adapters[name], manifest.file_bytes, assignment.adapter_digests.get(name)
+                request.adapters[name], manifest.file_bytes, request.adapter_digests.get(name)
             )
-        proposals = self._fetch_proposals(distinct[PARENT])
-        for name, recipe in sorted(assignment.recipes.items()):
-            check_permitted()
-            files[name] = self._aggregate(recipe, distinct[PARENT], proposals)
+        if isinstance(request, Evaluate):
+            proposals = self._fetch_proposals(request, distinct[PARENT])
+            for name, recipe in sorted(request.recipes.items()):
+                check_permitted()
+                files[name] = self._aggregate(recipe, distinct[PARENT], proposals)
         # Rules such as Krum give the same adapter for many recipes.
         names = {self._parent.digest: PARENT}
         for name, file in files.items():
@@ -134,25 +136,25 @@ class AdapterLoader:
     @cached_property
     def _parent(self) -> _File:
         """Fetch the parent. If it is a new one, drop the files of the previous round."""
-        assignment, spec = self._assignment, self._spec
+        request, spec = self._request, self._spec
         # The egress log names `parent_digest`, so it is verified unless it also covers the outer optimizer's
         # momentum, which sites do not receive.
         is_whole = (
-            assignment.parent_digest == spec.initial_adapter_digest or spec.parent_manifest == spec.manifest
+            request.job.parent_digest == spec.initial_adapter_digest or spec.parent_manifest == spec.manifest
         )
-        digest = assignment.parent_digest if is_whole else assignment.adapter_digests.get(PARENT)
-        if self._cache.parents.get(self._owner) != assignment.parent_digest:
-            self._cache.parents[self._owner] = assignment.parent_digest
+        digest = request.job.parent_digest if is_whole else request.adapter_digests.get(PARENT)
+        if self._cache.parents.get(self._owner) != request.job.parent_digest:
+            self._cache.parents[self._owner] = request.job.parent_digest
             for stale in [each for each in self._files if each != digest]:
                 del self._files[stale]
-        return self._fetch(assignment.adapters[PARENT], spec.manifest.file_bytes, digest)
+        return self._fetch(request.adapters[PARENT], spec.manifest.file_bytes, digest)
 
-    def _fetch_proposals(self, parent: Tensors) -> dict[str, Tensors]:
+    def _fetch_proposals(self, request: Evaluate, parent: Tensors) -> dict[str, Tensors]:
         """Fetch and validate all proposals, without decoding any."""
         spec, size_bytes = self._spec, get_proposal_format(self._spec).file_bytes
         return {
             digest: decode_proposal(spec, parent, self._fetch(reference, size_bytes, digest).data)
-            for digest, reference in self._assignment.proposals.items()
+            for digest, reference in request.proposals.items()
         }
 
     def _aggregate(self, recipe: Recipe, parent: Tensors, proposals: dict[str, Tensors]) -> _File | None:

@@ -1,4 +1,4 @@
-"""The state that a site keeps between the assignments of a standing job: its model and tokenized records."""
+"""The state that a site keeps between the requests of a standing job: its model and tokenized records."""
 
 import threading
 from collections.abc import Iterator, Sequence
@@ -7,65 +7,53 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from tier_local.data.records import Record
 from tier_local.errors import InvalidInputError
-from tier_local.kinds.base import AnyKind, EncodedDataset
-from tier_local.messages import Assignment, SiteFile
+from tier_local.kinds.base import AnyKind
+from tier_local.messages import Train
 from tier_local.site.adapters import AdapterCache
 from tier_local.site.idle import IdleTimer, return_freed_memory
+from tier_local.site.permit import Permit
 from tier_local.site.policy.resources import restore_memory_limit
 from tier_local.site.policy.schema import ResourceLimits
+from tier_local.site.records import Dataset, RecordCache
 from tier_local.site.secure_aggregation import PendingResult
-from tier_local.training.task_model import AnyExample
+from tier_local.site.settings import SiteFile
 from tier_local.workers.group import WorkerGroup
 
 if TYPE_CHECKING:
-    from tier_local.training.learner import Learner
-    from tier_local.workers.remote_learner import RemoteLearner
+    from tier_local.workers.remote_learner import AnyLearner
 
 _MID_ROUND_GRACE_SECONDS = 60.0
 """Delay before a model may be evicted within a round, or two tasks would reload theirs at every turn."""
 
 
-@dataclass(frozen=True)
-class BatchStream:
-    """The remaining batches of a round with gradient averaging."""
-
-    version: str
-    """Identifies the records file, the policy and the withdrawals from which the batches were selected."""
-    encoded: EncodedDataset[AnyExample]
-    batches: Iterator[Sequence[int]]
-    """Indices into the encoded examples."""
-
-
 @dataclass
 class SiteCache:
-    """The model and tokenized records of the latest task, kept in memory between assignments.
+    """The model and tokenized records of the latest task, kept in memory between requests.
 
-    They are freed after the site's idle timeout, when another task's process starts to work, and when an
-    assignment fails. Call `close` at the end.
+    They are freed after the site's idle timeout, when another task's process starts to work, and when a
+    request fails. Call `close` at the end.
     """
 
     task_digest: str | None = None
     kind: AnyKind | None = None
     """Set once the model's files have been hashed and found unchanged."""
-    learner: "Learner | RemoteLearner | None" = None
+    learner: "AnyLearner | None" = None
     workers: WorkerGroup | None = None
     """The processes that hold the model, unless this one does."""
-    datasets: dict[Path, tuple[Sequence[Record], EncodedDataset[AnyExample]]] = field(default_factory=dict)
-    """For each file, the records that were last tokenized and the result."""
+    records: RecordCache = field(default_factory=RecordCache)
     positions: dict[Path, tuple[str, int, int]] = field(default_factory=dict)
     """For each site's data folder, the parent digest, round and inner round of its last training."""
     adapters: AdapterCache = field(default_factory=AdapterCache)
     """Files on disk that hold no records. They outlast the idle timeout."""
-    streams: dict[Path, BatchStream] = field(default_factory=dict)
-    """For each site's data folder, the batches of its round, so that a step need not read all records."""
-    pending: dict[str, PendingResult] = field(default_factory=dict)
+    batches: dict[Path, tuple[Dataset, Iterator[Sequence[int]]]] = field(default_factory=dict)
+    """For each site's data folder, the examples and remaining batches of a round with gradient averaging."""
+    pending: dict[str, tuple[Permit, PendingResult]] = field(default_factory=dict)
     """For each site, its last result under secure aggregation. It outlasts the idle timeout."""
     limits: ResourceLimits | None = None
     """The policy's limits under which the model was loaded."""
     is_mid_round: bool = False
-    """Whether the last assignment will be followed by another of the same round."""
+    """Whether the last request will be followed by another of the same round."""
     _in_use: threading.Lock = field(default_factory=threading.Lock)
     _timer: IdleTimer | None = None
     _is_closed: bool = False
@@ -77,7 +65,7 @@ class SiteCache:
             with self._in_use:
                 self._cancel_timer()
                 try:
-                    # A limit must not outlast its assignment: the policy may be relaxed before the next.
+                    # A limit must not outlast its request: the policy may be relaxed before the next.
                     with restore_memory_limit():
                         yield
                 finally:
@@ -89,7 +77,7 @@ class SiteCache:
     def free(self) -> None:
         """Return the memory of the model and the tokenized records. The progress of rounds is kept."""
         was_loaded = self.kind is not None
-        self.datasets, self.streams = {}, {}
+        self.records, self.batches = RecordCache(), {}
         self.kind = None
         self.drop_learner()
         if was_loaded:
@@ -102,7 +90,7 @@ class SiteCache:
         self.learner = self.workers = None
 
     def close(self) -> None:
-        """Free the model and records now, or when a running assignment ends. Any thread may call this."""
+        """Free the model and records now, or when a running request ends. Any thread may call this."""
         self._is_closed = True
         if self._in_use.acquire(blocking=False):
             try:
@@ -121,7 +109,7 @@ class SiteCache:
             self._timer.cancel()
             self._timer = None
 
-    def select_limits(self, limits: ResourceLimits | None) -> None:
+    def select_limits(self, limits: ResourceLimits) -> None:
         """Free the model if the policy's memory or GPU limits changed; they bind only new allocations."""
         if limits != self.limits:
             self.free()
@@ -134,7 +122,7 @@ class SiteCache:
             self.task_digest, self.positions, self.adapters = digest, {}, AdapterCache()
             self.pending = {}
 
-    def advance(self, site: SiteFile, assignment: Assignment) -> None:
+    def advance(self, site: SiteFile, request: Train) -> None:
         """Record the inner round that the server requests from a site, and check that it comes in order.
 
         An inner round is one cycle of training and aggregation among a network's hospitals.
@@ -145,9 +133,7 @@ class SiteCache:
         Raises:
             InvalidInputError: It is neither inner round 1 nor the site's next one in the same round.
         """
-        outer, inner = (assignment.parent_digest, assignment.round_number), assignment.inner_round
+        outer, inner = (request.job.parent_digest, request.job.round_number), request.inner_round.number
         if inner > 1 and self.positions.get(site.data_folder) != (*outer, inner - 1):
             raise InvalidInputError(f"inner round {inner} does not follow this site's last one")
-        # A vote logs no use of the training records, so it must not stand in for inner round 1.
-        if assignment.kind == "train":
-            self.positions[site.data_folder] = (*outer, inner)
+        self.positions[site.data_folder] = (*outer, inner)

@@ -13,7 +13,6 @@ fails the work. See ADR 0084.
 
 import hashlib
 import json
-import logging
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -31,8 +30,9 @@ from contracts.digests import digest_chunks, format_digest, sha256_digest
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
 from tier_local.files import list_newest_first
-from tier_local.messages import Assignment, SiteFile
-from tier_local.site.policy.enforcer import SiteResult
+from tier_local.messages import Request
+from tier_local.site.results import Update
+from tier_local.site.settings import SiteFile
 from tier_local.training.task_model import AnyExample
 from tier_local.training.training_state import TrainingState
 
@@ -44,8 +44,7 @@ MAX_AGE_S = 7 * 86_400
 _RESERVED_BYTES, _RESERVED_ADAPTERS = 256 << 20, 4
 """Disk space that a checkpoint leaves free, for the egress log and for adapters in transit."""
 _ALIGNMENT_BYTES, _DIGEST_BYTES = 8, 32
-_FORMAT = "collegium.checkpoint/2"
-_log = logging.getLogger(__name__)
+_FORMAT = "collegium.checkpoint/3"
 
 
 class _Receipt(BaseModel):
@@ -55,23 +54,16 @@ class _Receipt(BaseModel):
 
 
 class RoundCheckpoints:
-    """The checkpoints of the round that an assignment belongs to.
+    """The checkpoints of the round that a request belongs to.
 
-    To train, call `prepare` before reading any record, then `begin`, `load`, and the `save` methods.
-
-    Args:
-        root: The site's folder for all checkpoints.
-        spec: The task.
-        assignment: The server's request.
-        log: Writes a line to the site's local log.
+    `Permit.records` opens them, and the trainer saves to them. Creating this object does not touch the disk.
     """
 
-    def __init__(
-        self, root: Path, spec: TaskSpec, assignment: Assignment, log: Callable[[str], None]
-    ) -> None:
-        self._root, self._manifest, self._log = root, spec.manifest, log
-        self._task_digest, self._inner_round = spec.digest, assignment.inner_round
-        self._folder = root / f"{self._task_digest}-{assignment.round_number}-{assignment.parent_digest}"
+    def __init__(self, site: SiteFile, spec: TaskSpec, request: Request) -> None:
+        root = site.state_folder / CHECKPOINTS_FOLDER
+        self._root, self._manifest, self._log = root, spec.manifest, site.log_locally
+        self._task_digest, self._inner_round = spec.digest, request.inner_round.number
+        self._folder = root / f"{self._task_digest}-{request.job.round_number}-{request.job.parent_digest}"
         self._receipt_file = self._folder / f"{self._inner_round}.json"
         self._file = self._receipt_file.with_suffix(".checkpoint")
         self._request_digest = self._key = ""
@@ -104,25 +96,24 @@ class RoundCheckpoints:
                 for file in obsolete:
                     file.unlink()
 
-    def begin(self, steps: int, charge: Callable[[bool], None]) -> None:
+    def begin(self, charge: Callable[[bool], int]) -> None:
         """Have an inner round's steps charged to the policy's budgets, unless this is a free retry.
 
         Args:
-            steps: The number of steps.
-            charge: Called with whether they are already paid for. May raise to refuse the work.
+            charge: Called with whether they are already paid for, and returns their number. May refuse.
         """
         is_paid = False
         # A retry is counted before it is granted, and a receipt written after the charge: a crash overcounts.
         with self._logging_errors(), locked_folder(self._root):
             if (receipt := self._find_own_receipt()) and receipt.retries < MAX_FREE_RETRIES:
-                self._write_receipt(steps, receipt.retries + 1)
+                self._write_receipt(receipt.steps, receipt.retries + 1)
                 is_paid = True
-        charge(is_paid)
+        steps = charge(is_paid)
         if not is_paid:
             with self._logging_errors(), locked_folder(self._root):
                 self._write_receipt(steps, retries=0)
 
-    def load(self, examples: Iterable[AnyExample]) -> TrainingState | SiteResult | None:
+    def load(self, examples: Iterable[AnyExample]) -> TrainingState | Update | None:
         """Return the training state or the result that was saved for this request and examples, if any."""
         self._key = digest_chunks(
             chain([self._request_digest.encode()], (each.to_bytes() for each in examples))
@@ -142,9 +133,8 @@ class RoundCheckpoints:
         fields = {name: value for name, value in vars(state).items() if name != "tensors"}
         self._write({"state": fields}, state.tensors)
 
-    def save_result(self, result: SiteResult) -> None:
+    def save_result(self, result: Update) -> None:
         """Replace the inner round's checkpoint with its trained adapter and metrics."""
-        assert result.adapter is not None
         self._write({"metrics": result.metrics, "result_id": result.result_id}, [result.adapter])
 
     def delete(self) -> None:
@@ -184,7 +174,7 @@ class RoundCheckpoints:
         receipt = _Receipt(request_digest=self._request_digest, steps=steps, retries=retries)
         atomic_write(self._receipt_file, receipt.model_dump_json().encode(), is_private=True)
 
-    def _read(self) -> TrainingState | SiteResult | None:
+    def _read(self) -> TrainingState | Update | None:
         with self._file.open("rb") as file:
             data = map_file(file)
             body, digest = data[:-_DIGEST_BYTES], bytes(data[-_DIGEST_BYTES:])
@@ -199,7 +189,7 @@ class RoundCheckpoints:
         ]
         if "state" in header:
             return TrainingState(tensors, **header["state"])
-        return SiteResult(adapter=tensors[0], metrics=header["metrics"], result_id=header["result_id"])
+        return Update(adapter=tensors[0], metrics=header["metrics"], result_id=header["result_id"])
 
     def _write(self, header: dict[str, Any], tensors: Sequence[Tensors]) -> None:
         line = json.dumps(header | {"key": self._key}).encode()
@@ -224,27 +214,6 @@ class RoundCheckpoints:
             yield
         except (OSError, ProtocolError) as error:
             self._log(f"cannot update the checkpoints in {self._root}, so a retry may start anew: {error}")
-
-
-def open_checkpoints(
-    site: SiteFile, spec: TaskSpec, assignment: Assignment, log: Callable[[str], None]
-) -> RoundCheckpoints | None:
-    """Return a site's checkpoints for an assignment's round, without touching the disk.
-
-    Args:
-        site: The site's local settings.
-        spec: The task.
-        assignment: The server's request.
-        log: Writes a line to the site's local log.
-
-    Returns:
-        None if the site has no folder for them, or if the server runs the optimizer (gradient averaging).
-    """
-    root = site.checkpoint_folder if site.state_folder is None else site.state_folder / CHECKPOINTS_FOLDER
-    if root is None or spec.training.gradient_averaging:
-        return None
-    # A site without a state folder has no log of its own.
-    return RoundCheckpoints(root, spec, assignment, _log.warning if site.state_folder is None else log)
 
 
 def delete_checkpoints(state_folder: Path, task_digest: str = "") -> None:

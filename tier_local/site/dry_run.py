@@ -21,14 +21,15 @@ from contracts.task.training import BUILTIN_TRAINER
 from tier_local.devices import describe_device, require_attention
 from tier_local.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError, redact_error
 from tier_local.kinds import load_kind
-from tier_local.messages import JOB_KIND_LABELS, Assignment, JobKind, SiteFile
+from tier_local.messages import JOB_KIND_LABELS, JobHeader, JobKind
 from tier_local.models import model_cache
 from tier_local.plugins.store import find_plugin
 from tier_local.site.idle import evict_idle_models
-from tier_local.site.policy.enforcer import PolicyEnforcer
+from tier_local.site.model import load_task_kind, select_workers
+from tier_local.site.permit import rehearse
 from tier_local.site.policy.resources import limit_to_free_memory, select_permitted_device, to_memory_refusal
 from tier_local.site.policy.schema import read_policy
-from tier_local.site.trainer import build_job_context, check_records, select_dataset
+from tier_local.site.settings import SiteFile
 from tier_local.workers.group import WorkerGroup
 
 if TYPE_CHECKING:
@@ -40,7 +41,6 @@ if TYPE_CHECKING:
 @contextmanager
 def _open_device(site: SiteFile) -> "Iterator[torch.device | WorkerGroup]":
     """Select the site's device, or run its workers for the duration of the block."""
-    assert site.policy_file is not None
     limits = read_policy(site.policy_file).resources
     evict_idle_models(site.state_folder)
     if site.worker_plan is None:
@@ -65,25 +65,18 @@ def _check_device(site: SiteFile) -> Check:
 
 
 def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
-    site = select_dataset(site, spec.canonical_bytes().decode())
-    assert site.policy_file is not None
-    assert site.state_folder is not None
     examples: dict[JobKind, Sequence[AnyExample]] = {}
     for kind, work in JOB_KIND_LABELS.items():
-        assignment = Assignment(
+        job = JobHeader(
             kind=kind,
             spec=spec.canonical_bytes().decode(),
             parent_digest=spec.initial_adapter_digest,
             round_number=1,
-            adapters={},
             members=tuple(read_policy(site.policy_file).peers),
         )
-        # The hospital's own staff run this, so the permitted hours do not apply.
-        enforcer = PolicyEnforcer(
-            build_job_context(site, assignment), site.policy_file, site.state_folder, ignore_hours=True
-        )
         try:
-            encoded = check_records(site, assignment, enforcer)
+            select_workers(site, spec, kind)
+            encoded = rehearse(site, job, lambda: load_task_kind(site, spec))
         except ModelNotFoundError:
             at = " --path FOLDER" if spec.base_model.source.kind == "folder" else ""
             problem = f"{spec.base_model.source} is not in {site.model_cache}"
@@ -108,7 +101,7 @@ def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
             f"no stratum has {min_stratum_records} held-out records here; the network can vote only if "
             "its hospitals together have that many in one stratum",
         )
-    if len(examples["evaluate"]) < (min_records := enforcer.min_group_records()):
+    if len(examples["evaluate"]) < (min_records := read_policy(site.policy_file).min_group_records):
         yield note("voting", f"with fewer than {min_records} held-out records, this site adds none to votes")
     try:
         with _open_device(site) as device:

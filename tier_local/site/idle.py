@@ -33,12 +33,12 @@ class IdleTimer:
     Args:
         free: Frees the model.
         timeout_s: How long to keep the model at most.
-        state_folder: The site's state folder. None ignores other processes.
+        state_folder: The site's state folder.
         grace_s: How long to keep the model even if another process asks.
     """
 
     def __init__(
-        self, free: Callable[[], None], timeout_s: float, state_folder: Path | None, grace_s: float
+        self, free: Callable[[], None], timeout_s: float, state_folder: Path, grace_s: float
     ) -> None:
         self._free, self._folder, self._grace_s = free, state_folder, min(grace_s, timeout_s)
         self._deadline_s = time.monotonic() + timeout_s
@@ -64,9 +64,6 @@ class IdleTimer:
                 self._free()
 
     def _wait(self, locks: ExitStack) -> None:
-        if self._folder is None:
-            self._cancelled.wait(self._deadline_s - time.monotonic())
-            return
         if not try_lock(locks.enter_context(_open_lock(self._folder / _IDLE_LOCK)), shared=True):
             return
         while time.monotonic() < self._deadline_s and not self._cancelled.wait(_IDLE_POLL_SECONDS):
@@ -75,9 +72,9 @@ class IdleTimer:
                     return
 
 
-def evict_idle_models(state_folder: Path | None) -> None:
+def evict_idle_models(state_folder: Path) -> None:
     """Make a site's other processes free their idle models, and wait until they have, for up to 30 s."""
-    if state_folder is None or not (state_folder / _IDLE_LOCK).exists():
+    if not (state_folder / _IDLE_LOCK).exists():
         return
     deadline_s = time.monotonic() + _EVICTION_TIMEOUT_SECONDS
     with _open_lock(state_folder / _IDLE_LOCK) as idle, _open_lock(state_folder / _REQUEST_LOCK) as request:

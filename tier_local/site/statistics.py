@@ -10,7 +10,7 @@ from contracts.task.privacy import DifferentialPrivacy
 from tier_local.data.records import Record, group_by_unit
 from tier_local.kinds.base import AnyKind, EncodedDataset
 from tier_local.privacy.noise import sample_gaussian, sample_patients
-from tier_local.site.policy.enforcer import round_down_count
+from tier_local.site.policy.budgets import round_down_count
 from tier_local.training.task_model import AnyExample
 
 

@@ -9,7 +9,7 @@ from contracts.task import TaskSpec
 from contracts.task.training import StepRange
 from tier_local.devices import AttnImplementation
 from tier_local.privacy.noise import Patients
-from tier_local.training.learner import TrainedAdapter
+from tier_local.training.learner import Learner, TrainedAdapter
 from tier_local.training.scoring import StratumSums
 from tier_local.training.task_model import AnyExample, PerExampleMetrics, ProgressCallback
 from tier_local.training.training_state import SaveCallback, TrainingState
@@ -151,3 +151,6 @@ class RemoteLearner:
             self._group.call("set_examples", {"method": method, "examples": examples}, report)
             self._examples[method] = list(examples)
         return self._group.call(method, arguments, report, progress=report, **callbacks)[0]
+
+
+AnyLearner = Learner | RemoteLearner

@@ -14,9 +14,9 @@ from tier_local.messages import (
     FileReference,
     LossSums,
     Reply,
-    decode_assignment,
     decode_failure,
     decode_reply,
+    decode_request,
     encode_failure,
     encode_reply,
 )
@@ -72,7 +72,7 @@ def test_adapters_per_evaluation_are_limited_to_what_a_round_needs() -> None:
     for adapters, is_accepted in ((MAX_PROPOSERS + 1, True), (MAX_PROPOSERS + 2, False)):
         offered = {str(number): file.model_dump() for number in range(adapters)}
         with nullcontext() if is_accepted else pytest.raises(InvalidInputError):
-            decode_assignment({"assignment": task | {"adapters": offered}})
+            decode_request({"request": {"type": "evaluate", "job": task, "adapters": offered}})
 
 
 def test_error_round_trips() -> None:

@@ -1,4 +1,4 @@
-"""A hospital's policy: schema, enforcement, egress log, consent and differential privacy.
+"""A hospital's policy and what it keeps: approvals, egress log, consent ledger and budgets.
 
-Start with `schema` (the policy file) and `enforcer` (where it is applied).
+Start with `schema`, the policy file. `tier_local.site.permit` applies it to requests.
 """

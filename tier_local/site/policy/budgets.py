@@ -1,11 +1,17 @@
-"""Pure functions that compute budget usage from the rows of a hospital's egress log.
+"""A policy's limits on records, steps and replies, as pure functions of the rows of the egress log.
 
 A day is a sliding window of 24 hours, so a budget cannot be spent twice around midnight.
 """
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 
+from contracts.task import TaskSpec
+from contracts.task.training import StepRange
+from tier_local.errors import PolicyRefusalError
+from tier_local.rules import Rule
 from tier_local.site.policy.egress import EgressEvent, EgressRow, TrainingEvent
+from tier_local.site.policy.schema import Policy
 
 DAY_S = 86_400
 
@@ -28,6 +34,96 @@ def count_replies_in_day(rows: Sequence[EgressRow], now_unix_s: int) -> int:
         and row.entry.time_unix_s > now_unix_s - DAY_S
         for row in rows
     )
+
+
+def round_down_count(records: int, min_group_records: int) -> int:
+    """Round a record count down to a multiple of `min_group_records`, to hide the exact number.
+
+    Anything that the network's server can observe must be derived from the rounded count.
+    """
+    return records - records % min_group_records
+
+
+def exceeds_reply_limit(policy: Policy, rows: Sequence[EgressRow], now_unix_s: int, replies: int = 1) -> bool:
+    """Return whether this many more replies would exceed the policy's `max_replies_per_day`."""
+    limit = policy.max_replies_per_day
+    return limit is not None and count_replies_in_day(rows, now_unix_s) + replies > limit
+
+
+def require_replies(policy: Policy, rows: Sequence[EgressRow], now_unix_s: int, replies: int = 1) -> None:
+    """Raise `PolicyRefusalError` if this many more replies would exceed the policy's daily limit."""
+    if exceeds_reply_limit(policy, rows, now_unix_s, replies):
+        raise PolicyRefusalError(
+            Rule.REPLIES_PER_DAY,
+            f"the job would exceed {policy.max_replies_per_day} replies in 24 hours; "
+            "wait, or raise max_replies_per_day",
+        )
+
+
+@dataclass(frozen=True)
+class Workload:
+    """The size of a request, to which a policy's limits on records, steps and epochs apply.
+
+    Attributes:
+        spec: The task.
+        records: The exact number of records; 0 until they are counted.
+        steps: The inner round's training steps, or None if the job does not train.
+        paid_steps: How many of the round's remaining steps an earlier attempt was charged for.
+    """
+
+    spec: TaskSpec
+    records: int
+    steps: StepRange | None
+    paid_steps: int
+
+    @property
+    def unpaid_steps(self) -> int:
+        """The steps of this and the later inner rounds that still need budget."""
+        return 0 if self.steps is None else max(0, self.steps.total - self.steps.start - self.paid_steps)
+
+    def require_records(self, policy: Policy) -> None:
+        """Raise `PolicyRefusalError` if the records are too few, or a round would take too many epochs."""
+        if self.steps is None and policy.min_records < policy.min_group_records:
+            # Without a complete group a vote reports no records. A refusal would stop the network's vote.
+            return
+        # Refuse "no records" and "too few" alike. A task chooses which records are usable, so it could
+        # otherwise probe whether a kind of record exists.
+        if self.records < (minimum := max(policy.min_records, policy.min_group_records)):
+            raise PolicyRefusalError(
+                Rule.MIN_RECORDS,
+                f"there are {self.records} usable records, but the policy requires {minimum}",
+            )
+        if self.steps is not None:
+            epochs, limit = self._count_epochs(policy, self.steps.total), policy.work.max_epochs_per_round
+            _require_limit(Rule.EPOCHS_PER_ROUND, epochs, limit, f"the task needs {epochs:.2f} epochs")
+
+    def require_steps(self, policy: Policy, rows: Sequence[EgressRow], now_unix_s: int) -> None:
+        """Raise `PolicyRefusalError` if the rest of the round would exceed a budget of steps or epochs."""
+        if self.steps is None:
+            return
+        work, day = policy.work, count_steps_in_day(rows, now_unix_s) + self.unpaid_steps
+        _require_limit(
+            Rule.STEPS_PER_DAY, day, work.max_steps_per_day, f"that would be {day} steps in 24 hours"
+        )
+        total = count_task_steps(rows, self.spec.digest) + self.unpaid_steps
+        _require_limit(
+            Rule.STEPS_PER_TASK, total, work.max_steps_per_task, f"the task would reach {total} steps"
+        )
+        epochs, limit = self._count_epochs(policy, total), work.max_epochs_per_task
+        _require_limit(Rule.EPOCHS_PER_TASK, epochs, limit, f"the task would reach {epochs:.2f} epochs")
+
+    def _count_epochs(self, policy: Policy, steps: int) -> float:
+        # Rounded like the reported count, so that probing an epoch limit reveals no exact number.
+        if not (records := round_down_count(self.records, policy.min_group_records)):
+            return 0.0
+        if self.spec.privacy is not None:
+            return steps * self.spec.privacy.sample_rate
+        return steps * min(self.spec.training.batch_size, records) / records
+
+
+def _require_limit(rule: Rule, value: float, limit: float | None, problem: str) -> None:
+    if limit is not None and value > limit:
+        raise PolicyRefusalError(rule, f"{problem}, but the policy permits {limit}")
 
 
 def _training_events(rows: Sequence[EgressRow]) -> list[TrainingEvent]:

@@ -18,8 +18,9 @@ from contextlib import contextmanager
 from functools import lru_cache
 from operator import not_
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal, Self
 
+import rfc8785
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from collegium.system.files import atomic_write, sync_folder, wait_for_lock
@@ -32,7 +33,7 @@ from contracts.audit.hash_chain import (
     next_number,
     next_previous_hash,
 )
-from contracts.digests import Digest
+from contracts.digests import Digest, sha256_digest
 from contracts.sanitize import describe_validation_error
 from contracts.task.privacy import DifferentialPrivacy
 from tier_local.errors import PolicyRefusalError
@@ -76,6 +77,12 @@ class Payload(BaseModel):
     kind: PayloadKind
     size_bytes: _Count
     digest: Digest
+
+    @classmethod
+    def from_json(cls, kind: PayloadKind, body: dict[str, Any]) -> Self:
+        """Describe an item by its canonical JSON (RFC 8785)."""
+        data = rfc8785.dumps(body)
+        return cls(kind=kind, size_bytes=len(data), digest=sha256_digest(data))
 
 
 class TrainingEvent(_Entry):

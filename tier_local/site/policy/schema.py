@@ -5,7 +5,7 @@ Limits are required, and `null` means "no limit". Only two may be omitted, which
 `work.max_epochs_per_task` and `secure_aggregation`.
 The file is never cached.
 
-`enforcer` applies the policy, and `budgets` counts usage against its limits.
+`site.permit` applies the policy, and `budgets` counts usage against its limits.
 """
 
 import json
@@ -314,7 +314,7 @@ class Refusal:
 def find_refusals(policy: Policy, request: WorkRequest, now_unix_s: float) -> Iterator[Refusal]:
     """Yield the rule and reason for each way in which a job would violate the hospital's policy.
 
-    Budgets and the kill switch depend on stored state and are checked by the enforcer.
+    Budgets and the kill switch depend on stored state and are checked by the permit.
 
     Args:
         policy: The hospital's policy.

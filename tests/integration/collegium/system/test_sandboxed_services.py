@@ -19,9 +19,9 @@ from tier_global.node.config import NodeConfig
 from tier_global.superlink import server_app
 from tier_global.superlink.__main__ import SuperLinkSettings, build_coordinator_sandbox
 from tier_global.supernode.message_sandbox import build_node_sandbox, make_scratch_folder
-from tier_local.messages import SiteFile
 from tier_local.provisioning.kit import Kit
 from tier_local.runners.sandbox_profiles import build_kit_profile, make_workspace
+from tier_local.site.settings import SiteFile
 
 READ_ALL = """
 import json, os, sys

@@ -19,31 +19,34 @@ from tier_local.data.records import read_records_by_line
 from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError
 from tier_local.messages import (
     PARENT,
-    Assignment,
-    MaskRequest,
+    Evaluate,
+    Mask,
     Meta,
-    SiteFile,
-    UnmaskRequest,
-    decode_assignment,
-    encode_assignment,
+    Precheck,
+    Request,
+    Train,
+    Unmask,
+    decode_request,
     encode_failure,
+    encode_request,
 )
 from tier_local.privacy.masking import Identity
 from tier_local.rules import Rule
 from tier_local.runners import in_process
 from tier_local.server import workflow
 from tier_local.site.cache import SiteCache
+from tier_local.site.handlers import handle_request
 from tier_local.site.policy import consent
 from tier_local.site.policy.egress import UnmaskingEvent, read_rows
-from tier_local.site.trainer import handle_assignment
+from tier_local.site.settings import SiteFile
 from tier_local.transfers import publish_adapter
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 ROWS = [make_table(20 * size, size) for size in (1, 2, 3, 5)]
 SITES = VICTIM, SECOND, THIRD, LAST = [f"hospital-{number}" for number in (1, 2, 3, 4)]
 PINS = {"peers": {name: Identity.for_simulation(name).fingerprint for name in SITES}, "min_sites": 3}
-Change = Callable[[str, Assignment, Any], dict[str, Any] | None]
-"""Takes a site, its assignment and the transport; returns changes to the assignment, or None to drop out."""
+Change = Callable[[str, Request, Any], dict[str, Any] | None]
+"""Takes a site, its request and the transport; returns changes to the request, or None to drop out."""
 
 
 def create(
@@ -64,14 +67,14 @@ def network(tmp_path: Path) -> SimulatedNetwork:
 def intercept(monkeypatch: pytest.MonkeyPatch) -> Callable[[Change], None]:
     def install(change: Change) -> None:
         def deliver(site: SiteFile, task: Meta, transport: Any, *rest: Any) -> Meta:
-            assignment = decode_assignment(task)
-            if (update := {} if assignment.is_precheck else change(site.site, assignment, transport)) is None:
+            request = decode_request(task)
+            if (
+                update := {} if isinstance(request, Precheck) else change(site.site, request, transport)
+            ) is None:
                 return encode_failure(JobFailedError("killed"))
-            return handle_assignment(
-                site, encode_assignment(assignment.model_copy(update=update)), transport, *rest
-            )
+            return handle_request(site, encode_request(request.model_copy(update=update)), transport, *rest)
 
-        monkeypatch.setattr(in_process, "handle_assignment", deliver)
+        monkeypatch.setattr(in_process, "handle_request", deliver)
 
     return install
 
@@ -108,15 +111,13 @@ def test_the_refit_matches_the_plain_one(tmp_path: Path) -> None:
     assert_close(*results, parent.adapter)
 
 
-@pytest.mark.parametrize("step", [type(None), MaskRequest])
+@pytest.mark.parametrize("step", [Train | Evaluate, Mask], ids=["working", "masking"])
 def test_a_drop_out_leaves_the_sum_of_the_others(
     network: SimulatedNetwork, intercept: Any, tmp_path: Path, step: type
 ) -> None:
     plain = create(tmp_path / "plain", is_masked=False)
     plain.configure(SITES[:3])
-    intercept(
-        lambda site, assignment, _: None if site == LAST and isinstance(assignment.masking, step) else {}
-    )
+    intercept(lambda site, request, _: None if site == LAST and isinstance(request, step) else {})
     assert_close(network.train(), plain.train(), None, 1e-5)
     assert network.measure_loss_ratio() == pytest.approx(plain.measure_loss_ratio(), abs=1e-3)
     # In a retry, the site must stay out, or the difference would be its update.
@@ -128,11 +129,7 @@ def test_a_drop_out_leaves_the_sum_of_the_others(
 def test_a_drop_out_during_unmasking_needs_a_retry_with_that_site(
     network: SimulatedNetwork, intercept: Any
 ) -> None:
-    intercept(
-        lambda site, assignment, _: (
-            None if site == LAST and isinstance(assignment.masking, UnmaskRequest) else {}
-        )
-    )
+    intercept(lambda site, request, _: None if site == LAST and isinstance(request, Unmask) else {})
     with pytest.raises(JobFailedError):
         network.train()
     intercept(lambda *_: {})
@@ -143,10 +140,8 @@ def test_a_drop_out_during_unmasking_needs_a_retry_with_that_site(
 def test_a_retry_finds_a_cohort_that_only_some_sites_logged(
     network: SimulatedNetwork, intercept: Any
 ) -> None:
-    def drop(site: str, assignment: Assignment, _: Any) -> dict[str, Any] | None:
-        return (
-            None if site == LAST or (site == THIRD and isinstance(assignment.masking, UnmaskRequest)) else {}
-        )
+    def drop(site: str, request: Request, _: Any) -> dict[str, Any] | None:
+        return None if site == LAST or (site == THIRD and isinstance(request, Unmask)) else {}
 
     intercept(drop)
     with pytest.raises(JobFailedError):
@@ -158,9 +153,7 @@ def test_a_retry_finds_a_cohort_that_only_some_sites_logged(
 
 def test_a_retry_skips_a_cohort_that_the_others_have_left(network: SimulatedNetwork, intercept: Any) -> None:
     network.configure(SITES[:3])
-    intercept(
-        lambda site, each, _: None if site != VICTIM and isinstance(each.masking, UnmaskRequest) else {}
-    )
+    intercept(lambda site, each, _: None if site != VICTIM and isinstance(each, Unmask) else {})
     with pytest.raises(JobFailedError):
         network.train()
     intercept(lambda *_: {})
@@ -222,15 +215,15 @@ def test_a_result_is_summed_only_once(network: SimulatedNetwork, monkeypatch: py
     assert_refused(network, earlier_sums=1)
 
 
-@pytest.mark.parametrize("step", [MaskRequest, UnmaskRequest])
+@pytest.mark.parametrize("step", [Mask, Unmask])
 @pytest.mark.parametrize("event", ["withdrawal", "policy change"])
 def test_a_result_stays_masked_if_consent_changes_after_training(
     network: SimulatedNetwork, intercept: Any, step: type, event: str
 ) -> None:
     hospital = network.hospitals[VICTIM]
 
-    def change(site: str, assignment: Assignment, _: Any) -> dict[str, Any]:
-        if site != VICTIM or not isinstance(assignment.masking, step):
+    def change(site: str, request: Request, _: Any) -> dict[str, Any]:
+        if site != VICTIM or not isinstance(request, step):
             return {}
         if event == "policy change":
             network.permit(VICTIM, secure_aggregation=PINS, min_records=1000)
@@ -263,10 +256,10 @@ def test_a_task_without_masking_is_refused(tmp_path: Path) -> None:
 
 
 def change_keys(edit: Callable[[dict[str, Any]], dict[str, Any]]) -> Change:
-    def change(site: str, assignment: Assignment, _: Any) -> dict[str, Any]:
-        if site != VICTIM or not isinstance(step := assignment.masking, MaskRequest):
+    def change(site: str, request: Request, _: Any) -> dict[str, Any]:
+        if site != VICTIM or not isinstance(request, Mask):
             return {}
-        return {"masking": MaskRequest(part=step.part, keys=edit(step.keys))}
+        return {"keys": edit(request.keys)}
 
     return change
 
@@ -307,13 +300,13 @@ def test_different_parents_are_refused(tmp_path: Path, intercept: Any) -> None:
     )
     manifest = network.spec.manifest
 
-    def change(site: str, _: Assignment, transport: Any) -> dict[str, Any]:
+    def change(site: str, request: Request, transport: Any) -> dict[str, Any]:
         parent = {
             name: each + (site == VICTIM)
             for name, each in manifest.decode(network.initial.read_bytes()).items()
         }
         return {
-            "parent_digest": "0x" + "11" * 32,
+            "job": request.job.model_copy(update={"parent_digest": "0x" + "11" * 32}),
             "adapters": {PARENT: publish_adapter(transport, manifest, parent, tmp_path)},
         }
 
@@ -328,10 +321,10 @@ def test_a_split_survivor_list_is_refused(
     def omit_last(values: dict[str, Any]) -> dict[str, Any]:
         return {name: values[name] for name in SITES[:3]}
 
-    def change(site: str, assignment: Assignment, transport: Any) -> dict[str, Any] | None:
-        if site == VICTIM and isinstance(step := assignment.masking, UnmaskRequest):
-            return {"masking": UnmaskRequest(signatures=omit_last(step.signatures))}
-        return change_keys(omit_last)(site, assignment, transport) if from_the_start else {}
+    def change(site: str, request: Request, transport: Any) -> dict[str, Any] | None:
+        if site == VICTIM and isinstance(request, Unmask):
+            return {"signatures": omit_last(request.signatures)}
+        return change_keys(omit_last)(site, request, transport) if from_the_start else {}
 
     intercept(change)
     assert_refused(network)

@@ -15,10 +15,10 @@ from tests.unit.tier_global.node.test_node_files import CONFIG
 from tier_local.errors import InvalidInputError
 from tier_local.hospital import cli as hospital_cli
 from tier_local.hospital.units import render_hospital_units
-from tier_local.messages import SiteFile
 from tier_local.provisioning import provision
 from tier_local.provisioning.hospital import HospitalSettings, prepare_kit
 from tier_local.provisioning.kit import Role
+from tier_local.site.settings import SiteFile
 
 UNKNOWN_FINGERPRINT = "SHA256:" + ":".join(["00"] * 32)
 NETWORK = "St. Aurora-North"

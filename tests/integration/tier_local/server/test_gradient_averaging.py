@@ -82,7 +82,7 @@ def test_policy_refuses_before_the_first_gradient(
 ) -> None:
     site = TrainingSite(world, with_training(world, gradient_averaging=True, epochs=1, min_inner_steps=1))
     site.permit(**{"share_gradients": True} | policy)
-    replies = [site.request(is_dry_run=True), site.request(is_precheck=True), site.request()]
+    replies = [site.request(type="dry_run"), site.request(type="precheck"), site.request()]
     assert [decode_refusal_rule(reply) for reply in replies] == [rule] * 3
     assert not batches
 

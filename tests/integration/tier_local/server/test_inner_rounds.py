@@ -16,14 +16,12 @@ from contracts.task.recipe import Recipe
 from contracts.traffic import Traffic
 from tests.support.local_world import LocalWorld, make_world, run, write_records
 from tests.support.task_specs import changed
-from tests.support.transport_double import TransportDouble
+from tests.support.training_site import TrainingSite
 from tier_local.kinds.language.encoding import Encoder
-from tier_local.messages import PARENT, Assignment, SiteFile, encode_assignment, is_failure
+from tier_local.messages import is_failure
 from tier_local.runners.in_process import InProcessNetwork
 from tier_local.site.cache import SiteCache
-from tier_local.site.trainer import handle_assignment
 from tier_local.training.learner import Learner
-from tier_local.transfers import publish_adapter
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 
@@ -109,34 +107,17 @@ def test_model_and_tokens_are_reused_until_the_records_change(
     assert (len(loads), [len(records) for records in encoded]) == (1, [24, 23])
 
 
-def test_site_accepts_only_the_next_inner_round_with_true_digests(world: LocalWorld, tmp_path: Path) -> None:
-    spec, cache, transport = with_training(world, inner_rounds=2), SiteCache(), TransportDouble()
-    _, parent = build_network(world, spec)
-    site = SiteFile(
-        site="hospital-1",
-        data_folder=world.hospital(1),
-        model_cache=world.model_cache,
-        threads=1,
-        progress_file=tmp_path / "progress",
-        is_simulated=True,
-    )
+def test_site_accepts_only_the_next_inner_round_with_true_digests(world: LocalWorld) -> None:
+    site = TrainingSite(world, with_training(world, inner_rounds=2))
+    site.permit()
 
     def is_accepted(inner_round: int, **changes: str) -> bool:
-        assignment = Assignment(
-            kind="train",
-            spec=spec.canonical_bytes().decode(),
-            parent_digest=parent.digest,
-            round_number=1,
-            inner_round=inner_round,
-            average_digest=parent.digest if inner_round > 1 else None,
-            adapters={PARENT: publish_adapter(transport, spec.manifest, parent.adapter, tmp_path)},
-        ).model_copy(update=changes)
-        return not is_failure(handle_assignment(site, encode_assignment(assignment), transport, cache))
+        return not is_failure(site.request(inner_round, **changes))
 
     assert [is_accepted(number) for number in (2, 1, 2, 2, 3, 1)] == [False, True, True, False, False, True]
     assert not is_accepted(2, parent_digest=ZERO_DIGEST)
-    assert not is_accepted(2, average_digest=ZERO_DIGEST)
-    cache.free()
+    assert not is_accepted(2, start_digest=ZERO_DIGEST)
+    site.cache.free()
     assert is_accepted(2)
 
 

@@ -12,6 +12,7 @@ from tests.support.kind_data import make_table
 from tests.support.local_policies import PRIVACY_LIMITS, with_privacy
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tier_local.errors import InnerRoundError, SiteRefusalError
+from tier_local.messages import InnerRound
 from tier_local.rules import Rule
 from tier_local.runners.in_process import _LocalSites
 from tier_local.server.workflow import SiteRequest
@@ -121,10 +122,10 @@ def test_the_aggregator_refuses_what_a_malicious_server_relays(
         if attack == "redirect":
             return replace(request, sites=["hospital-2"])
         if attack == "other start":
-            assignment = request.assignment.model_copy(
-                update={"average_digest": network.spec.initial_adapter_digest}
+            message = request.message.model_copy(
+                update={"inner_round": InnerRound(number=2, start_digest=network.spec.initial_adapter_digest)}
             )
-            return replace(request, assignment=assignment, adapters=seen[0].adapters)
+            return replace(request, message=message, adapters=seen[0].adapters)
         return replace(
             request, updates=others if attack == "drop" else others | {"hospital-2": forged[attack]}
         )

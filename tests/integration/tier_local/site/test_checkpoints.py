@@ -107,7 +107,7 @@ def test_resumed_round_is_identical_and_fits_an_exact_budget(
     site.train(1)
     with steps.kill_after(2, site):
         site.train(2)
-    assert not is_failure(site.request(is_precheck=True))
+    assert not is_failure(site.request(type="precheck"))
     assert [site.train(number) for number in (1, 2, 3)] == expected
     assert steps.count == 6
     # Another site may still die in the last inner round.
@@ -145,7 +145,7 @@ def test_paid_steps_do_not_cover_another_starting_adapter(world: LocalWorld, sit
     site.train(2)
     site.train(1)
     world.initial_adapter_file.write_bytes(other)
-    assert decode_refusal_rule(site.request(2, average_digest=sha256_digest(other))) is Rule.STEPS_PER_TASK
+    assert decode_refusal_rule(site.request(2, start_digest=sha256_digest(other))) is Rule.STEPS_PER_TASK
 
 
 @pytest.mark.parametrize(

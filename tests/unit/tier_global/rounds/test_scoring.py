@@ -29,7 +29,7 @@ from tier_global.rounds.scoring import (
     load_proposal_entry,
     score_proposals,
 )
-from tier_local.messages import Assignment, FileReference
+from tier_local.messages import Evaluate, FileReference, JobHeader
 
 NODES = tuple(f"0x{number:040x}" for number in range(1, 17))
 PARENT = read_parent(SPEC, adapter_digest(INITIAL_ADAPTER), INITIAL_ADAPTER)
@@ -78,7 +78,10 @@ class FakeVoter:
         self.jobs.append([each.name for each in candidates])
         # Applies the same limits as a hospital.
         offered = dict.fromkeys(["parent", *self.jobs[-1]], FileReference(owner_cell="", reference=""))
-        Assignment(kind="evaluate", spec="", parent_digest=PARENT.digest, round_number=1, adapters=offered)
+        Evaluate(
+            job=JobHeader(kind="evaluate", spec="", parent_digest=PARENT.digest, round_number=1),
+            adapters=offered,
+        )
         losses = {PARENT.digest: loss(INITIAL_ADAPTER)}
         for each in candidates:
             if each.recipe is not None:

@@ -12,8 +12,8 @@ from contracts.protocol.network_policy import NetworkPolicy
 from tests.support.job_commands import run_job_command
 from tests.support.local_policies import PARENT_DIGEST, PRIVACY_LIMITS, Hospital, make_private, make_tensors
 from tier_local.site.policy.egress import LOG_FILE
-from tier_local.site.policy.enforcer import SiteResult
 from tier_local.site.policy.schema import read_policy
+from tier_local.site.results import Update
 
 
 def run(*arguments: object) -> Result:
@@ -32,10 +32,9 @@ def hospital(tmp_path: Path) -> Hospital:
 def trained_hospital(hospital: Hospital) -> Hospital:
     """A hospital that has trained once with differential privacy."""
     hospital.permit(privacy=PRIVACY_LIMITS).spec = make_private(hospital.spec)
-    enforcer = hospital.enforcer()
-    enforcer.admit(hospital.spec)
-    enforcer.begin_work(24)
-    enforcer.release_result(SiteResult(adapter=make_tensors(2)))
+    permit = hospital.admit()
+    hospital.begin(permit)
+    permit.release(Update(make_tensors(2)))
     return hospital
 
 

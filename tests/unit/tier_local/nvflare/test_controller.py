@@ -14,11 +14,18 @@ from nvflare.app_common.abstract.fl_model import FLModel
 from contracts.digests import ZERO_DIGEST
 from contracts.job import Job
 from tests.support.local_policies import make_spec
-from tier_local.errors import (
-    JobFailedError,
-    PolicyRefusalError,
+from tier_local.errors import JobFailedError, PolicyRefusalError
+from tier_local.messages import (
+    InnerRound,
+    JobHeader,
+    Meta,
+    Outcome,
+    Reply,
+    Train,
+    encode_failure,
+    encode_reply,
+    is_failure,
 )
-from tier_local.messages import Assignment, Meta, Outcome, Reply, encode_failure, encode_reply, is_failure
 from tier_local.network import Roster
 from tier_local.nvflare.controller import InnerRoundController
 from tier_local.rules import Rule
@@ -49,10 +56,13 @@ class ScriptedController(InnerRoundController):
         self.engine = SimpleNamespace(get_cell=lambda: None, get_clients=lambda: clients)
 
     def collect(self, roster: Roster, folder: Path, inner_round: int = 1) -> dict[str, FetchedReply]:
-        assignment = Assignment.from_job(JOB, roster).model_copy(update={"inner_round": inner_round})
+        message = Train(
+            job=JobHeader.from_job(JOB, roster),
+            inner_round=InnerRound(number=inner_round, total=4, start_digest=ZERO_DIGEST),
+        )
         spare_sites = len(roster.sites) - roster.min_sites
         request = SiteRequest(
-            assignment, roster.sites, (), spare_sites=spare_sites, needs_precheck=inner_round == 1
+            message, roster.sites, (), spare_sites=spare_sites, needs_precheck=inner_round == 1
         )
         return self._collect_replies(JOB, roster, folder, request)
 
@@ -62,7 +72,7 @@ class ScriptedController(InnerRoundController):
         assert not self._has_task, "with two tasks at a time, a site can end NVFlare's task monitor"
         self._has_task = True
         self.asked.append(targets)
-        self.prechecks.append(task.meta["assignment"]["is_precheck"])
+        self.prechecks.append(task.meta["request"]["type"] == "precheck")
         for site, meta in self._script.pop(0):
             callback(FLModel(metrics={}, meta=meta | {"client_name": site}))
 
@@ -131,7 +141,7 @@ def test_standing_job_ends_if_a_site_failed_or_may_still_be_working(
 ) -> None:
     controller = ScriptedController([[("one", AGREES), ("two", AGREES), *third]])
     controller.collect(make_roster(2), tmp_path, inner_round=2)
-    assert (controller._unfinished_assignments == 0) == is_reusable
+    assert (controller._unfinished_messages == 0) == is_reusable
 
 
 def test_full_server_disk_ends_the_job_with_a_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,10 +6,10 @@ import sys
 from pathlib import Path
 
 from tests.unit.tier_local.provisioning.test_kit import make_kit
-from tier_local.messages import SiteFile
 from tier_local.provisioning.kit import Role
 from tier_local.runners.environment import SERVER_ENVIRONMENT, SITE_ENVIRONMENT
 from tier_local.runners.participant import build_environment
+from tier_local.site.settings import SiteFile
 
 _GARBAGE = """
 import collections, gc, json, weakref
@@ -54,6 +54,8 @@ def test_server_returns_freed_memory_to_the_os_and_a_site_keeps_it(tmp_path: Pat
         model_cache=tmp_path,
         threads=2,
         progress_file=tmp_path / "progress",
+        policy_file=tmp_path / "policy.json",
+        state_folder=tmp_path / "state",
     ).write(site.site_files_folder / f"{site.name}.json")
     assert build_environment(server).items() >= SERVER_ENVIRONMENT.items()
     assert build_environment(site).items() >= SITE_ENVIRONMENT.items()

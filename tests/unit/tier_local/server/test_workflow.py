@@ -40,7 +40,7 @@ class Sites:
 
     def send(self, request: SiteRequest) -> dict[str, FetchedReply]:
         self.requests.append(request)
-        start, number = dict(request.adapters)[PARENT], request.assignment.inner_round
+        start, number = dict(request.adapters)[PARENT], request.message.inner_round.number
         replies = {}
         for site in request.sites:
             if (site, number) not in self.failures:
@@ -93,7 +93,7 @@ def test_each_inner_round_starts_from_the_previous_average(tmp_path: Path) -> No
     assert outcome.losses_nats == {"first": 1, "last": 3}
     for request in sites.requests[1:]:
         sent = MANIFEST.encode(dict(request.adapters)[PARENT])
-        assert request.assignment.average_digest == sha256_digest(sent)
+        assert request.message.inner_round.start_digest == sha256_digest(sent)
 
 
 def test_site_that_drops_out_gets_no_further_work(tmp_path: Path) -> None:
@@ -138,7 +138,7 @@ def test_site_that_disappears_early_is_reported_as_probably_out_of_memory(
 def test_gradient_averaging_finishes_the_planned_steps_after_a_dropout(tmp_path: Path) -> None:
     sites = Sites(tmp_path, records=(8, 8, 80), failures={("c", 3): None})
     outcome, value = sites.train(2, gradient_averaging=True, steps=50, epochs=1, min_inner_steps=1)
-    assert [request.assignment.inner_rounds for request in sites.requests] == [50] + [8] * 7
+    assert [request.message.inner_round.total for request in sites.requests] == [50] + [8] * 7
     # The clipped gradient is constant, so each step of Adam has the length of the learning rate.
     assert value == pytest.approx(-8 * 0.1, rel=1e-3)
     assert (outcome.sites, outcome.losses_nats) == (("a", "b"), {"first": 1.5, "last": 7.5})

@@ -14,11 +14,13 @@ from contracts.task.parent import Parent, next_parent, read_parent
 from contracts.task.proposal import decode_proposal, encode_proposal
 from contracts.task.recipe import Recipe, list_proposals
 from tests.support.lora_adapters import lora_adapter
+from tests.support.site_requests import build_request
 from tests.support.task_specs import task_spec
 from tests.support.transport_double import TransportDouble
 from tier_local.errors import InvalidInputError
-from tier_local.messages import PARENT, FileReference, SiteFile, decode_assignment
+from tier_local.messages import PARENT, Evaluate, FileReference
 from tier_local.site.adapters import MAX_CACHED_FILES, AdapterCache, AdapterLoader, SiteAdapters
+from tier_local.site.settings import SiteFile
 
 MANIFEST = Manifest.from_tensors(lora_adapter(0))
 INITIAL_ADAPTER = MANIFEST.encode(lora_adapter(0))
@@ -44,7 +46,13 @@ class Site(TransportDouble):
         ]
         self.recipe = Recipe.from_contributions(self.contributions)
         self.file = SiteFile(
-            site="one", data_folder=folder, model_cache=folder, threads=1, progress_file=folder / "progress"
+            site="one",
+            data_folder=folder,
+            model_cache=folder,
+            threads=1,
+            progress_file=folder / "progress",
+            policy_file=folder,
+            state_folder=folder,
         )
         self.cache, self.fetched_bytes = AdapterCache(), 0
 
@@ -56,7 +64,6 @@ class Site(TransportDouble):
         parent, self.fetched_bytes = parent or self.parent, 0
         fields = {
             "kind": "evaluate",
-            "spec": "",
             "parent_digest": parent.digest,
             "round_number": 1,
             "adapters": {PARENT: self.publish(BytesIO(parent.data))},
@@ -66,8 +73,9 @@ class Site(TransportDouble):
                 for digest in list_proposals(recipes.values())
             },
         }
-        assignment = decode_assignment({"assignment": fields | changes})
-        return AdapterLoader(self.file, assignment, self.spec, self, self.cache).load(lambda: None)
+        request = build_request(self.spec, **(fields | changes))
+        assert isinstance(request, Evaluate)
+        return AdapterLoader(self.file, request, self.spec, self, self.cache).load(lambda: None)
 
 
 @pytest.mark.parametrize(
@@ -125,7 +133,7 @@ def test_malformed_or_substituted_proposal_is_refused_every_time(tmp_path: Path,
         assert refusal.value.code == code
 
 
-def test_excessive_or_inconsistent_assignment_is_refused_before_any_download(tmp_path: Path) -> None:
+def test_excessive_or_inconsistent_request_is_refused_before_any_download(tmp_path: Path) -> None:
     site = Site(tmp_path)
     recipe = site.recipe
     for recipes, changes in (

@@ -11,13 +11,14 @@ from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
 from tests.support.local_policies import PRIVACY_LIMITS, make_private, policy_fields
 from tests.support.one_hospital import make_site, make_task
+from tests.support.site_requests import build_request
 from tests.support.task_specs import changed
 from tests.support.transport_double import TransportDouble
-from tier_local.messages import PARENT, Assignment, decode_failure, decode_reply, encode_assignment
+from tier_local.messages import PARENT, decode_failure, decode_reply, encode_request
 from tier_local.models import model_cache
 from tier_local.models.tokenizer import load_tokenizer
+from tier_local.site.handlers import handle_request
 from tier_local.site.policy.egress import EgressEvent, read_rows
-from tier_local.site.trainer import handle_assignment
 from tier_local.transfers import fetch_adapter, publish_adapter
 
 
@@ -71,14 +72,14 @@ def test_a_parent_that_overflows_on_one_token_reveals_nothing_by_equal_replies(
 
     def train(round_number: int) -> bytes:
         transport = TransportDouble()
-        assignment = Assignment(
-            kind="train",
-            spec=spec.canonical_bytes().decode(),
+        request = build_request(
+            spec,
+            "train",
             parent_digest=sha256_digest(spec.manifest.encode(parent)),
             round_number=round_number,
             adapters={PARENT: publish_adapter(transport, spec.manifest, parent, tmp_path)},
         )
-        reply = handle_assignment(site, encode_assignment(assignment), transport)
+        reply = handle_request(site, encode_request(request), transport)
         assert decode_failure(reply) is None
         offered = decode_reply(reply).adapter
         assert offered is not None

@@ -17,28 +17,22 @@ from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import draft, write_records
+from tests.support.site_requests import build_request
 from tests.support.task_specs import changed
 from tests.support.transport_double import TransportDouble
 from tier_local.data.records import Message, Record, read_records
 from tier_local.kinds import load_kind
 from tier_local.kinds.language.encoding import Encoder
-from tier_local.messages import (
-    PARENT,
-    Assignment,
-    Meta,
-    SiteFile,
-    decode_refusal_rule,
-    decode_reply,
-    encode_assignment,
-)
+from tier_local.messages import PARENT, Meta, decode_refusal_rule, decode_reply, encode_request
 from tier_local.models import model_cache
 from tier_local.models.language_model import load_model
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.rules import Rule
 from tier_local.runners import commands
-from tier_local.site import trainer
+from tier_local.site import handlers
 from tier_local.site.policy import consent
 from tier_local.site.policy.egress import EgressEvent, read_rows
+from tier_local.site.settings import SiteFile
 from tier_local.training.learner import Learner
 from tier_local.training.scoring import MAX_LOSS_NATS
 from tier_local.transfers import publish_adapter
@@ -112,16 +106,15 @@ def make_site(folder: Path, task: Task, *more_lines: str, **policy: Any) -> Site
     )
 
 
-def send_request(site: SiteFile, spec: TaskSpec, parent: Tensors, kind: str, **more: bool) -> Meta:
+def send_request(site: SiteFile, spec: TaskSpec, parent: Tensors, kind: str, **more: Any) -> Meta:
     transport = TransportDouble()
     fields: Mapping[str, Any] = {
         "kind": kind,
-        "spec": spec.canonical_bytes().decode(),
         "parent_digest": sha256_digest(spec.manifest.encode(parent)),
         "round_number": 1,
         "adapters": {PARENT: publish_adapter(transport, spec.manifest, parent, site.data_folder.parent)},
     }
-    return trainer.handle_assignment(site, encode_assignment(Assignment(**fields, **more)), transport)
+    return handlers.handle_request(site, encode_request(build_request(spec, **fields, **more)), transport)
 
 
 def line(text: str, label: str = "a") -> str:
@@ -169,7 +162,7 @@ def test_overflowing_record_contributes_nothing_and_training_continues(task: Tas
 def test_a_record_that_does_not_fit_the_task_changes_no_reply(task: Task, tmp_path: Path, odd: str) -> None:
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, odd)
     for kind in ("train", "evaluate"):
-        for more in ({"is_precheck": True}, {"is_dry_run": True}, {}):
+        for more in ({"type": "precheck"}, {"type": "dry_run"}, {}):
             one, other = (
                 decode_reply(send_request(site, task.spec, task.initial_adapter, kind, **more))
                 for site in sites
@@ -232,7 +225,7 @@ def test_trained_token_count_does_not_reveal_the_exact_number_of_records(task: T
 def test_a_hospital_too_small_for_a_group_does_not_stop_its_networks_vote(task: Task, tmp_path: Path) -> None:
     site = make_site(tmp_path, task, min_group_records=21)
     assert (
-        decode_refusal_rule(send_request(site, task.spec, task.initial_adapter, "evaluate", is_precheck=True))
+        decode_refusal_rule(send_request(site, task.spec, task.initial_adapter, "evaluate", type="precheck"))
         is None
     )
     sums = decode_reply(send_request(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT]

@@ -11,21 +11,17 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import partial_path
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
+from tests.support.site_requests import build_request
 from tests.support.task_specs import task_spec
 from tests.support.transport_double import TransportDouble
 from tier_local.errors import PolicyRefusalError
 from tier_local.hospital.cli import app
-from tier_local.messages import (
-    Assignment,
-    Meta,
-    decode_failure,
-    decode_heartbeat,
-    decode_refusal_rule,
-    encode_assignment,
-)
+from tier_local.messages import Meta, decode_failure, decode_heartbeat, decode_refusal_rule, encode_request
 from tier_local.provisioning.hospital import HospitalSettings, render_settings
 from tier_local.rules import Rule
 from tier_local.runners.hospital_checks import hospital_checks
+from tier_local.site.handlers import handle_request
+from tier_local.site.permit import SitePolicy
 from tier_local.site.policy.approval import (
     MAX_OFFERED_TASKS,
     OFFERED_TASKS_FOLDER,
@@ -33,10 +29,8 @@ from tier_local.site.policy.approval import (
     store_offered_task,
 )
 from tier_local.site.policy.defaults import build_default_policy, write_policy
-from tier_local.site.policy.enforcer import PolicyEnforcer
 from tier_local.site.policy.schema import read_policy
 from tier_local.site.policy.task_review import describe_task, find_risks
-from tier_local.site.trainer import build_job_context, handle_assignment
 
 TRAINING = {"steps": 10, "batch_size": 16, "learning_rate": 0.002, "seed": 1}
 ADAPTER = {"method": "lora", "rank": 16, "alpha": 32}
@@ -71,19 +65,11 @@ def set_policy(hospital: HospitalSettings, **changes: object) -> None:
     write_policy(hospital.policy_file, build_default_policy(hospital.name, hospital.data_folder) | changes)
 
 
-def make_assignment(spec: TaskSpec, **changes: Any) -> Assignment:
-    fields = {
-        "kind": "train",
-        "parent_digest": spec.initial_adapter_digest,
-        "round_number": 1,
-        "is_precheck": True,
-    }
-    return Assignment(spec=spec.canonical_bytes().decode(), adapters={}, **(fields | changes))
-
-
 def send(hospital: HospitalSettings, spec: TaskSpec, **changes: Any) -> Meta:
     site = hospital.site_file().model_copy(update={"progress_file": hospital.data_folder / "progress.json"})
-    return handle_assignment(site, encode_assignment(make_assignment(spec, **changes)), TransportDouble())
+    return handle_request(
+        site, encode_request(build_request(spec, **({"type": "precheck"} | changes))), TransportDouble()
+    )
 
 
 def run(*arguments: object, typed: str = "") -> Result:
@@ -97,13 +83,13 @@ def statuses() -> dict[str, str]:
 
 
 @pytest.mark.parametrize("kind", ["train", "evaluate"])
-@pytest.mark.parametrize("mode", [{}, {"is_dry_run": True}, {"is_precheck": False}])
+@pytest.mark.parametrize("preliminary", ["precheck", "dry_run", None])
 def test_a_new_site_refuses_every_task_before_it_opens_a_record(
-    hospital: HospitalSettings, kind: str, mode: dict[str, bool]
+    hospital: HospitalSettings, kind: str, preliminary: str | None
 ) -> None:
     for file in hospital.data_folder.iterdir():
         file.unlink()
-    assert decode_refusal_rule(send(hospital, SPEC, kind=kind, **mode)) is Rule.TASKS
+    assert decode_refusal_rule(send(hospital, SPEC, kind=kind, type=preliminary or kind)) is Rule.TASKS
     assert statuses() == {SPEC.digest: "pending"}
 
 
@@ -115,12 +101,10 @@ def test_an_approval_is_for_one_digest_until_it_is_revoked(hospital: HospitalSet
     assert decode_refusal_rule(send(hospital, reseeded)) is Rule.TASKS
     assert statuses() == {SPEC.digest: "approved", reseeded.digest: "pending"}
 
-    job_context = build_job_context(hospital.site_file(), make_assignment(SPEC))
-    running = PolicyEnforcer(job_context, hospital.policy_file, hospital.state_folder)
-    running.admit(SPEC)
+    running = SitePolicy(hospital.site_file(), TransportDouble()).admit(build_request(SPEC))
     assert run("revoke", SPEC.digest).exit_code == 0
     with pytest.raises(PolicyRefusalError) as caught:
-        running.check_still_permitted()
+        running.check()
     assert caught.value.rule is Rule.TASKS
     assert run("revoke", SPEC.digest).exit_code == ExitCode.BAD_INPUT
 
@@ -205,9 +189,9 @@ def test_stored_offered_tasks_are_limited(hospital: HospitalSettings) -> None:
 
 def test_impossible_round_number_is_rejected(hospital: HospitalSettings) -> None:
     set_policy(hospital, tasks=[SPEC.digest])
-    meta = encode_assignment(make_assignment(SPEC))
-    meta["assignment"]["round_number"] = MAX_ROUNDS + 1
-    failure = decode_failure(handle_assignment(hospital.site_file(), meta, TransportDouble()))
+    meta = encode_request(build_request(SPEC, type="precheck"))
+    meta["request"]["job"]["round_number"] = MAX_ROUNDS + 1
+    failure = decode_failure(handle_request(hospital.site_file(), meta, TransportDouble()))
     assert failure is not None
     assert failure[0] is ExitCode.BAD_INPUT
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 import rfc8785
 
-from contracts.api.status import SiteHeartbeat
+from contracts.api.status import EgressSummary, SiteHeartbeat
 from contracts.digests import sha256_digest
 from tests.support.local_policies import (
     MANIFEST,
@@ -20,27 +20,24 @@ from tier_local.errors import InnerRoundError, InvalidInputError, ModelNotFoundE
 from tier_local.messages import decode_heartbeat, encode_failure, encode_heartbeat
 from tier_local.privacy.accounting import Usage, compute_epsilon
 from tier_local.rules import Rule
+from tier_local.site.failures import strip_error_details
 from tier_local.site.policy.egress import EgressEvent, read_rows
-from tier_local.site.policy.enforcer import SiteResult, strip_error_details
+from tier_local.site.results import Update
 
 
-def train(hospital: Hospital, seed: int) -> None:
-    enforcer = hospital.enforcer(round_number=seed)
-    enforcer.admit(hospital.spec)
-    enforcer.begin_work(10)
-    enforcer.release_result(SiteResult(adapter=make_tensors(seed)))
+def train(hospital: Hospital, seed: int) -> EgressSummary | None:
+    reply = hospital.begin(hospital.admit(round_number=seed)).release(Update(make_tensors(seed)))
+    return decode_heartbeat("hospital-1", reply).summary
 
 
 def test_summary_needs_policy_permission_and_no_kill_switch(tmp_path: Path) -> None:
     hospital = Hospital(tmp_path).permit()
-    train(hospital, 1)
-    rows = read_rows(hospital.state)
-    assert hospital.enforcer().export_summary() is None
-    hospital.permit(share_egress_summary=True)
+    assert train(hospital, 1) is None
+    permit = hospital.permit(share_egress_summary=True).admit()
     (tmp_path / "STOP").touch()
-    with pytest.raises(PolicyRefusalError, match="kill_switch"):
-        hospital.enforcer().export_summary()
-    assert read_rows(hospital.state) == rows
+    assert decode_heartbeat("hospital-1", permit.fail(InvalidInputError("stopped"))).summary is None
+    sent = [row.entry for row in read_rows(hospital.state) if isinstance(row.entry, EgressEvent)]
+    assert [each.payloads[0].kind for each in sent] == ["adapter", "failure"]
 
 
 def test_summary_counts_egress_and_is_itself_an_egress_event(tmp_path: Path) -> None:
@@ -48,8 +45,7 @@ def test_summary_counts_egress_and_is_itself_an_egress_event(tmp_path: Path) -> 
     hospital.spec = make_private(hospital.spec)
     train(hospital, 1)
     hospital.now_unix_s += 60
-    train(hospital, 2)
-    summary = hospital.enforcer().export_summary()
+    summary = train(hospital, 2)
     assert summary is not None
     ((task,), budget) = summary.tasks, summary.budget
     assert [tuple(each.model_dump().values()) for each in task.totals] == [

@@ -12,13 +12,14 @@ from tests.support.local_policies import (
     make_spec,
     make_tensors,
     policy_fields,
+    read_texts,
 )
 from tier_local.errors import PolicyRefusalError
 from tier_local.rules import Rule
 from tier_local.site.policy.egress import TrainingEvent, read_rows
-from tier_local.site.policy.enforcer import SiteResult
 from tier_local.site.policy.schema import read_policy
 from tier_local.site.policy.task_review import find_risks
+from tier_local.site.results import Acceptance, Update
 
 AVERAGE_DIGEST = "0x" + "33" * 32
 NO_WORK_LIMITS = policy_fields(Path("/"))["work"]
@@ -26,19 +27,16 @@ NO_WORK_LIMITS = policy_fields(Path("/"))["work"]
 
 @pytest.fixture
 def hospital(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Hospital:
-    # The enforcer sets this variable for the whole process.
+    # The permit sets this variable for the whole process.
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
     return Hospital(tmp_path, spec=make_spec(steps=1000, epochs=1, inner_rounds=5, min_inner_steps=1))
 
 
 def run_round(hospital: Hospital, records: int = 100) -> None:
     for number in range(1, hospital.spec.training.inner_rounds + 1):
-        enforcer = hospital.enforcer(
-            inner_round=number, average_digest=AVERAGE_DIGEST if number > 1 else None
-        )
-        enforcer.admit(hospital.spec)
-        enforcer.begin_work(records)
-        enforcer.release_result(SiteResult(adapter=make_tensors(number)))
+        permit = hospital.admit(inner_round=number, start_digest=AVERAGE_DIGEST if number > 1 else None)
+        hospital.begin(permit, records)
+        permit.release(Update(make_tensors(number)))
 
 
 @pytest.mark.parametrize("records", [100, 109])
@@ -66,12 +64,12 @@ def test_round_that_cannot_finish_spends_nothing(
     assert not read_rows(hospital.state)
 
 
-def test_epoch_limit_holds_when_few_of_the_counted_lines_are_usable(hospital: Hospital) -> None:
-    enforcer = hospital.permit(work=NO_WORK_LIMITS | {"max_epochs_per_round": 1}).enforcer()
-    enforcer.admit(hospital.spec)
-    enforcer.begin_work(1001)
+def test_epoch_limit_holds_when_few_of_the_lines_are_usable(hospital: Hospital) -> None:
+    hospital.spec = make_spec()
+    hospital.permit(work=NO_WORK_LIMITS | {"max_epochs_per_round": 1}).store(["usable"] * 10 + [" "] * 90)
+    hospital.admit(type="precheck").release(Acceptance())
     with pytest.raises(PolicyRefusalError) as caught:
-        enforcer.check_record_count(100)
+        read_texts(hospital.admit())
     assert caught.value.rule is Rule.EPOCHS_PER_ROUND
 
 

@@ -7,25 +7,25 @@ import pytest
 
 from tests.support.local_policies import Hospital
 from tier_local.errors import InvalidInputError, JobFailedError, ModelNotFoundError, PolicyRefusalError
-from tier_local.messages import encode_failure
+from tier_local.messages import decode_refusal_rule
 from tier_local.rules import Rule
+from tier_local.site.permit import Permit
 from tier_local.site.policy.budgets import DAY_S
 from tier_local.site.policy.egress import EgressEvent, read_rows
-from tier_local.site.policy.enforcer import PolicyEnforcer, SiteResult
+from tier_local.site.results import Acceptance, Vote
 from tier_local.training.scoring import StratumSums
 
 
-def open_enforcer(hospital: Hospital) -> PolicyEnforcer:
-    """Return the enforcer of a new process, after it has counted the records."""
-    enforcer = hospital.enforcer("evaluate")
-    enforcer.admit(hospital.spec)
-    enforcer.begin_work(24)
-    return enforcer
+def open_permit(hospital: Hospital) -> Permit:
+    """Return the permit of a new process, after it has counted the records."""
+    permit = hospital.admit("evaluate")
+    hospital.begin(permit)
+    return permit
 
 
-def vote(enforcer: PolicyEnforcer, records: int = 24, pooled: int = 0) -> None:
+def vote(permit: Permit, records: int = 24, pooled: int = 0) -> None:
     sums = StratumSums(np.array([1.5, 0.0]), np.array([records, 0]), 0.0, pooled)
-    enforcer.release_result(SiteResult(sums={"parent": sums}))
+    permit.release(Vote({"parent": sums}))
 
 
 def counted_kinds(hospital: Hospital) -> list[str]:
@@ -37,43 +37,41 @@ def counted_kinds(hospital: Hospital) -> list[str]:
 
 def test_votes_dry_runs_and_failures_count_against_the_limit(tmp_path: Path) -> None:
     hospital = Hospital(tmp_path).permit(max_replies_per_day=3, share_egress_summary=True)
-    hospital.enforcer().redact_error(ModelNotFoundError("before any record was opened"))
-    enforcer = open_enforcer(hospital)
-    vote(enforcer)
-    enforcer.export_summary()
-    open_enforcer(hospital).log_dry_run()
-    open_enforcer(hospital).redact_error(JobFailedError("in the work"))
+    hospital.admit().fail(ModelNotFoundError("before any record was opened"))
+    permit = open_permit(hospital)
+    vote(permit)
+    hospital.admit(type="precheck").release(Acceptance())
+    open_permit(hospital).fail(JobFailedError("in the work"))
     assert counted_kinds(hospital) == ["loss_sums", "dry_run", "failure"]
     with pytest.raises(PolicyRefusalError, match=Rule.REPLIES_PER_DAY.value):
-        hospital.enforcer().admit(hospital.spec)
+        hospital.admit()
     hospital.now_unix_s += DAY_S
-    vote(open_enforcer(hospital))
+    vote(open_permit(hospital))
 
 
 def test_jobs_at_the_same_time_do_not_exceed_the_limit(tmp_path: Path) -> None:
     hospital = Hospital(tmp_path).permit(max_replies_per_day=1)
-    first, voting, dry_run, failing = (open_enforcer(hospital) for _ in range(4))
+    first, voting, failing = (open_permit(hospital) for _ in range(3))
+    precheck = hospital.admit(type="precheck")
     vote(first)
-    for reply in (lambda: vote(voting), dry_run.log_dry_run):
+    for reply in (lambda: vote(voting), lambda: precheck.release(Acceptance())):
         with pytest.raises(PolicyRefusalError, match=Rule.REPLIES_PER_DAY.value):
             reply()
-    redacted = failing.redact_error(JobFailedError("in the work"))
-    assert isinstance(redacted, PolicyRefusalError)
-    assert (redacted.rule, counted_kinds(hospital)) == (Rule.REPLIES_PER_DAY, ["loss_sums"])
+    redacted = failing.fail(JobFailedError("in the work"))
+    assert (decode_refusal_rule(redacted), counted_kinds(hospital)) == (Rule.REPLIES_PER_DAY, ["loss_sums"])
 
 
 def test_errors_while_processing_records_are_indistinguishable_outside(tmp_path: Path) -> None:
     hospital = Hospital(tmp_path).permit(share_error_messages=True)
     one, other = (
-        open_enforcer(hospital).redact_error(each)
-        for each in (InvalidInputError("line 7"), JobFailedError("NaN"))
+        open_permit(hospital).fail(each) for each in (InvalidInputError("line 7"), JobFailedError("NaN"))
     )
-    assert encode_failure(one) == encode_failure(other)
+    assert one == other
     assert "line 7" in (hospital.state / "site.log").read_text()
 
 
 @pytest.mark.parametrize(("records", "pooled"), [(4, 20), (20, 4)])
 def test_no_sum_below_the_minimum_group_size_leaves(tmp_path: Path, records: int, pooled: int) -> None:
-    enforcer = open_enforcer(Hospital(tmp_path).permit(min_group_records=5))
+    permit = open_permit(Hospital(tmp_path).permit(min_group_records=5))
     with pytest.raises(PolicyRefusalError, match=Rule.MIN_RECORDS.value):
-        vote(enforcer, records, pooled)
+        vote(permit, records, pooled)

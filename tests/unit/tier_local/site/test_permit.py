@@ -1,10 +1,12 @@
-"""Tests for a site's policy enforcer: when it checks the policy, what it logs, what it releases."""
+"""Tests for the permit: when it checks the policy, what it logs, what it releases."""
 
 import json
 import os
+import re
 import resource
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,15 +22,19 @@ from tests.support.local_policies import (
     NOON_UNIX_S,
     PRIVACY_LIMITS,
     Hospital,
+    make_private,
     make_spec,
     make_tensors,
     policy_fields,
+    read_texts,
     unix_s,
 )
 from tests.support.paths import REPOSITORY
+from tests.support.site_requests import build_request
 from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
-from tier_local.messages import decode_failure, decode_refusal_rule, encode_failure
+from tier_local.messages import Meta, decode_failure, decode_refusal_rule, decode_reply
 from tier_local.rules import Rule
+from tier_local.site.permit import SitePolicy
 from tier_local.site.policy import resources
 from tier_local.site.policy.egress import (
     LOG_FILE,
@@ -39,15 +45,12 @@ from tier_local.site.policy.egress import (
     read_rows,
     verify_log,
 )
-from tier_local.site.policy.enforcer import (
-    CLOCK_TOLERANCE_S,
-    AllowAllEnforcer,
-    PolicyEnforcer,
-    SiteResult,
-    create_enforcer,
-)
 from tier_local.site.policy.schema import ResourceLimits, read_policy
+from tier_local.site.results import Acceptance, Average, Update, Vote
+from tier_local.site.scope import CLOCK_TOLERANCE_S
+from tier_local.site.simulated import find_opt_ins
 from tier_local.training.scoring import StratumSums
+from tier_local.transfers import fetch_adapter
 
 PARENT = make_tensors(1)
 DAY_S = 86_400
@@ -59,29 +62,27 @@ def hospital(tmp_path: Path) -> Hospital:
     return Hospital(tmp_path).permit()
 
 
-def training_result(seed: int = 2) -> SiteResult:
-    return SiteResult(adapter=make_tensors(seed), metrics={"records": 24, "first": 1.5, "last": 0.5})
+def training_result(seed: int = 2) -> Update:
+    return Update(make_tensors(seed), metrics={"records": 24, "first": 1.5, "last": 0.5})
 
 
-def evaluation_result() -> SiteResult:
+def evaluation_result() -> Vote:
     counts = np.array([3, 4])
-    return SiteResult(sums={"parent": StratumSums(np.array([1.5, np.nan]), counts)})
+    return Vote({"parent": StratumSums(np.array([1.5, np.nan]), counts)})
 
 
-def train(hospital: Hospital, seed: int = 2, records: int = 24, round_number: int = 1) -> SiteResult:
+def train(hospital: Hospital, seed: int = 2, records: int = 24, round_number: int = 1) -> Meta:
     """Run a complete training job and return the released result."""
-    enforcer = hospital.enforcer(round_number=round_number)
-    enforcer.admit(hospital.spec)
-    enforcer.begin_work(records)
-    enforcer.check_still_permitted()
-    return enforcer.release_result(training_result(seed))
+    permit = hospital.admit(round_number=round_number)
+    hospital.begin(permit, records)
+    permit.check()
+    return permit.release(training_result(seed))
 
 
-def evaluate(hospital: Hospital) -> SiteResult:
-    enforcer = hospital.enforcer("evaluate")
-    enforcer.admit(hospital.spec)
-    enforcer.begin_work(8)
-    return enforcer.release_result(evaluation_result())
+def evaluate(hospital: Hospital) -> Meta:
+    permit = hospital.admit("evaluate")
+    hospital.begin(permit, 8)
+    return permit.release(evaluation_result())
 
 
 def refused_rule(call: Any, *arguments: Any) -> Rule:
@@ -101,9 +102,12 @@ def egress_rows(hospital: Hospital) -> tuple[EgressRow, ...]:
 
 
 def test_without_privacy_settings_the_adapter_is_released_unchanged_and_logged(hospital: Hospital) -> None:
-    left = train(hospital)
-    assert MANIFEST.encode(left.adapter or {}) == MANIFEST.encode(make_tensors(2))
-    assert left.metrics == training_result().metrics
+    reply = decode_reply(train(hospital))
+    assert reply.adapter is not None
+    np.testing.assert_equal(
+        fetch_adapter(hospital.transport, MANIFEST, reply.adapter, hospital.folder), make_tensors(2)
+    )
+    assert (reply.records, reply.first_loss_nats, reply.last_loss_nats) == (24, 1.5, 0.5)
     work, egress = (row.entry for row in egress_rows(hospital))
     assert isinstance(work, TrainingEvent)
     assert (work.steps, work.task_digest) == (10, hospital.spec.digest)
@@ -122,30 +126,16 @@ def test_evaluation_is_logged(hospital: Hospital) -> None:
 
 
 def test_egress_is_logged_before_the_release(hospital: Hospital, monkeypatch: pytest.MonkeyPatch) -> None:
-    enforcer = hospital.enforcer()
-    enforcer.admit(hospital.spec)
-    enforcer.begin_work(24)
+    permit = hospital.admit()
+    hospital.begin(permit)
     (hospital.state / LOG_FILE).unlink()
-    assert refused_rule(enforcer.release_result, training_result()) is Rule.EGRESS_LOG
+    monkeypatch.setattr(hospital.transport, "publish", lambda _: pytest.fail("the adapter was published"))
+    assert refused_rule(permit.release, training_result()) is Rule.EGRESS_LOG
 
 
-def test_enforcer_is_used_only_if_the_site_has_a_policy(hospital: Hospital) -> None:
-    job_context = hospital.job_context()
-    for is_simulated in (False, True):
-        enforcer = create_enforcer(
-            job_context, hospital.policy_file, hospital.state, is_simulated=is_simulated
-        )
-        assert isinstance(enforcer, PolicyEnforcer)
-    assert isinstance(create_enforcer(job_context, None, None, is_simulated=True), AllowAllEnforcer)
-
-
-def test_a_deployed_site_without_a_policy_refuses_everything(hospital: Hospital) -> None:
-    enforcer = create_enforcer(hospital.job_context(), None, None, is_simulated=False)
-    assert refused_rule(enforcer.admit, hospital.spec) is Rule.POLICY_FILE
-    assert refused_rule(enforcer.release_result, training_result()) is Rule.POLICY_FILE
-    assert "/srv" not in str(enforcer.redact_error(InvalidInputError("/srv/records line 7")))
+def test_a_site_whose_policy_is_missing_refuses_everything(hospital: Hospital) -> None:
     hospital.policy_file.unlink()
-    assert refused_rule(hospital.enforcer().admit, hospital.spec) is Rule.POLICY_FILE
+    assert refused_rule(hospital.admit) is Rule.POLICY_FILE
 
 
 # Each rule at its checkpoint
@@ -182,7 +172,7 @@ def test_rules_checked_before_records_are_opened(
     hospital: Hospital, changes: dict[str, Any], rule: Rule
 ) -> None:
     hospital.permit(**changes)
-    assert refused_rule(hospital.enforcer().admit, hospital.spec) is rule
+    assert refused_rule(hospital.admit) is rule
 
 
 @pytest.mark.parametrize(
@@ -196,27 +186,21 @@ def test_rules_checked_after_records_are_counted(
     hospital: Hospital, changes: dict[str, Any], rule: Rule
 ) -> None:
     hospital.permit(**changes)
-    enforcer = hospital.enforcer()
-    enforcer.admit(hospital.spec)
-    assert refused_rule(enforcer.begin_work, 24) is rule
+    permit = hospital.admit()
+    assert refused_rule(hospital.begin, permit) is rule
     assert not (hospital.state / LOG_FILE).read_bytes(), "no step was begun"
 
 
 def test_completion_length_limit_is_enforced(hospital: Hospital) -> None:
-    hospital.permit(max_completion_tokens=20)
-    enforcer = hospital.enforcer()
-    enforcer.admit(hospital.spec)
-    assert enforcer.trainable_mask([20, 21, 0]) == [True, False, True]
-    assert enforcer.trainable_mask([21, 400]) == [False, False]
-    hospital.permit()
-    assert enforcer.trainable_mask([21, 400]) == [True, True]
+    hospital.store(texts := ["x" * 20, "x" * 21, "x"])
+    assert read_texts(hospital.admit()) == texts
+    assert read_texts(hospital.permit(max_completion_tokens=20).admit()) == [texts[0], texts[2]]
 
 
 def test_epochs_use_the_effective_batch_size(hospital: Hospital) -> None:
     hospital.permit(**work_limits(max_epochs_per_round=10))
-    enforcer = hospital.enforcer()
-    enforcer.admit(hospital.spec)
-    enforcer.begin_work(2)  # batches of 2 at most: 10 steps are 10 epochs
+    permit = hospital.admit()
+    hospital.begin(permit, 2)  # batches of 2 at most: 10 steps are 10 epochs
 
 
 @pytest.mark.parametrize(
@@ -224,22 +208,21 @@ def test_epochs_use_the_effective_batch_size(hospital: Hospital) -> None:
     [{"tasks": ["0x" + "ee" * 32]}, {"min_records": 25}, {"site": "hospital-2"}, {"unheard_of": 1}],
 )
 def test_policy_tightened_during_a_job_blocks_the_result(hospital: Hospital, changes: dict[str, Any]) -> None:
-    enforcer = hospital.enforcer()
-    enforcer.admit(hospital.spec)
-    enforcer.begin_work(24)
+    permit = hospital.admit()
+    hospital.begin(permit)
     hospital.permit(**changes)
-    refused_rule(enforcer.release_result, training_result())
+    refused_rule(permit.release, training_result())
     assert [row.entry.kind for row in egress_rows(hospital)] == ["training"], "nothing has left"
 
 
-@pytest.mark.parametrize("moment", ["admit", "begin_work", "check_still_permitted", "release_result"])
+@pytest.mark.parametrize("moment", ["admit", "records", "check", "release"])
 def test_the_kill_switch_works_at_every_moment(hospital: Hospital, moment: str) -> None:
-    enforcer = hospital.enforcer()
+    permit = hospital.admit()
     steps: dict[str, Any] = {
-        "admit": lambda: enforcer.admit(hospital.spec),
-        "begin_work": lambda: enforcer.begin_work(24),
-        "check_still_permitted": enforcer.check_still_permitted,
-        "release_result": lambda: enforcer.release_result(training_result()),
+        "admit": hospital.admit,
+        "records": lambda: hospital.begin(permit),
+        "check": permit.check,
+        "release": lambda: permit.release(training_result()),
     }
     for name, step in steps.items():
         if name == moment:
@@ -253,26 +236,23 @@ def test_work_stops_when_the_permitted_hours_end(hospital: Hospital) -> None:
     window = {"days": ["monday"], "start": "08:00", "end": "10:00"}
     hospital.permit(hours={"time_zone": "UTC", "windows": [window]})
     hospital.now_unix_s = unix_s("2026-06-01 09:59")
-    enforcer = hospital.enforcer()
-    enforcer.admit(hospital.spec)
-    enforcer.begin_work(24)
+    permit = hospital.admit()
+    hospital.begin(permit)
     hospital.now_unix_s = unix_s("2026-06-01 10:00")
-    assert refused_rule(enforcer.check_still_permitted) is Rule.HOURS
-    assert refused_rule(enforcer.release_result, training_result()) is Rule.HOURS
+    assert refused_rule(permit.check) is Rule.HOURS
+    assert refused_rule(permit.release, training_result()) is Rule.HOURS
 
 
 def test_a_policy_that_is_not_the_approved_one_is_refused(hospital: Hospital) -> None:
-    approved = read_policy(hospital.policy_file).digest
-    hospital.enforcer(approved_policy_digest=approved).admit(hospital.spec)
-    hospital.permit(min_records=2)
-    assert (
-        refused_rule(hospital.enforcer(approved_policy_digest=approved).admit, hospital.spec)
-        is Rule.POLICY_CHANGED
+    admit = partial(
+        hospital.admit, approved_policy_digests={"hospital-1": read_policy(hospital.policy_file).digest}
     )
+    admit()
+    hospital.permit(min_records=2)
+    assert refused_rule(admit) is Rule.POLICY_CHANGED
     hospital.permit()
     (hospital.folder / "STOP").touch()
-    stopped = hospital.enforcer(approved_policy_digest=approved)
-    assert refused_rule(stopped.admit, hospital.spec) is Rule.KILL_SWITCH, "stopping changes no digest"
+    assert refused_rule(admit) is Rule.KILL_SWITCH, "stopping changes no digest"
 
 
 # Budgets
@@ -281,12 +261,11 @@ def test_a_policy_that_is_not_the_approved_one_is_refused(hospital: Hospital) ->
 def test_daily_steps_are_charged_when_training_starts(hospital: Hospital) -> None:
     hospital.permit(**work_limits(max_steps_per_day=25))
     for _ in range(2):
-        enforcer = hospital.enforcer()
-        enforcer.admit(hospital.spec)
-        enforcer.begin_work(24)  # and then the process dies
-    assert refused_rule(hospital.enforcer().admit, hospital.spec) is Rule.STEPS_PER_DAY
+        permit = hospital.admit()
+        hospital.begin(permit)  # and then the process dies
+    assert refused_rule(hospital.admit) is Rule.STEPS_PER_DAY
     hospital.now_unix_s += DAY_S
-    hospital.enforcer().admit(hospital.spec)
+    hospital.admit()
 
 
 def test_task_steps_never_expire_and_exclude_other_tasks(hospital: Hospital) -> None:
@@ -294,17 +273,15 @@ def test_task_steps_never_expire_and_exclude_other_tasks(hospital: Hospital) -> 
     train(hospital)
     train(hospital)
     hospital.now_unix_s += 1000 * DAY_S
-    assert refused_rule(hospital.enforcer().admit, hospital.spec) is Rule.STEPS_PER_TASK
-    hospital.enforcer().admit(make_spec(seed=2))
+    assert refused_rule(hospital.admit) is Rule.STEPS_PER_TASK
+    hospital.policy.admit(build_request(make_spec(seed=2)))
 
 
 def test_two_jobs_at_once_do_not_spend_the_same_steps(hospital: Hospital) -> None:
     hospital.permit(**work_limits(max_steps_per_day=15))
-    one, other = hospital.enforcer(), hospital.enforcer()
-    one.admit(hospital.spec)
-    other.admit(hospital.spec)
-    one.begin_work(24)
-    assert refused_rule(other.begin_work, 24) is Rule.STEPS_PER_DAY
+    one, other = hospital.admit(), hospital.admit()
+    hospital.begin(one)
+    assert refused_rule(hospital.begin, other) is Rule.STEPS_PER_DAY
 
 
 def test_an_evaluation_takes_no_steps(hospital: Hospital) -> None:
@@ -318,11 +295,8 @@ def test_a_clock_that_goes_back_stops_the_work(hospital: Hospital) -> None:
     train(hospital, seed=3)
     assert {row.entry.time_unix_s for row in egress_rows(hospital)} == {NOON_UNIX_S}, "rows never go back"
     hospital.now_unix_s -= 1
-    assert refused_rule(hospital.enforcer().admit, hospital.spec) is Rule.CLOCK
-    assert refused_rule(hospital.enforcer("evaluate").admit, hospital.spec) is Rule.CLOCK
-
-
-# Privacy
+    assert refused_rule(hospital.admit) is Rule.CLOCK
+    assert refused_rule(hospital.admit, "evaluate") is Rule.CLOCK
 
 
 # Error redaction
@@ -330,19 +304,18 @@ def test_a_clock_that_goes_back_stops_the_work(hospital: Hospital) -> None:
 
 def test_refusal_names_the_rule_and_is_an_egress_event(hospital: Hospital) -> None:
     hospital.permit(min_records=1000, share_error_messages=False)
-    enforcer = hospital.enforcer()
-    enforcer.admit(hospital.spec)
+    permit = hospital.admit()
     with pytest.raises(PolicyRefusalError) as caught:
-        enforcer.begin_work(24)
-    redacted = enforcer.redact_error(caught.value)
-    assert str(redacted) == f"policy rule min_records: {Rule.MIN_RECORDS.public_message}"
-    assert "24" in (hospital.state / "site.log").read_text()
-    assert "24" not in str(redacted)
+        hospital.begin(permit)
+    meta = permit.fail(caught.value)
+    assert "24 usable" in (hospital.state / "site.log").read_text()
     (egress,) = (row.entry for row in egress_rows(hospital))
     assert isinstance(egress, EgressEvent)
     assert [part.kind for part in egress.payloads] == ["refusal"]
-    meta = encode_failure(redacted)
-    assert decode_failure(meta) == (ExitCode.REFUSED, str(redacted))
+    assert decode_failure(meta) == (
+        ExitCode.REFUSED,
+        f"policy rule min_records: {Rule.MIN_RECORDS.public_message}",
+    )
     assert decode_refusal_rule(meta) is Rule.MIN_RECORDS
 
 
@@ -356,27 +329,27 @@ def test_refusal_names_the_rule_and_is_an_egress_event(hospital: Hospital) -> No
 def test_error_text_is_released_only_if_logs_may_leave(
     hospital: Hospital, error: InnerRoundError, kind: type[InnerRoundError]
 ) -> None:
-    enforcer = hospital.enforcer()
-    assert enforcer.redact_error(error) is error
+    permit = hospital.admit()
+    assert decode_failure(permit.fail(error)) == (error.exit_code, str(error))
     hospital.permit(share_error_messages=False)
-    redacted = enforcer.redact_error(error)
-    assert type(redacted) is kind
-    assert str(error) not in str(redacted)
+    redacted = decode_failure(permit.fail(error))
+    assert redacted is not None
+    assert redacted[0] == kind.exit_code
+    assert str(error) not in redacted[1]
     assert str(error) in (hospital.state / "site.log").read_text()
 
 
 def test_error_text_is_redacted_without_a_policy(hospital: Hospital) -> None:
     hospital.policy_file.unlink()
-    redacted = hospital.enforcer().redact_error(InvalidInputError("/srv/records line 7"))
+    redacted = hospital.policy.refuse(build_request(hospital.spec), InvalidInputError("/srv/records line 7"))
     assert "/srv" not in str(redacted)
 
 
 def test_corrupt_egress_log_is_the_only_error_reported(hospital: Hospital) -> None:
     train(hospital)
     (hospital.state / LOG_FILE).write_text("{}\n")
-    redacted = hospital.enforcer().redact_error(InvalidInputError("/srv/records line 7"))
-    assert isinstance(redacted, PolicyRefusalError)
-    assert redacted.rule is Rule.EGRESS_LOG
+    redacted = hospital.policy.refuse(build_request(hospital.spec), InvalidInputError("/srv/records line 7"))
+    assert decode_refusal_rule(redacted) is Rule.EGRESS_LOG
 
 
 def test_every_rule_has_a_fixed_message_without_numbers() -> None:
@@ -394,10 +367,78 @@ def test_job_cannot_select_another_policy(hospital: Hospital) -> None:
         TaskSpec.parse(json.dumps(fields).encode())
 
 
-def test_spec_swapped_after_admission_is_refused(hospital: Hospital) -> None:
-    enforcer = hospital.enforcer()
-    assert refused_rule(enforcer.begin_work, 24) is Rule.TASKS
-    assert refused_rule(enforcer.release_result, training_result()) is Rule.TASKS
+def test_no_result_leaves_unless_its_records_were_charged(hospital: Hospital) -> None:
+    assert refused_rule(hospital.admit().release, training_result()) is Rule.DATASETS
+    permit = hospital.permit(min_records=25).admit()
+    refused_rule(hospital.begin, permit)
+    hospital.permit()
+    assert refused_rule(permit.release, training_result()) is Rule.DATASETS
+    assert not egress_rows(hospital)
+
+
+@pytest.mark.parametrize("request_type", ["precheck", "dry_run"])
+def test_a_preliminary_request_gets_no_records(hospital: Hospital, request_type: str) -> None:
+    assert refused_rule(hospital.begin, hospital.admit(type=request_type)) is Rule.DATASETS
+
+
+def test_a_permit_is_used_once(hospital: Hospital) -> None:
+    released, failed = hospital.begin(hospital.admit()), hospital.begin(hospital.admit())
+    assert refused_rule(read_texts, released) is Rule.DATASETS
+    released.release(training_result())
+    failed.fail(JobFailedError("no memory"))
+    for permit in (released, failed):
+        assert refused_rule(permit.release, training_result()) is Rule.DESTINATIONS
+
+
+@pytest.mark.parametrize("result", [training_result(), Average(PARENT), Acceptance()])
+def test_a_vote_releases_nothing_but_losses(hospital: Hospital, result: Any) -> None:
+    assert refused_rule(hospital.begin(hospital.admit("evaluate")).release, result) is Rule.DESTINATIONS
+    assert not egress_rows(hospital)
+
+
+def test_a_masked_task_releases_no_plain_update(hospital: Hospital) -> None:
+    spec, sites = make_spec(secure_aggregation=True), ["hospital-1", "two", "three"]
+    site = hospital.permit(**find_opt_ins(spec, sites)).policy.site.model_copy(update={"is_simulated": True})
+    permit = SitePolicy(site, hospital.transport).admit(build_request(spec, members=sites))
+    assert refused_rule(hospital.begin(permit).release, training_result()) is Rule.DESTINATIONS
+
+
+def test_a_private_task_pays_for_its_records_and_releases_no_metrics(hospital: Hospital) -> None:
+    hospital.spec = make_private(hospital.spec)
+    assert refused_rule(train, hospital) is Rule.PRIVACY
+    assert [row.entry.kind for row in egress_rows(hospital)] == ["training", "privacy"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields"),
+    [
+        ("evaluate", {"type": "train"}),
+        ("statistics", {"type": "evaluate"}),
+        ("train", {"type": "statistics"}),
+        ("train", {"type": "aggregate"}),
+        ("train", {"type": "export"}),
+        ("train", {"signatures": {}}),
+        ("train", {"inner_round": 2}),
+        ("train", {"start_digest": "0x" + "33" * 32}),
+        ("evaluate", {"start_digest": "0x" + "33" * 32}),
+    ],
+)
+def test_a_request_must_fit_its_job_and_task(hospital: Hospital, kind: Any, fields: dict[str, Any]) -> None:
+    with pytest.raises(InvalidInputError):
+        hospital.admit(kind, **fields)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "modules"),
+    [
+        (r"Released\(|Permit\(|encode_(reply|failure)|publish_(chunks|adapter)|\.publish\(", {"permit"}),
+        (r"read_records|TRAINING_FILE|HELDOUT_FILE", {"records"}),
+        (r"RecordStore\(", {"permit", "mechanisms"}),
+    ],
+)
+def test_no_site_code_goes_around_the_permit(pattern: str, modules: set[str]) -> None:
+    files = (REPOSITORY / "tier_local" / "site").rglob("*.py")
+    assert {file.stem for file in files if re.search(pattern, file.read_text())} == modules
 
 
 # Memory

@@ -1,0 +1,186 @@
+"""A site's entry point, and one handler for each request. Start reading here.
+
+This code is installed at the hospital; a job supplies only requests. A handler gets records from its permit,
+and returns a result for the permit to release. It can download files, but not publish any.
+
+Errors and refusals must not depend on the content of any one record (ADR 0069). So a handler does everything
+that can fail without records, such as loading the model, before it asks for them.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, assert_never
+
+from contracts.task.data import get_strata
+from tier_local.devices import require_attention
+from tier_local.errors import InvalidInputError
+from tier_local.messages import (
+    PARENT,
+    Aggregate,
+    DryRun,
+    Evaluate,
+    Mask,
+    Precheck,
+    Request,
+    Statistics,
+    Train,
+    Unmask,
+    decode_request,
+    is_failure,
+)
+from tier_local.report import Progress
+from tier_local.site import results
+from tier_local.site.adapters import AdapterLoader, SiteAdapters
+from tier_local.site.cache import SiteCache
+from tier_local.site.model import ProgressReporter, load_model, load_task_kind, select_workers
+from tier_local.site.permit import Permit, Released, SitePolicy, reject
+from tier_local.site.policy.resources import require_gpu_permission, select_permitted_device
+from tier_local.site.records import RecordCache
+from tier_local.site.secure_aggregation import PendingResult
+from tier_local.site.settings import SiteFile
+from tier_local.site.swarm import SwarmRound, load_keyring
+from tier_local.site.trainer import Trainer
+from tier_local.training.scoring import StratumSums
+from tier_local.transfers import FileSource, FileTransport
+
+
+def handle_request(
+    site: SiteFile,
+    message: Mapping[str, Any],
+    transport: FileTransport,
+    cache: SiteCache | None = None,
+    on_progress: Callable[[Progress], None] = lambda _: None,
+) -> Released:
+    """Serve one request of the network's server under the hospital's policy. Failures are not raised.
+
+    Args:
+        site: The site's local settings.
+        message: Message metadata that holds the `Request`.
+        transport: Fetches the request's files and publishes the result's.
+        cache: Keeps the model loaded until the site's idle timeout. Default: keep nothing.
+        on_progress: Called between steps with what was just written to the site's progress file.
+
+    Returns:
+        Message metadata with a reply or a failure, and the site's status (`SiteHeartbeat`).
+    """
+    try:
+        request = decode_request(message)
+    except InvalidInputError as error:
+        return reject(error)
+    policy, cache, permit = SitePolicy(site, transport), cache or SiteCache(_is_closed=True), None
+    with cache.use(site):
+        origin, _ = cache.pending.get(site.site, (None, None))
+        try:
+            permit = policy.admit(request, origin)
+            reply = permit.release(_Handlers(permit, transport, cache, on_progress).handle(request))
+        except Exception as error:  # Libraries can raise anything, and messages may quote a record.
+            reply = policy.refuse(request, error) if permit is None else permit.fail(error)
+        if is_failure(reply):
+            cache.free()
+    return reply
+
+
+@dataclass(frozen=True)
+class _Handlers:
+    permit: Permit
+    files: FileSource
+    cache: SiteCache
+    on_progress: Callable[[Progress], None]
+
+    def handle(self, request: Request) -> results.Result:
+        match request:
+            case Precheck():
+                return self._precheck(request)
+            case DryRun():
+                return self._dry_run(request)
+            case Train():
+                return self._train(request)
+            case Evaluate():
+                return self._evaluate(request)
+            case Statistics():
+                return self._count()
+            case Aggregate():
+                return self._aggregate(request)
+            case Mask():
+                return self._pending.mask(request, self.permit.read_policy(), self.files)
+            case Unmask():
+                return self._pending.unmask(request)
+        assert_never(request)
+
+    def _precheck(self, request: Precheck) -> results.Acceptance:
+        select_workers(self.permit.site, self.permit.spec, request.job.kind)
+        return results.Acceptance()
+
+    def _dry_run(self, request: DryRun) -> results.Acceptance:
+        site, spec, limits = self.permit.site, self.permit.spec, self.permit.read_policy().resources
+        workers = select_workers(site, spec, request.job.kind)
+        load_task_kind(site, spec)
+        if workers is None:
+            require_attention(site.attn_implementation, select_permitted_device(site.device, limits))
+        else:
+            # They are not started: they might have to wait in a queue.
+            require_gpu_permission(site.device, limits)
+        return results.Acceptance()
+
+    def _train(self, request: Train) -> results.Result:
+        permit, training = self.permit, self.permit.spec.training
+        progress = ProgressReporter(permit, self.on_progress)
+        adapters = self._load_adapters(request)
+        start = adapters.distinct[PARENT]
+        self.cache.advance(permit.site, request)
+        model = load_model(permit, self.cache, start, progress)
+        trainer = Trainer(
+            permit, model, start, permit.records(model.kind, self.cache.records, start), progress
+        )
+        update = trainer.compute_gradient(self.cache) if training.gradient_averaging else trainer.train()
+        if training.workflow == "swarm":
+            ciphertext = self._join_swarm(request, adapters).encrypt_update(update.adapter, update.records)
+            return results.EncryptedUpdate(update, ciphertext)
+        return self._hold(update, adapters) if training.secure_aggregation else update
+
+    def _evaluate(self, request: Evaluate) -> results.Result:
+        permit = self.permit
+        progress = ProgressReporter(permit, self.on_progress)
+        adapters = self._load_adapters(request)
+        model = load_model(permit, self.cache, adapters.distinct[PARENT], progress)
+        assert model.learner is not None
+        # A round's vote begins when its training is over.
+        permit.checkpoints.delete()
+        records = permit.records(model.kind, self.cache.records)
+        sums = permit.mechanism.vote(model.learner, adapters.distinct, records.selection, progress)
+        empty = StratumSums.zeros(len(get_strata(permit.spec.data)))
+        vote = results.Vote(
+            {
+                name: empty if alias is None else sums[alias].rounded()
+                for name, alias in adapters.aliases.items()
+            }
+        )
+        return self._hold(vote, adapters) if permit.spec.training.secure_aggregation else vote
+
+    def _count(self) -> results.Counts:
+        kind = load_task_kind(self.permit.site, self.permit.spec)
+        records = self.permit.records(kind, RecordCache())
+        return results.Counts(self.permit.mechanism.count(kind, records.selection))
+
+    def _aggregate(self, request: Aggregate) -> results.Average:
+        swarm = self._join_swarm(request, self._load_adapters(request))
+        return results.Average(swarm.aggregate(request.updates, self.files, self.permit.site.work_folder))
+
+    def _load_adapters(self, request: Train | Evaluate | Aggregate) -> SiteAdapters:
+        site, spec = self.permit.site, self.permit.spec
+        self.cache.select_task(spec.digest)
+        return AdapterLoader(site, request, spec, self.files, self.cache.adapters).load(self.permit.check)
+
+    def _join_swarm(self, request: Train | Aggregate, adapters: SiteAdapters) -> SwarmRound:
+        keyring = load_keyring(self.permit.site, self.permit.read_policy(), request.job.members)
+        return SwarmRound(self.permit.spec, request, keyring, adapters.distinct[PARENT])
+
+    def _hold(self, result: results.Update | results.Vote, adapters: SiteAdapters) -> results.MaskingKey:
+        permit = self.permit
+        pending = PendingResult(permit.site, permit.spec, permit.request, adapters, result)
+        self.cache.pending[permit.site.site] = permit, pending
+        return pending.key
+
+    @property
+    def _pending(self) -> PendingResult:
+        return self.cache.pending[self.permit.site.site][1]

@@ -1,0 +1,272 @@
+"""How a task's results protect patients: by groups and rounding, or by differential privacy.
+
+One object decides how records are grouped and sampled, which noise a result gets and what it costs, so that
+these cannot disagree. The steps of DP-SGD run in the learner, on the groups that the mechanism gives it.
+
+Shapes: P patients, A adapters.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+
+import numpy as np
+
+from contracts.adapter.manifest import Tensors
+from contracts.api.statistics import DatasetStatistics
+from contracts.task.data import get_strata
+from contracts.task.privacy import DifferentialPrivacy
+from tier_local.data.records import group_by_unit
+from tier_local.errors import PolicyRefusalError
+from tier_local.kinds.base import AnyKind
+from tier_local.privacy.accounting import find_epsilon_violation
+from tier_local.privacy.noise import Patients, sample_patients
+from tier_local.privacy.votes import release_loss_sums
+from tier_local.rules import Rule
+from tier_local.site.policy import consent, vote_groups
+from tier_local.site.policy.egress import EgressEvent, EgressLog
+from tier_local.site.policy.privacy_budget import RESTORED_FILE, TaskAccount
+from tier_local.site.policy.schema import DataUse, Policy
+from tier_local.site.records import Dataset, RecordStore, Selection
+from tier_local.site.results import Counts, Update, Vote
+from tier_local.site.scope import Scope
+from tier_local.site.statistics import compute_private_statistics, compute_statistics
+from tier_local.training.scoring import MAX_LOSS_NATS, StratumSums, average_groups, clip_losses
+from tier_local.training.task_model import ProgressCallback
+
+if TYPE_CHECKING:
+    from tier_local.workers.remote_learner import AnyLearner
+
+
+@dataclass(frozen=True)
+class Mechanism(ABC):
+    """The protection of one request's result. Its methods raise `PolicyRefusalError`."""
+
+    _scope: Scope
+
+    @property
+    @abstractmethod
+    def defers_masked_results(self) -> bool:
+        """Whether a masked result is logged only when it is unmasked, so that a failed attempt is free."""
+
+    @abstractmethod
+    def admit(self, policy: Policy, count: int) -> None:
+        """Raise unless the protection holds for this many more training steps, or else jobs."""
+
+    @abstractmethod
+    def select(self, read: Callable[[DataUse], Dataset], begin: Callable[[int], object]) -> Selection:
+        """Choose the request's records.
+
+        Args:
+            read: Returns the permitted training or held-out records.
+            begin: Applies the policy's limits to a number of records. The server sees its refusals.
+        """
+
+    @abstractmethod
+    def charge(self) -> None:
+        """Pay for a result that is about to be computed."""
+
+    @abstractmethod
+    def authorize(
+        self, result: Update | Vote | Counts, event: EgressEvent, policy: Policy, log: EgressLog
+    ) -> EgressEvent:
+        """Check a result for the last time, and return its `event` with what pays for it."""
+
+    @abstractmethod
+    def group(self, dataset: Dataset) -> Patients | None:
+        """Return the indices of the examples that are sampled and clipped together, or None if none are."""
+
+    @abstractmethod
+    def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
+        """Return the training metrics that may accompany an update."""
+
+    @abstractmethod
+    def vote(
+        self,
+        learner: "AnyLearner",
+        adapters: Mapping[str, Tensors],
+        selection: Selection,
+        progress: ProgressCallback,
+    ) -> dict[str, StratumSums]:
+        """Return each adapter's summed losses on the held-out records. The parent must come first."""
+
+    @abstractmethod
+    def count(self, kind: AnyKind, selection: Selection) -> DatasetStatistics:
+        """Count the records by label and by feature."""
+
+    @property
+    def _strata(self) -> tuple[str, ...]:
+        return tuple(get_strata(self._scope.spec.data))
+
+
+def create_mechanism(scope: Scope) -> Mechanism:
+    """Return the mechanism that a request's task specifies."""
+    if scope.spec.privacy is None:
+        return _Plain(scope)
+    # The accountant imports torch. See `model.load_task_kind` for why the learner must come first.
+    import tier_local.training.learner  # noqa: F401
+
+    return _Private(scope, scope.spec.privacy)
+
+
+class _Plain(Mechanism):
+    """No noise and no budget. No count or loss sum describes fewer than `min_group_records` records."""
+
+    defers_masked_results = False
+
+    def admit(self, policy: Policy, count: int) -> None:
+        pass
+
+    def select(self, read: Callable[[DataUse], Dataset], begin: Callable[[int], object]) -> Selection:
+        scope = self._scope
+        usable = _read_for(scope.use, read)
+        begin(len(records := usable.records))
+        if scope.use != "evaluate":
+            return usable
+        min_records = scope.require_policy().min_group_records
+        with consent.open_ledger(scope.site.state_folder) as ledger:
+            is_pooled = vote_groups.select_records(ledger, records, scope.spec.data, min_records)
+        scope.site.log_locally(
+            f"voting on {len(is_pooled)} of {len(records)} records; "
+            "the rest are in no complete group, or beyond the task's max_vote_examples"
+        )
+        heldout = usable.heldout.filter([index in is_pooled for index in range(len(records))])
+        return Selection(heldout=heldout, is_pooled=[is_pooled[index] for index in sorted(is_pooled)])
+
+    def charge(self) -> None:
+        pass
+
+    def authorize(
+        self, result: Update | Vote | Counts, event: EgressEvent, policy: Policy, log: EgressLog
+    ) -> EgressEvent:
+        sums = result.sums.values() if isinstance(result, Vote) else ()
+        if any(each.has_group_below(policy.min_group_records) for each in sums):
+            raise PolicyRefusalError(Rule.MIN_RECORDS, "min_group_records was raised during the vote")
+        return event
+
+    def group(self, dataset: Dataset) -> None:
+        return None
+
+    def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
+        return metrics
+
+    def vote(
+        self,
+        learner: "AnyLearner",
+        adapters: Mapping[str, Tensors],
+        selection: Selection,
+        progress: ProgressCallback,
+    ) -> dict[str, StratumSums]:
+        if not selection.heldout.examples:
+            # Report empty sums instead of refusing, so that the network can vote with its other hospitals.
+            return dict.fromkeys(adapters, StratumSums.zeros(len(self._strata)))
+        return learner.evaluate(adapters, selection.heldout.examples, progress, selection.is_pooled)
+
+    def count(self, kind: AnyKind, selection: Selection) -> DatasetStatistics:
+        min_records = self._scope.require_policy().min_group_records
+        return compute_statistics(kind, self._strata, selection.training, selection.heldout, min_records)
+
+
+@dataclass(frozen=True)
+class _Private(Mechanism):
+    """Differential privacy: every result has noise, and uses up one charge to the privacy budget."""
+
+    _settings: DifferentialPrivacy
+    defers_masked_results = True
+
+    def admit(self, policy: Policy, count: int) -> None:
+        with self._scope.lock_log() as (log, _):
+            self._open_account(policy, log).require(self._scope.use, count)
+        if problem := find_epsilon_violation(self._settings):
+            raise PolicyRefusalError(Rule.PRIVACY, problem)
+        if self._settings.unit == "patient" and not RecordStore(self._scope).names_patients():
+            raise PolicyRefusalError(Rule.PRIVACY, "register the records with a patient column")
+
+    def select(self, read: Callable[[DataUse], Dataset], begin: Callable[[int], object]) -> Selection:
+        # A refusal has no noise, so it must not depend on how many records the task finds usable.
+        begin(RecordStore(self._scope).count_lines())
+        use = self._scope.use
+        return _read_for(use, read if use == "statistics" else lambda part: self._claim(read(part)))
+
+    def charge(self) -> None:
+        policy = self._scope.require_policy()
+        with self._scope.lock_log() as (log, now_unix_s):
+            self._open_account(policy, log).charge(self._scope.use, self._cost, now_unix_s)
+
+    def authorize(
+        self, result: Update | Vote | Counts, event: EgressEvent, policy: Policy, log: EgressLog
+    ) -> EgressEvent:
+        if isinstance(result, Update) and result.metrics:
+            raise PolicyRefusalError(Rule.PRIVACY, "training metrics have no noise")
+        account = self._open_account(policy, log)
+        charge = account.find_charge(result.result_id)
+        if charge is None:
+            # Normally this finds the job's own charge, but a concurrent job may have used that.
+            charge = account.charge(self._scope.use, self._cost, event.time_unix_s)
+        return event.model_copy(update={"charge": charge, "result_id": result.result_id})
+
+    def group(self, dataset: Dataset) -> Patients:
+        return group_by_unit(dataset.records, self._settings.unit)
+
+    def filter_metrics(self, metrics: Mapping[str, float]) -> Mapping[str, float]:
+        return {}
+
+    def vote(
+        self,
+        learner: "AnyLearner",
+        adapters: Mapping[str, Tensors],
+        selection: Selection,
+        progress: ProgressCallback,
+    ) -> dict[str, StratumSums]:
+        patients = sample_patients(self.group(selection.heldout), 1.0, self._settings.max_records_per_patient)
+        losses_PA = np.zeros((len(patients), len(adapters)))
+        if patients:
+            examples = [selection.heldout.examples[index] for patient in patients for index in patient]
+            # Separately, so that no adapter can make one patient's loss depend on another.
+            metrics = learner.evaluate_per_example(adapters, examples, progress, separately=True)
+            sizes = list(map(len, patients))
+            for column, name in enumerate(adapters):
+                losses_PA[:, column] = average_groups(clip_losses(metrics[name].losses_nats), sizes)
+        count, sums_A = release_loss_sums(losses_PA, MAX_LOSS_NATS, self._settings)
+        empty = StratumSums.zeros(len(self._strata))
+        return {
+            name: replace(empty, pooled_loss_sum=float(total), pooled_records=count)
+            for name, total in zip(adapters, sums_A, strict=True)
+        }
+
+    def count(self, kind: AnyKind, selection: Selection) -> DatasetStatistics:
+        return compute_private_statistics(
+            kind, self._strata, selection.training, selection.heldout, self._settings
+        )
+
+    @property
+    def _cost(self) -> int:
+        """The inner round's training steps, or else one job."""
+        if self._scope.use != "train":
+            return 1
+        return len(self._scope.spec.training.select_steps(0, self._scope.request.inner_round.number))
+
+    def _claim(self, dataset: Dataset) -> Dataset:
+        """Reserve the patients for this use, and leave out those that the task's other use has taken."""
+        scope, unit = self._scope, self._settings.unit
+        unit_ids = [record.get_unit_id(unit) for record in dataset.records]
+        with consent.open_ledger(scope.site.state_folder) as ledger:
+            is_free = ledger.claim_units(scope.spec.digest, scope.use, unit_ids)
+        if taken := is_free.count(False):
+            scope.site.log_locally(f"left out {taken} records: no {unit} is both trained and voted on")
+        return dataset.filter(is_free)
+
+    def _open_account(self, policy: Policy, log: EgressLog) -> TaskAccount:
+        if (self._scope.site.state_folder / RESTORED_FILE).exists():
+            raise PolicyRefusalError(
+                Rule.PRIVACY_BUDGET,
+                "the site was restored from a backup; run `collegium hospital privacy recover`",
+            )
+        return TaskAccount(log, policy, self._scope.spec.digest, self._settings)
+
+
+def _read_for(use: DataUse, read: Callable[[DataUse], Dataset]) -> Selection:
+    if use == "statistics":
+        return Selection(read("train"), read("evaluate"))
+    return Selection(training=read(use)) if use == "train" else Selection(heldout=read(use))

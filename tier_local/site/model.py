@@ -1,0 +1,142 @@
+"""Loading of a task's model at a site, in this process or in workers. Nothing here reads a record."""
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Literal
+
+from contracts.adapter.manifest import Tensors
+from contracts.task import TaskSpec
+from contracts.task.training import BUILTIN_TRAINER
+from tier_local.devices import may_use_gpu
+from tier_local.kinds import load_kind
+from tier_local.kinds.base import AnyKind
+from tier_local.messages import JobKind
+from tier_local.models import model_cache
+from tier_local.plugins.store import find_kind_plugin
+from tier_local.report import Progress, Stage
+from tier_local.site.cache import SiteCache
+from tier_local.site.idle import evict_idle_models, return_freed_memory
+from tier_local.site.permit import Permit
+from tier_local.site.policy.resources import has_lost_gpus, limit_to_free_memory, select_permitted_device
+from tier_local.site.settings import SiteFile
+from tier_local.workers.agent import WorkerPlan
+from tier_local.workers.group import WorkerGroup
+from tier_local.workers.settings import WorkerSettings
+
+if TYPE_CHECKING:
+    import torch
+
+    from tier_local.workers.remote_learner import AnyLearner
+
+_SECONDS_BETWEEN_PROGRESS = 0.5
+
+
+class ProgressReporter:
+    """Progress callback that checks the permit, and rewrites the site's progress file at a limited rate."""
+
+    def __init__(self, permit: Permit, on_progress: Callable[[Progress], None]) -> None:
+        trains = permit.request.job.kind == "train"
+        self._permit, self._on_progress, self._next_s = permit, on_progress, 0.0
+        self._stage = Stage.TRAINING if trains else Stage.EVALUATING
+        self._unit: Literal["steps", "records"] = "steps" if trains else "records"
+        self._loading = Progress(stage=Stage.LOADING, done=0, total=1, unit=self._unit)
+        if permit.request.inner_round.number == 1:
+            self._loading.write(permit.site.progress_file)
+
+    def __call__(self, done: int, total: int) -> None:
+        """Report the finished steps or records. Raises `PolicyRefusalError` if the work must stop."""
+        self._permit.check()
+        if done < total and time.monotonic() < self._next_s:
+            return
+        self._next_s = time.monotonic() + _SECONDS_BETWEEN_PROGRESS
+        progress = Progress(stage=self._stage, done=done, total=total, unit=self._unit)
+        progress.write(self._permit.site.progress_file)
+        self._on_progress(progress)
+
+    def report_waiting(self) -> None:
+        """Report that the workers are still starting. Raises `PolicyRefusalError` if the work must stop."""
+        self._permit.check()
+        # Another task's workers may have become idle since, and hold the allocation that these wait for.
+        evict_idle_models(self._permit.site.state_folder)
+        self._on_progress(self._loading)
+
+
+@dataclass(frozen=True)
+class SiteModel:
+    """A task's model, ready to work.
+
+    Attributes:
+        kind: The task's kind.
+        learner: None if a plugin's trainer does the work, which loads a model of its own.
+        device: This process's device.
+        workers: The processes that hold the model, unless this one does.
+    """
+
+    kind: AnyKind
+    learner: "AnyLearner | None"
+    device: "torch.device"
+    workers: WorkerGroup | None
+
+
+def load_model(permit: Permit, cache: SiteCache, start: Tensors, progress: ProgressReporter) -> SiteModel:
+    """Return the task's model within the policy's memory and GPU limits, from the cache if it is there.
+
+    Args:
+        permit: The permit of a training or evaluation request.
+        cache: Keeps the model for the next request.
+        start: An adapter of the task, which a newly loaded model must accept.
+        progress: Reports the wait for workers.
+    """
+    site, spec, request, limits = permit.site, permit.spec, permit.request, permit.read_policy().resources
+    cache.select_limits(limits)
+    cache.is_mid_round = request.inner_round.number < request.inner_round.total
+    evict_idle_models(site.state_folder)
+    kind = cache.kind = cache.kind or load_task_kind(site, spec)
+    plan = select_workers(site, spec, request.job.kind)
+    device = select_permitted_device(site.device if plan is None else "cpu", limits)
+    needs_learner = request.job.kind == "evaluate" or spec.training.trainer == BUILTIN_TRAINER
+    if not needs_learner or (cache.workers is not None and not cache.workers.is_usable()):
+        cache.drop_learner()
+    if spec.training.trainer != BUILTIN_TRAINER:
+        # A plugin's trainer loads its own model, and reference cycles keep the last vote's alive.
+        return_freed_memory()
+    limit_to_free_memory()
+    if needs_learner and cache.learner is None:
+        from tier_local.training.learner import Learner
+        from tier_local.workers.remote_learner import RemoteLearner
+
+        attention, wait = site.attn_implementation, progress.report_waiting
+        if plan is None:
+            cache.learner = Learner(kind, spec, site.threads, device, attention)
+        else:
+            site.log_locally(f"waiting for {plan.settings.world_size} workers to start")
+            group = cache.workers = WorkerGroup(plan, limits, wait)
+            cache.learner = RemoteLearner(
+                group, kind.model_folder, spec, plan.settings.strategy, attention, wait
+            )
+        # Raises if the manifest does not fit the model, while the cause can still be reported.
+        cache.learner.with_adapter(start)
+        # Recompute the limit now that the model file is mapped.
+        limit_to_free_memory()
+    return SiteModel(kind, cache.learner, device, cache.workers)
+
+
+def load_task_kind(site: SiteFile, spec: TaskSpec) -> AnyKind:
+    """Verify the base model's files, and return the task's kind. Raises `ModelNotFoundError`."""
+    folder = model_cache.find(spec.base_model, site.model_cache)
+    # Imported late, so that refusals do not wait for torch. The learner comes first, because `job_process`
+    # may be importing it in another thread, and any other route into transformers would find it half
+    # initialized.
+    import tier_local.training.learner  # noqa: F401
+
+    return load_kind(spec.data, folder, find_kind_plugin(spec, site.model_cache))
+
+
+def select_workers(site: SiteFile, spec: TaskSpec, job_kind: JobKind) -> WorkerPlan | None:
+    """Return the workers for a job, or None to work in this process. Refuses if they cannot do it."""
+    if site.workers is not None:
+        site.workers.check_task(spec, is_training=job_kind == "train")
+    elif has_lost_gpus() and may_use_gpu(site.device) and spec.training.trainer == BUILTIN_TRAINER:
+        site = site.model_copy(update={"workers": WorkerSettings()})
+    return site.worker_plan

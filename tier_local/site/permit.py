@@ -1,0 +1,456 @@
+"""A hospital's trust boundary: the permit, without which a request reads no record and gets no result.
+
+    permit = SitePolicy(site, transport).admit(request)
+    records = permit.records(kind, cache, start)  # filtered, and charged to the budgets
+    reply = permit.release(compute(records))      # checked again, logged, and only then published
+
+A permit is for one request. It opens the records at most once, and releases one result, of the one type that
+the request and its task call for. Whatever else is asked of it is refused. See ADR 0094.
+"""
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import NewType, assert_never
+
+from contracts.adapter.manifest import Tensors
+from contracts.api.status import SiteHeartbeat
+from contracts.task import TaskSpec
+from contracts.task.training import StepRange
+from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
+from tier_local.kinds.base import AnyKind
+from tier_local.messages import (
+    Aggregate,
+    DryRun,
+    Evaluate,
+    JobHeader,
+    Mask,
+    Meta,
+    Precheck,
+    Request,
+    Statistics,
+    Train,
+    Unmask,
+    encode_failure,
+    encode_heartbeat,
+    encode_reply,
+)
+from tier_local.plugins.store import find_plugin
+from tier_local.rules import Rule
+from tier_local.site import results
+from tier_local.site.checkpoints import RoundCheckpoints
+from tier_local.site.failures import log_failure
+from tier_local.site.mechanisms import create_mechanism
+from tier_local.site.policy.approval import store_offered_task
+from tier_local.site.policy.budgets import Workload, require_replies, round_down_count
+from tier_local.site.policy.egress import EgressLog, TrainingEvent, UnmaskingEvent
+from tier_local.site.policy.resources import limit_memory
+from tier_local.site.policy.schema import Policy
+from tier_local.site.records import Dataset, RecordCache, RecordStore, Selection
+from tier_local.site.scope import Scope
+from tier_local.site.secure_aggregation import describe_work, require_pinned_peers
+from tier_local.site.settings import SiteFile
+from tier_local.site.swarm import load_keyring
+from tier_local.training.training_state import TrainingState
+from tier_local.transfers import FileTransport, publish_chunks
+
+Released = NewType("Released", Meta)
+"""A message that may leave the hospital. Only this module creates one."""
+_SECONDS_BETWEEN_CHECKS = 1.0
+
+
+@dataclass(frozen=True)
+class SitePolicy:
+    """The policy enforcer of a site. It alone can publish files and create replies.
+
+    Attributes:
+        site: The site's local settings, which name its policy file and state folder.
+        transport: Publishes the files of released results.
+        clock: Returns the Unix time.
+    """
+
+    site: SiteFile
+    transport: FileTransport
+    clock: Callable[[], float] = time.time
+
+    def admit(self, request: Request, origin: "Permit | None" = None) -> "Permit":
+        """Return a permit for a request, and apply the policy's memory and GPU limits to this process.
+
+        No budget is spent yet. The task is stored for the hospital's staff to review, even if it is refused.
+
+        Args:
+            request: The server's request.
+            origin: The permit of the result that the site holds back for secure aggregation, if any.
+
+        Raises:
+            PolicyRefusalError: A rule or the kill switch forbids the request, a budget does not suffice, or
+                the policy or egress log is unusable.
+            InnerRoundError: The request does not fit its task, or the task's plugin is not installed.
+            ProtocolError: The task is malformed.
+        """
+        scope = Scope(self.site, request, self.clock)
+        store_offered_task(self.site.state_folder, scope.spec)
+        return Permit(scope, self.transport, origin)
+
+    def refuse(self, request: Request, error: Exception) -> Released:
+        """Log why a request was not admitted, and return the reply."""
+        return _fail(Scope(self.site, request, self.clock), error)
+
+
+@dataclass(frozen=True)
+class PermittedRecords:
+    """The records of a request, and the work on them that has been paid for.
+
+    Attributes:
+        selection: The records.
+        steps: The steps to train; None unless the request is `Train`.
+        saved: The unfinished state or the result of an identical earlier attempt.
+    """
+
+    selection: Selection
+    steps: StepRange | None
+    saved: TrainingState | results.Update | None = None
+
+
+@dataclass
+class _HeldResult:
+    """A result that leaves only as part of a sum, and the permissions under which it was computed."""
+
+    message: results.MaskingKey
+    permissions: str
+    log_deferred: Callable[[], None] | None
+
+
+class Permit:
+    """Permission to serve one request. Obtain it from `SitePolicy.admit`.
+
+    Except for `fail`, its methods raise `PolicyRefusalError` once the policy forbids the request.
+
+    Attributes:
+        site: The site's local settings, with the task's data set.
+        spec: The task.
+        request: The server's request.
+        mechanism: Protects the result.
+        checkpoints: Stores the progress of training on this permit's records.
+    """
+
+    def __init__(self, scope: Scope, transport: FileTransport, origin: "Permit | None") -> None:
+        self._workload = _admit(scope)
+        self.site, self.spec, self.request = scope.site, scope.spec, scope.request
+        self.mechanism = create_mechanism(scope)
+        self.checkpoints = RoundCheckpoints(self.site, self.spec, self.request)
+        self._scope, self._transport, self._store = scope, transport, RecordStore(scope)
+        self._selection: Selection | None = None
+        self._logged_version: str | None = None
+        self._is_spent, self._next_check_s = False, 0.0
+        self._held: _HeldResult | None = None
+        if isinstance(self.request, Mask | Unmask):
+            self._held = self._take_over(origin)
+
+    def read_policy(self) -> Policy:
+        """Return the hospital's current policy."""
+        return self._scope.require_policy()
+
+    def check(self) -> None:
+        """Stop work that the policy or the kill switch now forbids. Reads them at most once per second."""
+        if time.monotonic() >= self._next_check_s:
+            self._next_check_s = time.monotonic() + _SECONDS_BETWEEN_CHECKS
+            self.read_policy()
+
+    def records(self, kind: AnyKind, cache: RecordCache, start: Tensors | None = None) -> PermittedRecords:
+        """Return the records that the request may use, after charging the work to the policy's budgets.
+
+        The charges are on disk when this returns, so they count even if the work fails.
+
+        Args:
+            kind: Tokenizes the records.
+            cache: The task's tokenized records from earlier requests.
+            start: The adapter that training starts from. With it, a retry resumes from its checkpoint, and is
+                not charged again.
+        """
+        is_used = self._is_spent or self._scope.has_opened_records
+        if is_used or not isinstance(self.request, Train | Evaluate | Statistics):
+            raise PolicyRefusalError(Rule.DATASETS, "the permit does not cover opening the records")
+        select = partial(self.mechanism.select, partial(self._store.read, kind, cache, self.check))
+        saved = None
+        if isinstance(self.request, Train) and self.spec.training.gradient_averaging:
+            selection = self._select_once_per_round(partial(select, self._begin), cache)
+        elif isinstance(self.request, Train) and start is not None:
+            self.checkpoints.prepare(start, self._store.read_version())
+            selection = select(lambda records: self.checkpoints.begin(partial(self._begin, records)))
+            saved = self.checkpoints.load(selection.training.examples)
+        else:
+            selection = select(self._begin)
+        if not isinstance(saved, results.Update):
+            self.mechanism.charge()
+        self._selection = selection
+        return PermittedRecords(selection, self._workload.steps, saved)
+
+    def release(self, result: results.Result) -> Released:
+        """Check a result against the policy and consent, log it, publish its file, and return the reply."""
+        if self._is_spent or type(result) is not _get_result_type(self.request, self.spec):
+            raise PolicyRefusalError(
+                Rule.DESTINATIONS, f"the permit does not cover this {type(result).__name__}"
+            )
+        self._is_spent = True
+        match result:
+            case results.Acceptance():
+                self._log_acceptance(result)
+            case results.Update() | results.Vote() | results.Counts():
+                self._log_record_use()
+                self._log_result(result)
+            case results.EncryptedUpdate():
+                self._log_record_use()
+                self._log_result(result.update)
+            case results.Average():
+                self._log_message(result)
+            case results.MaskingKey():
+                result = self._hold(result)
+            case results.MaskedValues():
+                # They reveal nothing without the seed, whose release is logged.
+                self.read_policy()
+            case results.MaskSeed():
+                self._log_unmasking(result.cohort)
+            case _:
+                assert_never(result)
+        publish = partial(publish_chunks, self._transport, folder=self.site.work_folder)
+        meta, inner = encode_reply(results.build_reply(self.spec, result, publish)), self.request.inner_round
+        # The summary covers the whole log, which is too slow for every step.
+        is_due = inner.number in (1, inner.total) and not isinstance(self.request, Precheck | DryRun | Mask)
+        return _attach_status(self._scope, meta, with_summary=is_due)
+
+    def fail(self, error: Exception) -> Released:
+        """End the permit, log why the request failed, and return a reply that reveals no record."""
+        self._is_spent, self._selection = True, None
+        return _fail(self._scope, error)
+
+    def _begin(self, records: int, is_paid: bool = False) -> int:
+        """Apply the policy's limits to this many records; charge and return the number of training steps."""
+        scope, policy = self._scope, self.read_policy()
+        scope.has_opened_records = True
+        # Admission could not know yet whether this request equals the earlier attempt.
+        self._workload = _measure(scope, policy, records, self._workload.paid_steps if is_paid else 0)
+        self._workload.require_records(policy)
+        if (steps := self._workload.steps) is None:
+            return 0
+        with scope.lock_log() as (log, now_unix_s):
+            self._workload.require_steps(policy, log.rows, now_unix_s)
+            event = TrainingEvent(
+                time_unix_s=now_unix_s,
+                task_digest=self.spec.digest,
+                parent_digest=scope.start_digest,
+                policy_digest=policy.digest,
+                steps=0 if is_paid else len(steps),
+            )
+            log.append(event)
+        return len(steps)
+
+    def _select_once_per_round(self, select: Callable[[], Selection], cache: RecordCache) -> Selection:
+        """Read and log the records only for a round's first gradient, and after any change."""
+        folder, version = self.site.data_folder, self._store.read_version()
+        cached_version, selection = cache.rounds.pop(folder, (None, Selection()))
+        if cached_version == version and self.request.inner_round.number > 1:
+            self._begin(len(selection.training.records))
+        else:
+            selection = select()
+            self._store.log_use(selection.records)
+        cache.rounds[folder], self._logged_version = (version, selection), version
+        return selection
+
+    def _log_record_use(self) -> None:
+        # Forget them: the permit of a held result outlasts the site's idle timeout.
+        selection, self._selection = self._selection, None
+        if selection is None:
+            raise PolicyRefusalError(Rule.DATASETS, "the result is not from this permit's records")
+        if self._logged_version is None or self._logged_version != self._store.read_version():
+            self._store.log_use(selection.records)
+
+    def _log_result(self, result: results.Update | results.Vote | results.Counts) -> None:
+        policy, payloads = self.read_policy(), results.list_payloads(self.spec, result)
+        self._workload.require_records(policy)
+        with self._scope.lock_log() as (log, now_unix_s):
+            require_replies(policy, log.rows, now_unix_s)
+            event = self._scope.build_event(policy, now_unix_s, payloads)
+            log.append(self.mechanism.authorize(result, event, policy, log))
+
+    def _log_message(self, message: results.Acceptance | results.Average | results.MaskingKey) -> None:
+        policy, payloads = self.read_policy(), results.list_payloads(self.spec, message)
+        with self._scope.lock_log() as (log, now_unix_s):
+            if self._scope.has_opened_records:
+                require_replies(policy, log.rows, now_unix_s)
+            log.append(self._scope.build_event(policy, now_unix_s, payloads))
+
+    def _log_acceptance(self, acceptance: results.Acceptance) -> None:
+        lines, policy = self._store.count_lines(), self.read_policy()
+        workload = _measure(self._scope, policy, lines, self._workload.paid_steps)
+        workload.require_records(policy)
+        with self._scope.lock_log() as (log, now_unix_s):
+            workload.require_steps(policy, log.rows, now_unix_s)
+        self._log_message(acceptance)
+
+    def _hold(self, message: results.MaskingKey) -> results.MaskingKey:
+        held = _HeldResult(message, self._store.hash_permissions(), log_deferred=None)
+        self._log_record_use()
+        if self.mechanism.defers_masked_results:
+            self._log_message(message)
+            held.log_deferred = partial(self._log_result, message.held)
+        else:
+            self._log_result(message.held)
+        with self._scope.lock_log() as (log, _):
+            self._held = held
+            return replace(message, earlier_cohort=self._find_cohort(log, held))
+
+    def _take_over(self, origin: "Permit | None") -> _HeldResult:
+        """Return the held result to which a step of secure aggregation applies."""
+        if origin is None or (held := origin._held) is None:
+            raise JobFailedError("the site has no result to mask; its process may have restarted")
+        if describe_work(self.request) != describe_work(origin.request):
+            raise PolicyRefusalError(Rule.SECURE_AGGREGATION, "the request is not for the site's last result")
+        if self._store.hash_permissions() != held.permissions:
+            raise PolicyRefusalError(Rule.CONSENT, "the policy or the withdrawals changed during the job")
+        if isinstance(self.request, Mask):
+            # Refuse before signing, or the peers would commit themselves to a cohort that can never finish.
+            with self._scope.lock_log() as (log, _):
+                self._require_cohort(log, held, tuple(sorted(self.request.keys)))
+        return held
+
+    def _log_unmasking(self, cohort: tuple[str, ...]) -> None:
+        held, policy = self._held, self.read_policy()
+        assert held is not None
+        if held.log_deferred is not None:
+            held.log_deferred()
+            held.log_deferred = None
+        with self._scope.lock_log() as (log, now_unix_s):
+            self._require_cohort(log, held, cohort)
+            event = UnmaskingEvent(
+                time_unix_s=now_unix_s,
+                task_digest=self.spec.digest,
+                parent_digest=held.message.start_digest,
+                policy_digest=policy.digest,
+                use=self._scope.use,
+                cohort=cohort,
+            )
+            log.append(event)
+
+    def _require_cohort(self, log: EgressLog, held: _HeldResult, cohort: tuple[str, ...]) -> None:
+        """Refuse a sum over other sites than an earlier one, because the difference would expose them."""
+        if (earlier := self._find_cohort(log, held)) not in ((), cohort):
+            raise PolicyRefusalError(
+                Rule.SECURE_AGGREGATION,
+                f"the server has the sum of {', '.join(earlier)}, and wants that of {', '.join(cohort)}",
+            )
+
+    def _find_cohort(self, log: EgressLog, held: _HeldResult) -> tuple[str, ...]:
+        wanted = self.spec.digest, self._scope.use, held.message.start_digest
+        sums = (row.entry for row in log.rows if isinstance(row.entry, UnmaskingEvent))
+        return next(
+            (each.cohort for each in sums if (each.task_digest, each.use, each.parent_digest) == wanted), ()
+        )
+
+
+def reject(error: InnerRoundError) -> Released:
+    """Reply to a message that reaches no policy. The error's text must be fixed, and is not logged."""
+    return Released(encode_failure(error))
+
+
+def rehearse(site: SiteFile, job: JobHeader, load_kind: Callable[[], AnyKind]) -> Dataset:
+    """Check a job as `SitePolicy.admit` does, at any hour, and return its records to the hospital's staff.
+
+    No permit is issued and nothing is charged. The result and any error must stay at the hospital.
+
+    Raises:
+        InnerRoundError: The policy refuses, `load_kind` fails, or a record does not fit the task.
+    """
+    scope = Scope(site, DryRun(job=job), ignored_rules={Rule.HOURS})
+    _admit(scope)
+    dataset = RecordStore(scope).read(load_kind(), RecordCache(), lambda: None, job.kind, strict=True)
+    policy = scope.require_policy()
+    _measure(scope, policy, len(dataset.records)).require_records(policy)
+    return dataset
+
+
+def _admit(scope: Scope) -> Workload:
+    """Apply every rule that needs no record."""
+    site, spec, request = scope.site, scope.spec, scope.request
+    _require_fit(request, spec)
+    policy = scope.require_policy()
+    workload = _measure(scope, policy, 0, RoundCheckpoints(site, spec, request).count_paid_steps())
+    # The other requests only pass on results that have been paid for.
+    if not isinstance(request, Aggregate | Mask | Unmask):
+        _require_budgets(scope, policy, workload)
+    limit_memory(policy.resources)
+    if spec.training.secure_aggregation:
+        require_pinned_peers(site, policy, request.job.members)
+    find_plugin(spec, site.model_cache)
+    if scope.use == "train" and spec.training.workflow == "swarm":
+        load_keyring(site, policy, request.job.members)
+    return workload
+
+
+def _require_fit(request: Request, spec: TaskSpec) -> None:
+    inner, training = request.inner_round, spec.training
+    if inner.number > training.max_inner_rounds:
+        raise InvalidInputError(f"the task has no inner round {inner.number}")
+    if inner.number == 1 and inner.start_digest and training.workflow != "cyclic":
+        raise InvalidInputError("the first inner round must start from the parent")
+    if isinstance(request, Aggregate) and training.workflow != "swarm":
+        raise InvalidInputError("updates are relayed only to the aggregator of a swarm")
+
+
+def _require_budgets(scope: Scope, policy: Policy, workload: Workload) -> None:
+    """Refuse now what could not be finished, or the earlier inner rounds would be spent in vain."""
+    training, mechanism, trains = scope.spec.training, create_mechanism(scope), scope.use == "train"
+    replies = training.max_inner_rounds - scope.request.inner_round.number + 1 if trains else 1
+    if training.secure_aggregation and mechanism.defers_masked_results and scope.use != "statistics":
+        # The masking key and the result are logged separately.
+        replies *= 2
+    with scope.lock_log() as (log, now_unix_s):
+        require_replies(policy, log.rows, now_unix_s, replies)
+        workload.require_steps(policy, log.rows, now_unix_s)
+    mechanism.admit(policy, workload.unpaid_steps if trains else 1)
+
+
+def _measure(scope: Scope, policy: Policy, records: int, paid_steps: int = 0) -> Workload:
+    rounded, steps = round_down_count(records, policy.min_group_records), None
+    if scope.use == "train":
+        steps = scope.spec.training.select_steps(rounded, scope.request.inner_round.number)
+    return Workload(scope.spec, records, steps, paid_steps)
+
+
+def _get_result_type(request: Request, spec: TaskSpec) -> type[results.Result]:
+    match request:
+        case Precheck() | DryRun():
+            return results.Acceptance
+        case Train() | Evaluate() if spec.training.secure_aggregation:
+            return results.MaskingKey
+        case Train():
+            return results.EncryptedUpdate if spec.training.workflow == "swarm" else results.Update
+        case Evaluate():
+            return results.Vote
+        case Statistics():
+            return results.Counts
+        case Aggregate():
+            return results.Average
+        case Mask():
+            return results.MaskedValues
+        case Unmask():
+            return results.MaskSeed
+    assert_never(request)
+
+
+def _fail(scope: Scope, error: Exception) -> Released:
+    return _attach_status(scope, encode_failure(log_failure(scope, error)), with_summary=True)
+
+
+def _attach_status(scope: Scope, meta: Meta, *, with_summary: bool) -> Released:
+    site = scope.settings
+    heartbeat = SiteHeartbeat(name=site.site, certificate_expires_unix_s=site.certificate_expires_unix_s)
+    if with_summary:
+        # ValueError: a value exceeds the summary's limits. The reply is already charged, so send it anyway.
+        with suppress(PolicyRefusalError, ValueError):
+            heartbeat = heartbeat.model_copy(
+                update={"summary": scope.export_summary(), "keeps_summary": False}
+            )
+    return Released(meta | encode_heartbeat(heartbeat))

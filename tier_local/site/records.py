@@ -1,0 +1,148 @@
+"""The only code that opens a hospital's data files for a request. Handlers reach it by `Permit.records`."""
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from contracts.digests import sha256_digest
+from tier_local.data.records import (
+    HELDOUT_FILE,
+    TRAINING_FILE,
+    Record,
+    count_lines,
+    names_patients,
+    read_records,
+)
+from tier_local.errors import PolicyRefusalError
+from tier_local.kinds.base import AnyKind, EncodedDataset
+from tier_local.rules import Rule
+from tier_local.site.policy import consent
+from tier_local.site.policy.schema import DataUse
+from tier_local.site.scope import Scope
+from tier_local.training.task_model import AnyExample
+
+Dataset = EncodedDataset[AnyExample]
+_MAX_LOGGED_REASONS = 3
+
+
+@dataclass(frozen=True, eq=False)
+class Selection:
+    """The records that a request may use. Training gets no held-out ones, and a vote only those.
+
+    Attributes:
+        training: The training records with their examples.
+        heldout: The held-out records with their examples.
+        is_pooled: For each held-out record of a plain vote, whether its loss is summed across strata.
+    """
+
+    training: Dataset = field(default_factory=lambda: EncodedDataset([], [], [], 0))
+    heldout: Dataset = field(default_factory=lambda: EncodedDataset([], [], [], 0))
+    is_pooled: Sequence[bool] = ()
+
+    @property
+    def records(self) -> list[Record]:
+        """The training records, followed by the held-out ones."""
+        return self.training.records + self.heldout.records
+
+
+@dataclass
+class RecordCache:
+    """The tokenized records of one task, which only permits read.
+
+    Attributes:
+        encoded: For each file, the records that were last tokenized and the result.
+        rounds: For each data folder, the version and the selection of its round with gradient averaging.
+    """
+
+    encoded: dict[Path, tuple[Sequence[Record], Dataset]] = field(default_factory=dict)
+    rounds: dict[Path, tuple[str, Selection]] = field(default_factory=dict)
+
+
+class RecordStore:
+    """The data set of a request's task, and its consent ledger."""
+
+    def __init__(self, scope: Scope) -> None:
+        self._scope, self._site = scope, scope.site
+
+    def count_lines(self) -> int:
+        """Count the lines of the job's file. None is parsed, so a task cannot influence the number."""
+        lines = count_lines(self._get_file(self._scope.use))
+        self._scope.has_opened_records = True
+        return lines
+
+    def names_patients(self) -> bool:
+        """Return whether the job's file was registered with a patient column."""
+        return names_patients(self._get_file(self._scope.use))
+
+    def hash_permissions(self) -> str:
+        """Return a digest of the hospital's current policy and of the withdrawals of consent."""
+        policy = self._scope.require_policy()
+        with consent.open_ledger(self._site.state_folder) as ledger:
+            return sha256_digest(b"".join([policy.digest.encode(), *sorted(ledger.withdrawn_hashes())]))
+
+    def read_version(self) -> str:
+        """Return a text that changes with the job's file, the policy and the withdrawals of consent."""
+        version = self.hash_permissions()
+        # Reading the records reports a missing file.
+        with suppress(OSError):
+            status = self._get_file(self._scope.use).stat()
+            version += f" {status.st_size} {status.st_mtime_ns}"
+        return version
+
+    def read(
+        self,
+        kind: AnyKind,
+        cache: RecordCache,
+        check: Callable[[], None],
+        use: DataUse,
+        *,
+        strict: bool = False,
+    ) -> Dataset:
+        """Read and tokenize the records that consent and the policy permit.
+
+        Args:
+            kind: Tokenizes them.
+            cache: Saves tokenizing the same records again.
+            check: Called now and then. May raise to stop the work.
+            use: `evaluate` reads the held-out records, `train` the training records.
+            strict: Raise for a record that does not fit the task, instead of skipping it. Never for a
+                server: a task that omits one label could probe whether any patient has that label.
+        """
+        spec, file, reasons = self._scope.spec, self._get_file(use), list[str]()
+        on_unusable = None if strict else reasons.append
+        # Read even if cached, so that an edit or a withdrawal takes effect in the next inner round.
+        records: Sequence[Record] = read_records(file, spec.data, on_unusable)
+        self._scope.has_opened_records = True
+        with consent.open_ledger(self._site.state_folder) as ledger:
+            records = ledger.without_withdrawn(records)
+        if not strict and spec.privacy is not None and spec.privacy.unit == "patient":
+            reasons += ["the record names no patient" for record in records if record.patient is None]
+            records = [record for record in records if record.patient is not None]
+        if strict and not records:
+            # The encoder would misreport an empty list as records that are too long.
+            raise PolicyRefusalError(Rule.MIN_RECORDS, "there are 0 usable records: all were withdrawn")
+        if file not in cache.encoded or cache.encoded[file][0] != records:
+            cache.encoded[file] = records, kind.encode(records, check, on_unusable)
+        _, encoded = cache.encoded[file]
+        if reasons:
+            first = "; ".join(reasons[:_MAX_LOGGED_REASONS])
+            self._site.log_locally(f"skipped {len(reasons)} records that do not fit the task, first: {first}")
+        if use != "train":
+            return encoded
+        limit = self._scope.require_policy().max_completion_tokens
+        return encoded.filter([limit is None or tokens <= limit for tokens in encoded.completion_lengths])
+
+    def log_use(self, records: Sequence[Record]) -> None:
+        """Store which records the round used, so that a later withdrawal of consent can be traced to it.
+
+        Raises:
+            PolicyRefusalError: One of them was withdrawn meanwhile, or the ledger is unusable.
+        """
+        spec, job = self._scope.spec, self._scope.request.job
+        round_info = consent.RoundInfo(spec.name, spec.digest, job.round_number, job.parent_digest, job.kind)
+        with consent.open_ledger(self._site.state_folder) as ledger:
+            ledger.log_use(round_info, records, int(self._scope.clock()))
+
+    def _get_file(self, use: DataUse) -> Path:
+        return self._site.data_folder / (HELDOUT_FILE if use == "evaluate" else TRAINING_FILE)

@@ -1,0 +1,185 @@
+"""Everything that a site can send, each with its entry for the egress log and its reply.
+
+Handlers return these, and only `Permit.release` turns one into a message.
+"""
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import assert_never
+from uuid import uuid4
+
+from contracts.adapter.manifest import Buffer, Tensors
+from contracts.api.statistics import DatasetStatistics
+from contracts.digests import digest_chunks
+from contracts.task import TaskSpec
+from tier_local.devices import DeviceType
+from tier_local.messages import FileReference, LossSums, Reply
+from tier_local.privacy.masking import SignedKey
+from tier_local.site.policy.egress import Payload, PayloadKind
+from tier_local.training.scoring import StratumSums
+
+_DEVICE_TYPES: Mapping[float | None, DeviceType] = {0: "cpu", 1: "cuda"}
+"""The device by the value of the metric `on_gpu`, which a private task withholds."""
+
+
+@dataclass(frozen=True)
+class Acceptance:
+    """The statement that the site would do a job."""
+
+
+@dataclass(frozen=True)
+class _Computed:
+    result_id: str = field(default_factory=lambda: uuid4().hex, compare=False, kw_only=True)
+    """Identifies the computation, so that it is charged once. It is kept in a checkpoint, and never sent."""
+
+
+@dataclass(frozen=True)
+class Update(_Computed):
+    """A trained adapter, or with gradient averaging a gradient, and its training metrics."""
+
+    adapter: Tensors
+    metrics: Mapping[str, float] = field(default_factory=dict)
+
+    @property
+    def records(self) -> int:
+        """The rounded record count from which the site's weight follows; 0 if it is withheld."""
+        return int(self.metrics.get("records", 0))
+
+
+@dataclass(frozen=True)
+class Vote(_Computed):
+    """Sums of held-out losses, by adapter name."""
+
+    sums: Mapping[str, StratumSums]
+
+
+@dataclass(frozen=True)
+class Counts(_Computed):
+    """The statistics of a data set."""
+
+    statistics: DatasetStatistics
+
+
+@dataclass(frozen=True)
+class EncryptedUpdate:
+    """An update, and its ciphertext for a swarm's aggregator."""
+
+    update: Update
+    chunks: Iterable[Buffer]
+
+
+@dataclass(frozen=True)
+class Average:
+    """The average of a swarm's updates."""
+
+    adapter: Tensors
+
+
+@dataclass(frozen=True)
+class MaskingKey:
+    """The key that a site sends in place of a result, which it holds back for secure aggregation."""
+
+    held: Update | Vote
+    key: SignedKey
+    start_digest: str
+    """Digest of the adapter that the site received. All sums from one adapter must have the same sites."""
+    earlier_cohort: tuple[str, ...] = ()
+    """Those sites, if the egress log shows such a sum. The permit fills this in."""
+
+
+@dataclass(frozen=True)
+class MaskedValues:
+    """A site's masked term of one sum, and its signature on the cohort."""
+
+    chunks: Iterable[Buffer]
+    signature: str
+
+
+@dataclass(frozen=True)
+class MaskSeed:
+    """The seed of a site's self mask, with which the server can unmask the sum over `cohort`."""
+
+    seed: str
+    cohort: tuple[str, ...]
+
+
+Result = (
+    Acceptance | Update | Vote | Counts | EncryptedUpdate | Average | MaskingKey | MaskedValues | MaskSeed
+)
+
+
+def list_payloads(
+    spec: TaskSpec, result: Acceptance | Update | Vote | Counts | Average | MaskingKey
+) -> list[Payload]:
+    """Return the size and digest of each part of a result, for the egress log."""
+    match result:
+        case Acceptance() | MaskingKey():
+            return [Payload.from_json("dry_run", {})]
+        case Update():
+            kind: PayloadKind = "gradient" if spec.training.gradient_averaging else "adapter"
+            adapter = _describe_adapter(kind, spec, result.adapter)
+            metrics = {name: repr(value) for name, value in result.metrics.items()}
+            return [adapter, Payload.from_json("metrics", metrics)] if metrics else [adapter]
+        case Vote():
+            sums = {name: _format_sums(each) for name, each in result.sums.items()}
+            return [Payload.from_json("loss_sums", sums)]
+        case Counts():
+            return [Payload.from_json("statistics", result.statistics.model_dump())]
+        case Average():
+            return [_describe_adapter("average", spec, result.adapter)]
+    assert_never(result)
+
+
+def build_reply(
+    spec: TaskSpec, result: Result, publish: Callable[[Iterable[Buffer]], FileReference]
+) -> Reply:
+    """Return the message for a result. If the result has a file, `publish` offers it for download."""
+    match result:
+        case Acceptance():
+            return Reply()
+        case Update():
+            return _build_update_reply(result, publish(spec.manifest.iter_chunks(result.adapter)))
+        case EncryptedUpdate():
+            return _build_update_reply(result.update, publish(result.chunks))
+        case Vote():
+            return Reply(sums={name: LossSums.from_stratum_sums(each) for name, each in result.sums.items()})
+        case Counts():
+            return Reply(statistics=result.statistics)
+        case Average():
+            return Reply(adapter=publish(spec.manifest.iter_chunks(result.adapter)))
+        case MaskingKey():
+            return Reply(
+                records=result.key.records, masking_key=result.key, earlier_cohort=result.earlier_cohort
+            )
+        case MaskedValues():
+            return Reply(adapter=publish(result.chunks), cohort_signature=result.signature)
+        case MaskSeed():
+            return Reply(self_mask_seed=result.seed)
+    assert_never(result)
+
+
+def _build_update_reply(update: Update, file: FileReference) -> Reply:
+    metrics = update.metrics
+    return Reply(
+        adapter=file,
+        records=update.records,
+        records_too_long=int(metrics.get("records_too_long", 0)),
+        trained_tokens=int(metrics.get("trained_tokens", 0)),
+        device=_DEVICE_TYPES.get(metrics.get("on_gpu")),
+        first_loss_nats=metrics.get("first"),
+        last_loss_nats=metrics.get("last"),
+    )
+
+
+def _describe_adapter(kind: PayloadKind, spec: TaskSpec, adapter: Tensors) -> Payload:
+    digest = digest_chunks(spec.manifest.iter_chunks(adapter))
+    return Payload(kind=kind, size_bytes=spec.manifest.file_bytes, digest=digest)
+
+
+def _format_sums(sums: StratumSums) -> dict[str, list[str]]:
+    # Canonical JSON cannot represent NaN or integers above 2^53, so use strings.
+    return {
+        "loss_sums": [repr(float(value)) for value in sums.loss_sums],
+        "record_counts": [str(int(value)) for value in sums.record_counts],
+        "pooled": [repr(sums.pooled_loss_sum), str(sums.pooled_records)],
+    }

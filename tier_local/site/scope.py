@@ -1,0 +1,157 @@
+"""One request at one site: the policy that applies to it, and its rows in the egress log.
+
+The policy, the kill switch, the log and the clock are read again at every use.
+"""
+
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from functools import cached_property
+
+from contracts.api.status import EgressSummary
+from contracts.digests import ZERO_DIGEST
+from contracts.errors import ProtocolError
+from contracts.task import TaskSpec
+from tier_local.errors import PolicyRefusalError
+from tier_local.messages import Request, Train
+from tier_local.rules import Rule
+from tier_local.site.policy.egress import EgressEvent, EgressLog, Payload, lock_egress_log
+from tier_local.site.policy.egress_summary import summarize_egress
+from tier_local.site.policy.schema import (
+    DataUse,
+    Policy,
+    WorkRequest,
+    find_refusals,
+    read_policy,
+    require_kill_switch_off,
+)
+from tier_local.site.settings import SiteFile
+from tier_local.site.swarm import select_aggregator
+
+CLOCK_TOLERANCE_S = 300
+"""How far the clock may move backwards, to allow for NTP corrections."""
+
+
+@dataclass
+class Scope:
+    """A request at a site, whether or not the policy permits it.
+
+    Attributes:
+        settings: The site's local settings.
+        request: The server's request, which is not trusted.
+        clock: Returns the Unix time.
+        ignored_rules: Rules that do not apply, because the hospital's own staff made the request.
+        has_opened_records: Whether any reply, even a failure, now depends on the records.
+    """
+
+    settings: SiteFile
+    request: Request
+    clock: Callable[[], float] = time.time
+    ignored_rules: Collection[Rule] = ()
+    has_opened_records: bool = False
+
+    @cached_property
+    def spec(self) -> TaskSpec:
+        """The request's task. Raises `ProtocolError` if it is malformed."""
+        return TaskSpec.parse(self.request.job.spec.encode())
+
+    @cached_property
+    def site(self) -> SiteFile:
+        """The site's settings, with the data set to which the policy mapped the task at admission."""
+        return self.settings.select_dataset(self.spec.digest)
+
+    @property
+    def use(self) -> DataUse:
+        """The purpose for which the job wants the records."""
+        return self.request.job.kind
+
+    @property
+    def start_digest(self) -> str:
+        """Digest of the adapter that the work starts from, as written to the egress log."""
+        return self.request.inner_round.start_digest or self.request.job.parent_digest
+
+    def require_policy(self) -> Policy:
+        """Return the current policy, or raise `PolicyRefusalError` if a stateless rule forbids the job."""
+        site, job = self.site, self.request.job
+        policy = read_policy(site.policy_file)
+        self._require_in_force(policy)
+        approved = job.approved_policy_digests.get(site.site)
+        if approved is not None and approved != policy.digest:
+            raise PolicyRefusalError(
+                Rule.POLICY_CHANGED,
+                f"the policy's digest is {policy.digest}, but the network approved {approved}",
+            )
+        work = WorkRequest.from_spec(self.spec, self.use, site.data_folder, job.destination)
+        for refusal in find_refusals(policy, work, self.clock()):
+            if refusal.rule not in self.ignored_rules:
+                raise PolicyRefusalError(refusal.rule, refusal.detail)
+        if policy.task_datasets.get(work.task_digest) != site.dataset:
+            raise PolicyRefusalError(Rule.DATASETS, "the task was mapped to another data set during the job")
+        return policy
+
+    @contextmanager
+    def lock_log(self) -> Iterator[tuple[EgressLog, int]]:
+        """Yield the locked egress log, and the time for its next row. Refuses if the clock was set back."""
+        with lock_egress_log(self.settings.state_folder) as log:
+            now_unix_s, newest_unix_s = int(self.clock()), log.newest_unix_s
+            if now_unix_s < newest_unix_s - CLOCK_TOLERANCE_S:
+                raise PolicyRefusalError(
+                    Rule.CLOCK,
+                    f"the clock ({now_unix_s}) is behind the egress log's newest row ({newest_unix_s})",
+                )
+            yield log, max(now_unix_s, newest_unix_s)
+
+    def build_event(self, policy: Policy | None, now_unix_s: int, payloads: Sequence[Payload]) -> EgressEvent:
+        """Describe a reply for the egress log. `policy` is None if it cannot be read."""
+        return EgressEvent(
+            time_unix_s=now_unix_s,
+            task_digest=self._task_digest,
+            parent_digest=self.start_digest,
+            policy_digest=ZERO_DIGEST if policy is None else policy.digest,
+            recipient=", ".join(self._list_recipients()),
+            payloads=tuple(payloads),
+            depends_on_records=self.has_opened_records and payloads[0].kind != "summary",
+        )
+
+    def export_summary(self) -> EgressSummary | None:
+        """Log and return per-task totals of the egress log, or None if the policy does not share them.
+
+        Raises:
+            PolicyRefusalError: The kill switch is on, the task is not approved, the clock was set back, or
+                the policy or log is unusable.
+        """
+        policy = read_policy(self.settings.policy_file)
+        if not policy.share_egress_summary:
+            return None
+        self._require_in_force(policy)
+        if not policy.approves(self._task_digest):
+            raise PolicyRefusalError(Rule.TASKS, "a summary is sent only with a reply about an approved task")
+        with self.lock_log() as (log, now_unix_s):
+            summary = summarize_egress(log.rows, policy)
+            payload = Payload.from_json("summary", summary.model_dump(mode="json"))
+            log.append(self.build_event(policy, now_unix_s, [payload]))
+        return summary
+
+    @property
+    def _task_digest(self) -> str:
+        with suppress(ProtocolError, UnicodeError):
+            return self.spec.digest
+        return ZERO_DIGEST
+
+    def _require_in_force(self, policy: Policy) -> None:
+        require_kill_switch_off(self.settings.policy_file, policy)
+        if policy.site != self.settings.site:
+            raise PolicyRefusalError(
+                Rule.SITE, f"the policy is for {policy.site}, but this site is {self.settings.site}"
+            )
+
+    def _list_recipients(self) -> Iterator[str]:
+        yield self.settings.recipient
+        if isinstance(self.request, Train) and self._task_digest != ZERO_DIGEST:
+            if self.spec.training.workflow == "cyclic":
+                yield "then the next hospital"
+            elif self.spec.training.workflow == "swarm" and self.request.job.members:
+                yield f"update encrypted for {select_aggregator(self.spec, self.request)}"
+        if self.request.job.destination != "consortium":
+            yield f"for {self.request.job.destination}"

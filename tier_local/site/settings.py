@@ -1,0 +1,132 @@
+"""A site's local settings, and its local log. This module imports neither torch nor NVFlare."""
+
+import os
+import time
+from pathlib import Path
+from typing import Self
+
+from pydantic import BaseModel, ConfigDict, ValidationError
+
+from contracts.sanitize import describe_validation_error
+from tier_local.devices import AttnImplementation, DeviceSetting
+from tier_local.errors import InvalidInputError, PolicyRefusalError
+from tier_local.network import SiteName
+from tier_local.site.policy.schema import read_policy
+from tier_local.workers.agent import WorkerPlan
+from tier_local.workers.settings import WorkerSettings
+
+SITE_LOG_FILE = "site.log"
+SITE_FILES_VARIABLE = "COLLEGIUM_SITE_FILES"
+"""Environment variable that tells a site's processes which folder holds their `SiteFile`."""
+
+
+class SiteFile(BaseModel):
+    """A site's local settings. Neither jobs nor other sites can change them."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    site: SiteName
+    data_folder: Path
+    dataset: str | None = None
+    """Set during a job if `data_folder` is that of a named data set."""
+    model_cache: Path
+    threads: int
+    device: DeviceSetting = "auto"
+    attn_implementation: AttnImplementation | None = None
+    workers: WorkerSettings | None = None
+    """None works in the site's own process."""
+    idle_timeout_seconds: float | None = None
+    """Idle time after which the model is freed. None keeps it until the cache is closed."""
+    progress_file: Path
+    recipient: str = "the network's server"
+    """Who receives the replies, as written to the egress log."""
+    is_simulated: bool = False
+    """Whether the whole network runs on this machine. The site's key then follows from its name, and its
+    local log shows the output of a plugin that fails.
+    """
+    policy_file: Path
+    state_folder: Path
+    """Holds the egress log, the consent ledger, the checkpoints and the local log."""
+    certificate_expires_unix_s: int | None = None
+    """Expiry of the site's TLS certificate, if it has one. The server sees it on every connection anyway."""
+    key_file: Path | None = None
+    """The certificate's private key, which signs the site's messages in secure aggregation."""
+
+    @property
+    def work_folder(self) -> Path:
+        """The folder for the unnamed temporary files of adapters."""
+        return self.progress_file.parent
+
+    @property
+    def worker_plan(self) -> WorkerPlan | None:
+        """The settings from which the site's worker processes are started, or None if it has no workers."""
+        if self.workers is None:
+            return None
+        return WorkerPlan(
+            settings=self.workers, device=self.device, threads=self.threads, model_cache=self.model_cache
+        )
+
+    @property
+    def local_device(self) -> DeviceSetting:
+        """The device that the site uses on its own machine: `cpu` if its workers run elsewhere."""
+        return "cpu" if self.workers is not None and self.workers.is_remote else self.device
+
+    @classmethod
+    def load(cls, folder: Path, site: str) -> Self:
+        """Read a site's local settings from `<site>.json` in `folder`.
+
+        Raises:
+            InvalidInputError: The file is missing or invalid.
+        """
+        path = folder / f"{site}.json"
+        try:
+            return cls.read(path)
+        except OSError as error:
+            raise InvalidInputError(f"cannot read the site file {path}: {error.strerror}") from error
+        except ValidationError as error:
+            raise InvalidInputError(
+                f"site file {path}: {describe_validation_error(error, 'the file')}"
+            ) from error
+
+    @classmethod
+    def read(cls, path: Path) -> Self:
+        """Read and validate the JSON file at `path`."""
+        return cls.model_validate_json(path.read_bytes())
+
+    def write(self, path: Path) -> None:
+        """Write this object to `path` as JSON."""
+        path.write_text(self.model_dump_json(indent=2))
+
+    def select_dataset(self, task_digest: str) -> Self:
+        """Return these settings with the folder of the data set to which the policy maps a task."""
+        try:
+            name = read_policy(self.policy_file).task_datasets.get(task_digest)
+        except PolicyRefusalError:
+            # Admission meets the same error, and reports it.
+            return self
+        return self.model_copy(update={"data_folder": self.data_folder / (name or ""), "dataset": name})
+
+    def log_locally(self, message: str) -> None:
+        """Append a line to `site.log`, which never leaves the hospital."""
+        flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW
+        try:
+            self.state_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            descriptor = os.open(self.state_folder / SITE_LOG_FILE, flags, 0o600)
+        except OSError:
+            # This must not mask the error that is being logged.
+            return
+        stamp = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+        with os.fdopen(descriptor, "a") as file:
+            file.write(f"{stamp} {message}".replace("\n", " ").rstrip() + "\n")
+
+
+def load_site_file(site: str) -> SiteFile:
+    """Read a site's local settings from `$COLLEGIUM_SITE_FILES/<site>.json`.
+
+    Raises:
+        InvalidInputError: The variable is not set, or the file is missing or invalid.
+    """
+    folder = os.environ.get(SITE_FILES_VARIABLE)
+    if folder is None:
+        raise InvalidInputError(f"the site was started without {SITE_FILES_VARIABLE}")
+    return SiteFile.load(Path(folder), site)
