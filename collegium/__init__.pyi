@@ -7,6 +7,7 @@ from collegium.client.api import Client as Client
 from collegium.client.errors import HubError as HubError
 from collegium.client.errors import HubRejectedError as HubRejectedError
 from collegium.client.errors import HubUnavailableError as HubUnavailableError
+from collegium.task_folder import BuiltTask as BuiltTask
 from collegium.verify.checks import verify_task as verify_task
 from collegium.verify.errors import VerificationError as VerificationError
 from collegium.verify.verdict import Verdict as Verdict
@@ -15,5 +16,7 @@ from contracts.task import TaskSpec as TaskSpec
 from tier_local.errors import InvalidInputError as InvalidInputError
 from tier_local.evaluation.results import Evaluation as Evaluation
 from tier_local.run import Run as Run
+from tier_local.tasks.drafting import draft as draft
+from tier_local.tasks.task import Task as Task
 
 __version__: str

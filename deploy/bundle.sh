@@ -25,7 +25,7 @@ if [[ -n $model ]]; then
   echo "Fetching and testing $model ..."
   "$work/venv/bin/pip" install --quiet --no-index --no-deps --no-compile "$bundle"/wheels/*.whl
   if [[ -d $model ]]; then source=(folder:model --path "$model"); else source=("$model"); fi
-  "$work/venv/bin/collegium" local model add "${source[@]}" --model-cache "$work/cache"
+  "$work/venv/bin/collegium" hospital model add "${source[@]}" --model-cache "$work/cache"
   mkdir "$bundle/models"
   mv "$work"/cache/*/ "$bundle/models/$(basename "${model#*:}")"
 fi

@@ -9,6 +9,8 @@ from collegium.system.text_file import MAX_BYTES, read_text
 from contracts.buffers import map_file
 from tier_local.errors import InvalidInputError
 
+DEFAULT_CACHE = Path("models")
+"""The default folder of base models and plugins."""
 _CHUNK_BYTES = 1 << 20
 
 

@@ -38,6 +38,7 @@ from tier_local.models.model_cache import find as find_base_model
 from tier_local.plugins.store import find_kind_plugin
 from tier_local.report import ADAPTER_FILE, SPEC_FILE
 from tier_local.runners.commands import load_adapter_tensors, read_spec
+from tier_local.tasks.check import load_records
 from tier_local.training.task_model import TaskModel
 
 if TYPE_CHECKING:
@@ -230,9 +231,7 @@ class Run:
         rejected: list[str] = []
         if medical_set is None:
             kind = self._kind
-            records = _load_records(
-                kind, data, {**self._contents.columns, **(columns or {})}, rejected.append
-            )
+            records = load_records(kind, data, {**self._contents.columns, **(columns or {})}, rejected.append)
         elif columns or not isinstance(data, str | Path):
             raise InvalidInputError("a medical set is one file in its published format, and takes no columns")
         else:
@@ -362,13 +361,3 @@ class Chat:
         (completion,) = self._kind.generate(self._model, self._adapter, [messages], on_text=on_text)
         self._messages = [*messages, Message(role="assistant", content=completion)]
         return completion
-
-
-def _load_records(kind: Any, data: Path, columns: Mapping[str, str], on_rejected: Any) -> Any:
-    from tier_local.kinds.language.layouts import load_records
-    from tier_local.tasks.fields import load_field_records
-
-    named = [f"{role}={name}" for role, name in columns.items()]
-    if kind.data.tags.generates_text:
-        return load_records(Path(data), named, kind.data)
-    return load_field_records(kind, Path(data), named, on_rejected)

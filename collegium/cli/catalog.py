@@ -30,7 +30,6 @@ CATALOG = {
     "submit": CommandInfo(_ENGINEERS, "Build a task and send it to the hub.", "hospital"),
     "plugin": CommandInfo(_ENGINEERS, "Create, build, inspect and publish a task's own code.", "hospital"),
     "demo": CommandInfo(_ENGINEERS, "Run a whole consortium on this machine.", "demo"),
-    "local": CommandInfo(_ENGINEERS, "Check data and train on this machine.", "hospital"),
     "hospital": CommandInfo(
         _OPERATORS, "Run a hospital's site; manage its policy and privacy budget.", "hospital"
     ),

@@ -28,12 +28,13 @@ _PhaseSeconds = Annotated[int, Field(ge=1, le=7 * DAY_S)]
 
 
 DEFAULT_ROUNDS = 5
+DEFAULT_TOLERANCE_MICRONATS, MAX_TOLERANCE_MICRONATS = 50_000, 2_000_000
 DEFAULT_TERMS: dict[str, object] = {
     "rounds": DEFAULT_ROUNDS,
     "proposers": MAX_PROPOSERS,
     "voters": 7,
     "min_seats": 3,
-    "tolerance_micronats": 50_000,
+    "tolerance_micronats": DEFAULT_TOLERANCE_MICRONATS,
     "training_s": 14_400,
     "committing_s": 7_200,
     "revealing_s": 1_800,
@@ -43,7 +44,7 @@ DEFAULT_TERMS: dict[str, object] = {
     "not_before_unix_s": 0,
     "gate": ZERO_ADDRESS,
 }
-"""The defaults of ``collegium task create`` and of drafts.
+"""The defaults of every task, whether it is submitted, drafted at the hub or simulated.
 
 Every network trains, up to the protocol's limit. Each voter evaluates every proposal, so a fixed number of
 voters keeps the cost of scoring proportional to that of training.
@@ -81,7 +82,7 @@ class Terms(BaseModel):
     proposers: Annotated[int, Field(ge=2, le=MAX_PROPOSERS)]
     voters: Annotated[int, Field(ge=3, le=MAX_VOTERS)]
     min_seats: Annotated[int, Field(ge=2, le=MAX_SEATS)]
-    tolerance_micronats: Annotated[int, Field(ge=0, le=2_000_000)]
+    tolerance_micronats: Annotated[int, Field(ge=0, le=MAX_TOLERANCE_MICRONATS)]
     training_s: _PhaseSeconds
     committing_s: _PhaseSeconds
     revealing_s: _PhaseSeconds

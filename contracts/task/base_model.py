@@ -59,24 +59,24 @@ Source = Annotated[HubSource | PackageSource | FolderSource, Field(discriminator
 
 
 def parse_source(text: str) -> HubSource | PackageSource | FolderSource:
-    """Parse ``hub:NAME@COMMIT``, ``package:NAME`` or ``folder:NAME``.
+    """Parse ``[hub:]NAME@COMMIT``, ``package:NAME`` or ``folder:NAME``.
 
     Raises:
         ValueError: ``text`` has none of these forms.
     """
-    kind, _, name = text.partition(":")
+    kind, _, name = text.rpartition(":")
     try:
         if kind == "package":
             return PackageSource(kind="package", name=name)
         if kind == "folder":
             return FolderSource(kind="folder", name=name)
-        if kind == "hub":
+        if kind in ("hub", ""):
             name, _, revision = name.partition("@")
             return HubSource(kind="hub", name=name, revision=revision)
     except ValidationError:
         pass
     raise ValueError(
-        f"{text[:200]!r} is not a valid base model: use hub:NAME, hub:NAME@COMMIT (40 hex digits), "
+        f"{text[:200]!r} is not a valid base model: use a Hugging Face NAME@COMMIT (40 hex digits), "
         "package:NAME or folder:NAME"
     )
 

@@ -18,7 +18,7 @@ from contracts.aggregation.spec import AggregationRule, NoOuterOptimiser, OuterO
 from contracts.digests import Digest, sha256_digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.protocol.early_stopping import EarlyStopping
-from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS
+from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS, InvalidTermsError, Terms
 from contracts.sanitize import sanitize_excerpt
 from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter, FullFineTuning, Lora, PrefixTuning
@@ -159,6 +159,18 @@ class TaskSpec(SpecModel):
         if self.max_rounds is not None:
             own["rounds"] = min(self.max_rounds, MAX_ROUNDS)
         return DEFAULT_TERMS | own | {"spec_digest": self.digest}
+
+    def build_terms(self, /, **overrides: object) -> Terms:
+        """Return the task's on-chain terms: `default_terms` with some values, but not the digests, replaced.
+
+        Raises:
+            InvalidTermsError: A term is unknown or invalid, or the privacy budget does not cover the rounds.
+        """
+        digests = {"spec_digest": self.digest, "initial_adapter_digest": self.initial_adapter_digest}
+        terms = Terms.parse(self.default_terms | overrides | digests)
+        if self.max_rounds is not None and terms.rounds > self.max_rounds:
+            raise InvalidTermsError(f"the task's privacy budget covers only {self.max_rounds} rounds")
+        return terms
 
     @property
     def parent_manifest(self) -> Manifest:

@@ -13,8 +13,6 @@ Steps = Annotated[int, Field(ge=1, le=100_000)]
 TrainerName = Annotated[str, StringConstraints(pattern=r"^[a-z0-9][a-z0-9_.\-]{0,63}$")]
 TrainerArgument = Annotated[str, StringConstraints(pattern=r"^[^\x00-\x1f\x7f]*$", max_length=200)]
 BUILTIN_TRAINER = "builtin"
-MAX_FREE_TEXT_RATE = 2e-4
-"""The highest default for LoRA on free text. Ten times this made a model repeat secrets from its records."""
 MIN_MASKING_SITES = 3
 """With two sites, each could subtract its own update from the sum."""
 PLACEHOLDER = re.compile(r"\{([a-z_]+)\}")

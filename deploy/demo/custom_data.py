@@ -6,44 +6,33 @@ Shapes: R is the number of records in one output file.
 """
 
 import argparse
-import json
 import math
 import random
 import sys
-import tomllib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
 
 import numpy as np
-from pydantic import TypeAdapter
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import atomic_write
 from collegium.system.garbage_collection import reduce_full_collections
-from contracts.task.data import ChatData, LanguageData
 from deploy.consortium.layout import write_json
 from deploy.demo.partitioning import MAX_BATCH_SIZE, MIN_RECORDS, Workload, partition
-from tier_local.data.columns import parse_column_options
+from tier_local.data.layout import parse_assignments
 from tier_local.data.near_duplicates import group_near_duplicates
 from tier_local.data.row_files import Row, RowFile
 from tier_local.errors import InnerRoundError, InvalidInputError
 from tier_local.files import make_output_folder
-from tier_local.kinds.language.encoding import Encoder
-from tier_local.kinds.language.layouts import Layout
-from tier_local.models import model_cache as models
 from tier_local.models.model_size import count_parameters, select_preset
 from tier_local.models.tokenizer import load_tokenizer
-from tier_local.tasks import drafts
-from tier_local.tasks.check import CheckResult, DataChecker, record_text
-from tier_local.tasks.task_files import read_draft
+from tier_local.tasks import drafting
+from tier_local.tasks.check import CheckResult, record_text
+from tier_local.tasks.task import Task
 
-if TYPE_CHECKING:
-    from transformers import PreTrainedTokenizerFast
-
-DEMO_MODEL = str(read_draft(Path(__file__).with_name("icd10_task.json")).base_model.source)
-_DATA: TypeAdapter[LanguageData] = TypeAdapter(LanguageData)
+DEMO_MODEL = str(Task.load(Path(__file__).with_name("icd10_task.json")).spec.base_model.source)
 
 _MAX_ROWS = 4000
 """More rows than eight hospitals can train on in three rounds."""
@@ -103,17 +92,10 @@ def prepare(
     Raises:
         InvalidInputError: The file or the model cannot be used.
     """
-    file = SampledRows.sample(path)
-    layouts: Mapping[RowFile, Layout] = {file: Layout.detect(file, parse_column_options(columns))}
-    source = models.resolve_source(model, model_cache)
-    folder = models.model_path(models.add(source, model_cache), model_cache)
-    tokenizer = load_tokenizer(folder)
-    document = tomllib.loads(drafts.build_draft(source, folder, tokenizer, layouts))
-    document["data"]["min_stratum_records"] = 1
+    file, named = SampledRows.sample(path), parse_assignments(columns, "--column")
+    task = drafting.draft([file], model, model_cache=model_cache, columns=named).expand()
     # The demo waits for every round, and for the payouts after the last one.
-    del document["early_stopping"]
-    data_spec, checked = _check_records(document["data"], tokenizer, layouts)
-    document["data"]["max_tokens"] = data_spec.max_tokens
+    task, checked = _check_records(task.update(data={"min_stratum_records": 1}, early_stopping=None), file)
     # Keep one record of each group of near-duplicates, so that training data cannot leak into the test set.
     groups = (
         group_near_duplicates([record_text(line) for line in checked.lines]) if checked.lines else np.zeros(0)
@@ -125,15 +107,17 @@ def prepare(
     if len(unique) < MIN_RECORDS:
         raise InvalidInputError(
             f"{path} has {len(unique)} usable records without duplicates and repeated patients, but the "
-            f"demo needs {MIN_RECORDS}; run `collegium local data check` to see why records were dropped"
+            f"demo needs {MIN_RECORDS}; run `collegium check` to see why records were dropped"
         )
-    label_token_ids = Encoder(tokenizer, data_spec).label_token_ids
+    folder, labels = task.load_kind().model_folder, checked.data.labels or ()
+    assert folder is not None
+    tokenizer = load_tokenizer(folder)
     workload = Workload.for_laptop(
         count_parameters(folder),
-        record_tokens=float(np.minimum(checked.lengths, data_spec.max_tokens).mean()),
-        passes_per_record=len(label_token_ids) if max(map(len, label_token_ids), default=1) > 1 else 1,
+        record_tokens=float(np.minimum(checked.lengths, task.settings["data"]["max_tokens"]).mean()),
+        passes_per_record=len(labels) if any(len(tokenizer.tokenize(each)) > 1 for each in labels) else 1,
     )
-    write_json(draft, _apply_workload(document, workload, folder))
+    write_json(draft, _apply_workload(task, workload, folder).settings)
     files = partition(np.array(checked.strata)[unique], workload, seed)
     for name, indices_R in files.items():
         make_output_folder((data / name).parent)
@@ -145,20 +129,19 @@ def prepare(
     )
 
 
-def _check_records(
-    data: Mapping[str, Any], tokenizer: "PreTrainedTokenizerFast", layouts: Mapping[RowFile, Layout]
-) -> tuple[LanguageData, CheckResult]:
-    """Validate and encode the records. Truncate chats if over 90% of the records stay usable."""
-    data_spec = _DATA.validate_json(json.dumps(data))
-    if isinstance(data_spec, ChatData) and data_spec.max_tokens > _CHAT_TOKENS:
-        truncated = data_spec.model_copy(update={"max_tokens": _CHAT_TOKENS})
-        checked = DataChecker(truncated, tokenizer).check(layouts, lambda _done: None)
-        if len(checked.lines) > 0.9 * len(checked.lengths):
-            return truncated, checked
-    return data_spec, DataChecker(data_spec, tokenizer).check(layouts, lambda _done: None)
+def _check_records(task: Task, file: RowFile) -> tuple[Task, CheckResult]:
+    """Validate and encode the records. Truncate free text if over 90% of the records stay usable."""
+    if task.spec.data.tags.learns_free_text and task.settings["data"]["max_tokens"] > _CHAT_TOKENS:
+        truncated = task.update(data={"max_tokens": _CHAT_TOKENS})
+        # It is raised if every prompt is too long.
+        with suppress(InvalidInputError):
+            checked = truncated.check([file])
+            if len(checked.lines) > 0.9 * len(checked.lengths):
+                return truncated, checked
+    return task, task.check([file])
 
 
-def _apply_workload(document: dict[str, Any], workload: Workload, model: Path) -> dict[str, Any]:
+def _apply_workload(task: Task, workload: Workload, model: Path) -> Task:
     """Return the draft with the workload's steps and batch size, and LoRA on the upper layers only."""
     # Imported here because it takes seconds, and invalid files should be rejected before that.
     from transformers import AutoConfig
@@ -166,20 +149,19 @@ def _apply_workload(document: dict[str, Any], workload: Workload, model: Path) -
     blocks = AutoConfig.from_pretrained(model).get_text_config().num_hidden_layers
     # Adapt only the upper third, so that voters can compute the lower layers once for all adapters.
     adapted = min(blocks, max(_MIN_BLOCKS, blocks // 3))
-    training = {name: value for name, value in document["training"].items() if name != "schedule"}
     # Scale the learning rate with the square root of the batch size, as is usual for Adam (arXiv:2205.10287).
     # A draft's lower rate for free text would learn nothing in so few steps.
     rate = select_preset(count_parameters(model)).learning_rate * math.sqrt(
         workload.batch_size / MAX_BATCH_SIZE
     )
-    return document | {
-        "name": "trial",
-        "adapter": document["adapter"] | {"layers_to_transform": list(range(blocks - adapted, blocks))},
-        "training": training
-        | {"steps": workload.steps, "batch_size": workload.batch_size, "learning_rate": rate}
+    return task.update(
+        name="trial",
+        rounds=None,
+        adapter={"layers_to_transform": list(range(blocks - adapted, blocks))},
+        training={"steps": workload.steps, "batch_size": workload.batch_size, "learning_rate": rate}
         # All hospitals are on this machine, so short updates expose nothing. Long ones would overfit.
-        | {"epochs": _MAX_EPOCHS, "inner_rounds": 1, "min_inner_steps": 1},
-    }
+        | {"epochs": _MAX_EPOCHS, "inner_rounds": 1, "min_inner_steps": 1, "schedule": None},
+    )
 
 
 def main() -> int:

@@ -71,6 +71,7 @@ from tier_local.data.records import HELDOUT_FILE, count_lines
 from tier_local.hospital.operations import Hospital
 from tier_local.models.model_cache import model_path
 from tier_local.provisioning.provision import shared_nvflare_process
+from tier_local.tasks.task import Task
 
 COMMAND_TIMEOUT_S = 120.0
 INIT_ADAPTER_TIMEOUT_S = 600.0
@@ -88,7 +89,7 @@ class CustomData:
 
     file: Path
     columns: tuple[str, ...]
-    """Column mappings, as for ``collegium local data check --column``."""
+    """Column mappings, as for ``collegium check --column``."""
     model: str
 
 
@@ -330,13 +331,14 @@ class DemoRun:
 
     def _prepare_task(self, draft: Path) -> None:
         """Create the initial adapter, the task's spec, and the hospitals' policies that approve it."""
-        has_frozen_a = self._profile.is_private and self._profile.name == "demo"
+        if self._profile.is_private and self._profile.name == "demo":
+            texts = {"public_texts": str(self._layout.data / icd10.PUBLIC_TEXTS_FILE)}
+            Task.load(draft).update(**texts).save(draft := self._layout.folder / "task.toml")
         self._model_commands.run(
             "init-adapter",
             [
-                *(sys.executable, "-P", "-m", "tier_local", "init-adapter", "--draft", draft),
+                *(BIN / "collegium", "submit", draft, "--dry-run"),
                 *("--model-cache", self._options.model_cache, "--out", self._layout.task),
-                *(("--public-texts", self._layout.data / icd10.PUBLIC_TEXTS_FILE) if has_frozen_a else ()),
             ],
             timeout_s=INIT_ADAPTER_TIMEOUT_S,
         )
@@ -374,7 +376,7 @@ class DemoRun:
         self._commands.run(
             "model",
             [
-                *(BIN / "collegium", "local", "model", "add", source, *options),
+                *(BIN / "collegium", "hospital", "model", "add", source, *options),
                 *("--model-cache", self._options.model_cache),
             ],
             timeout_s=MODEL_TIMEOUT_S,
@@ -441,7 +443,7 @@ class DemoRun:
         write_json(layout.task / "terms.json", chosen)
         with council_approval(layout, CreateTask(terms=terms)):
             created = self.hub.run_command(
-                *("task", "create", "--folder", str(layout.task)),
+                *("submit", str(layout.task)),
                 *("--terms", str(layout.task / "terms.json"), "--wait"),
             )
         task = int(created["task"])

@@ -37,10 +37,9 @@ from tier_local.models import model_cache
 from tier_local.plugins.authoring import build_wheel
 from tier_local.plugins.store import install_plugin
 from tier_local.report import ADAPTER_FILE
-from tier_local.runners.commands import init_adapter
 from tier_local.runners.in_process import InProcessNetwork
 from tier_local.site.cache import SiteCache
-from tier_local.tasks.task_files import parse_draft
+from tier_local.tasks.task import Task
 from tier_local.training.learner import Learner
 from tier_local.training.task_model import AnyExample
 
@@ -86,7 +85,7 @@ class Experiment:
             wheel = build_wheel(plugin_project, options.out)
             plugin = install_plugin(wheel.read_bytes(), options.model_cache, print_status)
             document["plugin"] = plugin.wheel.digest
-        draft = parse_draft(document, str(task_file))
+        draft = Task(document).spec
         self.options, self.layout = options, RunLayout(options.out / draft.name)
         _write_sites(self.layout.data, networks, sites, draft.data)
         found = find_hospitals(self.layout.data)
@@ -102,7 +101,7 @@ class Experiment:
             document["training"]["steps"] = min(draft.training.steps, _SMALL_STEPS)
         self.draft_file = self.layout.folder / "draft.json"
         write_json(self.draft_file, document)
-        spec = self.spec = init_adapter(self.draft_file, options.model_cache, self.layout.task)
+        spec = self.spec = Task.load(self.draft_file, options.model_cache).build(self.layout.task).spec
         self.terms = Terms.parse({**spec.default_terms, "rounds": rounds, **(terms or {})})
         self._initial = read_parent(
             spec, spec.initial_adapter_digest, mmap_copy(self.layout.task / ADAPTER_FILE)

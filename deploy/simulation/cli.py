@@ -20,17 +20,15 @@ from contracts.task.parent import read_parent
 from contracts.task.proposal import get_proposal_format
 from deploy.simulation.consortium import SimulatedRound, simulate_rounds
 from deploy.simulation.data import check_records, find_hospitals, partition_records
-from tier_local.cli.common import handle_errors
-from tier_local.cli.model import DEFAULT_CACHE, CacheOption
+from tier_local.cli.common import CacheOption, handle_errors
 from tier_local.data.records import TRAINING_FILE
 from tier_local.errors import InvalidInputError
-from tier_local.files import mmap_copy
+from tier_local.files import DEFAULT_CACHE, mmap_copy
 from tier_local.messages import JOB_KIND_LABELS, JobKind
 from tier_local.report import ADAPTER_FILE, REPORT_FILE
-from tier_local.runners.commands import init_adapter
 from tier_local.runners.in_process import InProcessNetwork
 from tier_local.site.cache import SiteCache
-from tier_local.tasks.task_files import read_draft
+from tier_local.tasks.task import Task
 
 _SIMULATED_TERMS = ("rounds", "proposers", "voters", "tolerance_micronats")
 
@@ -66,7 +64,6 @@ def simulate(
         ),
     ] = None,
     threads: Annotated[int | None, typer.Option(min=1, help="CPU threads. Default: all cores.")] = None,
-    public_texts: Annotated[Path | None, typer.Option(help="As for `collegium task init-adapter`.")] = None,
     as_json: JsonOption = False,
 ) -> None:
     """Run a task for several networks of hospitals in this process, without a chain or daemons.
@@ -76,7 +73,7 @@ def simulate(
     with handle_errors(as_json), tempfile.TemporaryDirectory(prefix="collegium-simulate-") as scratch:
         if out.exists():
             raise InvalidInputError(f"--out {out}: must be a new folder")
-        spec = read_draft(draft)
+        spec = Task.load(draft).spec
         terms = _parse_terms(term or [], spec)
         if (data / TRAINING_FILE).exists():
             sizes = {"networks": networks or 3, "hospitals": hospitals or 2}
@@ -95,7 +92,7 @@ def simulate(
         if spec.max_rounds is not None and terms.rounds > spec.max_rounds:
             raise InvalidInputError(f"the task's privacy budget covers only {spec.max_rounds} rounds")
         check_records(folders, spec.data)
-        spec = init_adapter(draft, model_cache, out / "task", public_texts)
+        spec = Task.load(draft, model_cache).build(out / "task").spec
         report, lines = _run(spec, terms, folders, model_cache, threads or len(os.sched_getaffinity(0)), out)
     print_result(report, "\n".join(lines), as_json)
 

@@ -24,7 +24,7 @@ def find_hospitals(folder: Path) -> dict[str, dict[str, Path]]:
             raise InvalidInputError(f"{hospital}: a hospital's name must match {SITE_NAME_PATTERN}")
         for file in (hospital / TRAINING_FILE, hospital / HELDOUT_FILE):
             if not file.is_file():
-                raise InvalidInputError(f"{file} is missing; `collegium local data check --out` writes it")
+                raise InvalidInputError(f"{file} is missing; `collegium check --out` writes it")
         networks.setdefault(hospital.parent.name, {})[hospital.name] = hospital
     if len(networks) < 2:
         raise InvalidInputError(

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -10,7 +9,6 @@ import typer
 from collegium.cli.output import CommandGroup, CommandResult, bad_input, list_result
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import read_json_object
-from orchestrator.cli.task_folder import build_task_folder, read_task_folder, upload_task
 
 if TYPE_CHECKING:
     from contracts.api.drafts import TaskTemplateResponse
@@ -68,44 +66,10 @@ def _list_evaluations(report: Any) -> Iterator[dict[str, Any]]:
         }
 
 
-@app.result_command("add-template")
-def add_template(
-    api: Hub,
-    model: Annotated[
-        str | None, typer.Argument(help="The base model: hub:NAME, package:NAME or folder:NAME.")
-    ] = None,
-    model_cache: Annotated[Path, typer.Option(help="Folder of cached base models.")] = Path("models"),
-    rank: Annotated[int, typer.Option(min=1, help="LoRA rank.")] = 16,
-    max_tokens: Annotated[
-        int | None, typer.Option(min=2, help="Maximum tokens per example. Default: 1024.")
-    ] = None,
-    folder: Annotated[
-        Path | None, typer.Option(help="Output folder of `task init-adapter`, instead of MODEL.")
-    ] = None,
-) -> CommandResult:
-    """Add a base model as a template for tasks drafted in the dashboard. Needs an admin token."""
-    if (model is None) == (folder is None):
-        raise bad_input("pass either MODEL or --folder", "bad_usage")
-    with TemporaryDirectory() as temporary:
-        folder = folder or Path(temporary)
-        if model is not None:
-            options = [
-                f"--model={model}",
-                f"--model-cache={model_cache}",
-                f"--rank={rank}",
-                f"--out={folder}",
-            ]
-            build_task_folder("template", *options, *([f"--max-tokens={max_tokens}"] if max_tokens else []))
-        spec = read_task_folder(folder)
-        upload_task(api, spec, folder)
-    template = api.put_task_template(spec.digest)
-    return CommandResult(template.model_dump(mode="json"), _format_template(template))
-
-
 @app.result_command("list-templates")
 def list_templates(api: Hub) -> CommandResult:
     """List the task templates."""
-    return list_result(api.task_templates(), _format_template, "no task templates found")
+    return list_result(api.task_templates(), format_template, "no task templates found")
 
 
 @app.result_command("remove-template")
@@ -118,7 +82,8 @@ def remove_template(
     return CommandResult({"task_template": digest}, f"removed task template {digest}")
 
 
-def _format_template(template: "TaskTemplateResponse") -> str:
+def format_template(template: "TaskTemplateResponse") -> str:
+    """Describe a task template in one line."""
     rank = f" of rank {template.rank}" if template.rank else ""
     data = (
         f"at most {template.max_tokens} tokens"

@@ -1,4 +1,4 @@
-"""`collegium task`: create, list, pause and cancel tasks, and download their evidence."""
+"""`collegium task`: list, pause and cancel tasks, and download their evidence."""
 
 from pathlib import Path
 from typing import Annotated
@@ -8,48 +8,12 @@ import typer
 from collegium.cli.output import CommandGroup, CommandResult, list_result, result_command
 from collegium.system.files import atomic_writer
 from orchestrator.cli.client import Hub
-from orchestrator.cli.inputs import TaskOption, read_json_object, translate_file_errors
-from orchestrator.cli.task_folder import build_task_folder, read_task_folder, upload_task
+from orchestrator.cli.inputs import TaskOption, translate_file_errors
 from orchestrator.cli.waiting import Wait, action_result
 
 app = CommandGroup(
     no_args_is_help=True, help="Manage tasks. A task fine-tunes one model over several rounds."
 )
-
-
-@app.result_command("create")
-def create(
-    api: Hub,
-    folder: Annotated[Path, typer.Option(help="Folder with task.json and adapter.safetensors.")],
-    draft: Annotated[
-        Path | None, typer.Option(help="First build --folder from this draft, as `init-adapter` does.")
-    ] = None,
-    model_cache: Annotated[Path, typer.Option(help="Folder of cached base models, for --draft.")] = Path(
-        "models"
-    ),
-    terms: Annotated[
-        Path | None, typer.Option(help="JSON file with terms that override the defaults.")
-    ] = None,
-    term: Annotated[
-        list[str] | None, typer.Option(help="Override one term as NAME=VALUE, e.g. rounds=3. Repeatable.")
-    ] = None,
-    name: Annotated[str | None, typer.Option(help="Display name. Default: the name in the spec.")] = None,
-    wait_s: Wait = None,
-) -> CommandResult:
-    """Upload a task and draft the governance action that creates it. Needs an admin token."""
-    from contracts.protocol.terms import Terms, parse_term_assignments
-
-    overrides = (read_json_object(terms) if terms else {}) | parse_term_assignments(term or ())
-    if draft is not None:
-        build_task_folder("init-adapter", "--draft", draft, "--model-cache", model_cache, "--out", folder)
-    spec = read_task_folder(folder)
-    task_terms = Terms.parse(
-        spec.default_terms
-        | overrides
-        | {"spec_digest": spec.digest, "initial_adapter_digest": spec.initial_adapter_digest}
-    )
-    upload_task(api, spec, folder)
-    return action_result(api, api.create_task(name=name or spec.name, terms=task_terms), wait_s)
 
 
 @app.result_command("list")

@@ -22,7 +22,7 @@ _NER_SENTENCES = 1000
 
 @dataclass(frozen=True)
 class KindTask:
-    """A task's rows, and the arguments of `collegium task draft`. `poison` falsifies a target."""
+    """A task's rows, and the arguments of `collegium draft`. `poison` falsifies a target."""
 
     kind: str
     networks: Sequence[Rows]

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 
 import psutil
 
+import collegium
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.bench._hub import peak_resident_bytes
@@ -31,7 +32,6 @@ from tier_local.models import model_cache
 from tier_local.models.model_files import INDEX_FILE, WEIGHTS_FILE
 from tier_local.models.model_size import count_parameters
 from tier_local.report import ADAPTER_FILE, REPORT_FILE, EvaluateReport, TrainReport
-from tier_local.runners.commands import init_adapter
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -166,7 +166,7 @@ def _make_world(folder: Path) -> LocalWorld:
         training={"steps": 1, "batch_size": RECORDS, "learning_rate": 1e-2 if TINY else 2e-4, "seed": 1},
     )
     (folder / "draft.json").write_text(json.dumps(fields))
-    init_adapter(folder / "draft.json", world.model_cache, world.spec_file.parent)
+    collegium.Task.load(folder / "draft.json", world.model_cache).build(world.spec_file.parent)
     return world
 
 

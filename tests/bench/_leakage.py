@@ -2,28 +2,24 @@
 
 import json
 import random
-import tomllib
 from dataclasses import replace
 from functools import cache
 from typing import Any
 
+import collegium
 from deploy.demo import icd10
 from tests.bench._size import TINY
 from tests.bench._tasks import PROFILE, add_model, initialize_task, make_scratch_folder
 from tier_local.data.records import parse_record
 from tier_local.evaluation.leakage_audit import AuditResult, LeakageAudit
-from tier_local.kinds.language.layouts import detect_layouts
-from tier_local.models import model_cache
-from tier_local.models.tokenizer import load_tokenizer
-from tier_local.tasks.drafts import build_draft
-from tier_local.tasks.private_drafts import PrivacyTarget, add_privacy
-from tier_local.tasks.task_files import read_draft
 
 TARGETS = 60 if TINY else 840
 """A coin puts about half of them into training."""
 CANARY_COPIES = (1, 4) if TINY else (1,) * 62 + (4,) * 12
 BEST_TRAINING = {"learning_rate": 2e-3}
-_MODEL = str(read_draft(PROFILE.draft).base_model.source) if TINY else "hub:distilbert/distilgpt2"
+_MODEL = (
+    str(collegium.Task.load(PROFILE.draft).spec.base_model.source) if TINY else "hub:distilbert/distilgpt2"
+)
 
 
 @cache
@@ -42,13 +38,10 @@ def draft_task(epsilon: float | None) -> dict[str, Any]:
     """Return the unchanged draft for a hospital of the audit's size."""
     sample = make_scratch_folder() / "sample.jsonl"
     sample.write_text("\n".join(list_lines(0)[: TARGETS // 2 + sum(CANARY_COPIES)]))
-    source, folder = model_cache.obtain(_MODEL, add_model())
-    draft = build_draft(source, folder, load_tokenizer(folder), detect_layouts([sample], ()))
+    task = collegium.draft(sample, _MODEL, epsilon=epsilon, model_cache=add_model(), warn=lambda _: None)
     if epsilon is not None:
-        draft = add_privacy(
-            draft, PrivacyTarget.parse(epsilon, None), "patient", TARGETS // 2 + len(CANARY_COPIES), folder
-        )
-    return tomllib.loads(draft)
+        task = task.update(hospital_size=TARGETS // 2 + len(CANARY_COPIES), privacy={"unit": "patient"})
+    return task.expand().settings
 
 
 def audit(draft: dict[str, Any], seed: int, rounds: int | None = None) -> AuditResult:

@@ -3,7 +3,6 @@
 import copy
 import json
 import tempfile
-import tomllib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, lru_cache
@@ -13,9 +12,11 @@ from typing import Any, Self
 import numpy as np
 import torch
 
+import collegium
 from contracts.digests import sha256_digest
 from contracts.protocol.terms import DEFAULT_TERMS, Terms
 from contracts.task import TaskSpec
+from contracts.task.draft import Draft
 from contracts.task.parent import Parent, read_parent
 from deploy.demo import icd10, profile, random_llama, toy_data
 from deploy.demo.custom_data import SampledRows
@@ -27,17 +28,12 @@ from tier_local.data.split import split_records
 from tier_local.kinds.language.activation_cache import ActivationCache
 from tier_local.kinds.language.encoding import Encoder, Example
 from tier_local.kinds.language.kind import CausalLm
-from tier_local.kinds.language.layouts import Layout
 from tier_local.kinds.language.model import CausalLmModel
 from tier_local.models import model_cache
-from tier_local.models.model_size import count_parameters
+from tier_local.models.model_size import count_parameters, select_preset
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.report import ADAPTER_FILE
-from tier_local.runners.commands import init_adapter
-from tier_local.site.policy.resources import restore_memory_limit
-from tier_local.tasks.check import DataChecker, record_text
-from tier_local.tasks.drafts import render_draft
-from tier_local.tasks.task_files import read_draft
+from tier_local.tasks.check import check_data, record_text
 from tier_local.training.learner import Learner
 
 PROFILE = profile.TINY if TINY else profile.DEMO
@@ -177,11 +173,14 @@ def build_default_task(seed: int) -> Task:
     """Build the demo's task with default terms and the training settings of a draft for its hospitals."""
     task = build_demo_task(seed)
     spec, records = task.spec, min(map(count_lines, task.data.rglob(TRAINING_FILE)))
-    draft = tomllib.loads(
-        render_draft(
-            spec.base_model.source, spec.data, count_parameters(task.model), spec.data.max_tokens, 1, records
-        )
-    )
+    settings = {
+        "name": spec.name,
+        "model": str(spec.base_model.source),
+        "hospital_size": records,
+        "data": spec.data.model_dump(exclude_unset=True),
+        "training": {"learning_rate": select_preset(count_parameters(task.model)).learning_rate},
+    }
+    draft = Draft.parse(settings).expand()
     task = task.with_spec(**{name: draft[name] for name in ("training", "aggregation", "compression")})
     # Whole batches are faster, and differ only by rounding.
     task = task.with_training(seed=seed, micro_batch_size=None)
@@ -211,11 +210,11 @@ def build_medquad_task(source: Path, seed: int) -> Task:
         "schedule": schedule,
     }
     task = initialize_task(draft, seed, {"rounds": rounds})
-    checker = DataChecker(task.spec.data, _load_tokenizer(task.model))
+    kind = CausalLm(task.spec.data, task.model)
     test = []
     for number, file in enumerate(files):
         sample = SampledRows.sample(file, _MEDQUAD_SAMPLE)
-        checked = checker.check({sample: Layout.detect(sample, {})}, lambda _done: None)
+        checked = check_data(kind, [sample])
         # Keeps near-duplicates of training records out of the test set.
         split = split_records([record_text(line) for line in checked.lines], np.array(checked.strata))
         training, heldout = (
@@ -245,7 +244,7 @@ def _scratch() -> tempfile.TemporaryDirectory[str]:
 @cache
 def add_model() -> Path:
     """Put the base model into a model cache, and return the cache."""
-    source = read_draft(PROFILE.draft).base_model.source
+    source = collegium.Task.load(PROFILE.draft).spec.base_model.source
     if TINY:
         folder, made = make_scratch_folder(), make_scratch_folder() / "model"
         random_llama.write(made)
@@ -261,8 +260,6 @@ def initialize_task(
 ) -> Task:
     """Complete a draft with this seed, in a new folder without data."""
     folder = make_scratch_folder()
-    (folder / "draft.json").write_text(json.dumps(draft | {"training": draft["training"] | {"seed": seed}}))
-    with restore_memory_limit():
-        return Task(
-            init_adapter(folder / "draft.json", add_model(), folder, public_texts), folder, add_model(), terms
-        )
+    changes = {"training": {"seed": seed}, "public_texts": public_texts and str(public_texts)}
+    built = collegium.Task(draft, add_model()).update(**changes).build(folder)
+    return Task(built.spec, folder, add_model(), terms)

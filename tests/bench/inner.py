@@ -22,6 +22,7 @@ from statistics import median
 
 import numpy as np
 
+import collegium
 from contracts.adapter.manifest import FloatArray, Manifest
 from contracts.digests import sha256_digest
 from contracts.task.base_model import parse_source
@@ -33,7 +34,6 @@ from tests.bench._rows import Row
 from tests.bench._size import TINY
 from tests.support.federation import Federation, provision
 from tests.support.local_world import REPOSITORY, LocalWorld, make_world, write_records
-from tests.support.local_world import run as run_command
 from tier_local.models import model_cache
 from tier_local.network import Network
 from tier_local.report import TrainReport
@@ -126,11 +126,7 @@ def _demo_world(folder: Path) -> LocalWorld:
     shutil.copytree(folder / "partitions" / _NETWORKS[0], folder / "data")
     model_cache.add(parse_source(DEMO_MODEL), MODEL_CACHE)
     task = Path(icd10.__file__).with_name("icd10_task.json")
-    done = run_command(
-        *("init-adapter", "--draft", str(task), "--model-cache", str(world.model_cache)),
-        *("--out", str(world.spec_file.parent)),
-    )
-    _require(done.returncode == 0, done.stderr)
+    collegium.Task.load(task, world.model_cache).build(world.spec_file.parent)
     return world
 
 

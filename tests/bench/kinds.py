@@ -14,7 +14,6 @@ import json
 import os
 import sys
 import tempfile
-import tomllib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
@@ -23,6 +22,7 @@ from statistics import fmean
 
 import numpy as np
 
+import collegium
 from contracts.adapter.manifest import Tensors
 from contracts.protocol.settlement import Standing
 from contracts.protocol.terms import Terms
@@ -35,19 +35,15 @@ from tests.bench._rows import Row
 from tests.bench._runs import SEEDS
 from tests.bench._size import TINY
 from tests.support.kind_data import save_tiny_encoder, write_rows
+from tier_local.data.cells import parse_cell
+from tier_local.data.layout import parse_assignments
 from tier_local.data.records import TRAINING_FILE, read_records
 from tier_local.kinds.base import EncodedDataset
 from tier_local.kinds.module import ArrayExample, collate
-from tier_local.kinds.registry import load_module_kind
-from tier_local.models import model_cache
 from tier_local.report import ADAPTER_FILE
-from tier_local.runners.commands import init_adapter
 from tier_local.runners.in_process import InProcessNetwork
 from tier_local.site.cache import SiteCache
-from tier_local.tasks.check import write_split
-from tier_local.tasks.check_report import check_files
-from tier_local.tasks.fields import load_field_records
-from tier_local.tasks.module_drafts import build_module_draft
+from tier_local.tasks.check import load_records, write_split
 from tier_local.training.learner import Learner
 
 _THREADS = 1
@@ -83,34 +79,35 @@ class _Network(InProcessNetwork):
 
 
 class _Experiment:
-    """One task with one seed, set up as `task draft`, `task init-adapter` and `data check` do."""
+    """One task with one seed."""
 
     def __init__(self, task: KindTask, seed: int, work: Path) -> None:
         self._task, self._cache = task, work / "models" if TINY else Path("var/models")
         model = task.model and (str(save_tiny_encoder(work / "encoder")) if TINY else task.model)
-        base = model_cache.obtain(model, self._cache) if model else None
-        sample = write_rows(work / "sample.jsonl", max(task.networks, key=len))
-        draft = tomllib.loads(build_module_draft(task.kind, [sample], task.columns, task.options, base))
-        draft["training"]["seed"] = seed
+        options = {key: parse_cell(value) for key, value in parse_assignments(task.options, "").items()}
+        draft = collegium.draft(
+            max(task.networks, key=len),
+            model,
+            kind=task.kind,
+            options=options,
+            model_cache=self._cache,
+            columns=parse_assignments(task.columns, ""),
+        ).update(training={"seed": seed})
         if model and not TINY:
             # A third of the time, because the output of the lower blocks is cached.
-            draft["adapter"]["layers_to_transform"] = [4, 5]
-        (work / "draft.json").write_text(json.dumps(draft))
-        spec = self._spec = init_adapter(work / "draft.json", self._cache, work)
+            draft = draft.update(adapter={"layers_to_transform": [4, 5]})
+        spec = self._spec = draft.build(work).spec
         self._terms = Terms.parse(spec.default_terms | ({"rounds": 1} if TINY else {}))
         self._initial = read_parent(spec, spec.initial_adapter_digest, (work / ADAPTER_FILE).read_bytes())
-        self._kind = load_module_kind(spec.data, base and base[1])
+        self._kind = draft.load_kind()
         self._folders, self._examples = {}, {}
         for number, rows in enumerate(task.networks, 1):
             folder = self._folders[f"network-{number}"] = work / f"network-{number}"
-            checked = check_files(
-                spec, base and base[1], [write_rows(folder / "raw.jsonl", rows)], (), _ignore
-            )
-            write_split(checked.result, folder)
+            write_split(draft.check(rows), folder)
             self._examples[folder.name] = self._kind.encode(
                 read_records(folder / TRAINING_FILE, spec.data)
             ).examples
-        records = load_field_records(self._kind, write_rows(work / "test.jsonl", task.test), ())
+        records = load_records(self._kind, write_rows(work / "test.jsonl", task.test))
         self._test = self._kind.encode(records).examples
         self._learner = Learner(self._kind, spec, _THREADS)
 

@@ -141,7 +141,7 @@ def test_task_is_created_and_approved_through_the_hub(
     Path("terms").write_text(DEFAULT_TERMS.model_dump_json(exclude={"spec_digest", "initial_adapter_digest"}))
     for role, token in hub.tokens.items():
         Path(role).write_text(token)
-    create = "task create --folder . --terms terms --term rounds=7 --token-file admin"
+    create = "submit . --terms terms --term rounds=7 --token-file admin"
     with serving(hub) as url:
         monkeypatch.setenv("COLLEGIUM_URL", url)
         monkeypatch.setenv("COLLEGIUM_TOKEN_FILE", "auditor")

@@ -24,7 +24,7 @@ from tier_local.network import Network
 from tier_local.provisioning.hospital import HospitalSettings, render_settings
 from tier_local.site.policy.defaults import build_default_policy
 from tier_local.site.policy.schema import read_policy
-from tier_local.tasks.task_files import read_draft
+from tier_local.tasks.task import Task
 
 HOSPITAL = {
     "name": "nord",
@@ -43,7 +43,7 @@ FILES: dict[str, tuple[str, Callable[[Path], object]]] = {
         json.dumps(build_default_policy("nord", Path("/Süd")), indent=2, ensure_ascii=False),
         read_policy,
     ),
-    "draft.json": (DRAFT.read_text(), read_draft),
+    "draft.json": (DRAFT.read_text(), lambda file: Task.load(file).spec),
     "terms.json": ('{\n"rounds": 3\n}\n', read_json_object),
     "token": ("collegium_secret\n", read_private),
     "key": ("0x" + "5a" * 32 + "\n", read_key),

@@ -273,8 +273,8 @@ def test_invite_to_round_works_after_moving_the_folders(
     (tmp_path / "draft.json").write_text(json.dumps(draft(), indent=2), "utf-8-sig", newline="\r\n")
     (tmp_path / "token").write_text(consortium.hub.tokens["admin"] + "\n", "utf-16", newline="\r\n")
     action = terminal.data(
-        *("task", "create", "--draft", tmp_path / "draft.json", "--model-cache", tmp_path / "models"),
-        *("--folder", tmp_path / "task", "--token-file", tmp_path / "token"),
+        *("submit", tmp_path / "draft.json", "--model-cache", tmp_path / "models"),
+        *("--out", tmp_path / "task", "--token-file", tmp_path / "token"),
         *("--url", f"http://127.0.0.1:{consortium.rig.api_port}"),
     )
     approve = ("node", "approve", "--task", consortium.execute_action(action["action"]).task, "--yes")

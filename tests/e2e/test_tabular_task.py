@@ -32,7 +32,7 @@ def test_a_tabular_task_from_its_statistics_to_its_model_card(
     (tmp_path / "models").mkdir()
     for seed, folder in enumerate(layout.data / network / site for network in NETWORKS for site in HOSPITALS):
         rows = write_rows(tmp_path / "export.jsonl", make_table(300, seed))
-        run("local", "data", "check", rows, "--task", task.file, "--out", folder)
+        run("check", task.file, rows, "--out", folder)
     profile = replace(TINY, name="prepared", draft=task.draft, networks=NETWORKS).with_terms(
         min_seats=2, tolerance_micronats=task.spec.tolerance_micronats, training_s=600, committing_s=600
     )
@@ -41,7 +41,7 @@ def test_a_tabular_task_from_its_statistics_to_its_model_card(
         demo = DemoRun(profile, layout, DemoOptions(1, False, tmp_path / "models"), Console())
         try:
             nodes, hub = demo.start(), demo.hub
-            hub.run_command("models", "add-template", "--folder", str(layout.task))
+            hub.run_command("models", "add-template", "--task", str(layout.task))
             command = [BIN / "collegium", "node", "statistics", task.spec.digest]
             hub.commands.run(
                 "statistics", [*command, "--config", layout.node_settings("north")], timeout_s=600

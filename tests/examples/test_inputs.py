@@ -17,7 +17,7 @@ from deploy.experiments.traffic import RoundRoles, count_hub_bytes
 from tests.support.paths import REPOSITORY
 from tests.support.task_specs import task_spec
 from tier_local.errors import InvalidInputError
-from tier_local.tasks.task_files import read_draft
+from tier_local.tasks.task import Task
 
 
 def read(example: str, function: str, path: Path, files: dict[str, str] | str) -> Any:
@@ -100,7 +100,8 @@ def test_tables(tmp_path: Path) -> None:
 
 def test_the_llama_task_is_valid() -> None:
     assert (
-        read_draft(REPOSITORY / "examples/flowertune-medical/llama-3.1-8b.toml").base_model.precision == "nf4"
+        Task.load(REPOSITORY / "examples/flowertune-medical/llama-3.1-8b.toml").spec.base_model.precision
+        == "nf4"
     )
 
 

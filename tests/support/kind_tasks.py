@@ -1,7 +1,6 @@
 """A drafted task of any kind, and a hospital that takes part in it, both driven through the CLI."""
 
 import json
-import tomllib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -14,6 +13,7 @@ from tier_local.hospital.operations import Hospital
 from tier_local.messages import JobKind, Meta
 from tier_local.runners.commands import read_spec
 from tier_local.site.policy.defaults import build_default_policy, write_policy
+from tier_local.tasks.task import Task
 
 
 def run(*arguments: object, exit_code: int = 0) -> Any:
@@ -22,7 +22,7 @@ def run(*arguments: object, exit_code: int = 0) -> Any:
 
 
 class DraftedTask:
-    """The result of `task draft` and `task init-adapter`. `changes` are merged into the draft's tables."""
+    """A task that is drafted and built. `changes` are merged into the draft's tables."""
 
     def __init__(
         self, folder: Path, kind: str, rows: Rows, options: Sequence[object] = (), **changes: Any
@@ -30,12 +30,9 @@ class DraftedTask:
         self.folder, self.cache = folder, f"--model-cache={folder / 'models'}"
         self.rows, self.draft, self.file = folder / "rows.jsonl", folder / "draft.json", folder / "task.json"
         toml = folder / "draft.toml"
-        run("task", "draft", write_rows(self.rows, rows), "--kind", kind, *options, self.cache, "--out", toml)
-        draft = tomllib.loads(toml.read_text())
-        self.draft.write_text(
-            json.dumps(draft | {name: draft[name] | table for name, table in changes.items()})
-        )
-        run("task", "init-adapter", "--draft", self.draft, self.cache, "--out", folder)
+        run("draft", write_rows(self.rows, rows), "--kind", kind, *options, self.cache, "--out", toml)
+        self.draft.write_text(json.dumps(Task.load(toml).expand().update(**changes).settings))
+        run("submit", self.draft, "--dry-run", self.cache, "--out", folder)
         self.spec, self.initial = read_spec(self.file), (folder / "adapter.safetensors").read_bytes()
 
 

@@ -15,7 +15,7 @@ from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.support.paths import REPOSITORY
 from tier_local.models.model_cache import add
-from tier_local.runners.commands import init_adapter
+from tier_local.tasks.task import Task
 
 COMMAND = (sys.executable, "-m", "tier_local")
 LABELS = "ab"
@@ -107,7 +107,7 @@ def make_world(folder: Path) -> LocalWorld:
     random_llama.write(folder / "random-llama")
     add(FolderSource(kind="folder", name="random-llama"), world.model_cache, folder / "random-llama")
     (folder / "draft.json").write_text(json.dumps(draft()))
-    init_adapter(folder / "draft.json", world.model_cache, world.spec_file.parent)
+    Task.load(folder / "draft.json", world.model_cache).build(world.spec_file.parent)
     return world
 
 

@@ -18,10 +18,10 @@ from tests.support.transport_double import TransportDouble
 from tier_local.messages import PARENT, JobKind, Meta, decode_failure, decode_reply, encode_request
 from tier_local.models.model_cache import add
 from tier_local.plugins.store import install_plugin
-from tier_local.runners import commands
 from tier_local.site.cache import SiteCache
 from tier_local.site.handlers import handle_request
 from tier_local.site.settings import SiteFile
+from tier_local.tasks.task import Task
 from tier_local.transfers import publish_adapter
 
 WORD = "Zyxwvut"
@@ -35,7 +35,7 @@ def make_task(folder: Path, trainer: str, plugin: str | None = None) -> TaskSpec
     add(FolderSource(kind="folder", name="random-llama"), folder / "models", folder / "random-llama")
     training = {"steps": 2, "batch_size": 4, "learning_rate": 0.01, "seed": 7, "trainer": trainer}
     (folder / "draft.json").write_text(json.dumps(draft(data=CHAT, training=training, plugin=plugin)))
-    return commands.init_adapter(folder / "draft.json", folder / "models", folder / "task")
+    return Task.load(folder / "draft.json", folder / "models").build(folder / "task").spec
 
 
 def make_site(folder: Path, trainer: str, plugin: str | None = None) -> SiteFile:

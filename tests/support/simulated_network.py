@@ -13,6 +13,7 @@ from tier_local.plugins.store import install_plugin
 from tier_local.report import CrossSiteReport, EvaluateReport
 from tier_local.runners import commands
 from tier_local.site.policy.egress import EgressEvent, read_rows
+from tier_local.tasks.task import Task
 
 TABLE = {
     "schema": "collegium.task/2",
@@ -59,7 +60,7 @@ class SimulatedNetwork:
             "training": draft["training"] | training,
         }
         (folder / "draft.json").write_text(json.dumps(draft))
-        self.spec = commands.init_adapter(folder / "draft.json", cache, folder)
+        self.spec = Task.load(folder / "draft.json", cache).build(folder).spec
         self.spec_file, self.initial = folder / "task.json", folder / "adapter.safetensors"
         self.trained = folder / "out" / "adapter.safetensors"
         self.configure()

@@ -1,1 +1,1 @@
-"""The `collegium local` commands, `collegium task draft`, and the job commands that a node runs."""
+"""The `collegium local` commands, `collegium draft`, and the job commands that a node runs."""

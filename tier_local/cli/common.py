@@ -1,12 +1,31 @@
-"""Error handling for the local tier's commands."""
+"""Shared arguments and error handling of the local tier's commands."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
+from typing import Annotated
+
+import typer
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import fail
 from tier_local.errors import InnerRoundError, is_out_of_memory
 from tier_local.rules import REDUCE_MEMORY_HINT
+
+TaskArgument = Annotated[Path, typer.Argument(help="A draft, such as task.toml, or a built task.json.")]
+DataArgument = Annotated[
+    list[Path],
+    typer.Argument(help="JSON, CSV, Excel, Parquet or Arrow files; Parquet or image folders; .sql queries."),
+]
+ColumnOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="ROLE=NAME",
+        help="Name a column: prompt=Question, completion=Reply, label=Died, patient=MRN, site=Clinic. "
+        "ROLE can also be one of the task's columns, or in a draft, inputs=A,B. Repeatable.",
+    ),
+]
+CacheOption = Annotated[Path, typer.Option(help="Folder of cached base models.")]
 
 
 @contextmanager

@@ -22,7 +22,6 @@ import typer
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import fail, progress_bars
-from collegium.system.files import atomic_write
 from collegium.system.privileges import (
     InstallationUnreadableError,
     UnsafePathError,
@@ -57,7 +56,6 @@ TaskOption = Annotated[Path, typer.Option("--task", readable=False, help="The ta
 NetworkOption = Annotated[Path, _path_option(help="The file that lists the hospitals: JSON, or node.toml.")]
 ParentOption = Annotated[Path, _path_option(help="The adapter that the round starts from.")]
 OutOption = Annotated[Path, _path_option(help="Output folder.")]
-CacheOption = Annotated[Path, _path_option(help="Folder of cached base models.")]
 RoundOption = Annotated[
     int, typer.Option("--round", help="Position in the learning rate schedule: rounds played + 1.")
 ]
@@ -116,38 +114,6 @@ def _job_command(command: Callable[Parameters, None]) -> Callable[Parameters, No
             os.kill(os.getpid(), stopped.signal_number)
 
     return run
-
-
-@_job_command
-def init_adapter(
-    draft: Annotated[Path, _path_option(help="The task draft, in TOML or JSON.")],
-    model_cache: CacheOption,
-    out: OutOption,
-    public_texts: Annotated[Path | None, _path_option(help="Public texts to fit LoRA's A to.")] = None,
-) -> None:
-    """Create a task's initial adapter from a draft spec, and write it with the complete spec (task.json)."""
-    from tier_local.runners import commands
-
-    commands.init_adapter(draft, model_cache, out, public_texts)
-
-
-@_job_command
-def template(
-    model: Annotated[str, typer.Option(help="The base model: hub:NAME, package:NAME or folder:NAME.")],
-    model_cache: CacheOption,
-    rank: Annotated[int, typer.Option(help="LoRA rank.")],
-    out: OutOption,
-    max_tokens: Annotated[int | None, typer.Option(help="Maximum tokens per example.")] = None,
-) -> None:
-    """Write a reusable task spec (task.json), its draft and an initial LoRA adapter for a base model."""
-    from tier_local.files import make_output_folder
-    from tier_local.runners import commands
-    from tier_local.tasks.task_templates import build_template_draft
-
-    make_output_folder(out)
-    draft = out / "draft.json"
-    atomic_write(draft, build_template_draft(model, model_cache, rank, max_tokens))
-    commands.init_adapter(draft, model_cache, out)
 
 
 @_job_command
@@ -383,7 +349,7 @@ def _show_progress(out_folder: Path) -> Iterator[None]:
 
 # Plain tracebacks: they go to a log file, and Typer's would show local variables.
 app = typer.Typer(add_completion=False, pretty_exceptions_enable=False, rich_markup_mode=None)
-for _command in (init_adapter, template, train, evaluate, network_policy, serve):
+for _command in (train, evaluate, network_policy, serve):
     app.command()(_command)
 
 node_app = typer.Typer(add_completion=False)

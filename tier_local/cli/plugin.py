@@ -6,9 +6,9 @@ from typing import Annotated
 import typer
 
 from collegium.cli.output import JsonOption, print_result, print_status
-from tier_local.cli.common import handle_errors
-from tier_local.cli.model import DEFAULT_CACHE, CacheOption
+from tier_local.cli.common import CacheOption, handle_errors
 from tier_local.errors import InvalidInputError
+from tier_local.files import DEFAULT_CACHE
 
 app = typer.Typer(
     help="Create, build, inspect and publish a task's own code.", add_completion=False, no_args_is_help=True

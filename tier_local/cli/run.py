@@ -12,11 +12,10 @@ import typer
 
 from collegium.cli.output import JsonOption, print_result
 from contracts.sanitize import sanitize_text
-from tier_local.cli.common import handle_errors
-from tier_local.cli.data import ColumnOption
-from tier_local.cli.model import DEFAULT_CACHE, CacheOption
+from tier_local.cli.common import CacheOption, ColumnOption, handle_errors
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.results import FEDERATED
+from tier_local.files import DEFAULT_CACHE
 
 if TYPE_CHECKING:
     from tier_local.run import Run
@@ -73,7 +72,7 @@ def evaluate(
 ) -> None:
     """Compare a run's models on test records, with 95% confidence intervals that resample patients."""
     from tier_local.cli.jobs import parse_named_files
-    from tier_local.tasks.fields import parse_assignments
+    from tier_local.data.layout import parse_assignments
 
     with handle_errors(as_json):
         if plot is not None and not (plot.suffix in (".png", ".svg", ".pdf") and plot.parent.is_dir()):

@@ -4,14 +4,18 @@ import json
 import math
 import re
 from ast import literal_eval
+from collections import Counter
+from collections.abc import Sequence
 from contextlib import suppress
 from decimal import Decimal
 from typing import Any
 
-from tier_local.data.records import InvalidRecordError
+from tier_local.data.records import InvalidRecordError, is_plain_patient_id, normalize_patient_id
 
 _MISSING = ("", "na", "n/a", "?", ".")
 _NAMED_NUMBERS = {"true": 1.0, "false": 0.0} | dict.fromkeys(_MISSING, math.nan)
+_RARE_SPELLING = 0.1
+"""A label's spelling is merged into the most common one if it is less frequent than this ratio."""
 _MAX_MAGNITUDE = 1e18
 """The square of a larger number could overflow float32."""
 
@@ -80,3 +84,40 @@ def parse_list(field: str, value: Any) -> list[Any]:
     if not isinstance(items := parse_cell(value), list):
         raise InvalidRecordError(field, "not a list; in a table, the cell must contain JSON")
     return items
+
+
+def has_value(value: object) -> bool:
+    """Return whether a cell is filled in, that is, not None, blank or NaN."""
+    if isinstance(value, str):
+        return bool(value.strip())
+    return value is not None and not (isinstance(value, float | Decimal) and math.isnan(value))
+
+
+def parse_patient(value: Any) -> str:
+    """Return the identifier in a patient column's cell. Raises `InvalidRecordError`."""
+    if not is_plain_patient_id(patient := normalize_patient_id(parse_text("patient", value))):
+        raise InvalidRecordError("patient", "empty, or not a plain identifier")
+    return patient
+
+
+def normalize_label(text: object) -> str:
+    """Normalize case, and strip spaces and periods, so that "Yes" and "yes." compare equal."""
+    return str(text).casefold().strip(" .")
+
+
+def match_label(text: object, labels: Sequence[str]) -> object:
+    """Return the only label that matches `text` after normalization, or else `text` unchanged."""
+    if text in labels:
+        return text
+    alike = [label for label in labels if normalize_label(label) == normalize_label(text)]
+    return alike[0] if len(alike) == 1 else text
+
+
+def merge_spellings(labels: Counter[str]) -> Counter[str]:
+    """Merge rare spellings into the common one. Frequent ones stay: "Aa" and "aa" can be genotypes."""
+    merged = Counter[str]()
+    common: dict[str, str] = {}
+    for label, count in labels.most_common():
+        spelling = common.setdefault(normalize_label(label), label)
+        merged[spelling if count < _RARE_SPELLING * labels[spelling] else label] += count
+    return merged

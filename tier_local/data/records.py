@@ -2,7 +2,7 @@
 
 A line is `{"text": …, "label": …}` in a classification task. In a chat task it is `{"messages": [{"role": …,
 "content": …}, …]}`, plus `stratum` if the task has strata. In a text task it is `{"text": …}`. In other kinds
-of task it is `{"fields": {COLUMN: …, …}}`. Any line may have a `patient`. `collegium local data check`
+of task it is `{"fields": {COLUMN: …, …}}`. Any line may have a `patient`. `collegium check`
 converts other formats to these.
 
 Errors name the file, the line and the problem. They never quote a record, because they end up in logs.

@@ -21,9 +21,6 @@ from glob import glob
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Literal, cast
 
-import chardet
-from chardet import EncodingEra
-
 from tier_local.data.fhir import decode_attachments
 from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
@@ -32,7 +29,9 @@ if TYPE_CHECKING:
     import pyarrow
 
 Compression = Literal["gzip", "bzip2", "xz", "zstd", "zip"]
-FileFormat = Literal["JSON lines", "JSON array", "CSV", "Parquet", "Arrow", "Excel", "images", "SQL"]
+FileFormat = Literal[
+    "JSON lines", "JSON array", "CSV", "Parquet", "Arrow", "Excel", "images", "SQL", "in memory"
+]
 
 _COMPRESSION_MAGIC: Mapping[bytes, Compression] = {
     b"\x1f\x8b": "gzip",
@@ -65,7 +64,6 @@ _MAX_CONTROL = 0.02
 _BROKEN = re.compile("[\udc80-\udcff]")
 _NOT_ASCII = re.compile("[^\x00-\x7f\udc80-\udcff]")
 _SAMPLE_BYTES = 1 << 18
-_ERAS = EncodingEra.MODERN_WEB | EncodingEra.LEGACY_MAC
 _LATIN = ("cp1250", "cp1252", "cp1254", "cp1257", "cp1258")
 _LATIN_OF_MACS = ("mac-roman", "mac-latin2", "mac-turkish", "mac-iceland")
 _NON_LATIN_RUN = re.compile(b"[\x80-\xff]{3,}")
@@ -348,12 +346,14 @@ def _detect_encoding(path: Path, compression: Compression | None, start: bytes) 
                     sample += b"\n".join(line for line in chunk.splitlines() if not line.isascii())
     if broken <= valid:
         return "utf-8-sig"
+    import chardet
+
     other = sum(map(len, _NON_LATIN_RUN.findall(sample)))
     is_latin = other < sum(byte > 0x7F for byte in sample) / 2
     # Exclude DOS and mainframe code pages, which match almost any short sample.
     found = chardet.detect(
         bytes(sample),
-        encoding_era=_ERAS,
+        encoding_era=chardet.EncodingEra.MODERN_WEB | chardet.EncodingEra.LEGACY_MAC,
         prefer_superset=True,
         include_encodings=(*_LATIN, *_LATIN_OF_MACS) if is_latin else None,
     )
@@ -361,7 +361,8 @@ def _detect_encoding(path: Path, compression: Compression | None, start: bytes) 
     return found["encoding"] if found["encoding"] and found["confidence"] >= _MIN_CONFIDENCE else "cp1252"
 
 
-def _fields(value: object) -> Mapping[str, Any] | InvalidRecordError:
+def parse_object(value: object) -> Mapping[str, Any] | InvalidRecordError:
+    """Return the fields of a JSON object or FHIR resource, or the reason why it is no record."""
     if not isinstance(value, dict):
         return InvalidRecordError("the record", "not a JSON object")
     if "resourceType" not in value:
@@ -381,7 +382,7 @@ def _json_lines(text: IO[str]) -> Iterator[Row]:
             yield Row(number, InvalidRecordError("the record", f"more than {_MAX_CHARACTERS} characters"))
         elif line.strip():
             try:
-                yield Row(number, _fields(json.loads(line)))
+                yield Row(number, parse_object(json.loads(line)))
             except (ValueError, RecursionError):
                 yield Row(number, InvalidRecordError("the record", "not JSON"))
 
@@ -408,7 +409,7 @@ def _json_array(path: Path, text: IO[str]) -> Iterator[Row]:
                 ) from None
             buffer, position = buffer[position:] + more, 0
             continue
-        yield Row(number, _fields(value))
+        yield Row(number, parse_object(value))
         number += 1
 
 

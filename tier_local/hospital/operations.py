@@ -416,7 +416,7 @@ class Hospital:
         if not self._has_own_data_folder():
             raise ConflictError(
                 f"the site does not change {self.settings.data_folder}, which is outside its folder; "
-                "write the records there with `collegium local data check --out`",
+                "write the records there with `collegium check --out`",
                 "external_data_folder",
             )
 
@@ -429,7 +429,7 @@ class Hospital:
         *,
         register: bool,
     ) -> Mapping[str, Any]:
-        """Check a data file against a task, and return the report of `collegium local data check`.
+        """Check a data file against a task, and return the report of `collegium check`.
 
         Args:
             spec: The task. Its base model must be in the cache.
@@ -439,9 +439,10 @@ class Hospital:
             register: Whether the usable records replace those of the task's data set.
         """
         # Imported late, because they load PyArrow and Transformers.
+        from tier_local.data.layout import parse_assignments
+        from tier_local.kinds import load_kind
         from tier_local.models import model_cache
-        from tier_local.tasks.check import write_split
-        from tier_local.tasks.check_report import build_check_report, check_files
+        from tier_local.tasks.check import check_data, write_split
 
         if register:
             self.require_own_data_folder()
@@ -450,23 +451,23 @@ class Hospital:
             raise ConflictError(refusal.detail, "plugin_not_approved")
         model = model_cache.find(spec.base_model, self.settings.model_cache)
         plugin = plugins.find_plugin(spec, self.settings.model_cache)
-        checked = check_files(
-            spec, model, [file], columns, lambda done: progress(f"checked {done} records"), plugin
-        )
+        kind, named = load_kind(spec.data, model, plugin), parse_assignments(columns, "--column")
+        kind.require_fits(spec)
+        checked = check_data(kind, file, named, lambda done: progress(f"checked {done} records"))
         split, name = None, policy.task_datasets.get(spec.digest)
         if register:
-            if spec.privacy and spec.privacy.unit == "patient" and not checked.result.patients:
+            if spec.privacy and spec.privacy.unit == "patient" and not checked.patients:
                 raise ConflictError(
                     "the task protects patients, so the file needs a patient column", "no_patient_column"
                 )
-            hashes = self._hash_patients(checked.result.patients)
+            hashes = self._hash_patients(checked.patients)
             split = write_split(
-                checked.result,
+                checked,
                 self.settings.data_folder / (name or ""),
                 hashes,
                 is_private=bool(spec.privacy),
             )
-        report = build_check_report(checked.layouts, spec.data, checked.result, split)
+        report = checked.summarize(split)
         return report | {"dataset": name or DEFAULT_DATASET}
 
     def withdraw(

@@ -10,7 +10,7 @@ import typer
 
 from collegium.cli.output import JsonOption, print_result, print_status
 from collegium.machine.token_cli import audit_command
-from tier_local.cli.model import DEFAULT_CACHE
+from tier_local.files import DEFAULT_CACHE
 from tier_local.hospital.cli import ConfigOption, TaskOption, open_hospital, read_task_option
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ def audit(
     ] = None,
     rounds: Annotated[int | None, typer.Option(min=1, help="Rounds to train. Default: the task's.")] = None,
     data: Annotated[
-        Path | None, typer.Option(help="Without a site: a folder from `local data check --out`.")
+        Path | None, typer.Option(help="Without a site: a folder from `collegium check --out`.")
     ] = None,
     model_cache: Annotated[Path, typer.Option(help="Folder of base models, for --data.")] = DEFAULT_CACHE,
     threads: Annotated[int | None, typer.Option(min=1, help="CPU threads, for --data. Default: all.")] = None,

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar, Generic
 
@@ -17,8 +17,11 @@ from numpy.typing import NDArray
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import Data
+from contracts.task.defaults import Settings
 from contracts.task.tags import Tags
+from tier_local.data.layout import Layout
 from tier_local.data.records import Message, Record
+from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.training.task_model import ExampleT, ModelLoader, ProgressCallback
 
@@ -93,6 +96,42 @@ class ExportOptions:
     rounds: int | None = None
 
 
+@dataclass(frozen=True)
+class DraftRequest:
+    """The input of `TaskKind.suggest`.
+
+    Attributes:
+        settings: The draft's keys that the user has chosen, such as `data.options`.
+        files: A sample of the data; none for a hub's task template.
+        columns: The columns that the user has named, by role.
+        model_folder: Local folder of the base model, if there is one.
+        freeze_a: Whether to train only one of LoRA's B matrices.
+        warn: Receives doubts about the data. They must not quote a record.
+    """
+
+    settings: Settings
+    files: Sequence[RowFile]
+    columns: Mapping[str, str]
+    model_folder: Path | None
+    freeze_a: bool
+    warn: Callable[[str], None]
+
+
+@dataclass(frozen=True)
+class Inspection:
+    """The facts about one record that the data check counts.
+
+    Attributes:
+        bins: The index of its bin, for each reported feature of `TaskKind.list_bins`.
+        tokens: Its length before truncation, if the task has `max_tokens`.
+        is_skipped: Whether it is too long, and cannot be truncated.
+    """
+
+    bins: Mapping[str, int] = field(default_factory=dict)
+    tokens: int | None = None
+    is_skipped: bool = False
+
+
 class TaskKind(ModelLoader[ExampleT]):
     """A kind of task, set up for one task's data section and base model. Get one from `load_kind`.
 
@@ -115,6 +154,45 @@ class TaskKind(ModelLoader[ExampleT]):
     def tags(self) -> Tags:
         """The properties that the hub and the hospitals' policies know too."""
         return self.data.tags
+
+    @classmethod
+    @abstractmethod
+    def suggest(cls, request: DraftRequest) -> Settings:
+        """Return the keys of a `Draft` that follow from the data and the model. Raises `InvalidInputError`.
+
+        They include `data`, `hospital_size`, `training.learning_rate` and the `columns` to remember.
+        """
+
+    @abstractmethod
+    def detect_layout(self, file: RowFile, columns: Mapping[str, str]) -> Layout:
+        """Find the roles of a file's columns, given those that the user named. Raises `InvalidInputError`."""
+
+    @abstractmethod
+    def parse_row(self, layout: Any, fields: Mapping[str, Any]) -> tuple[bytes, str | None]:
+        """Convert a row that this kind's layout has read to the JSON line that a site stores.
+
+        Returns:
+            The line, and the patient's identifier if the file has such a column.
+
+        Raises:
+            InvalidRecordError: The row is malformed.
+        """
+
+    def inspect(self, record: Record) -> Inspection:
+        """Encode a record as the trainer would. Raises `InvalidInputError` if it is unusable."""
+        (example,) = self.encode([record]).examples
+        return Inspection(dict(zip(self.list_bins(), self.assign_bins(example), strict=True)))
+
+    def preview(self, layout: Any, line: bytes, *, is_synthetic: bool) -> str | None:
+        """Render a record, or a synthetic one like it, as the model sees it; None if that is not text."""
+        return None
+
+    def require_fits(self, spec: TaskSpec) -> None:
+        """Raise `InvalidInputError` if the base model cannot take the task's examples."""
+
+    def estimate_cost(self, spec: TaskSpec) -> Mapping[str, float]:
+        """Estimate `weight_bytes`, `step_memory_bytes` and `step_core_seconds`; empty if they are unknown."""
+        return {}
 
     @abstractmethod
     def encode(

@@ -27,20 +27,32 @@ from contracts.task import TaskSpec
 from contracts.task.adapter import Adapter, FullFineTuning
 from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.data import ModuleData
-from tier_local.data.records import InvalidRecordError, Record
+from contracts.task.defaults import Settings, merge_settings
+from contracts.task.draft import Draft
+from tier_local.data.cells import match_label
+from tier_local.data.layout import Header
+from tier_local.data.records import InvalidRecordError, Record, RecordReader
+from tier_local.data.row_files import RowFile
 from tier_local.devices import AttnImplementation
 from tier_local.errors import InvalidInputError, is_out_of_memory, redact_error
-from tier_local.kinds.base import EncodedDataset, ExportOptions, Inference, TaskKind
+from tier_local.kinds.base import DraftRequest, EncodedDataset, ExportOptions, Inference, TaskKind
+from tier_local.kinds.features import round_to_two_digits
+from tier_local.kinds.fields import TARGET_ROLES, FieldLayout
 from tier_local.kinds.metrics import compute_classification_metrics
 from tier_local.kinds.model_card import CARD_FILE, render_module_card
+from tier_local.kinds.sample import Sample, parse_data, select_columns, select_labels
 from tier_local.models.model_files import WEIGHTS_FILE, copy_licences
 from tier_local.report import SPEC_FILE
 from tier_local.training.adapters import AttachedAdapter
 from tier_local.training.adapters.module_weights import ModuleWeights
+from tier_local.training.scoring import MAX_LOSS_NATS
 from tier_local.training.task_model import PerExampleMetrics, ProgressCallback, TaskModel
 
 IGNORE_INDEX = -100
 """Pads integer arrays. PyTorch's losses skip targets with this value."""
+_TOLERANCE_SHARE = 0.05
+"""The share of a naive prediction's loss by which an accepted proposal may raise the loss."""
+_MIN_IMPROVEMENT_SHARE = 0.002
 
 Fields = Mapping[str, Any]
 """A record's JSON values by column name. A missing value is None."""
@@ -101,7 +113,7 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
     Attributes:
         options_type: The pydantic model of the task's `data.options`.
         base_model: Whether a task must, may or must not name a pretrained model.
-        defaults: What `collegium task draft` writes.
+        defaults: What `collegium draft` writes.
         data: The `data` section of the task spec.
         options: Its validated options.
 
@@ -188,6 +200,79 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
             raise InvalidInputError(f"{data.kind} {'takes no' if data.labels else 'needs'} data.labels")
         if cls.defaults.inputs and len(data.inputs) != 1:
             raise InvalidInputError(f"{data.kind} takes one input column; name it with --column inputs=NAME")
+
+    @classmethod
+    def suggest(cls, request: DraftRequest) -> Settings:
+        """Choose the columns and labels, `calibrate` the options, and try one backward pass."""
+        if request.freeze_a:
+            raise InvalidInputError("--freeze-a is for causal language models")
+        defaults, folder, section = cls.defaults, request.model_folder, dict(request.settings["data"])
+        section |= select_columns(Header(request.files[0]), request.columns, defaults.inputs, defaults.target)
+        others = {
+            role: name for role, name in request.columns.items() if role not in ("inputs", *TARGET_ROLES)
+        }
+        sample = Sample(request.files, parse_data(section), others, has_labels=issubclass(cls, Classifier))
+        if sample.patients_by_label:
+            section |= select_labels(sample, section["target"])
+        cls.check_task(data := parse_data(section), folder)
+        try:
+            options = dict(cls.calibrate(data, sample.rows, folder))
+        except InvalidRecordError as error:
+            raise InvalidInputError(f"the records do not fit {data.kind}: {error}") from None
+        for key, value in data.options.items():
+            is_table = isinstance(value, dict) and isinstance(options.get(key), dict)
+            options[key] = options[key] | value if is_table else value
+        kind = cls(parse_data(section | {"options": options}), folder)
+        settings = {
+            "hospital_size": sample.records,
+            "columns": others,
+            "data": section | {"options": kind.options.model_dump(mode="json", exclude_none=True)},
+            "adapter": {"method": "lora" if defaults.use_lora else "full"},
+            "training": {name: getattr(defaults, name) for name in ("learning_rate", "epochs", "batch_size")},
+        }
+        baseline_nats = kind._try_sample(Draft.parse(merge_settings(request.settings, settings)), sample)
+        for reason, count in sample.rejected.most_common():
+            request.warn(f"at least {count} record(s) would be rejected: {reason}")
+        return settings | {
+            "tolerance": round_to_two_digits(_TOLERANCE_SHARE * baseline_nats),
+            "early_stopping": {
+                "min_improvement": round_to_two_digits(_MIN_IMPROVEMENT_SHARE * baseline_nats)
+            },
+        }
+
+    def _try_sample(self, draft: Draft, sample: Sample) -> float:
+        """Encode a sample, run a backward pass, and return the loss of a naive prediction."""
+        data, reader, examples = self.data, RecordReader(self.data), []
+        for row in sample.rows:
+            if data.labels:
+                row[data.target] = match_label(row[data.target], data.labels)
+            try:
+                examples += self.encode([reader.record(self._format_line(row))]).examples
+            except (InvalidRecordError, InvalidInputError) as error:
+                sample.rejected[str(error)] += 1
+        if 2 * len(examples) < len(sample.rows):
+            raise InvalidInputError(f"most records are not usable: {sample.rejected.most_common(1)[0][0]}")
+        model = self.load_model(draft.to_spec(), torch.device("cpu"), None)
+        model.backward(examples[:2], np.ones(2))
+        if (baseline_nats := self.estimate_baseline(examples)) is None:
+            baseline_nats = float(torch.cat([losses for *_, losses in model.predict(None, examples)]).mean())
+        if not 0.001 < baseline_nats < MAX_LOSS_NATS:
+            raise InvalidInputError(
+                f"a naive prediction has a loss of {baseline_nats:.3g}, but votes compare only losses "
+                f"between 0 and {MAX_LOSS_NATS:g} nats; check the scales of the inputs and the target"
+            )
+        return baseline_nats
+
+    def detect_layout(self, file: RowFile, columns: Mapping[str, str]) -> FieldLayout:
+        """Find the task's columns, and the patient's."""
+        return FieldLayout.detect(file, self.data, columns)
+
+    def parse_row(self, layout: FieldLayout, fields: Fields) -> tuple[bytes, str | None]:
+        """Keep the task's columns, in the form that `prepare` gives them."""
+        return self._format_line(fields), fields.get("patient")
+
+    def _format_line(self, row: Fields) -> bytes:
+        return json.dumps({"fields": self.prepare({name: row[name] for name in self.data.columns})}).encode()
 
     def encode(
         self,

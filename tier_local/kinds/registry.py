@@ -1,19 +1,17 @@
 """Lookup of task kinds: the built-in ones, and those of a task's plugin."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from pkgutil import resolve_name
-from typing import TYPE_CHECKING, Any
 
-from contracts.task.data import LANGUAGE_KINDS, Data, ModuleData
+from contracts.task.data import LANGUAGE_KINDS, Data
 from tier_local.data.records import Record
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import AnyKind
 from tier_local.plugins.store import Plugin
 
-if TYPE_CHECKING:
-    from tier_local.kinds.module import ModuleKind
-
+DEFAULT_KIND = "chat"
+"""Drafts a task whose author names no kind. It may suggest `choices` or `text` instead."""
 BUILTIN_KINDS: Mapping[str, str] = {
     **dict.fromkeys(LANGUAGE_KINDS, "language.kind:CausalLm"),
     "embedding-classification": "encoders:EmbeddingClassification",
@@ -37,28 +35,22 @@ def load_kind(data: Data, model_folder: Path | None, plugin: Plugin | None = Non
     Raises:
         InvalidInputError: The kind is unknown, or does not fit the task or its model.
     """
-    if isinstance(data, ModuleData):
-        return load_module_kind(data, model_folder, plugin)
-    kind: AnyKind = _import_builtin(data.kind)(data, model_folder)
-    return kind
+    create: Callable[..., AnyKind] = import_kind(data.kind, plugin)
+    return create(data, model_folder)
 
 
-def load_module_kind(
-    data: ModuleData, model_folder: Path | None, plugin: Plugin | None = None
-) -> "ModuleKind[Any]":
-    """Like `load_kind`, for a task without a causal language model."""
-    return import_kind(data.kind, plugin)(data, model_folder)
-
-
-def import_kind(name: str, plugin: Plugin | None) -> "type[ModuleKind[Any]]":
+def import_kind(name: str, plugin: Plugin | None) -> type[AnyKind]:
     """Import a kind's class. Raises `InvalidInputError` unless it is built in or in the plugin."""
+    if name in BUILTIN_KINDS:
+        builtin: type[AnyKind] = resolve_name(f"{__package__}.{BUILTIN_KINDS[name]}")
+        return builtin
+    if plugin is None or name not in plugin.wheel.kinds:
+        known = [*BUILTIN_KINDS, *(plugin.wheel.kinds if plugin else ())]
+        raise InvalidInputError(f"the kind {name} needs a plugin that has it; known: {', '.join(known)}")
     from tier_local.kinds.module import ModuleKind
 
-    own = plugin.wheel.kinds if plugin else {}
-    if name not in (known := [*BUILTIN_KINDS, *own]):
-        raise InvalidInputError(f"the kind {name} needs a plugin that has it; known: {', '.join(known)}")
     try:
-        kind = plugin.import_object(own[name]) if plugin and name in own else _import_builtin(name)
+        kind = plugin.import_object(plugin.wheel.kinds[name])
     except (ImportError, AttributeError, SyntaxError) as error:
         raise InvalidInputError(f"cannot import the kind {name}: {error}") from error
     if not (isinstance(kind, type) and issubclass(kind, ModuleKind)):
@@ -82,7 +74,3 @@ def load_exam(trained: AnyKind, name: str, file: Path) -> tuple[AnyKind, list[Re
         raise InvalidInputError(f"a medical set needs a causal language model, not {trained.data.kind}")
     exam = MedicalExam(trained, load_benchmark(file, MedicalSet(name)))
     return exam, exam.records
-
-
-def _import_builtin(name: str) -> Any:
-    return resolve_name(f"{__package__}.{BUILTIN_KINDS[name]}")

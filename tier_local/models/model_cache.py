@@ -1,6 +1,6 @@
 """The local cache of base models: one folder per model, named by its digest.
 
-`collegium local model add` fills the cache, and jobs only read it. The exception is a model from an installed
+Drafts and operators fill the cache, and jobs only read it. The exception is a model from an installed
 Python package, which is added on first use because that needs no network access.
 
 `sources.json` maps each source to its digest, for drafts, which name a model only by its source.
@@ -17,6 +17,7 @@ from pathlib import Path
 
 from collegium.system.files import atomic_write, wait_for_lock
 from collegium.system.privileges import UnsafePathError, require_root_only
+from contracts.digests import ZERO_DIGEST
 from contracts.task.base_model import (
     BaseModelSpec,
     FolderSource,
@@ -75,28 +76,12 @@ def find(wanted: BaseModelSpec, cache: Path) -> Path | None:
     return folder
 
 
-def resolve_digest(source: Source, cache: Path) -> str:
-    """Return the digest of the cached base model from `source`, after verifying its files.
-
-    A missing model that comes from an installed Python package is added to the cache first.
-
-    Raises:
-        InvalidInputError: The model is not in the cache, or its files were modified.
-    """
-    if (digest := _cached_digest(source, cache)) is not None:
-        return digest
-    if isinstance(source, PackageSource):
-        return add(source, cache)
-    raise InvalidInputError(
-        f"the base model {source} is not in {cache}; get it with: {_add_command(source, cache)}"
-    )
-
-
 def complete(draft: BaseModelSpec, cache: Path) -> BaseModelSpec:
-    """Return a draft's base model with the digest of its cached files. Raises as `resolve_digest` does."""
-    if isinstance(draft.source, NoSource):
+    """Return a draft's base model with its digest, fetching it if needed. Raises as `add` does."""
+    if isinstance(draft.source, NoSource) or model_path(draft.digest, cache).is_dir():
         return draft
-    return draft.model_copy(update={"digest": resolve_digest(draft.source, cache)})
+    digest = add(draft.source, cache)
+    return draft.model_copy(update={"digest": digest}) if draft.digest == ZERO_DIGEST else draft
 
 
 def add(source: Source, cache: Path, folder: Path | None = None) -> str:
@@ -117,6 +102,10 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
     # Check before locking, which fails on a read-only cache.
     if folder is None and (cached_digest := _cached_digest(source, cache)) is not None:
         return cached_digest
+    if folder is None and isinstance(source, FolderSource):
+        raise InvalidInputError(
+            f"the base model {source} is not in {cache}; get it with: {_add_command(source, cache)}"
+        )
     with _lock(cache):
         known, cached_digest = read_known_sources(cache), _cached_digest(source, cache)
         if folder is None and cached_digest is not None:
@@ -128,7 +117,7 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
             # Drafts name a model only by its source, so a source must not change its meaning.
             raise InvalidInputError(
                 f"{source} already names another model in {cache}; add this one under a new name: collegium "
-                f"local model add folder:NAME --path {folder} --model-cache {cache}"
+                f"hospital model add folder:NAME --path {folder} --model-cache {cache}"
             )
         atomic_write(cache / _SOURCES_FILE, json.dumps(known | {str(source): digest}, indent=2).encode())
         return digest
@@ -160,7 +149,7 @@ def resolve_source(text: str, cache: Path) -> Source:
 def obtain(text: str, cache: Path) -> tuple[Source, Path]:
     """Return the source and the cache folder of a model for a draft, downloading a Hub model if needed."""
     source = resolve_source(text, cache)
-    return source, model_path((add if source.kind == "hub" else resolve_digest)(source, cache), cache)
+    return source, model_path(add(source, cache), cache)
 
 
 def add_by_name(text: str, cache: Path) -> str:
@@ -169,7 +158,7 @@ def add_by_name(text: str, cache: Path) -> str:
 
 
 def parse_model_name(text: str, cache: Path) -> Source:
-    """Parse `hub:NAME[@REVISION]`, `package:NAME` or `folder:NAME` into a base model's `Source`.
+    """Parse `[hub:]NAME[@REVISION]`, `package:NAME` or `folder:NAME` into a base model's `Source`.
 
     Without a revision, `hub:NAME` gets the cached one, or else the Hugging Face Hub is asked for the latest.
 
@@ -177,8 +166,10 @@ def parse_model_name(text: str, cache: Path) -> Source:
         InvalidInputError: The string is not a source, or the Hugging Face Hub lookup fails.
     """
     name = text.removeprefix("hub:")
-    if name != text and "@" not in name:
-        cached = [source for source in read_known_sources(cache) if source.startswith(f"{text}@")]
+    if name.startswith((".", "/", "~")):
+        raise InvalidInputError(f"the base model {text} is not a folder")
+    if ":" not in name and "@" not in name:
+        cached = [source for source in read_known_sources(cache) if source.startswith(f"hub:{name}@")]
         return parse_source(cached[-1]) if cached else resolve_latest_revision(name)
     try:
         return parse_source(text)
@@ -233,7 +224,7 @@ def _add_atomically(populate: Callable[[Path], None], cache: Path) -> str:
 
 def _add_command(source: Source, cache: Path) -> str:
     at = " --path FOLDER" if isinstance(source, FolderSource) else ""
-    return f"collegium local model add {source}{at} --model-cache {cache}"
+    return f"collegium hospital model add {source}{at} --model-cache {cache}"
 
 
 @contextmanager

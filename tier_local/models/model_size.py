@@ -32,8 +32,6 @@ _PRESETS = (
     SizePreset(3e10, 2e-4, "bfloat16", gradient_checkpointing=True),
     SizePreset(float("inf"), 1e-4, "bfloat16", gradient_checkpointing=True),
 )
-_MICRO_BATCH_TOKENS = 1024
-"""Target tokens per micro-batch. Larger ones use more memory without being faster."""
 _BLOCK_WIDTHS = 40
 """Activation memory per block and token, in multiples of the hidden size (measured on SmolLM2-135M).
 
@@ -65,11 +63,6 @@ def find_last_linear_layer(folder: Path) -> tuple[int, str, int]:
     inputs = {name: getattr(each, "in_features", None) or each.nx for name, each in layers.items()}
     name = max(inputs, key=inputs.__getitem__)
     return block, name.partition(f".{block}.")[2], inputs[name]
-
-
-def suggest_micro_batch_size(max_tokens: int) -> int:
-    """Return a micro-batch size, from 1 to 4, for sequences of up to `max_tokens` tokens."""
-    return max(1, min(4, _MICRO_BATCH_TOKENS // max_tokens))
 
 
 def estimate_step_cost(spec: TaskSpec, folder: Path) -> tuple[int, float]:

@@ -184,8 +184,6 @@ def _from_gguf(file: Path, target: Path) -> None:
 
 
 def _require_known_architecture(folder: Path) -> None:
-    os.environ.setdefault("HF_HUB_OFFLINE", "1")
-
     try:
         config = load_config(folder)
     except (ValueError, OSError, KeyError) as error:

@@ -53,7 +53,7 @@ def find_epsilon_violation(settings: DifferentialPrivacy) -> str | None:
         return None
     return (
         f"privacy.epsilon is {settings.epsilon:g}, but the task's noise gives {epsilon:.2f}; "
-        "run `collegium task calibrate` on the draft"
+        "remove the noise multipliers from the draft, so that they are computed"
     )
 
 

@@ -13,7 +13,7 @@ from pydantic import ValidationError
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import atomic_write
-from contracts.adapter.manifest import Buffer, Manifest, Tensors
+from contracts.adapter.manifest import Buffer, Tensors
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE
@@ -26,17 +26,13 @@ from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import extract_adapter
 from contracts.task.recipe import Recipe
 from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError, check_deadline
-from tier_local.files import make_output_folder, mmap_chunks, mmap_copy, read_user_text
-from tier_local.kinds import load_kind
+from tier_local.files import make_output_folder, mmap_copy, read_user_text
 from tier_local.messages import PARENT, JobKind, Outcome
 from tier_local.models import model_cache as models
 from tier_local.network import Network
-from tier_local.plugins.store import find_plugin
-from tier_local.privacy.accounting import find_epsilon_violation
 from tier_local.report import (
     ADAPTER_FILE,
     NETWORK_POLICY_FILE,
-    SPEC_FILE,
     CrossSiteReport,
     EvaluateReport,
     TrainReport,
@@ -46,8 +42,6 @@ from tier_local.runners.in_process import run_in_process
 from tier_local.runners.production import run_deployed
 from tier_local.runners.tracking import log_round_metrics
 from tier_local.site.policy.network_policy import build_network_policy, pin_approved_policies
-from tier_local.site.policy.resources import limit_to_free_memory
-from tier_local.tasks.task_files import read_draft
 
 Runner = Callable[[Network, Job, Mapping[str, Buffer], Path], tuple[Outcome, memoryview | None]]
 """Runs a job, given its inputs by digest and its output folder; returns the outcome and any trained adapter.
@@ -63,52 +57,6 @@ class JobResult:
     outcome: Outcome
     adapter: Buffer | None
     seconds: float
-
-
-def init_adapter(
-    draft_file: Path, model_cache: Path, out_folder: Path, public_texts: Path | None = None
-) -> TaskSpec:
-    """Turn a draft into a complete task spec, create its initial adapter, write both, and return the spec.
-
-    Loads the base model on the CPU, after limiting this process to the machine's free memory. The spec gains
-    the adapter's tensor names and shapes, and the digests of the base model and the adapter.
-
-    Args:
-        draft_file: The draft, in TOML or JSON.
-        model_cache: The model cache folder.
-        out_folder: Receives `task.json` and `adapter.safetensors`.
-        public_texts: Initializes LoRA's A matrices; see `training.public_init`. Default: at random.
-
-    Raises:
-        InvalidInputError: The draft is invalid, or the base model is not in the cache or does not fit it.
-    """
-    draft = read_draft(draft_file)
-    if draft.privacy is not None and (problem := find_epsilon_violation(draft.privacy)):
-        raise InvalidInputError(f"draft {draft_file}: {problem}")
-    make_output_folder(out_folder)
-    base_model = models.complete(draft.base_model, model_cache)
-    kind = load_kind(draft.data, models.find(base_model, model_cache), find_plugin(draft, model_cache))
-    limit_to_free_memory()
-    tensors = kind.create_initial_adapter(draft)
-    if public_texts is not None:
-        tensors = kind.initialize_from_texts(draft, tensors, public_texts)
-    manifest = Manifest.from_tensors(tensors)
-    adapter = mmap_chunks(manifest.iter_chunks(tensors), out_folder)
-    completed = draft.model_copy(
-        update={
-            "base_model": base_model,
-            "manifest": manifest,
-            "initial_adapter_digest": sha256_digest(adapter),
-        }
-    )
-    try:
-        # Validate again as every reader will, now that the number and sizes of the tensors are known.
-        spec = TaskSpec.parse(completed.canonical_bytes())
-    except ProtocolError as error:
-        raise InvalidInputError(f"draft {draft_file}: {error}") from error
-    atomic_write(out_folder / ADAPTER_FILE, adapter)
-    atomic_write(out_folder / SPEC_FILE, spec.canonical_bytes())
-    return spec
 
 
 def describe_job(

@@ -147,7 +147,7 @@ def _check_records(folder: Path, settings_file: Path, *, is_needed: bool) -> Ite
     remedy = (
         "run `collegium hospital dataset FILE --register`"
         if folder.is_relative_to(settings_file.resolve().parent)
-        else "`collegium local data check --out` writes such files, and "
+        else "`collegium check --out` writes such files, and "
         "`collegium hospital init --data FOLDER` lets the site's user read them"
     )
     # Records are converted for a task, so a new site has none.

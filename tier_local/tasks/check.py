@@ -1,44 +1,46 @@
-"""Validation of a dataset against a task: which records are usable, and why the others are not.
+"""The data check and loader for every kind of task: which rows are usable, and why the others are not.
 
-Each record passes through the trainer's own `RecordReader` and `Encoder`, so the check and the trainer always
-agree. Rejection reasons never quote a record.
+Each record passes through the trainer's own reader and encoder, so the check and the trainer always agree.
+Rejection reasons never quote a record.
+
+Shapes: N usable records.
 """
 
-from __future__ import annotations
-
 import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from hashlib import sha256
-from itertools import pairwise
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Self
 
 import numpy as np
 
 from collegium.system.files import atomic_writer
-from contracts.sanitize import sanitize_text
-from contracts.task.data import LanguageData
-from tier_local.data.columns import Columns
-from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE, InvalidRecordError, Record, RecordReader
-from tier_local.data.row_files import Row, RowFile
+from contracts.task.data import Data, get_strata
+from tier_local.data.identifiers import Detector, count_identifiers, match_patterns
+from tier_local.data.layout import Header, Layout
+from tier_local.data.records import (
+    HELDOUT_FILE,
+    TRAINING_FILE,
+    InvalidRecordError,
+    Record,
+    RecordReader,
+    read_records,
+)
+from tier_local.data.row_files import RowFile
 from tier_local.data.split import Split, split_independently, split_patients, split_records
+from tier_local.data.tables import DataSource, PooledTable, open_tables
 from tier_local.errors import InvalidInputError
 from tier_local.files import make_output_folder
-from tier_local.kinds.language.encoding import Encoder, Example
-from tier_local.kinds.language.layouts import Conversation, Layout
-from tier_local.kinds.language.synthetic import build_synthetic_conversation
-
-if TYPE_CHECKING:
-    from transformers import PreTrainedTokenizerFast
+from tier_local.kinds.base import AnyKind
+from tier_local.tasks.check_report import format_check_report
 
 _MAX_LOCATIONS = 5
 _MIN_PROSE_WORDS = 5
 _MIN_DISTINCT = 0.8
 """Identical rows stay on one side of a split, and count once in a vote. Too many would distort both."""
 _PROGRESS_RECORDS = 1000
-UNLIMITED_TOKENS = 1 << 20
-"""A `max_tokens` that no record exceeds, because a record has at most this many bytes."""
 
 
 @dataclass
@@ -55,14 +57,17 @@ class Rejections:
             self.locations.append(location)
 
 
-@dataclass
+@dataclass(repr=False)
 class CheckResult:
-    """The result of checking a dataset.
+    """The result of checking a dataset. Print it for a report, which quotes no record.
 
     Attributes:
+        data: The `data` section of the task.
+        layouts: The files, each with the roles of its columns.
         lines: The usable records, as JSON lines in the trainer's format.
         strata: The stratum index of each line.
         patients: The patient's identifier for each line; empty if the files have no such column.
+        sites: Likewise, the site of each line.
         lengths: Tokens per record, including the completion, before truncation. Also covers records that were
             rejected as too long.
         rejected: The rejected records, by reason.
@@ -70,168 +75,207 @@ class CheckResult:
         features: For each feature, the number of usable records in each of its bins.
     """
 
+    data: Data
+    layouts: Mapping[RowFile, Layout] = field(default_factory=dict, compare=False)
     lines: list[bytes] = field(default_factory=list)
     strata: list[int] = field(default_factory=list)
     lengths: list[int] = field(default_factory=list)
     rejected: dict[str, Rejections] = field(default_factory=dict)
     truncated: int = 0
     patients: list[str] = field(default_factory=list)
+    sites: list[str] = field(default_factory=list)
     features: dict[str, dict[str, int]] = field(default_factory=dict)
 
-    def add(self, line: bytes, stratum: int, patient: str | None) -> None:
-        """Keep one usable record."""
-        self.lines.append(line)
-        self.strata.append(stratum)
-        if patient is not None:
-            self.patients.append(patient)
-
-
-class AnyLayout(Protocol):
-    """The assignment of a file's columns, for any kind of task."""
+    def __repr__(self) -> str:
+        return format_check_report(self.summarize())
 
     @property
-    def columns(self) -> Columns:
-        """The column names by role."""
+    def records(self) -> list[Record]:
+        """The usable records, each with an unkeyed hash of its patient."""
+        records = list(map(RecordReader(self.data).record, self.lines))
+        for index, patient in enumerate(self.patients):
+            records[index] = replace(records[index], patient=sha256(patient.encode()).digest())
+        return records
 
-    def read(self, file: RowFile) -> Iterator[Row]:
-        """Return one row for each of the file's records."""
+    def select(self, indices: Iterable[int]) -> Self:
+        """Return a copy with only some of the usable records. The counts still describe all rows."""
+        kept = list(indices)
+
+        def pick(values: list[Any]) -> list[Any]:
+            return [values[index] for index in kept] if values else []
+
+        return replace(
+            self,
+            lines=pick(self.lines),
+            strata=pick(self.strata),
+            patients=pick(self.patients),
+            sites=pick(self.sites),
+        )
+
+    def summarize(self, split: Split | None = None, detector: Detector = match_patterns) -> dict[str, Any]:
+        """Return the report as JSON data.
+
+        Args:
+            split: The train/held-out split, if files were written.
+            detector: Finds direct identifiers in the usable records.
+        """
+        usable = len(self.lines)
+        strata_N = np.array(self.strata, dtype=np.int64)
+        heldout_N = np.zeros(usable, dtype=np.bool_) if split is None else split.is_held_out
+        strata = []
+        for number, name in enumerate(get_strata(self.data)):
+            records, held_out = int((strata_N == number).sum()), int(heldout_N[strata_N == number].sum())
+            written = {} if split is None else {"training": records - held_out, "heldout": held_out}
+            strata.append({"name": name, "records": records, **written})
+        lengths = np.array(self.lengths or [0])
+        return {
+            "files": [
+                {"name": file.path.name, "format": str(file), "columns": str(layout)}
+                for file, layout in self.layouts.items()
+            ],
+            "usable": usable,
+            "patients": len(set(self.patients)) or None,
+            "sites": len(set(self.sites)) or None,
+            "rejected": [
+                {"reason": reason, "records": rejected.records, "first": rejected.locations}
+                for reason, rejected in sorted(self.rejected.items(), key=lambda each: -each[1].records)
+            ],
+            "identifiers": count_identifiers(self.lines, detector),
+            "features": self.features,
+            "tokens": None
+            if self.data.max_tokens is None
+            else {
+                "median": int(np.median(lengths)),
+                "p95": int(np.percentile(lengths, 95)),
+                "longest": int(lengths.max()),
+                "limit": self.data.max_tokens,
+                "over_limit": int((lengths > self.data.max_tokens).sum()),
+                "truncated": self.truncated,
+            },
+            "strata": strata,
+            "kept_in_training": 0 if split is None else split.kept_in_training,
+            "possible_leaks": 0 if split is None else split.possible_leaks,
+            "shared_between_patients": 0 if split is None else split.shared_between_patients,
+            "min_stratum_records": self.data.min_stratum_records,
+        }
 
 
-def check_rows(
-    files: Mapping[RowFile, AnyLayout],
-    add: Callable[[RowFile, Mapping[str, Any]], None],
-    result: CheckResult,
-    progress: Callable[[int], None],
-) -> None:
-    """Call `add` with every row. If it raises, count the row in `result` as rejected for that reason."""
-    if len({"patient" in layout.columns for layout in files.values()}) > 1:
-        raise InvalidInputError("only some of the files have a patient column: give all of them one")
-    rows = ((file, row) for file, layout in files.items() for row in layout.read(file))
-    for done, (file, row) in enumerate(rows, 1):
-        try:
-            add(file, row.require_fields())
-        except (InvalidRecordError, InvalidInputError) as reason:
-            named = f"{file.path.name} " if len(files) > 1 else ""
-            result.rejected.setdefault(str(reason), Rejections()).add(f"{named}{file.unit} {row.number}")
-        if done % _PROGRESS_RECORDS == 0:
-            progress(done)
-
-
-class DataChecker:
-    """Validates, tokenizes and previews records exactly as a task's trainer would.
+def check_data(
+    kind: AnyKind,
+    data: DataSource,
+    columns: Mapping[str, str] | None = None,
+    progress: Callable[[int], None] = lambda _: None,
+) -> CheckResult:
+    """Convert every row as the trainer would, and collect the usable and the rejected ones.
 
     Args:
-        data: The `data` section of the task spec.
-        tokenizer: The base model's tokenizer.
+        kind: The task's kind.
+        data: The rows.
+        columns: Column names by role; an empty name counts as none. The data may lack the `site` column.
+        progress: Called every 1,000 rows with the number done.
 
     Raises:
-        InvalidInputError: The chat template or tokenizer cannot represent the task.
+        InvalidInputError: The data is unreadable, or no record is usable; the message then holds the report.
     """
-
-    def __init__(self, data: LanguageData, tokenizer: PreTrainedTokenizerFast) -> None:
-        self._data, self._tokenizer = data, tokenizer
-        self._reader = RecordReader(data)
-        self._encoder = Encoder(tokenizer, data)
-        self._unlimited_encoder = Encoder(tokenizer, data.model_copy(update={"max_tokens": UNLIMITED_TOKENS}))
-
-    def check(self, files: Mapping[RowFile, Layout], progress: Callable[[int], None]) -> CheckResult:
-        """Parse and tokenize every row as the trainer would, and collect the usable and the rejected ones.
-
-        An invalid row does not raise; it is counted in the result under its reason.
-
-        Args:
-            files: The files, each with its column layout.
-            progress: Called every 1,000 rows with the number done.
-
-        Raises:
-            InvalidInputError: A file is too corrupt to read to the end, or only some name their patients.
-        """
-        result = CheckResult()
-        check_rows(
-            files, lambda file, fields: self._add(result, files[file].parse_row(fields)), result, progress
-        )
-        return result
-
-    def count_tokens(self, line: bytes) -> tuple[int, int]:
-        """Return the total length of a record and the length of its first prompt, in tokens.
-
-        Raises:
-            InvalidRecordError: The JSON line does not fit the task.
-            InvalidInputError: The chat template rejects the record.
-        """
-        example = self._encode_untruncated(self._reader.record(line))
-        prompt_length = int(example.loss_mask.argmax()) if example.loss_mask.any() else len(example.input_ids)
-        return self._count_tokens(example), prompt_length
-
-    def list_token_ids(self, line: bytes) -> list[int]:
-        """Return the token ids of a record. Raises as `count_tokens` does."""
-        return [*self._encode_untruncated(self._reader.record(line)).input_ids.tolist()]
-
-    def preview_synthetic(self, line: bytes, has_options: bool) -> str:
-        """Render a synthetic record as the model sees it, with the loss mask between ⟦ and ⟧.
-
-        Args:
-            line: A real record. Only its sequence of roles is used.
-            has_options: Whether to show a multiple-choice question.
-        """
-        return self._preview(build_synthetic_conversation(line, self._data, has_options))
-
-    def preview_row(self, file: RowFile, layout: Layout, number: int) -> str:
-        """Render one row of a file as the model sees it, with the loss mask between ⟦ and ⟧.
-
-        Args:
-            file: The data file.
-            layout: Its column layout.
-            number: The row's `Row.number`.
-
-        Raises:
-            InvalidInputError: The row does not exist or is not usable.
-        """
-        row = next((row for row in file.rows() if row.number == number), None)
-        if row is None:
-            raise InvalidInputError(f"{file.path} has no record at {file.unit} {number}")
+    result = CheckResult(kind.data, _detect_layouts(kind, open_tables(data), columns or {}))
+    reader, bins = RecordReader(kind.data), kind.list_bins()
+    rows = ((file, layout, row) for file, layout in result.layouts.items() for row in layout.read(file))
+    for done, (file, layout, row) in enumerate(rows, 1):
+        if done % _PROGRESS_RECORDS == 0:
+            progress(done)
         try:
-            return self._preview(layout.parse_row(row.require_fields()))
-        except InvalidRecordError as reason:
-            raise InvalidInputError(f"{file.unit} {number} is not usable: {reason}") from None
+            line, patient = kind.parse_row(layout, row.require_fields())
+            found = kind.inspect(record := reader.record(line))
+            if found.tokens and (limit := kind.data.max_tokens):
+                result.lengths.append(found.tokens)
+                if found.is_skipped:
+                    raise InvalidRecordError("the record", f"longer than max_tokens ({limit})")
+                result.truncated += found.tokens > limit
+        except (InvalidRecordError, InvalidInputError) as reason:
+            name = f"{file.path.name} " if len(result.layouts) > 1 else ""
+            result.rejected.setdefault(str(reason), Rejections()).add(f"{name}{file.unit} {row.number}")
+            continue
+        result.lines.append(line)
+        result.strata.append(record.stratum)
+        if patient is not None:
+            result.patients.append(patient)
+        if isinstance(file, PooledTable):
+            result.sites.append(file.sites[row.number])
+        for feature, index in found.bins.items():
+            result.features.setdefault(feature, dict.fromkeys(bins[feature], 0))[bins[feature][index]] += 1
+    if not result.lines:
+        raise InvalidInputError(f"no record is usable\n{result}")
+    return result
 
-    def _preview(self, conversation: Conversation) -> str:
-        """Decode the tokenized record, with ⟦ and ⟧ around the tokens in the loss mask."""
-        record = self._reader.record(conversation.to_json_line(self._data))
-        example = self._encode(record) or self._encode_untruncated(record)
-        tokens, loss_mask = example.input_ids.tolist(), example.loss_mask.tolist()
-        if self._encoder.label_token_ids:
-            label_ids = self._encoder.label_token_ids[record.stratum]
-            tokens, loss_mask = [*tokens, *label_ids], [*loss_mask, *(True for _ in label_ids)]
-        changes = [at for at in range(1, len(tokens)) if loss_mask[at] != loss_mask[at - 1]]
-        parts = []
-        for start, end in pairwise([0, *changes, len(tokens)]):
-            text = self._tokenizer.decode(tokens[start:end], clean_up_tokenization_spaces=False)
-            parts.append(f"⟦{text}⟧" if loss_mask[start] else text)
-        return sanitize_text("".join(parts))
 
-    def _add(self, result: CheckResult, conversation: Conversation) -> None:
-        record = self._reader.record(line := conversation.to_json_line(self._data))
-        tokens = self._count_tokens(self._encode_untruncated(record))
-        result.lengths.append(tokens)
-        if tokens > self._data.max_tokens:
-            if self._encode(record) is None:
-                raise InvalidRecordError("the record", f"longer than max_tokens ({self._data.max_tokens})")
-            result.truncated += 1
-        result.add(line, record.stratum, conversation.patient)
+def _detect_layouts(
+    kind: AnyKind, files: Sequence[RowFile], columns: Mapping[str, str]
+) -> dict[RowFile, Layout]:
+    named = {role: name for role, name in columns.items() if name}
+    if site := named.pop("site", None):
+        if site in (named.get(column, column) for column in kind.data.columns):
+            raise InvalidInputError(
+                f"the model reads the site column {site!r}; draft the task again with site={site}"
+            )
+        files = PooledTable.separate_sites(files, site, named)
+    layouts = {file: kind.detect_layout(file, named) for file in files}
+    if len({"patient" in layout.columns for layout in layouts.values()}) > 1:
+        raise InvalidInputError("only some of the files have a patient column: give all of them one")
+    return layouts
 
-    def _count_tokens(self, example: Example) -> int:
-        return len(example.input_ids) + max(map(len, self._encoder.label_token_ids), default=0)
 
-    def _encode_untruncated(self, record: Record) -> Example:
-        return self._unlimited_encoder.encode([record]).examples[0]
+def load_records(
+    kind: AnyKind,
+    data: DataSource,
+    columns: Mapping[str, str] | None = None,
+    on_rejected: Callable[[str], None] | None = None,
+) -> list[Record]:
+    """Load the records that `check_data` accepts, or those of a site's `heldout.jsonl`.
 
-    def _encode(self, record: Record) -> Example | None:
-        """Return the example as it is trained on, or None if it is skipped."""
-        try:
-            return self._encoder.encode([record]).examples[0]
-        except InvalidInputError:
-            return None
+    With `on_rejected`, the rows that a site would reject are left out, and it gets a message for each reason.
+
+    Raises:
+        InvalidInputError: The data cannot be read, or a record does not fit the task.
+    """
+    files = open_tables(data)
+    if all(_holds_site_records(file, kind.data) for file in files):
+        return [record for file in files for record in read_records(file.path, kind.data, on_rejected)]
+    checked = check_data(kind, files, columns)
+    for reason, rejected in checked.rejected.items():
+        message = f"{rejected.records} record(s) rejected, first {rejected.locations[0]}: {reason}"
+        if on_rejected is None:
+            raise InvalidInputError(message)
+        on_rejected(message)
+    return checked.records
+
+
+def _holds_site_records(file: RowFile, data: Data) -> bool:
+    if file.format == "JSON lines" and file.compression is None:
+        with suppress(InvalidRecordError):
+            first = RecordReader(data).record(json.dumps(Header(file).rows[0]).encode())
+            # A user's own file can have the same keys as a site's, and still need converting.
+            return bool(first.fields or first.patient) or file.path.name == HELDOUT_FILE
+    return False
+
+
+def preview_record(kind: AnyKind, checked: CheckResult, number: int | None = None) -> str | None:
+    """Render the row with this `Row.number`, or else a synthetic record, as the model sees it.
+
+    Raises:
+        InvalidInputError: The row does not exist, is not usable, or cannot be shown as text.
+    """
+    (file, layout), *others = checked.layouts.items()
+    if number is None:
+        return kind.preview(layout, checked.lines[0], is_synthetic=True)
+    if (row := next((row for row in layout.read(file) if row.number == number), None)) is None:
+        raise InvalidInputError(f"{file.path} has no record at {file.unit} {number}")
+    try:
+        text = kind.preview(layout, kind.parse_row(layout, row.require_fields())[0], is_synthetic=False)
+    except InvalidRecordError as reason:
+        raise InvalidInputError(f"{file.unit} {number} is not usable: {reason}") from None
+    if others or text is None:
+        raise InvalidInputError("--show works with only one data file, and a causal language model")
+    return text
 
 
 def write_split(

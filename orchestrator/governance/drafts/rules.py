@@ -13,8 +13,6 @@ from typing import Any, get_args
 from pydantic import ValidationError
 from pydantic_core import ErrorDetails
 
-from contracts.aggregation.factors import validate_lora_shapes
-from contracts.aggregation.spec import NoOuterOptimiser
 from contracts.api.drafts import DraftProblem, DraftProblemCode, SimpleRule, TaskDraft, TaskTemplateResponse
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
@@ -24,8 +22,9 @@ from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS, MAX_START_DELAY_
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Lora
-from contracts.task.data import LANGUAGE_KINDS, ModuleData, get_strata, is_builtin_kind
-from contracts.task.training import MAX_FREE_TEXT_RATE
+from contracts.task.data import ModuleData, get_strata, is_builtin_kind
+from contracts.task.defaults import can_average_updates, fit_inner_rounds, limit_learning_rate, merge_settings
+from contracts.task.draft import Draft
 
 _FIELDS = tuple(TaskDraft.model_fields)
 _DATA_FIELDS = {"kind", "system", "prompt", "labels", "label_words", "strata", "max_tokens", "too_long"}
@@ -122,36 +121,7 @@ def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str
     Raises:
         InvalidDraftError: For the first invalid field, in form order.
     """
-    document = json.loads(template.canonical_bytes())
-    for name in ("purpose", "example", "early_stopping"):
-        document.pop(name, None)
-    document |= _given(draft, {"name", "purpose"}) | {"initial_adapter_digest": initial_adapter_digest}
-    inherited = {"template", "max_tokens", "min_stratum_records", "max_vote_examples"}
-    of_model = template.data.model_dump(include=inherited, exclude_none=True)
-    # The weights were chosen for the template's strata.
-    if (draft.labels or draft.strata) == get_strata(template.data) or template.privacy is not None:
-        of_model |= template.data.model_dump(include={"stratum_weights"}, exclude_unset=True)
-    if draft.kind != "template" and not isinstance(template.data, ModuleData):
-        document["data"] = of_model | _given(draft, _DATA_FIELDS)
-    if template.training.inner_rounds > 1:
-        document["training"]["inner_rounds"] = _fit_inner_rounds(draft, template)
-    is_free_text = document["data"]["kind"] in set(LANGUAGE_KINDS) - {"choices"}
-    if is_free_text and isinstance(template.adapter, Lora) and template.privacy is None:
-        document["training"]["learning_rate"] = min(template.training.learning_rate, MAX_FREE_TEXT_RATE)
-    document["training"] |= _given(draft, _TRAINING_FIELDS)
-    if template.training.schedule.rounds is not None:
-        # Clamp here: `build_terms` reports an invalid number of rounds.
-        document["training"]["schedule"]["rounds"] = min(max(draft.rounds, 1), MAX_ROUNDS)
-    if draft.early_stopping_rounds != 0:
-        document["early_stopping"] = (
-            (template.early_stopping or DRAFT_EARLY_STOPPING).model_dump()
-            | _given(draft, {"min_improvement_micronats"})
-            | {"rounds": draft.early_stopping_rounds}
-        )
-    if example := _given(draft, {"example_text", "example_completion"}):
-        document["example"] = {name.removeprefix("example_"): text for name, text in example.items()}
-    if draft.rule not in (None, template.aggregation.rule):
-        document["aggregation"] = _aggregation(draft.rule, template)
+    document = _revise(template, draft) | {"initial_adapter_digest": initial_adapter_digest}
     errors = list(_find_data_problems(draft, template))
     try:
         spec = TaskSpec.model_validate_json(json.dumps(document))
@@ -244,35 +214,42 @@ def build_draft(spec: TaskSpec, terms: Terms, taken: Collection[str]) -> TaskDra
     )
 
 
-def _fit_inner_rounds(draft: TaskDraft, template: TaskSpec) -> int:
-    """Return the template's inner rounds, or fewer if the draft's other settings leave no room for them."""
-    training = template.training
-    if draft.gradient_averaging:
-        return 1
-    if draft.steps is None:
-        return training.inner_rounds
-    return min(training.inner_rounds, max(1, draft.steps // training.min_inner_steps))
+def _revise(template: TaskSpec, form: TaskDraft) -> dict[str, Any]:
+    """Apply the form to the template's own draft, and return the new spec as unvalidated JSON data."""
+    settings = Draft.parse(json.loads(template.canonical_bytes())).settings
+    settings = merge_settings(settings, dict.fromkeys(("purpose", "example", "early_stopping")))
+    # Clamp here: `build_terms` reports an invalid number of rounds.
+    settings |= _given(form, {"name", "purpose"}) | {"rounds": min(max(form.rounds, 1), MAX_ROUNDS)}
+    if form.kind != "template" and template.data.tags.generates_text:
+        inherited = {"template", "max_tokens", "min_stratum_records", "max_vote_examples"}
+        settings["data"] = template.data.model_dump(include=inherited, exclude_none=True)
+        settings["data"] |= _given(form, _DATA_FIELDS)
+        # The weights were chosen for the template's strata.
+        if (form.labels or form.strata) == get_strata(template.data) or template.privacy is not None:
+            settings["data"] |= template.data.model_dump(include={"stratum_weights"}, exclude_unset=True)
+    training, given = settings["training"], _given(form, _TRAINING_FIELDS)
+    if template.training.inner_rounds > 1:
+        limits = given | {"min_inner_steps": template.training.min_inner_steps}
+        training["inner_rounds"] = fit_inner_rounds({"training": limits}, training["inner_rounds"])
+    training |= {"learning_rate": limit_learning_rate(settings, training["learning_rate"])} | given
+    if example := _given(form, {"example_text", "example_completion"}):
+        settings["example"] = {name.removeprefix("example_"): text for name, text in example.items()}
+    if form.rule not in (None, template.aggregation.rule):
+        settings["aggregation"] = {"rule": form.rule, **({"trim": 1} if form.rule == "trimmed_mean" else {})}
+        if can_average_updates(settings):
+            settings["aggregation"]["space"] = "updates"
+    spec = Draft.parse(settings).expand()
+    if form.early_stopping_rounds != 0:
+        spec["early_stopping"] = (
+            (template.early_stopping or DRAFT_EARLY_STOPPING).model_dump()
+            | _given(form, {"min_improvement_micronats"})
+            | {"rounds": form.early_stopping_rounds}
+        )
+    return spec
 
 
 def _given(draft: TaskDraft, fields: set[str]) -> dict[str, Any]:
     return draft.model_dump(include=fields, exclude_none=True)
-
-
-def _aggregation(rule: SimpleRule | None, template: TaskSpec) -> dict[str, object]:
-    if rule == "mean" and _can_average_updates(template):
-        return {"rule": rule, "space": "updates"}
-    return {"rule": rule, "trim": 1} if rule == "trimmed_mean" else {"rule": rule}
-
-
-def _can_average_updates(template: TaskSpec) -> bool:
-    """Return whether the mean can average LoRA weight updates instead of factors (ADR 0043)."""
-    try:
-        validate_lora_shapes({tensor.name: tensor.shape for tensor in template.manifest.tensors})
-    except ValueError:
-        return False
-    adapter = template.adapter
-    is_product = isinstance(adapter, Lora) and adapter.method != "dora" and not adapter.freeze_a
-    return is_product and isinstance(template.outer_optimiser, NoOuterOptimiser)
 
 
 def _find_data_problems(draft: TaskDraft, template: TaskSpec) -> Iterator[InvalidDraftError]:

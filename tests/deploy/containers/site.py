@@ -123,8 +123,8 @@ class Hub:
         random_llama.write(model := self.site.home / "random-llama")
         resolve_source(str(model), self.site.home / "models")
         (self.site.home / "draft.json").write_text(json.dumps(draft()))
-        options = "--model-cache models --folder task --term rounds=1 --term min_seats=2"
-        self.execute_action(self.cli_json(f"task create --draft draft.json {options}")["action"])
+        options = "--model-cache models --out task --term rounds=1 --term min_seats=2"
+        self.execute_action(self.cli_json(f"submit draft.json {options}")["action"])
         return model
 
     def wait_for_final_round(self) -> str:

@@ -244,7 +244,7 @@ def test_a_task_of_two_rounds(hub: Hub, tmp_path: Path) -> None:
     (tmp_path / "adapter.safetensors").write_bytes(INITIAL_ADAPTER)
     (tmp_path / "terms.json").write_text(json.dumps(TERMS))
     created = hub.command(
-        *("task", "create", "--folder", str(tmp_path)),
+        *("submit", str(tmp_path)),
         *("--terms", str(tmp_path / "terms.json")),
     )
     hub.sign(created)

@@ -1,6 +1,7 @@
 """The kinds `chat`, `choices` and `text`, which fine-tune a causal language model."""
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
 from pathlib import Path
 from typing import Any
 
@@ -12,19 +13,33 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.adapter import Lora
 from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData
+from contracts.task.defaults import Settings
 from tier_local.data.records import Message, Record, sample_evenly
+from tier_local.data.row_files import RowFile
 from tier_local.devices import AttnImplementation
 from tier_local.errors import InvalidInputError
-from tier_local.kinds.base import EncodedDataset, Exchange, ExportOptions, Inference, TaskKind
+from tier_local.kinds.base import (
+    DraftRequest,
+    EncodedDataset,
+    Exchange,
+    ExportOptions,
+    Inference,
+    Inspection,
+    TaskKind,
+)
 from tier_local.kinds.features import TOKEN_BINS
 from tier_local.kinds.language import generation, public_init
 from tier_local.kinds.language.encoding import Encoder, Example
 from tier_local.kinds.language.export import export_adapter, export_merged
+from tier_local.kinds.language.inspection import RecordInspector
+from tier_local.kinds.language.layouts import ConversationLayout
 from tier_local.kinds.language.model import CausalLmModel
+from tier_local.kinds.language.suggestions import suggest_settings
+from tier_local.kinds.language.synthetic import build_synthetic_conversation
 from tier_local.kinds.metrics import compute_text_metrics
 from tier_local.models.auto_class import load_config, resolve_auto_class
 from tier_local.models.language_model import load_model
-from tier_local.models.model_size import require_fits_context
+from tier_local.models.model_size import estimate_step_cost, estimate_weight_bytes, require_fits_context
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.training.adapters import create_initial_adapter
 from tier_local.training.task_model import ProgressCallback, ShardedModel
@@ -46,6 +61,45 @@ class CausalLm(TaskKind[Example]):
         resolve_auto_class(load_config(model_folder))
         self.model_folder, self.tokenizer = model_folder, load_tokenizer(model_folder)
         self.data, self.encoder = data, Encoder(self.tokenizer, data)
+
+    @classmethod
+    def suggest(cls, request: DraftRequest) -> Settings:
+        """Choose between `chat`, `choices` and `text`, and fit `max_tokens` to the records."""
+        return suggest_settings(request)
+
+    def detect_layout(self, file: RowFile, columns: Mapping[str, str]) -> ConversationLayout:
+        """Find the prompt and the completion, or the messages."""
+        return ConversationLayout.detect(file, columns)
+
+    def parse_row(self, layout: ConversationLayout, fields: Mapping[str, Any]) -> tuple[bytes, str | None]:
+        """Convert a row to messages, or to a text and its label."""
+        conversation = layout.parse_row(fields)
+        return conversation.to_json_line(self.data), conversation.patient
+
+    def inspect(self, record: Record) -> Inspection:
+        """Count a record's tokens."""
+        return self._inspector.inspect(record)
+
+    def preview(self, layout: ConversationLayout, line: bytes, *, is_synthetic: bool) -> str:
+        """Decode a record's tokens, with ⟦ and ⟧ around those in the loss mask."""
+        if is_synthetic:
+            conversation = build_synthetic_conversation(line, self.data, "options" in layout.columns)
+            line = conversation.to_json_line(self.data)
+        return self._inspector.preview(line)
+
+    @cached_property
+    def _inspector(self) -> RecordInspector:
+        return RecordInspector(self.data, self.tokenizer)
+
+    def require_fits(self, spec: TaskSpec) -> None:
+        """Compare `max_tokens` with the model's context length."""
+        require_fits_context(spec, self.model_folder)
+
+    def estimate_cost(self, spec: TaskSpec) -> Mapping[str, float]:
+        """Estimate the worst case from the model's configuration."""
+        memory_bytes, core_s = estimate_step_cost(spec, self.model_folder)
+        weight_bytes = estimate_weight_bytes(self.model_folder, spec.base_model.precision)
+        return {"weight_bytes": weight_bytes, "step_memory_bytes": memory_bytes, "step_core_seconds": core_s}
 
     def encode(
         self,
@@ -73,7 +127,7 @@ class CausalLm(TaskKind[Example]):
 
     def create_initial_adapter(self, draft: TaskSpec) -> Tensors:
         """Load the base model on the CPU, and return a new adapter for it."""
-        require_fits_context(draft, self.model_folder)
+        self.require_fits(draft)
         base = load_model(self.model_folder, draft.base_model.precision, torch.device("cpu"))
         return create_initial_adapter(draft.adapter, base, draft.training.seed)
 

@@ -8,24 +8,19 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from pathlib import Path
 from string import ascii_uppercase
-from typing import Any
+from typing import Any, Self
 
-from contracts.sanitize import sanitize_excerpt
 from contracts.task.data import ChatData, Data, TextData, require_language_data
-from tier_local.data.cells import parse_cell, parse_text
-from tier_local.data.columns import Columns, describe_format, detect_columns, has_value, parse_column_options
+from tier_local.data.cells import has_value, match_label, parse_cell, parse_patient, parse_text
+from tier_local.data.layout import Layout, describe_columns, get_nested
 from tier_local.data.records import (
     InvalidRecordError,
-    Record,
-    RecordReader,
-    is_plain_patient_id,
-    normalize_patient_id,
 )
-from tier_local.data.row_files import Row, RowFile
+from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.language.chat_templates import join_reasoning
+from tier_local.kinds.language.columns import describe_format, detect_columns, resolve_roles
 from tier_local.kinds.language.multiple_choice import (
     OptionParser,
     format_question,
@@ -50,7 +45,6 @@ _TOOL_KEYS = ("tool_calls", "function_call", "tool_call_id")
 _WEIGHT_KEYS = ("weight", "train", "loss")
 _KNOWN_KEYS = frozenset((*_ROLE_KEYS, *_CONTENT_KEYS, *_REASONING_KEYS, *_TOOL_KEYS, *_WEIGHT_KEYS))
 _NO_LABELS = "none"
-_SHOWN_UNUSED = 12
 
 Turn = dict[str, Any]
 
@@ -106,56 +100,19 @@ class Conversation:
         return _json({"text": turns[0]["content"], "label": label})
 
 
-def detect_layouts(files: Sequence[Path], column_options: Sequence[str]) -> dict[RowFile, "Layout"]:
-    """Detect each file's format and columns, given `ROLE=NAME` assignments. Raises `InvalidInputError`."""
-    columns = parse_column_options(column_options)
-    return {file: Layout.detect(file, columns) for file in map(RowFile.detect, files)}
-
-
-def parse_patient(value: Any) -> str:
-    """Return the identifier in a patient column's cell. Raises `InvalidRecordError`."""
-    if not is_plain_patient_id(patient := normalize_patient_id(parse_text("patient", value))):
-        raise InvalidRecordError("patient", "empty, or not a plain identifier")
-    return patient
-
-
-def describe_columns(columns: Columns, unused: Sequence[str]) -> str:
-    """Format the assigned and the unused columns for a report."""
-    text = "(" + " ".join(f"{role}={','.join(names)}" for role, names in columns.items()) + ")"
-    if unused:
-        text += f", not used: {', '.join(map(sanitize_excerpt, unused[:_SHOWN_UNUSED]))}"
-    return text + (f" and {len(unused) - _SHOWN_UNUSED} more" if len(unused) > _SHOWN_UNUSED else "")
-
-
-def normalize_label(text: object) -> str:
-    """Normalize case, and strip spaces and periods, so that "Yes" and "yes." compare equal."""
-    return str(text).casefold().strip(" .")
-
-
-def match_label(text: object, labels: Sequence[str]) -> object:
-    """Return the only label that matches `text` after normalization, or else `text` unchanged."""
-    if text in labels:
-        return text
-    alike = [label for label in labels if normalize_label(label) == normalize_label(text)]
-    return alike[0] if len(alike) == 1 else text
-
-
 @dataclass(frozen=True)
-class Layout:
+class ConversationLayout(Layout):
     """The roles of a file's columns, and the parser for its rows.
 
     A role may have several columns. For `options` each holds one option; for other roles the first filled one
     is used.
     """
 
-    columns: Columns
-    unused: tuple[str, ...] = ()
-    """Columns without a role, which are ignored."""
     option_parser: OptionParser = match_letter
     """How completions refer to options in multiple-choice data."""
 
     @classmethod
-    def detect(cls, file: RowFile, named: Columns) -> "Layout":
+    def detect(cls, file: RowFile, named: Mapping[str, str]) -> Self:
         """Read a data file to detect which columns hold the prompt, the completion and so on.
 
         For multiple-choice data, also infers whether answers name an option by letter, text or number.
@@ -168,7 +125,7 @@ class Layout:
             InvalidInputError: Required columns are missing, or it is unclear whether options are numbered
                 from 0 or 1.
         """
-        columns, unused = detect_columns(file, named)
+        columns, unused = detect_columns(file, resolve_roles(named))
         layout = cls(columns, unused)
         layout = replace(layout, unused=(*unused, *layout._find_unused_message_fields(file)))
         if "options" not in columns:
@@ -183,10 +140,6 @@ class Layout:
 
     def __str__(self) -> str:
         return f"{describe_format(self.columns)} {describe_columns(self.columns, self.unused)}"
-
-    def read(self, file: RowFile) -> Iterator[Row]:
-        """Return the file's rows, each of which is one record."""
-        return file.rows()
 
     def parse_row(self, fields: Mapping[str, Any]) -> Conversation:
         """Convert a row, given as values by column name, to chat messages.
@@ -319,28 +272,6 @@ class Layout:
         return ascii_uppercase[index], options[index]
 
 
-def load_records(path: Path, columns: Sequence[str], data: Data) -> tuple[Record, ...]:
-    """Load all records from a file in any supported format.
-
-    Args:
-        path: The data file.
-        columns: `--column` values, each `ROLE=NAME`.
-        data: The `data` section of the task spec.
-
-    Raises:
-        InvalidInputError: The file cannot be read, or a record does not fit the task.
-    """
-    file, reader = RowFile.detect(path), RecordReader(data)
-    layout = Layout.detect(file, parse_column_options(columns))
-    records = []
-    for row in file.rows():
-        try:
-            records.append(reader.record(layout.parse_row(row.require_fields()).to_json_line(data)))
-        except InvalidRecordError as reason:
-            raise InvalidInputError(f"{path} {file.unit} {row.number}: {reason}") from None
-    return tuple(records)
-
-
 def _sort_options(options: Mapping[str, Any]) -> list[Any]:
     """Return the options sorted by key if the keys are letters, otherwise in their given order."""
     letters = sorted(name.upper() for name in options)
@@ -349,19 +280,6 @@ def _sort_options(options: Mapping[str, Any]) -> list[Any]:
     if "".join(letters) != ascii_uppercase[: len(letters)]:
         raise InvalidRecordError("options", "a letter is missing or repeated")
     return [options[name] for name in sorted(options, key=str.upper)]
-
-
-def get_nested(fields: Mapping[str, Any], name: str) -> Any:
-    """Return the value of a column, or of a nested field such as `outer.0.inner`; None if it is absent."""
-    if name in fields:
-        return fields[name]
-    outer, _, inner = name.partition(".")
-    within = fields.get(outer)
-    if inner and isinstance(within, str):
-        within = parse_cell(within)
-    if isinstance(within, list):
-        within = {str(index): item for index, item in enumerate(within)}
-    return get_nested(within, inner) if isinstance(within, Mapping) else None
 
 
 def _turn(role: object, content: object) -> Turn:

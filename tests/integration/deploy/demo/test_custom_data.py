@@ -15,7 +15,7 @@ from deploy.demo import custom_data, evaluation, random_llama
 from deploy.demo.report import print_samples
 from tier_local.data.records import read_records
 from tier_local.errors import InvalidInputError
-from tier_local.runners.commands import init_adapter
+from tier_local.tasks.task import Task
 
 
 def write_questions(file: Path, records: int) -> None:
@@ -47,7 +47,7 @@ def test_conversations_are_partitioned_evaluated_and_shown(tmp_path: Path) -> No
     summary = prepare(layout, tmp_path / "questions.json")
     assert "150 records" in summary
     assert "questions.json" in summary
-    spec = init_adapter(layout.folder / "draft.json", layout.folder / "models", layout.task)
+    spec = Task.load(layout.folder / "draft.json", layout.folder / "models").build(layout.task).spec
     files = sorted(layout.data.rglob("*.jsonl"))
     assert len(files) == 17
     # A hospital with fewer records than a batch must not repeat them ten times.

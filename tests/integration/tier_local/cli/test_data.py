@@ -13,6 +13,7 @@ import pytest
 from contracts.task import TaskSpec
 from contracts.task.data import ChatData, ChoicesData
 from deploy.demo import random_llama
+from tier_local.tasks.task import Task
 
 pytestmark = pytest.mark.slow
 
@@ -55,25 +56,23 @@ def test_table_becomes_a_task_and_a_hospitals_files(
         for number in range(60)
     ]
     (tmp_path / "notes.csv").write_text("Question;Answer;Number\r\n" + "\r\n".join(lines), encoding="utf-16")
-    drafted = collegium(
-        tmp_path, "task", "draft", "notes.csv", "--model", model, *cache, "--out", "task.toml"
-    )
+    drafted = collegium(tmp_path, "draft", "notes.csv", "--model", model, *cache, "--out", "task.toml")
     assert drafted.returncode == 0, drafted.stderr
     checked = collegium(
         tmp_path,
-        *("local", "data", "check", "notes.csv", "--task", "task.toml", *cache, "--out", "site", "--json"),
+        *("check", "task.toml", "notes.csv", *cache, "--out", "site", "--json"),
     )
     assert checked.returncode == 0, checked.stderr
     facts = json.loads(checked.stdout)["data"]
     assert facts["usable"] == 60
     assert {stratum["name"]: stratum["records"] for stratum in facts["strata"]} == {"no": 20, "yes": 40}
     assert all(stratum["heldout"] for stratum in facts["strata"])
-    completed = collegium(tmp_path, "task", "init-adapter", "--draft", "task.toml", *cache, "--out", "task")
+    completed = collegium(tmp_path, "submit", "task.toml", "--dry-run", *cache, "--out", "task")
     assert completed.returncode == 0, completed.stderr
     spec = TaskSpec.parse((tmp_path / "task" / "task.json").read_bytes())
     assert isinstance(spec.data, ChoicesData)
     assert (spec.data.labels, spec.data.template) == (("no", "yes"), "plain")
-    whole = collegium(tmp_path, "local", "data", "check", "notes.csv", "--task", "task/task.json", *cache)
+    whole = collegium(tmp_path, "check", "task/task.json", "notes.csv", *cache)
     assert whole.returncode == 0, whole.stderr
 
     spoken = drafted.stdout + drafted.stderr + checked.stdout + checked.stderr + whole.stdout + whole.stderr
@@ -91,21 +90,16 @@ def test_long_completions_with_strata_become_a_chat_task(
         for number in range(20)
     ]
     (tmp_path / "notes.json").write_text(json.dumps(rows))
-    drafted = collegium(
-        tmp_path, "task", "draft", "notes.json", "--model", model, *cache, "--out", "task.toml"
-    )
+    drafted = collegium(tmp_path, "draft", "notes.json", "--model", model, *cache, "--out", "task.toml")
     assert drafted.returncode == 0, drafted.stderr
-    again = collegium(tmp_path, "task", "draft", "notes.json", "--model", model, *cache, "--out", "task.toml")
+    again = collegium(tmp_path, "draft", "notes.json", "--model", model, *cache, "--out", "task.toml")
     assert again.returncode == 2
     assert "--out task.toml" in again.stderr
-    shown = collegium(
-        tmp_path, "local", "data", "check", "notes.json", "--task", "task.toml", *cache, "--show", 3
-    )
+    shown = collegium(tmp_path, "check", "task.toml", "notes.json", *cache, "--show", 3)
     assert shown.returncode == 0, shown.stderr
     assert "⟦answer 2 " in shown.stdout
-    from tier_local.tasks.task_files import read_draft
 
-    data = read_draft(tmp_path / "task.toml").data
+    data = Task.load(tmp_path / "task.toml").spec.data
     assert isinstance(data, ChatData)
     assert data.strata == WARDS
 
@@ -124,11 +118,11 @@ def test_a_file_without_a_usable_record_is_refused(
     }
     (tmp_path / "draft.json").write_text(json.dumps(draft))
     (tmp_path / "notes.tsv").write_text("text\tlabel\nSmith\tSmith\n")
-    check = ("local", "data", "check", "notes.tsv", "--task", "draft.json")
+    check = ("check", "draft.json", "notes.tsv")
     missing = collegium(tmp_path, *check, "--model-cache", "none")
     assert missing.returncode == 2
-    assert "collegium local model add folder:tiny" in missing.stderr
-    added = collegium(tmp_path, "local", "model", "add", "folder:tiny", "--path", model, *cache)
+    assert "collegium hospital model add folder:tiny" in missing.stderr
+    added = collegium(tmp_path, "hospital", "model", "add", "folder:tiny", "--path", model, *cache)
     assert added.returncode == 0, added.stderr
     refused = collegium(tmp_path, *check, *cache)
     assert refused.returncode == 2
@@ -138,7 +132,7 @@ def test_a_file_without_a_usable_record_is_refused(
 
     # The draft is rejected with the same message as when the initial adapter is created.
     (tmp_path / "draft.json").write_text(json.dumps(draft | {"data": draft["data"] | {"max_tokens": 513}}))
-    for command in (check, ("task", "init-adapter", "--draft", "draft.json", "--out", "task")):
+    for command in (check, ("submit", "draft.json", "--dry-run", "--out", "task")):
         refused = collegium(tmp_path, *command, *cache)
         assert refused.returncode == 2
         assert re.search(r"max_tokens.*\b513\b.*\b512\b", refused.stderr)

@@ -30,7 +30,7 @@ from tier_local.kinds.language.encoding import Encoder
 from tier_local.models import model_cache
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.run import Run
-from tier_local.runners import commands
+from tier_local.tasks.task import Task
 from tier_local.training.learner import Learner
 
 pytestmark = pytest.mark.slow
@@ -85,7 +85,7 @@ def trained_task(tmp_path_factory: pytest.TempPathFactory) -> TrainedTask:
     (folder / "made" / "generation_config.json").write_text(json.dumps({"top_k": 1}))
     model_cache.add(FolderSource(kind="folder", name="random-llama"), folder / "models", folder / "made")
     (folder / "draft.json").write_text(json.dumps(draft(adapter=ADAPTER, data=CHAT, training=TRAINING)))
-    spec = commands.init_adapter(folder / "draft.json", folder / "models", folder / "task")
+    spec = Task.load(folder / "draft.json", folder / "models").build(folder / "task").spec
     found = TrainedTask(folder, spec)
     words = ["pain", "fever", "a cough", "a rash", "no sleep", "a cold", "itching", "worry"]
     found.records.write_text("\n".join(map(record, words)))
@@ -143,7 +143,7 @@ def test_classification_is_compared_with_the_majority_baseline(
     trained_task: TrainedTask, tmp_path: Path
 ) -> None:
     (tmp_path / "draft.json").write_text(json.dumps(draft()))
-    commands.init_adapter(tmp_path / "draft.json", trained_task.cache, tmp_path)
+    Task.load(tmp_path / "draft.json", trained_task.cache).build(tmp_path)
     write_records(tmp_path / "test.jsonl", 21, random.Random(5))
     options = ("--compare", f"zero={tmp_path / 'adapter.safetensors'}", "--limit=20")
     report = run_evaluate(tmp_path, tmp_path / "test.jsonl", *options, cache=trained_task.cache)
@@ -233,7 +233,7 @@ def test_classification_model_needs_no_end_token(tmp_path: Path) -> None:
     cache = tmp_path / "models"
     model_cache.add(FolderSource(kind="folder", name="random-llama"), cache, tmp_path / "made")
     (tmp_path / "draft.json").write_text(json.dumps(draft()))
-    commands.init_adapter(tmp_path / "draft.json", cache, tmp_path / "task")
+    Task.load(tmp_path / "draft.json", cache).build(tmp_path / "task")
     invoke("export", tmp_path / "task", tmp_path / "export", "--merged", cache=cache)
     assert run_model_card_example(tmp_path / "export")
 

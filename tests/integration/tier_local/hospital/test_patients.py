@@ -49,7 +49,6 @@ def task(tmp_path_factory: pytest.TempPathFactory) -> Path:
     random_llama.write(folder / "model")
     cache, draft = f"--model-cache={folder / 'models'}", folder / "task.toml"
     run(
-        "task",
         "draft",
         export(folder / "note.csv", 0),
         NOTE,
@@ -59,7 +58,7 @@ def task(tmp_path_factory: pytest.TempPathFactory) -> Path:
         "--out",
         draft,
     )
-    run("task", "init-adapter", "--draft", draft, cache, "--out", folder)
+    run("submit", draft, "--dry-run", cache, "--out", folder)
     return folder / "task.json"
 
 

@@ -18,7 +18,7 @@ from tests.support.workers import assert_close, ignore
 from tier_local.data.records import Record
 from tier_local.kinds import load_kind
 from tier_local.kinds.module import Classifier, Fields
-from tier_local.tasks.fields import load_field_records
+from tier_local.tasks.check import load_records
 from tier_local.training.learner import Learner
 from tier_local.workers.agent import WorkerPlan
 from tier_local.workers.group import WorkerGroup
@@ -103,7 +103,7 @@ def test_two_ranks_match_one(tmp_path: Path) -> None:
     task = DraftedTask(tmp_path, "forecasting", make_series(21), training={"steps": 5})
     spec, kind = task.spec, load_kind(task.spec.data, None)
     examples, parent = (
-        kind.encode(load_field_records(kind, task.rows, ())).examples,
+        kind.encode(load_records(kind, task.rows)).examples,
         spec.manifest.decode(task.initial),
     )
     plan = WorkerPlan(settings=WorkerSettings(per_machine=2), device="cpu", threads=1, model_cache=tmp_path)

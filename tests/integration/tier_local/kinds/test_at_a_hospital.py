@@ -89,7 +89,7 @@ def test_patients_with_the_same_row_are_told_apart(site: Site, table: DraftedTas
     anonymous = write_rows(
         tmp_path / "rows", [{name: row[name] for name in table.spec.data.columns} for row in rows]
     )
-    run("local", "data", "check", anonymous, "--task", table.file, "--out", tmp_path / "out", exit_code=2)
+    run("check", table.file, anonymous, "--out", tmp_path / "out", exit_code=2)
 
 
 @pytest.mark.parametrize(("weights", "low", "high"), [("examples", 0, 0.4), ("equal", 0.45, 0.55)])

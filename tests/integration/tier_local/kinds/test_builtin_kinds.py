@@ -18,10 +18,10 @@ from tests.support.kind_data import make_images, make_sentences, make_series, ma
 from tests.support.kind_tasks import DraftedTask, run
 from tier_global.cli.hub_link import export_for_peft
 from tier_local.evaluation import intervals
-from tier_local.kinds.registry import load_module_kind
+from tier_local.kinds.registry import load_kind
 from tier_local.models import model_cache
 from tier_local.site.policy.task_review import describe_task
-from tier_local.tasks.fields import load_field_records
+from tier_local.tasks.check import load_records
 
 FAST = {"training": {"learning_rate": 0.01, "epochs": 4.0, "steps": 40}}
 LORA = {"adapter": {"method": "lora", "rank": 4, "alpha": 8}}
@@ -54,10 +54,7 @@ def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     assert all(column in "".join(describe_task(task.spec)) for column in task.spec.data.columns)
 
     records, trained = tmp_path / "records", tmp_path / "run" / "adapter.safetensors"
-    assert (
-        run("local", "data", "check", task.rows, "--task", task.file, task.cache, "--out", records)["usable"]
-        == 200
-    )
+    assert run("check", task.file, task.rows, task.cache, "--out", records)["usable"] == 200
     sizes = (
         "--networks=2",
         "--hospitals=1",
@@ -81,8 +78,8 @@ def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     else:
         assert after[metric]["value"] > 0.9
 
-    kind = load_module_kind(task.spec.data, model_cache.find(task.spec.base_model, tmp_path / "models"))
-    example = kind.encode(load_field_records(kind, test, ())).examples[0]
+    kind = load_kind(task.spec.data, model_cache.find(task.spec.base_model, tmp_path / "models"))
+    example = kind.encode(load_records(kind, test)).examples[0]
     model = kind.load_model(task.spec, torch.device("cpu"), None)
     ((_, expected, _),) = model.predict(task.spec.manifest.decode(trained.read_bytes()), [example])
     is_lora = task.spec.adapter.method == "lora"

@@ -20,7 +20,7 @@ from tier_local.kinds import load_kind
 from tier_local.kinds.language.encoding import Encoder
 from tier_local.models import model_cache
 from tier_local.models.tokenizer import load_tokenizer
-from tier_local.runners import commands
+from tier_local.tasks.task import Task
 from tier_local.training.learner import Learner
 
 SOURCE = FolderSource(kind="folder", name="random-llama")
@@ -109,7 +109,7 @@ def test_encoder_is_cached_but_cannot_serve_as_a_causal_language_model(tmp_path:
     model_cache.add(SOURCE, tmp_path / "cache", tmp_path / "made")
     (tmp_path / "draft.json").write_text(json.dumps(draft()))
     with pytest.raises(InvalidInputError, match="--kind"):
-        commands.init_adapter(tmp_path / "draft.json", tmp_path / "cache", tmp_path)
+        Task.load(tmp_path / "draft.json", tmp_path / "cache").build(tmp_path)
 
 
 def test_model_name_cannot_be_reused_for_another_model(tmp_path: Path) -> None:
@@ -138,7 +138,7 @@ def test_model_with_dropout_trains_deterministically(tmp_path: Path) -> None:
             training=steps | {"gradient_checkpointing": gradient_checkpointing},
         )
         (tmp_path / "draft.json").write_text(json.dumps(fields))
-        spec = commands.init_adapter(tmp_path / "draft.json", tmp_path / "cache", tmp_path / "task")
+        spec = Task.load(tmp_path / "draft.json", tmp_path / "cache").build(tmp_path / "task").spec
         folder = model_cache.model_path(spec.base_model.digest, tmp_path / "cache")
         encoder = Encoder(load_tokenizer(folder), spec.data)
         first = spec.manifest.decode((tmp_path / "task" / "adapter.safetensors").read_bytes())
@@ -151,4 +151,4 @@ def test_model_with_dropout_trains_deterministically(tmp_path: Path) -> None:
 
     (tmp_path / "draft.json").write_text(json.dumps(fields | {"data": chat | {"max_tokens": 65}}))
     with pytest.raises(InvalidInputError, match=r"max_tokens.*context\D*64\b"):
-        commands.init_adapter(tmp_path / "draft.json", tmp_path / "cache", tmp_path / "task")
+        Task.load(tmp_path / "draft.json", tmp_path / "cache").build(tmp_path / "task")

@@ -26,7 +26,7 @@ from tier_local.kinds.module import ArrayExample
 from tier_local.models import model_cache
 from tier_local.privacy.accounting import calibrate
 from tier_local.privacy.attacks import bound_epsilon
-from tier_local.tasks.fields import load_field_records
+from tier_local.tasks.check import load_records
 from tier_local.training import dp_sgd
 from tier_local.training.learner import Learner
 from tier_local.training.task_model import AnyExample
@@ -125,7 +125,7 @@ def test_sensitivity_of_other_kinds(case: str, tmp_path: Path) -> None:
     options = ["--model", save(tmp_path / "base", model_type)] if model_type else []
     task = DraftedTask(tmp_path, name, make_rows(60), options, **changes)
     kind = load_kind(task.spec.data, model_cache.find(task.spec.base_model, tmp_path / "models"))
-    examples = kind.encode(load_field_records(kind, task.rows, ())).examples
+    examples = kind.encode(load_records(kind, task.rows)).examples
     assert_sensitivity(Learner(kind, make_private(task.spec, max_steps=1000), 1), examples)
 
 

@@ -14,8 +14,9 @@ from tier_local.data.records import Message, Record
 from tier_local.evaluation.leakage_audit import LeakageAudit
 from tier_local.messages import decode_refusal_rule, decode_reply
 from tier_local.rules import Rule
-from tier_local.runners.commands import init_adapter, read_spec
+from tier_local.runners.commands import read_spec
 from tier_local.site.checkpoints import delete_checkpoints
+from tier_local.tasks.task import Task
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 
@@ -80,7 +81,7 @@ def test_an_audit_extracts_memorized_secrets(tmp_path: Path, kind: str) -> None:
     fields = draft(data=data, adapter={"method": "full"}, aggregation={"rule": "mean"}, training=training)
     (file := tmp_path / "draft.json").write_text(json.dumps(fields))
     spec, roles = (
-        init_adapter(file, world.model_cache, tmp_path),
+        Task.load(file, world.model_cache).build(tmp_path).spec,
         ["user", "assistant"][: 1 + (kind == "chat")],
     )
     records = [Record(tuple(Message(role=role, content=f"n{at}") for role in roles), 0) for at in range(40)]
@@ -108,24 +109,24 @@ def test_a_private_draft_with_a_from_public_texts_learns(tmp_path: Path) -> None
     texts.write_text("\n".join(row["text"] for row in rows[300:]))
     data = write_rows(tmp_path / "rows.jsonl", rows[:300])
     run(
-        "task",
         "draft",
         data,
         "--model=folder:random-llama",
         cache,
         "--epsilon=8",
         "--freeze-a",
+        f"--public-texts={texts}",
         "--secure-aggregation",
         "--out",
         file,
     )
     file.write_text(file.read_text().replace("epsilon = 8.0", "epsilon = 6.0"))
-    initialize = "task", "init-adapter", "--draft", file, cache, "--out", tmp_path, "--public-texts"
-    run(*initialize, texts, exit_code=2)
-    assert run("task", "calibrate", file)["unit"] == "patient"
-    run("local", "data", "check", data, "--task", file, cache, "--out", tmp_path / "records")
-    run(*initialize, tmp_path / "records/train.jsonl", exit_code=2)
-    run(*initialize, texts)
+    run("check", file, data, cache, "--out", tmp_path / "records")
+    Task.load(file).update(public_texts="records/train.jsonl").save(leaky := tmp_path / "leaky.toml")
+    run("submit", leaky, "--dry-run", cache, exit_code=2)
+    run("submit", file, "--dry-run", cache, "--out", tmp_path)
+    privacy = read_spec(tmp_path / "task.json").privacy
+    assert (privacy.unit, privacy.epsilon) == ("patient", 6)
     options = (
         "--task",
         tmp_path / "task.json",

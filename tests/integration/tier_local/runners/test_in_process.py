@@ -16,6 +16,7 @@ from tests.support.job_commands import run_job_command
 from tests.support.local_world import LocalWorld, draft, make_world, run, start
 from tier_local.network import Network
 from tier_local.runners.network_checks import network_checks
+from tier_local.tasks.task import Task
 
 DEADLINE_SECONDS = 300.0
 
@@ -161,12 +162,7 @@ def test_a_parent_with_another_manifest_is_bad_input(world: LocalWorld, tmp_path
 
 
 def test_initial_adapter_is_reproducible(world: LocalWorld, tmp_path: Path) -> None:
-    (tmp_path / "draft.json").write_text(json.dumps(draft()))
-    done = run(
-        *("init-adapter", "--draft", str(tmp_path / "draft.json")),
-        *("--model-cache", str(world.model_cache), "--out", str(tmp_path / "again")),
-    )
-    assert (done.returncode, done.stderr) == (0, "")
+    Task(draft(), world.model_cache).build(tmp_path / "again")
     for name in ("task.json", "adapter.safetensors"):
         assert (tmp_path / "again" / name).read_bytes() == (world.spec_file.parent / name).read_bytes()
     assert sha256_digest(world.spec_file.read_bytes()) == world.spec.digest

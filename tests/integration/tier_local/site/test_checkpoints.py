@@ -25,6 +25,7 @@ from tier_local.site.cache import SiteCache
 from tier_local.site.checkpoints import CHECKPOINTS_FOLDER, MAX_FREE_RETRIES, MAX_TASKS, delete_checkpoints
 from tier_local.site.policy import budgets
 from tier_local.site.policy.egress import read_rows
+from tier_local.tasks.task import Task
 from tier_local.training import training_state
 from tier_local.training.learner import Learner
 
@@ -98,7 +99,7 @@ def test_resumed_round_is_identical_and_fits_an_exact_budget(
     world: LocalWorld, site: TrainingSite, steps: Steps, task: dict[str, Any]
 ) -> None:
     (world.folder / "draft.json").write_text(json.dumps(draft(**task)))
-    commands.init_adapter(world.folder / "draft.json", world.model_cache, world.spec_file.parent)
+    Task.load(world.folder / "draft.json", world.model_cache).build(world.spec_file.parent)
     site.spec = with_training(world, steps=12, inner_rounds=3, weight_decay=0.1, schedule={"warmup_steps": 9})
     site.permit(work={"max_steps_per_task": 12, "max_steps_per_day": 12})
     expected = [site.train(number) for number in (1, 2, 3)]

@@ -1,7 +1,5 @@
 """A base model whose chat tokens were never trained learns to stop."""
 
-import json
-import tomllib
 from pathlib import Path
 
 import pytest
@@ -9,14 +7,12 @@ import torch
 from peft import AutoPeftModelForCausalLM
 from transformers import AutoConfig, AutoModelForCausalLM, AutoTokenizer, GenerationConfig
 
+import collegium
 from tests.integration.tier_local.training.test_architectures import TINY
 from tests.support.chat_tokenizer import make_tokenizer
 from tests.support.kind_data import write_rows
-from tests.support.kind_tasks import run
 from tier_local.kinds import load_kind
 from tier_local.kinds.base import ExportOptions
-from tier_local.kinds.language.layouts import load_records
-from tier_local.runners.commands import init_adapter
 from tier_local.training.learner import Learner
 
 
@@ -34,18 +30,15 @@ def test_the_draft_trains_untrained_tokens(is_tied: bool, precision: str, tmp_pa
         layer.weight.data[list(tokenizer.added_tokens_decoder)] = 0
     model.save_pretrained(base)
     rows = write_rows(tmp_path / "rows", [{"prompt": f"q{n}", "completion": "examplin"} for n in range(9)])
-    run("task", "draft", rows, "--model", base, "--model-cache", cache, "--out", tmp_path / "draft.toml")
-    draft = tomllib.loads((tmp_path / "draft.toml").read_text())
-    draft["base_model"]["precision"] = precision
-    draft["training"] = {"steps": 40, "batch_size": 4, "learning_rate": 0.01, "seed": 1}
-    (tmp_path / "draft.json").write_text(json.dumps(draft))
-    spec = init_adapter(tmp_path / "draft.json", cache, tmp_path)
+    training = {"steps": 40, "batch_size": 4, "learning_rate": 0.01, "seed": 1}
+    task = collegium.draft(rows, base, model_cache=cache).expand().update(base_model={"precision": precision})
+    spec = collegium.Task(task.settings | {"training": training}, cache).build(tmp_path).spec
 
     kind, parent = (
         load_kind(spec.data, base),
         spec.manifest.decode((tmp_path / "adapter.safetensors").read_bytes()),
     )
-    examples, learner = kind.encode(load_records(rows, (), spec.data)).examples, Learner(kind, spec, 1)
+    examples, learner = kind.encode(task.check(rows).records).examples, Learner(kind, spec, 1)
     assert {each.dtype for each in learner.model.adapter.parameters.values()} == {torch.float32}
     trained = learner.train(parent, examples, "1", 1, lambda *_: None).tensors
     for name, options in {"merged": ExportOptions(), "peft": ExportOptions(str(base))}.items():

@@ -26,7 +26,7 @@ from tier_local.models import model_cache
 from tier_local.models.blocks import get_blocks
 from tier_local.models.language_model import LanguageModel, load_model
 from tier_local.models.tokenizer import load_tokenizer
-from tier_local.runners import commands
+from tier_local.tasks.task import Task
 from tier_local.training import adapters
 from tier_local.training.adapters import attach
 from tier_local.training.learner import Learner, batch_seed, infinite_batches
@@ -61,7 +61,7 @@ def folder(cache: Path, digest: str) -> Path:
 @pytest.fixture
 def spec(cache: Path, tmp_path: Path) -> TaskSpec:
     (tmp_path / "draft.json").write_text(json.dumps(draft()))
-    return commands.init_adapter(tmp_path / "draft.json", cache, tmp_path / "task")
+    return Task.load(tmp_path / "draft.json", cache).build(tmp_path / "task").spec
 
 
 def base(folder: Path) -> PreTrainedModel:
@@ -103,7 +103,7 @@ def test_the_random_llama_is_the_same_everywhere(digest: str) -> None:
 def test_missing_model_error_names_the_download_command(cache: Path) -> None:
     wanted = BaseModelSpec(source=SOURCE, digest="0x" + "00" * 32)
     with pytest.raises(
-        InvalidInputError, match="collegium local model add folder:random-llama --path FOLDER"
+        InvalidInputError, match="collegium hospital model add folder:random-llama --path FOLDER"
     ):
         model_cache.find(wanted, cache)
 
@@ -112,7 +112,7 @@ def test_site_with_a_read_only_cache_says_how_to_get_a_package(tmp_path: Path) -
     # Nobody can take this lock, not even root.
     (tmp_path / ".lock").mkdir()
     wanted = BaseModelSpec(source=PackageSource(kind="package", name="numpy"), digest="0x" + "00" * 32)
-    with pytest.raises(InvalidInputError, match="collegium local model add package:numpy"):
+    with pytest.raises(InvalidInputError, match="collegium hospital model add package:numpy"):
         model_cache.find(wanted, tmp_path)
 
 

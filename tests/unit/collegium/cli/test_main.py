@@ -126,7 +126,7 @@ def test_every_positional_argument_has_help() -> None:
     arguments = [(each, p) for each in commands for p in each.params if isinstance(p, TyperArgument)]
     assert arguments
     assert [(each.name, p.name) for each, p in arguments if not p.help] == []
-    assert "Parquet" in runner.invoke(app, ["local", "data", "check", "--help"]).stdout
+    assert "Parquet" in runner.invoke(app, ["check", "--help"]).stdout
 
 
 def test_the_sandbox_command_passes_its_arguments_on(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -186,11 +186,11 @@ def test_a_list_prints_one_line_for_each_item_on_stdout(count: int) -> None:
         ),
         (
             [
-                *("task", "create", "--folder", "no"),
+                *("submit", "no"),
                 *("--url", "http://127.0.0.1:9", "--token-file", os.devnull),
             ],
             "bad_file",
-            "no/task.json: No such file",
+            "no: No such file",
         ),
     ],
 )

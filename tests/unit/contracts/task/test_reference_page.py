@@ -12,7 +12,7 @@ from contracts.api.drafts import TaskDraft
 from contracts.protocol.terms import DEFAULT_TERMS, Terms
 from contracts.task import TaskSpec
 from tests.support.paths import REPOSITORY
-from tier_local.tasks.task_files import read_draft
+from tier_local.tasks.task import Task
 
 PAGE = (REPOSITORY / "docs/reference/task-spec.md").read_text()
 
@@ -45,7 +45,7 @@ def test_example_draft_is_valid(tmp_path: Path) -> None:
     draft = tmp_path / "task.toml"
     draft.write_text(first_code_block("toml"))
 
-    assert read_draft(draft).data.kind == "chat"
+    assert Task.load(draft).spec.data.kind == "chat"
 
 
 def test_search_reaches_nested_models() -> None:

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from contracts.adapter.manifest import Manifest, TensorSpec
-from contracts.digests import ZERO_DIGEST
 from tests.support.job_commands import run_job_command
 from tests.support.task_specs import document
 
@@ -43,35 +42,6 @@ def run_invalid(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
         return output.err
 
     return run
-
-
-@pytest.mark.parametrize(
-    ("content", "reason"),
-    [
-        ("{", "not JSON"),
-        ("[]", "base_model: expected"),
-        (
-            json.dumps(draft(initial_adapter_digest=ZERO_DIGEST)),
-            "initial_adapter_digest: remove",
-        ),
-        (
-            json.dumps(draft(base_model={"source": {}, "digest": ZERO_DIGEST})),
-            "digest: remove",
-        ),
-        (json.dumps(draft()), "folder:absent is not in"),
-        (json.dumps(draft(aggregation="median")), "aggregation"),
-        (json.dumps(draft(more=1)), "more"),
-    ],
-)
-def test_invalid_draft_is_rejected(
-    run_invalid: Callable[..., str], tmp_path: Path, content: str, reason: str
-) -> None:
-    file = tmp_path / "draft.json"
-    file.write_text(content)
-    error = run_invalid(
-        "init-adapter", "--draft", file, "--model-cache", tmp_path / "m", "--out", tmp_path / "out"
-    )
-    assert reason in error
 
 
 def test_a_missing_file_is_named(run_invalid: Callable[..., str], spec_file: Path, tmp_path: Path) -> None:

@@ -10,16 +10,17 @@ import pyarrow
 import pyarrow.parquet
 import pytest
 
+from tier_local.data.layout import parse_assignments
 from tier_local.data.records import InvalidRecordError
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.language.chat_templates import split_reasoning
-from tier_local.kinds.language.layouts import Conversation, Layout, detect_layouts
+from tier_local.kinds.language.layouts import Conversation, ConversationLayout
 
 
-def parse(folder: Path, row: dict[str, Any], *columns: str) -> tuple[Layout, Conversation]:
+def parse(folder: Path, row: dict[str, Any], *columns: str) -> tuple[ConversationLayout, Conversation]:
     (path := folder / "rows").write_text(f"{json.dumps(row)}\n" * 2)
-    ((file, layout),) = detect_layouts([path], columns).items()
+    layout = ConversationLayout.detect(file := RowFile.detect(path), parse_assignments(columns, "--column"))
     fields = next(file.rows()).fields
     assert isinstance(fields, dict)
     return layout, layout.parse_row(fields)

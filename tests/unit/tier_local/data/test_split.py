@@ -11,7 +11,7 @@ from tests.support.task_specs import task_spec
 from tier_local.data.near_duplicates import group_near_duplicates
 from tier_local.data.split import split_records
 from tier_local.tasks.check import CheckResult
-from tier_local.tasks.check_report import build_check_report, format_check_report
+from tier_local.tasks.check_report import format_check_report
 
 WORDS = [
     "".join(random.Random(number).choices("abcdefghilmnoprstu", k=3 + number % 8)) for number in range(5000)
@@ -126,11 +126,10 @@ def test_report_warns_if_the_shared_prefix_may_be_a_repeated_document(
 ) -> None:
     records = [" ".join([*WORDS[:shared], text]) for text in make_texts(200, words=own)]
     checked = CheckResult(
-        lines=[json.dumps({"text": each}).encode() for each in records], strata=[0] * len(records)
+        task_spec().data,
+        lines=[json.dumps({"text": each}).encode() for each in records],
+        strata=[0] * len(records),
     )
     parted = split_records(records, np.array(checked.strata))
     assert parted.possible_leaks == (parted.is_held_out.sum() if is_reported else 0)
-    assert (
-        "one document repeated"
-        in format_check_report(build_check_report({}, task_spec().data, checked, parted))
-    ) is is_reported
+    assert ("one document repeated" in format_check_report(checked.summarize(parted))) is is_reported

@@ -13,9 +13,16 @@ from tier_local.data.records import read_records
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.language.encoding import Encoder
-from tier_local.kinds.language.layouts import Layout
-from tier_local.tasks.check import CheckResult, DataChecker, write_split
-from tier_local.tasks.check_report import build_check_report, format_check_report
+from tier_local.kinds.language.kind import CausalLm
+from tier_local.kinds.language.layouts import ConversationLayout
+from tier_local.tasks.check import (
+    CheckResult,
+    check_data,
+    load_records,
+    preview_record,
+    write_split,
+)
+from tier_local.tasks.check_report import format_check_report
 
 CHAT = ChatData(kind="chat", max_tokens=400)
 IN_WARDS = ChatData(kind="chat", max_tokens=400, strata=("heart", "skin"), too_long="cut")
@@ -80,18 +87,24 @@ def trainer_accepts(file: Path, data: Any, tokenizer: Any) -> bool:
     return True
 
 
+class FixedLayoutKind(CausalLm):
+    """Needs no model, and detects nothing, which one odd record would not allow."""
+
+    def __init__(self, data: Any, tokenizer: Any) -> None:
+        self.data, self.tokenizer = data, tokenizer
+
+    def detect_layout(self, file: RowFile, columns: Any) -> ConversationLayout:
+        if isinstance(self.data, ChoicesData):
+            return ConversationLayout({"prompt": ("text",), "completion": ("label",)})
+        return ConversationLayout({"messages": ("messages",), "stratum": ("stratum",)})
+
+
 def check(file: Path, data: Any, tokenizer: Any) -> CheckResult:
-    examined = RowFile.detect(file)
-    layout = Layout({"messages": ("messages",), "stratum": ("stratum",)})
-    if isinstance(data, ChoicesData):
-        layout = Layout({"prompt": ("text",), "completion": ("label",)})
-    layouts = {examined: layout}
-    checked = DataChecker(data, tokenizer).check(layouts, lambda _: None)
-    facts = build_check_report(layouts, data, checked, None)
+    checked = check_data(FixedLayoutKind(data, tokenizer), file)
+    facts = checked.summarize()
     output = format_check_report(facts)
     assert "Smith" not in output + json.dumps(facts)
-    # Lengths are not reported if there are no records.
-    assert ("median" in output) == bool(checked.lengths)
+    assert "median" in output
     return checked
 
 
@@ -103,14 +116,16 @@ def test_check_and_trainer_agree_on_odd_records(tmp_path: Path, data: Any, templ
     taken = 0
     for line in ODD:
         raw.write_text(line + "\n")
-        found = check(raw, data, tokenizer)
-        if found.lines:
-            written.write_bytes(found.lines[0])
+        try:
+            written.write_bytes(check(raw, data, tokenizer).lines[0])
+        except InvalidInputError as error:
+            report = str(error)
+            assert "0 of 1 records" in report
+            assert "Smith" not in report
+            assert not trainer_accepts(raw, data, tokenizer), line[:80]
+        else:
             assert trainer_accepts(written, data, tokenizer), line[:80]
             taken += 1
-        else:
-            assert sum(reason.records for reason in found.rejected.values()) == 1
-            assert not trainer_accepts(raw, data, tokenizer), line[:80]
     assert 1 <= taken < len(ODD)
 
 
@@ -153,17 +168,27 @@ def test_length_report_counts_truncated_and_skipped_records(tmp_path: Path) -> N
 def test_preview_marks_the_target_tokens(tmp_path: Path) -> None:
     raw = tmp_path / "raw"
     raw.write_text("\n".join([qa_line("Why?", "So.\n\x1b[2J"), qa_line("", "Smith")]))
-    file, layout = RowFile.detect(raw), Layout({"messages": ("messages",)})
-    checker = DataChecker(CHAT, make_tokenizer())
-    shown = checker.preview_row(file, layout, 1)
+    kind = FixedLayoutKind(CHAT, make_tokenizer())
+    checked = check_data(kind, raw)
+    shown = preview_record(kind, checked, 1)
     assert shown == "<|im_start|>user\nWhy?<|im_end|>\n<|im_start|>assistant\n⟦So.\n·[2J<|im_end|>⟧\n"
     with pytest.raises(InvalidInputError, match=r"line 2 .*messages:.*empty"):
-        checker.preview_row(file, layout, 2)
+        preview_record(kind, checked, 2)
     with pytest.raises(InvalidInputError, match=r"no record.*line 3"):
-        checker.preview_row(file, layout, 3)
-    synthetic = checker.preview_synthetic(qa_line("Smith").encode(), has_options=False)
+        preview_record(kind, checked, 3)
+    synthetic = preview_record(kind, check_data(kind, [json.loads(qa_line("Smith"))]))
     assert "⟦Two tablets" in synthetic
     assert "Smith" not in synthetic
-    choices_preview = DataChecker(CHOICES, make_tokenizer()).preview_synthetic(b"", has_options=True)
+    choices_preview = FixedLayoutKind(CHOICES, make_tokenizer()).preview(
+        ConversationLayout({"options": ()}), b"", is_synthetic=True
+    )
     assert "A. one tablet" in choices_preview
     assert choices_preview.endswith("⟦a⟧")
+
+
+def test_the_loader_locates_rejected_rows_and_skips_them_only_on_request(tmp_path: Path) -> None:
+    (file := tmp_path / "records").write_text("text,label\nWhy?,a\nSmith?,perhaps\n")
+    kind, messages = FixedLayoutKind(CHOICES, make_tokenizer()), []
+    with pytest.raises(InvalidInputError, match=r"line 3: label:.*labels"):
+        load_records(kind, file)
+    assert (len(load_records(kind, file, on_rejected=messages.append)), len(messages)) == (1, 1)

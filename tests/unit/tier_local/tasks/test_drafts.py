@@ -3,47 +3,47 @@
 import json
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import pytest
 from safetensors.numpy import load_file, save_file
 
+import collegium
 from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.task.base_model import FolderSource
 from contracts.task.data import ChatData, ChoicesData
 from contracts.task.spec import TaskSpec
 from deploy.demo import random_llama
 from tests.support.chat_tokenizer import COMPLETION_DEPENDENT_PREFIX, make_tokenizer
-from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
-from tier_local.kinds.language.layouts import Layout
 from tier_local.models.model_size import (
     count_parameters,
     estimate_step_cost,
     select_preset,
-    suggest_micro_batch_size,
 )
-from tier_local.tasks.drafts import build_draft
-from tier_local.tasks.task_files import read_draft
+from tier_local.tasks.task import Task
 
 SYSTEM = 'Be "brief".\nAnd right.'
 
 
 def make_draft(folder: Path, rows: list[Any], template: str | None = None, positions: int = 512) -> TaskSpec:
-    """Return the draft for the tiny Llama, parsed as ``init-adapter`` parses it."""
+    """Return the draft for the tiny Llama, after saving and loading it."""
     random_llama.write(folder / "model")
     config = folder / "model" / "config.json"
     config.write_text(json.dumps(json.loads(config.read_text()) | {"max_position_embeddings": positions}))
     (folder / "records").write_text("\n".join(map(json.dumps, rows)))
-    file = RowFile.detect(folder / "records")
     tokenizer = make_tokenizer() if template is None else make_tokenizer(template)
     if template == "":
         tokenizer.chat_template = None
     source = FolderSource(kind="folder", name="model")
-    text = build_draft(source, folder / "model", tokenizer, {file: Layout.detect(file, {})})
-    assert "Smith" not in text
-    (folder / "task.toml").write_text(text)
-    return read_draft(folder / "task.toml")
+    with (
+        patch("tier_local.models.model_cache.obtain", return_value=(source, folder / "model")),
+        patch("tier_local.kinds.language.suggestions.load_tokenizer", return_value=tokenizer),
+    ):
+        collegium.draft(folder / "records", "model").save(folder / "task.toml")
+    assert "Smith" not in (folder / "task.toml").read_text()
+    return Task.load(folder / "task.toml").spec
 
 
 def test_few_short_completions_become_labels_and_rare_ones_are_omitted(tmp_path: Path) -> None:
@@ -77,14 +77,16 @@ def test_many_labels_become_choices_if_they_recur(tmp_path: Path) -> None:
         assert make_draft(folder, rows).data.kind == kind
 
 
-def test_common_spellings_become_labels_and_rare_ones_do_not(tmp_path: Path) -> None:
+def test_common_spellings_become_labels_and_rare_ones_do_not(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     answers = ["yes"] * 60 + ["Yes."] * 4 + ["Aa", "aa"] * 30
     spec = make_draft(
         tmp_path, [{"text": f"{number}?", "label": each} for number, each in enumerate(answers)]
     )
     assert isinstance(spec.data, ChoicesData)
     assert spec.data.labels == ("Aa", "aa", "yes")
-    assert "only in case" in (tmp_path / "task.toml").read_text()
+    assert "only in case" in caplog.text
 
 
 def test_long_completions_give_a_stratified_chat_task(tmp_path: Path) -> None:
@@ -156,7 +158,6 @@ def test_larger_models_get_lower_learning_rates() -> None:
 
 
 def test_long_records_get_a_micro_batch_size_of_one(tmp_path: Path) -> None:
-    assert [suggest_micro_batch_size(tokens) for tokens in (64, 256, 512, 1024, 8192)] == [4, 4, 2, 1, 1]
     spec = make_draft(tmp_path, [{"question": "Why?", "answer": f"{number} " * 600} for number in range(10)])
     assert (spec.data.max_tokens, spec.training.micro_batch_size) == (512, 2)
 

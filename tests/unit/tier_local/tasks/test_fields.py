@@ -4,7 +4,6 @@ import io
 import json
 import math
 import sqlite3
-import tomllib
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -16,27 +15,27 @@ import pytest
 import torch
 from PIL import Image
 
+import collegium
 from contracts.task.tags import BUILTIN_TAGS
 from tests.support.kind_data import make_images, make_series, make_table, write_rows
+from tier_local.data.layout import parse_assignments
 from tier_local.data.sql import URL_VARIABLE
 from tier_local.errors import InvalidInputError
 from tier_local.kinds import load_kind, metrics
 from tier_local.kinds.registry import BUILTIN_KINDS
-from tier_local.tasks.check import CheckResult
-from tier_local.tasks.check_report import check_files
-from tier_local.tasks.fields import load_field_records
-from tier_local.tasks.module_drafts import build_module_draft
-from tier_local.tasks.task_files import parse_draft
+from tier_local.tasks.check import CheckResult, load_records
+from tier_local.tasks.task import Task
 
 TABLE = "tabular-classification"
 
 
 def draft(folder: Path, kind: str, rows: Any, *options: str) -> dict[str, Any]:
-    return tomllib.loads(build_module_draft(kind, [write_rows(folder / "sample", rows)], options=options))
+    given = {key: json.loads(value) for key, value in parse_assignments(options, "--option").items()}
+    return collegium.draft(write_rows(folder / "sample", rows), kind=kind, options=given).settings
 
 
 def check(document: dict[str, Any], file: Path, *columns: str) -> CheckResult:
-    return check_files(parse_draft(document, ""), None, [file], columns, lambda _: None).result
+    return Task(document).check(file, parse_assignments(columns, "--column"))
 
 
 def list_fields(checked: CheckResult) -> list[dict[str, Any]]:
@@ -58,7 +57,7 @@ def test_the_loss_scale_is_the_naive_error_in_any_unit(unit: float, tmp_path: Pa
     found = draft(tmp_path, "forecasting", [{"values": each.tolist()} for each in series], "horizon=2")
     errors = np.concatenate([each[2:] - each[:-2] for each in series])
     assert found["data"]["options"]["loss_scale"] == pytest.approx(errors.std(), rel=0.06)
-    assert parse_draft(found, "").default_terms["tolerance_micronats"] == pytest.approx(25_000, rel=0.1)
+    assert Task(found).spec.default_terms["tolerance_micronats"] == pytest.approx(25_000, rel=0.1)
 
 
 def test_a_draft_holds_no_rare_value(tmp_path: Path) -> None:
@@ -84,7 +83,7 @@ def test_a_draft_holds_no_rare_value(tmp_path: Path) -> None:
 )
 def test_unsupported_settings_are_refused(table: dict[str, Any], section: str, change: Any) -> None:
     with pytest.raises(InvalidInputError):
-        parse_draft(table | {section: table[section] | change}, "")
+        Task(table).update(**{section: change})
 
 
 def test_a_csv_file_keeps_only_the_tasks_columns(table: dict[str, Any], tmp_path: Path) -> None:
@@ -98,7 +97,7 @@ def test_a_csv_file_keeps_only_the_tasks_columns(table: dict[str, Any], tmp_path
     checked = check(table, file, "age=Alter")
     assert (checked.patients, checked.strata, len(checked.rejected)) == (["1"], [1], 2)
     assert checked.features["lactate"]["(missing)"] == 1
-    assert "Secret" not in repr(checked)
+    assert "Secret" not in repr(vars(checked))
     for columns in ([], ["age=MRN"], ["age=Alter", "weight=name"]):
         with pytest.raises(InvalidInputError):
             check(table, file, *columns)
@@ -146,14 +145,14 @@ def test_readings_become_series(tmp_path: Path) -> None:
 
 def test_a_window_never_sees_its_target(tmp_path: Path) -> None:
     task = draft(tmp_path, "forecasting", make_series(9), "context_length=2", "horizon=2")
-    inputs, targets = load_kind(parse_draft(task, "").data, None).parse({"values": [0, 1, 2, 3, None, 5, 6]})
+    inputs, targets = load_kind(Task(task).spec.data, None).parse({"values": [0, 1, 2, 3, None, 5, 6]})
     assert (inputs[..., 0].tolist(), targets.tolist()) == ([[0, 1], [2, 3]], [3, 5])
 
 
 def test_all_image_sources_give_the_same_pixels(tmp_path: Path) -> None:
     task = draft(tmp_path, "image-classification", make_images(20))
     kind, grey = (
-        load_kind(parse_draft(task, "").data, None),
+        load_kind(Task(task).spec.data, None),
         np.linspace(0, 255, 144).astype(np.uint8).reshape(12, 12),
     )
     (folder := tmp_path / "images" / "normal").mkdir(parents=True)
@@ -166,7 +165,7 @@ def test_all_image_sources_give_the_same_pixels(tmp_path: Path) -> None:
         tmp_path / "table",
         write_rows(tmp_path / "lists", [row | {"image": grey.tolist()}]),
     ):
-        (example,) = kind.encode(load_field_records(kind, path, ["pixels=image"])).examples
+        (example,) = kind.encode(load_records(kind, path, {"pixels": "image"})).examples
         np.testing.assert_allclose(example.inputs[0] * 255, grey, atol=1e-3)
     with pytest.raises(InvalidInputError, match="metadata"):
         check(task, tmp_path, "pixels=image")

@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 import torch
 
+import collegium
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
@@ -28,7 +29,6 @@ from tier_local.models import model_cache
 from tier_local.models.language_model import load_model
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.rules import Rule
-from tier_local.runners import commands
 from tier_local.site import handlers
 from tier_local.site.policy import consent
 from tier_local.site.policy.egress import EgressEvent, read_rows
@@ -57,7 +57,7 @@ class Task:
         (folder / "draft.json").write_text(json.dumps(draft(adapter=adapter)))
         source = FolderSource(kind="folder", name="random-llama")
         model_cache.add(source, self.cache, folder / "made")
-        self.spec = commands.init_adapter(folder / "draft.json", self.cache, folder / "task")
+        self.spec = collegium.Task.load(folder / "draft.json", self.cache).build(folder / "task").spec
         self.initial_adapter = self.spec.manifest.decode(
             (folder / "task" / "adapter.safetensors").read_bytes()
         )

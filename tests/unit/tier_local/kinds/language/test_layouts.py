@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from contracts.task.data import ChatData, ChoicesData
-from tier_local.data.columns import parse_column_options
+from tier_local.data.layout import parse_assignments
 from tier_local.data.records import InvalidRecordError, RecordReader
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
-from tier_local.kinds.language.layouts import Layout, load_records
+from tier_local.kinds.language.layouts import ConversationLayout
 
 CHAT = ChatData(kind="chat", max_tokens=8)
 LETTER_CHOICES = ChoicesData(kind="choices", labels=("A", "B"), max_tokens=8)
@@ -25,7 +25,7 @@ def convert_row(folder: Path, row: Any, data: Any, *columns: str, beside: Any = 
     file = folder / "records"
     file.write_text("\n".join(json.dumps(each) for each in (row, beside) if each is not None))
     examined = RowFile.detect(file)
-    layout = Layout.detect(examined, parse_column_options(columns))
+    layout = ConversationLayout.detect(examined, parse_assignments(columns, "--column"))
     fields = next(examined.rows()).fields
     assert not isinstance(fields, InvalidRecordError)
     written = layout.parse_row(fields).to_json_line(data)
@@ -134,7 +134,7 @@ def test_label_convention_is_inferred_from_the_whole_file(
     rows = [{"question": "Why?", "options": ["so", "not so"], "answer": beside}] * 1100
     (tmp_path / "records").write_text("\n".join(map(json.dumps, [row] * 1050 + rows)))
     file = RowFile.detect(tmp_path / "records")
-    found = Layout.detect(file, {}).parse_row(row)
+    found = ConversationLayout.detect(file, {}).parse_row(row)
     assert found.choice == (label, str(options["AB".index(label)]))
 
 
@@ -181,7 +181,7 @@ def test_options_in_lettered_columns_are_detected(tmp_path: Path) -> None:
 def test_unused_columns_are_reported(tmp_path: Path) -> None:
     file = tmp_path / "records"
     file.write_text(json.dumps({"": 0, "text": "A note.", "question": "Why?", "answer": "So.", "id": 1}))
-    assert str(Layout.detect(RowFile.detect(file), {})).endswith("not used: text, id")
+    assert str(ConversationLayout.detect(RowFile.detect(file), {})).endswith("not used: text, id")
 
 
 def test_choices_task_has_one_system_message_for_all_records(tmp_path: Path) -> None:
@@ -247,7 +247,7 @@ def test_file_with_mixed_layouts_is_read_completely(tmp_path: Path) -> None:
     for written in (rows, [dict.fromkeys(names) | row for row in rows]):
         (tmp_path / "records").write_text("\n".join(map(json.dumps, written * 200)))
         file = RowFile.detect(tmp_path / "records")
-        layout = Layout.detect(file, {})
+        layout = ConversationLayout.detect(file, {})
         assert str(layout).startswith("mixed formats")
         for row in written:
             assert json.loads(layout.parse_row(row).to_json_line(CHAT)) == {"messages": MESSAGES}
@@ -275,13 +275,7 @@ def test_error_explains_why_a_table_has_no_records(tmp_path: Path) -> None:
     for text, reason in (("a,b\n1,2,Smith\n", "number of fields"), ("a,b\n", "only a header")):
         (tmp_path / "records").write_text(text)
         with pytest.raises(InvalidInputError, match=reason):
-            Layout.detect(RowFile.detect(tmp_path / "records"), {})
-
-
-def test_error_locates_a_file_without_records_for_the_task(tmp_path: Path) -> None:
-    (tmp_path / "records").write_text("text,label\nWhy?,yes\nSmith?,perhaps\n")
-    with pytest.raises(InvalidInputError, match=r"line 3: label:.*labels"):
-        load_records(tmp_path / "records", (), WORD_CHOICES)
+            ConversationLayout.detect(RowFile.detect(tmp_path / "records"), {})
 
 
 def test_unknown_columns_need_an_explicit_mapping(tmp_path: Path) -> None:
@@ -292,5 +286,5 @@ def test_unknown_columns_need_an_explicit_mapping(tmp_path: Path) -> None:
     with pytest.raises(InvalidInputError, match="no column 'Frage'"):
         convert_row(tmp_path, {"a": "x", "b": "y"}, CHAT, "prompt=Frage")
     for option in ("prompt", "diagnosis=a", "prompt="):
-        with pytest.raises(InvalidInputError, match="ROLE=NAME"):
-            parse_column_options([option])
+        with pytest.raises(InvalidInputError, match=r"ROLE=NAME|NAME=VALUE"):
+            convert_row(tmp_path, row, CHAT, option)

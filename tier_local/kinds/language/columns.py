@@ -7,20 +7,16 @@ Users often concatenate datasets of different formats. The prompt, completion an
 have several columns each, as long as no row fills more than one of them.
 """
 
-import math
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from decimal import Decimal
-from itertools import chain, takewhile
+from itertools import chain, islice, takewhile
 from pathlib import Path
 from string import ascii_lowercase
 from typing import Any
 
-from tier_local.data.records import InvalidRecordError
+from tier_local.data.cells import has_value
+from tier_local.data.layout import PATIENT_COLUMNS, Columns, Header
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
-
-Columns = Mapping[str, tuple[str, ...]]
-"""Column names by role. The roles are the keys of `COLUMN_ALIASES`."""
 
 COLUMN_ALIASES: Mapping[str, Sequence[str]] = {
     "messages": ("messages", "conversations", "conversation"),
@@ -32,7 +28,7 @@ COLUMN_ALIASES: Mapping[str, Sequence[str]] = {
     "history": ("history",),
     "system": ("system", "system_prompt"),
     "stratum": ("stratum",),
-    "patient": ("patient_id", "person_id", "subject_id", "mrn", "subject.reference", "patient.reference"),
+    "patient": PATIENT_COLUMNS,
     "labels": (),
     "note": (),
 }
@@ -51,12 +47,11 @@ _DATASET_FORMATS: Mapping[tuple[str, ...], str] = {
 _MAIN_ROLES = ("messages", "prompt", "completion")
 _MAIN_NAMES = frozenset(name for role in _MAIN_ROLES for name in COLUMN_ALIASES[role])
 _COMPLETE_ROLES = ({"messages"}, {"prompt", "completion"}, {"prompt", "labels"}, {"note"})
-_SAMPLE_ROWS = 1000
 _MAX_LIST_ITEMS = 20
 
 
-def parse_column_options(options: Sequence[str]) -> dict[str, tuple[str, ...]]:
-    """Parse `--column` values (`ROLE=NAME` or `options=NAME,NAME,…`) into column names by role.
+def resolve_roles(columns: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
+    """Validate a user's column names by role. `options` may list several, separated by commas.
 
     A role says what a column holds, such as `prompt` or `completion`. Aliases such as `answer` are accepted.
 
@@ -64,8 +59,7 @@ def parse_column_options(options: Sequence[str]) -> dict[str, tuple[str, ...]]:
         InvalidInputError: A value has an unknown role or no column name.
     """
     named = {}
-    for option in options:
-        key, _, names = option.partition("=")
+    for key, names in columns.items():
         # Accept a role's aliases too, such as "answer=" or "label=" for the completion.
         role = (
             key
@@ -74,7 +68,7 @@ def parse_column_options(options: Sequence[str]) -> dict[str, tuple[str, ...]]:
         )
         if role is None or not names:
             raise InvalidInputError(
-                f"--column {option}: expected ROLE=NAME, where ROLE is one of {', '.join(COLUMN_ALIASES)}"
+                f"--column {key}: expected ROLE=NAME, where ROLE is one of {', '.join(COLUMN_ALIASES)}"
             )
         named[role] = tuple(names.split(",")) if role == "options" else (names,)
     if "note" in named and named.keys() - {"note", "patient"}:
@@ -100,22 +94,9 @@ def detect_columns(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, .
         InvalidInputError: No row is readable, a named column is missing, or there are neither messages nor a
             prompt and a completion.
     """
-    sample: list[Mapping[str, Any] | InvalidRecordError] = []
-    together: set[frozenset[str]] = set()
+    rows = Header(file).rows
     # Scan all rows, because files are often concatenated.
-    for row in file.rows():
-        if len(sample) < _SAMPLE_ROWS:
-            sample.append(row.fields)
-        if isinstance(row.fields, Mapping):
-            together.add(frozenset(_main_names(row.fields)))
-    rows = [fields for fields in sample if isinstance(fields, Mapping)]
-    if not rows:
-        hint = (
-            "expected one object per line, or an array of objects"
-            if "JSON" in file.format
-            else next(map(str, sample), "it contains only a header")
-        )
-        raise InvalidInputError(f"{file.path} has no record that can be read as {file.format}; {hint}")
+    together = {frozenset(_main_names(row.fields)) for row in file.rows() if isinstance(row.fields, Mapping)}
     finder = _ColumnFinder([name for fields in rows for name in _names(fields)], together)
     finder.use_named(file.path, named)
     finder.find()
@@ -123,7 +104,7 @@ def detect_columns(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, .
     is_known = any(roles <= columns.keys() for roles in _COMPLETE_ROLES)
     # A single object is probably pandas' column-oriented JSON, or records nested under a key.
     is_table = not is_known or all(isinstance(value, Mapping) for value in rows[0].values())
-    if file.format == "JSON lines" and len(sample) == 1 and is_table:
+    if file.format == "JSON lines" and is_table and len(list(islice(file.rows(), 2))) == 1:
         raise InvalidInputError(
             f"{file.path} is one JSON object; expected an array of records, or one record per line"
         )
@@ -167,13 +148,6 @@ def describe_format(columns: Columns) -> str:
     if any(len(names) > 1 for names in main) or len(main) == len(_MAIN_ROLES):
         return "mixed formats"
     return _DATASET_FORMATS.get(tuple(names[0].strip().casefold() for names in main), "named columns")
-
-
-def has_value(value: object) -> bool:
-    """Return whether a cell is filled in, that is, not None, blank or NaN."""
-    if isinstance(value, str):
-        return bool(value.strip())
-    return value is not None and not (isinstance(value, float | Decimal) and math.isnan(value))
 
 
 class _ColumnFinder:

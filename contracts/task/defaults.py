@@ -1,0 +1,202 @@
+"""The recommended settings of a new task, for the CLI, the Python API and the hub alike.
+
+Unlike a spec's own defaults, they may change between releases, because a built spec states each of them.
+"""
+
+import math
+from collections.abc import Mapping
+from typing import Any
+
+from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
+from contracts.task.data import LANGUAGE_KINDS
+from contracts.task.privacy import DEFAULT_DELTA, DifferentialPrivacy
+
+Settings = Mapping[str, Any]
+"""The keys of a draft, as parsed TOML."""
+
+MAX_FREE_TEXT_RATE = 2e-4
+"""The highest default for LoRA on free text. Ten times this made a model repeat secrets from its records."""
+PRIVATE_RATE_FACTOR = 4.5
+"""Adam scales a step by its noise, and there are few steps, so the learning rate must be higher."""
+
+_LORA_METHODS = ("lora", "rslora", "dora")
+_MIN_INNER_STEPS = 10
+_MICRO_BATCH_TOKENS = 1024
+"""Larger micro-batches use more memory without being faster."""
+_SAMPLE_RATE, _MAX_BATCH_SIZE = 0.4, 4096
+"""Noise matters less in large batches. Even larger ones cost more time, and barely improve the result."""
+_VOTES_PER_ROUND = 3
+"""The vote, a second one without a poisoned proposal, and the attestation."""
+_SCORE_NOISE = 20
+"""With three hospitals, a score's standard deviation is 20 · noise multiplier / patients, in nats."""
+
+
+def get_setting(settings: Settings, path: str, default: Any = None) -> Any:
+    """Return the value at a dotted path, such as ``training.epochs``, or else ``default``."""
+    value: Any = settings
+    for key in path.split("."):
+        if not isinstance(value, Mapping) or key not in value:
+            return default
+        value = value[key]
+    return value
+
+
+def merge_settings(base: Settings, changes: Settings) -> dict[str, Any]:
+    """Return ``base`` with ``changes`` applied, table by table. None removes a key."""
+    merged = dict(base)
+    for key, value in changes.items():
+        if value is None:
+            merged.pop(key, None)
+        elif isinstance(value, Mapping):
+            merged[key] = merge_settings(base[key] if isinstance(base.get(key), Mapping) else {}, value)
+        else:
+            merged[key] = value
+    return merged
+
+
+def recommend_settings(given: Settings, hospital_size: int) -> dict[str, Any]:
+    """Return the settings that suit a draft's own choices, and hospitals with this many records."""
+    is_language = get_setting(given, "data.kind") in LANGUAGE_KINDS
+    method = get_setting(given, "adapter.method", "lora" if is_language else "full")
+    settings: dict[str, Any] = {
+        "adapter": {"method": method},
+        "training": {"seed": 1, "schedule": {"shape": "cosine", "restart_warmup_steps": 3}},
+        "early_stopping": {
+            "rounds": DRAFT_EARLY_STOPPING.rounds,
+            "min_improvement": DRAFT_EARLY_STOPPING.min_improvement_micronats / 1e6,
+        },
+        "aggregation": {"rule": "mean"},
+    }
+    if method in _LORA_METHODS:
+        settings["adapter"] |= {"rank": 16, "alpha": 2 * _get_number(given, "adapter.rank", 16)}
+    recommend = _recommend_for_language_model if is_language else _recommend_for_module
+    settings = merge_settings(settings, recommend(merge_settings(settings, given), hospital_size))
+    if given.get("privacy"):
+        # Fewer steps where each is a pass through all of a language model's blocks.
+        min_steps = 6 if is_language and not get_setting(given, "adapter.freeze_a") else 10
+        return merge_settings(settings, _recommend_for_privacy(given, hospital_size, min_steps))
+    settings["training"]["inner_rounds"] = fit_inner_rounds(given, settings["training"]["inner_rounds"])
+    return settings
+
+
+def recommend_budget(given: Settings, rounds: int) -> dict[str, Any]:
+    """Return δ, and the numbers of steps, votes and statistics that a private task's noise must cover."""
+    return {
+        "delta": DEFAULT_DELTA,
+        "max_steps": _get_number(given, "training.steps", 1) * rounds,
+        "max_votes": _VOTES_PER_ROUND * rounds,
+        "max_statistics": 2,
+    }
+
+
+def estimate_score_margin(privacy: DifferentialPrivacy, hospital_size: int) -> float:
+    """Return two standard deviations of a noisy score, in nats, so that noise rarely refuses a proposal."""
+    return 2 * _SCORE_NOISE * privacy.vote_noise_multiplier / hospital_size
+
+
+def limit_learning_rate(given: Settings, rate: float) -> float:
+    """Lower a learning rate if LoRA would learn free text with it, without differential privacy."""
+    memorizes = (
+        get_setting(given, "data.kind") in ("chat", "text")
+        and get_setting(given, "adapter.method", "lora") in _LORA_METHODS
+        and not given.get("privacy")
+    )
+    return min(rate, MAX_FREE_TEXT_RATE) if memorizes else rate
+
+
+def fit_inner_rounds(given: Settings, inner_rounds: int) -> int:
+    """Lower a number of inner rounds if the given training settings leave no room for them."""
+    if get_setting(given, "training.gradient_averaging"):
+        return 1
+    min_steps = _get_number(given, "training.min_inner_steps", _MIN_INNER_STEPS)
+    return _clip(_get_number(given, "training.steps", inner_rounds * min_steps) // min_steps, 1, inner_rounds)
+
+
+def can_average_updates(given: Settings) -> bool:
+    """Return whether a task can aggregate LoRA's weight updates instead of its factors (ADR 0043)."""
+    return (
+        get_setting(given, "data.kind") in LANGUAGE_KINDS
+        and get_setting(given, "adapter.method") in ("lora", "rslora")
+        and not get_setting(given, "adapter.freeze_a")
+        and not get_setting(given, "adapter.trainable_token_indices")
+        and get_setting(given, "outer_optimiser.name", "none") == "none"
+        and get_setting(given, "aggregation.rule") not in ("coordinate_median", "trimmed_mean")
+    )
+
+
+def _recommend_for_language_model(given: Settings, records: int) -> Settings:
+    # With little data, smaller batches leave room for more inner rounds, which lower the loss. Below 10, an
+    # update would mix so few examples that hospitals are warned about the task.
+    batch_size, kind = _clip(records // 100, 10, 16), given["data"]["kind"]
+    examples = _get_number(given, "training.epochs", 1) * records
+    steps = math.ceil(examples / _get_number(given, "training.batch_size", batch_size))
+    is_lora = get_setting(given, "adapter.method") in _LORA_METHODS
+    return {
+        "base_model": {"precision": "float32"},
+        "adapter": {"target_modules": "all_linear", "layers_to_transform": "all"} if is_lora else {},
+        "data": {
+            "template": None if kind == "text" else "model",
+            "too_long": "skip" if kind == "choices" else "cut",
+            "stratum_weights": "equal",
+            "min_stratum_records": 2,
+            # Training on an example costs three forward passes, and a vote about a dozen per proposer.
+            "max_vote_examples": _clip(records // 5, 64, 1024),
+        },
+        "training": {
+            "epochs": 1.0,
+            # Leave room for larger hospitals.
+            "steps": _clip(2 * steps, _MIN_INNER_STEPS, 1000),
+            "inner_rounds": _clip(steps // _MIN_INNER_STEPS, 1, 10),
+            "min_inner_steps": _MIN_INNER_STEPS,
+            "gradient_averaging": False,
+            "batch_size": batch_size,
+            "micro_batch_size": _clip(_MICRO_BATCH_TOKENS // _get_number(given, "data.max_tokens", 1), 1, 4),
+            "gradient_checkpointing": False,
+        },
+        "aggregation": {"space": "updates" if can_average_updates(given) else "factors"},
+        "compression": {"method": "quantized_delta"},
+    }
+
+
+def _recommend_for_module(given: Settings, records: int) -> Settings:
+    batches = max(1, records / _get_number(given, "training.batch_size", records))
+    steps = math.ceil(_get_number(given, "training.epochs", 1) * batches)
+    return {
+        "data": {"max_vote_examples": 1024, "options": {}},
+        "training": {
+            "steps": _clip(4 * steps, _MIN_INNER_STEPS, 2000),
+            "inner_rounds": _clip(steps // (2 * _MIN_INNER_STEPS), 1, 5),
+        },
+    }
+
+
+def _recommend_for_privacy(given: Settings, units: int, min_steps: int) -> Settings:
+    """Replace the settings that differential privacy cannot cover."""
+    rate = _get_number(given, "privacy.sample_rate", min(_SAMPLE_RATE, _MAX_BATCH_SIZE / units))
+    return {
+        "data": {"stratum_weights": "examples", "max_vote_examples": None},
+        "training": {
+            "epochs": None,
+            "gradient_averaging": None,
+            "steps": max(min_steps, math.ceil(1 / rate)),
+            "inner_rounds": 1,
+            "batch_size": _clip(round(rate * units), 1, _MAX_BATCH_SIZE),
+            "site_weights": "equal",
+            "max_grad_norm": 0.1,
+            "schedule": {"restart_warmup_steps": None},
+        },
+        "privacy": {"sample_rate": round(rate, 5), "max_records_per_patient": 8, "vote_clip_nats": 1.0},
+        "early_stopping": None,
+        # One bit per value would be spent mostly on the noise.
+        "compression": None,
+    }
+
+
+def _get_number(given: Settings, path: str, default: float) -> float:
+    """Return a positive setting. Any other value is left for the spec's validation to report."""
+    value: float = get_setting(given, path)
+    return value if type(value) in (int, float) and 1e-9 < value < 1e9 else default
+
+
+def _clip(value: float, low: int, high: int) -> int:
+    return int(max(low, min(value, high)))

@@ -1,0 +1,279 @@
+"""Drafts: the short form of a task spec and its terms, which people read and edit.
+
+A draft has the keys of a spec, but names the model in one string, has one ``rounds``, writes fractions as
+decimals, and leaves out what can be computed or recommended.
+"""
+
+import json
+import math
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from copy import deepcopy
+from typing import Annotated, Any, Self
+
+from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError, field_validator
+
+from contracts.digests import ZERO_DIGEST
+from contracts.errors import InvalidTaskSpecError
+from contracts.protocol.terms import (
+    DEFAULT_ROUNDS,
+    DEFAULT_TOLERANCE_MICRONATS,
+    MAX_TOLERANCE_MICRONATS,
+    Terms,
+)
+from contracts.sanitize import describe_validation_error
+from contracts.task.base_model import Source, parse_source
+from contracts.task.defaults import (
+    Settings,
+    estimate_score_margin,
+    get_setting,
+    merge_settings,
+    recommend_budget,
+    recommend_settings,
+)
+from contracts.task.privacy import MAX_NOISE, DifferentialPrivacy
+from contracts.task.spec import TaskSpec
+
+COMPUTED_KEYS = ("base_model.digest", "manifest", "initial_adapter_digest")
+"""Building a task computes these. A draft that states one builds only to that value."""
+
+_DECIMALS = {
+    "tolerance": "tolerance_micronats",
+    "early_stopping.min_improvement": "early_stopping.min_improvement_micronats",
+    "aggregation.ridge": "aggregation.ridge_millionths",
+    "aggregation.max_norm": "aggregation.max_norm_millionths",
+    "aggregation.smoothing": "aggregation.smoothing_millionths",
+    "outer_optimiser.momentum": "outer_optimiser.momentum_millionths",
+    "outer_optimiser.learning_rate": "outer_optimiser.learning_rate_millionths",
+}
+_OPTIONAL_KEYS = ("early_stopping", "training.epochs", "training.micro_batch_size", "data.max_vote_examples")
+"""TOML has no null, so ``false`` turns these recommendations off."""
+_NOISE_KEYS = ("noise_multiplier", "vote_noise_multiplier", "statistics_noise_multiplier")
+# Two tensors, because aggregation in the `updates` space needs both LoRA factors.
+_PLACEHOLDER_TENSORS = [{"name": f"stand-in.lora_{x}.weight", "dtype": "F32", "shape": [1, 1]} for x in "AB"]
+
+_SHOWN_KEYS = ("adapter.rank", "training.epochs", "training.batch_size")
+_HEADER = """\
+# A Collegium task. Edit it as needed; the task spec reference lists all other keys.
+# Every network will read these settings, including the labels and scales that come from your data.
+# Hospitals see `purpose = "One sentence."` before they approve, if you add it."""
+_COMMENTS = {
+    "name": 'lowercase letters, digits and "-"',
+    "hospital_size": "records at a typical hospital (patients, if ε protects them); sets the defaults",
+    "tolerance": "voters refuse a proposal that raises the loss by more nats than this",
+    "public_texts": "LoRA's A is fitted to these; never use patients' data",
+    "columns": "as your files name them; this table stays on your machine",
+    "data.template": '"plain" joins the messages, for a model without a usable chat template',
+    "data.max_tokens": "longer sequences need more memory",
+    "data.stratum_weights": '"equal" weights rare labels up; "examples" keeps probabilities calibrated',
+    "adapter.rank": "of LoRA; a higher one has more capacity and a larger file",
+    "adapter.trainable_token_indices": "added tokens that the base model has not learnt",
+    "training.epochs": "passes over a hospital's records per round",
+    "training.secure_aggregation": "needs three hospitals per network",
+    "early_stopping.min_improvement": "nats by which a round should lower the loss",
+    "privacy.epsilon": "of the whole task; the noise follows from it",
+}
+_ORDER = ("name", "purpose", "model", "rounds", "hospital_size", "columns", "data", "adapter", "training")
+
+
+class Draft(BaseModel):
+    """A task as its author describes it. Any key other than the attributes is a key of the spec.
+
+    Attributes:
+        model: The base model's source; None to train from scratch.
+        rounds: The rounds to play, which the learning rate schedule and the privacy budget also cover.
+        hospital_size: Records, or protected patients, at a typical hospital. With it, a key that the draft
+            omits gets its recommended value. Without it, only the spec's own defaults apply.
+        public_texts: A file to which LoRA's A matrices are fitted.
+        columns: The author's column names by role. They are not part of the spec.
+        terms: On-chain terms that differ from the defaults.
+    """
+
+    model_config = ConfigDict(frozen=True, extra="allow", strict=True)
+
+    model: str | None = None
+    rounds: Annotated[int, Field(ge=1)] | None = None
+    hospital_size: Annotated[int, Field(ge=1, le=10**9)] | None = None
+    public_texts: str | None = None
+    columns: dict[str, str] = {}
+    terms: dict[str, int | str] = {}
+
+    @field_validator("model")
+    @classmethod
+    def _check_model(cls, model: str | None) -> str | None:
+        return model if model is None else str(parse_source(model)).removeprefix("hub:")
+
+    @classmethod
+    def parse(cls, settings: object) -> Self:
+        """Read a draft, or a complete spec, from parsed TOML or JSON. Raises `InvalidTaskSpecError`."""
+        if not isinstance(settings, Mapping):
+            raise InvalidTaskSpecError("expected a table of settings")
+        try:
+            return cls.model_validate(_abbreviate(settings))
+        except ValidationError as error:
+            raise InvalidTaskSpecError(describe_validation_error(error)) from error
+
+    @property
+    def settings(self) -> dict[str, Any]:
+        """A copy of the keys that the draft states."""
+        return self.model_dump(exclude_defaults=True)
+
+    def update(self, changes: Settings) -> Self:
+        """Return a copy with some keys changed, table by table. None removes a key, or turns it off."""
+        settings = merge_settings(self.settings, _abbreviate(changes))
+        for path in _OPTIONAL_KEYS:
+            if "hospital_size" in settings and get_setting(changes, path, False) is None:
+                _put(settings, path, False)
+        return self.parse(settings)
+
+    def shorten(self) -> Self:
+        """Return the same task without the keys that have their recommended value, but for the main ones."""
+        settings, recommended = self.settings, self._recommend()
+        for path in _list_paths(recommended):
+            value = get_setting(recommended, path)
+            if get_setting(settings, path, value) == value:
+                # A private task's batch size only reports what its sample rate gives.
+                if path in _SHOWN_KEYS and not (path == "training.batch_size" and "privacy" in settings):
+                    _put(settings, path, value)
+                else:
+                    _take(settings, path)
+        return self.parse({key: value for key, value in settings.items() if value != {}})
+
+    def expand(self) -> dict[str, Any]:
+        """Return the spec as unvalidated JSON data, with placeholders for the computed keys and the noise."""
+        spec, rounds = deepcopy(self.model_extra or {}), self.rounds or DEFAULT_ROUNDS
+        _fill(spec, self._recommend())
+        source = {"kind": "none"} if self.model is None else parse_source(self.model).model_dump()
+        _fill(
+            spec,
+            {
+                "schema": "collegium.task/2",
+                "base_model": {"source": source, "digest": ZERO_DIGEST},
+                "manifest": {"tensors": _PLACEHOLDER_TENSORS},
+                "initial_adapter_digest": ZERO_DIGEST,
+            },
+        )
+        for path in _OPTIONAL_KEYS:
+            if get_setting(spec, path) is False:
+                _take(spec, path)
+        if get_setting(spec, "training.schedule.shape", "constant") != "constant":
+            _put(spec, "training.schedule.rounds", rounds)
+        if spec.get("privacy"):
+            _fill(spec, {"privacy": recommend_budget(spec, rounds) | dict.fromkeys(_NOISE_KEYS, MAX_NOISE)})
+        for decimal, integer in _DECIMALS.items():
+            if (value := _take(spec, decimal)) is not None:
+                if type(value) not in (int, float) or not math.isfinite(value * 1e6):
+                    raise InvalidTaskSpecError(f"{decimal}: expected a number, such as 0.05")
+                _put(spec, integer, round(value * 1e6))
+        return spec
+
+    def to_spec(self) -> TaskSpec:
+        """Validate the result of `expand`. Raises `InvalidTaskSpecError`."""
+        return TaskSpec.parse(json.dumps(self.expand()).encode())
+
+    def to_terms(self, spec: TaskSpec) -> Terms:
+        """Return the on-chain terms for this draft's spec. Raises `InvalidTermsError`."""
+        return spec.build_terms(**self.terms, **self.model_dump(include={"rounds"}, exclude_none=True))
+
+    def add_noise(self, calibrate: Callable[[DifferentialPrivacy], DifferentialPrivacy]) -> Self:
+        """Return a copy with the noise multipliers that it lacks, and a tolerance that allows for them."""
+        spec, settings = self.to_spec(), self.settings
+        if spec.privacy is None or not (missing := set(_NOISE_KEYS) - settings["privacy"].keys()):
+            return self
+        privacy = calibrate(spec.privacy)
+        changes: dict[str, Any] = {"privacy": privacy.model_dump(include=missing)}
+        if self.hospital_size and "vote_noise_multiplier" in missing:
+            tolerance = settings.get("tolerance", DEFAULT_TOLERANCE_MICRONATS / 1e6)
+            margin = estimate_score_margin(privacy, self.hospital_size)
+            changes["tolerance"] = min(tolerance + margin, MAX_TOLERANCE_MICRONATS / 1e6)
+        return self.update(changes)
+
+    def to_toml(self) -> str:
+        """Format the draft as commented TOML."""
+        settings = self.settings
+        ordered = {key: settings[key] for key in (*_ORDER, *settings) if key in settings}
+        return "\n".join([_HEADER, *_format_table(ordered, "")]) + "\n"
+
+    def _recommend(self) -> Settings:
+        return recommend_settings(self.settings, self.hospital_size) if self.hospital_size else {}
+
+
+def _abbreviate(settings: Settings) -> dict[str, Any]:
+    """Return a copy in which the keys of a spec or its terms have their draft's form."""
+    try:
+        draft: dict[str, Any] = json.loads(json.dumps(dict(settings)))
+    except TypeError as error:
+        raise InvalidTaskSpecError(f"{error}; write dates, times and paths in quotation marks") from error
+
+    def rename(old: str, new: str, convert: Callable[[Any], Any] = lambda value: value) -> None:
+        if (value := get_setting(draft, old)) is not None:
+            if get_setting(draft, new) is not None:
+                raise InvalidTaskSpecError(f"{old}: remove this key, because {new} sets it")
+            _put(draft, new, convert(value))
+            _take(draft, old)
+
+    # An invalid value stays where it is, so that the spec's validation reports it.
+    with suppress(ValidationError):
+        rename("base_model.source", "model", lambda source: str(TypeAdapter(Source).validate_python(source)))
+    rename("training.schedule.rounds", "rounds")
+    rename("terms.rounds", "rounds")
+    for decimal, integer in _DECIMALS.items():
+        if type(value := get_setting(draft, integer)) is int and abs(value) < 1 << 50:
+            rename(integer, decimal, lambda millionths: millionths / 1e6)
+        elif value is not None:
+            raise InvalidTaskSpecError(f"{integer}: write it as a decimal, such as {decimal} = 0.05")
+    return draft
+
+
+def _fill(settings: dict[str, Any], defaults: Settings) -> None:
+    for key, default in defaults.items():
+        if key not in settings:
+            settings[key] = deepcopy(default)
+        elif isinstance(default, Mapping) and isinstance(settings[key], dict):
+            _fill(settings[key], default)
+
+
+def _put(settings: dict[str, Any], path: str, value: object) -> None:
+    *tables, key = path.split(".")
+    for name in tables:
+        settings = settings.setdefault(name, {})
+    settings[key] = value
+
+
+def _take(settings: dict[str, Any], path: str) -> Any:
+    name, _, key = path.rpartition(".")
+    table = get_setting(settings, name) if name else settings
+    return table.pop(key, None) if isinstance(table, dict) else None
+
+
+def _list_paths(settings: Settings, prefix: str = "") -> Iterator[str]:
+    for key, value in settings.items():
+        is_table = value and isinstance(value, Mapping)
+        yield from _list_paths(value, f"{prefix}{key}.") if is_table else [prefix + key]
+
+
+def _format_table(table: Settings, prefix: str) -> Iterator[str]:
+    def is_section(value: object) -> bool:
+        return isinstance(value, dict) and prefix.count(".") < 3
+
+    for key, value in sorted(table.items(), key=lambda item: is_section(item[1])):
+        path = prefix + _format_key(key)
+        comment = f"  # {_COMMENTS[path]}" if path in _COMMENTS else ""
+        if is_section(value):
+            yield f"\n[{path}]{comment}"
+            yield from _format_table(value, f"{path}.")
+        elif value is not None:
+            yield f"{_format_key(key)} = {_format_value(value)}{comment}"
+
+
+def _format_key(key: str) -> str:
+    return key if key.isascii() and key.isidentifier() else _format_value(key)
+
+
+def _format_value(value: object) -> str:
+    if isinstance(value, dict):
+        pairs = (f"{_format_key(key)} = {_format_value(part)}" for key, part in value.items())
+        return f"{{ {', '.join(pairs)} }}"
+    if isinstance(value, list):
+        return f"[{', '.join(map(_format_value, value))}]"
+    return json.dumps(value, ensure_ascii=False).replace("\x7f", "\\u007f")

@@ -1,0 +1,140 @@
+"""`collegium submit` and `collegium models add-template`: build a task here, and upload it to a hub.
+
+Only building needs the `hospital` extra, so a hub's machine can submit a folder that was built elsewhere.
+"""
+
+from collections.abc import Mapping
+from importlib.util import find_spec
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from collegium.cli.output import CommandGroup, CommandResult, JsonOption, bad_input
+from orchestrator.cli.client import Hub, TokenFileOption, UrlOption, open_hub
+from orchestrator.cli.inputs import read_json_object
+from orchestrator.cli.models import format_template
+from orchestrator.cli.server import ConfigOption
+from orchestrator.cli.waiting import Wait, action_result
+from tier_local.cli.common import CacheOption, handle_errors
+from tier_local.files import DEFAULT_CACHE
+
+if TYPE_CHECKING:
+    from collegium.task_folder import BuiltTask
+    from tier_local.tasks.task import Task
+
+_TASK_HELP = "A draft, such as task.toml, or a folder that `submit --out` wrote."
+
+app, template_app = CommandGroup(), CommandGroup()
+
+
+@app.result_command("submit")
+def submit(
+    task: Annotated[Path, typer.Argument(help=_TASK_HELP)],
+    out: Annotated[
+        Path | None, typer.Option(help="Keep task.json, the terms and the initial adapter in this folder.")
+    ] = None,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only build the task and estimate its cost. Needs no hub.")
+    ] = False,
+    rounds: Annotated[int | None, typer.Option(min=1, help="Replace the task's number of rounds.")] = None,
+    term: Annotated[
+        list[str] | None, typer.Option(metavar="NAME=VALUE", help="Replace an on-chain term. Repeatable.")
+    ] = None,
+    terms: Annotated[Path | None, typer.Option(help="A JSON file with terms to replace.")] = None,
+    name: Annotated[str | None, typer.Option(help="Display name. Default: the task's name.")] = None,
+    model_cache: CacheOption = DEFAULT_CACHE,
+    url: UrlOption = None,
+    token_file: TokenFileOption = None,
+    _config: ConfigOption = None,
+    wait_s: Wait = None,
+    as_json: JsonOption = False,
+) -> CommandResult:
+    """Build a task, upload it, and ask the council to create it. Needs an admin token."""
+    from contracts.protocol.terms import parse_term_assignments
+
+    hub = None if dry_run else open_hub(url, token_file, _config)
+    changes = (read_json_object(terms) if terms else {}) | parse_term_assignments(term or ())
+    changes |= {"rounds": rounds} if rounds else {}
+    if out and task.is_dir():
+        raise bad_input(f"{task} is already built; omit --out", "bad_usage")
+    with handle_errors(as_json), TemporaryDirectory() as scratch:
+        built, cost = _prepare(task, model_cache, out or Path(scratch), changes)
+        if hub is not None:
+            return action_result(hub, built.submit(hub, name), wait_s)
+    lines = [f"wrote the task to {out}" if out else "the task is valid", f"digest {built.spec.digest}"]
+    if cost:
+        lines.append(
+            f"a training step needs up to about {cost['step_memory_bytes'] / 1e9:.1f} GB of memory besides "
+            f"the model ({cost['weight_bytes'] / 1e9:.1f} GB), and {cost['step_core_seconds']:.0f} CPU "
+            "core-seconds without a GPU"
+        )
+    result = {"digest": built.spec.digest, "terms": built.terms.model_dump(), **cost}
+    return CommandResult(result, "\n".join(lines))
+
+
+@template_app.result_command("add-template")
+def add_template(
+    hub: Hub,
+    model: Annotated[str | None, typer.Argument(help="A language model, as for `collegium draft`.")] = None,
+    task: Annotated[Path | None, typer.Option(help=f"{_TASK_HELP} Replaces MODEL.")] = None,
+    rank: Annotated[int | None, typer.Option(min=1, help="LoRA rank. Default: 16.")] = None,
+    max_tokens: Annotated[
+        int | None, typer.Option(min=2, help="Maximum tokens per example. Default: 1024.")
+    ] = None,
+    model_cache: CacheOption = DEFAULT_CACHE,
+    as_json: JsonOption = False,
+) -> CommandResult:
+    """Add a base model as a template for tasks drafted in the dashboard. Needs an admin token."""
+    with handle_errors(as_json), TemporaryDirectory() as scratch:
+        if task and not (model or rank or max_tokens):
+            built, _ = _prepare(task, model_cache, Path(scratch), {})
+        elif model and not task:
+            _require_hospital_extra()
+            from tier_local.tasks.drafting import draft_template
+
+            draft = draft_template(model, model_cache).update(
+                adapter={"rank": rank}, data={"max_tokens": max_tokens} if max_tokens else {}
+            )
+            built = _build(draft, Path(scratch))
+        else:
+            raise bad_input("pass either MODEL, with --rank and --max-tokens, or --task", "bad_usage")
+        built.upload(hub)
+    template = hub.put_task_template(built.spec.digest)
+    return CommandResult(template.model_dump(mode="json"), format_template(template))
+
+
+def _prepare(
+    path: Path, model_cache: Path, out: Path, terms: Mapping[str, object]
+) -> tuple["BuiltTask", Mapping[str, float]]:
+    """Read a built folder, or build a draft into `out` and also estimate its cost."""
+    from collegium.task_folder import BuiltTask
+
+    if not path.is_file():
+        try:
+            return BuiltTask.read(path, **terms), {}
+        except OSError as error:
+            file = error.filename if path.is_dir() and error.filename else path
+            raise bad_input(f"{file}: {error.strerror}", "bad_file") from error
+    _require_hospital_extra()
+    from tier_local.tasks.task import Task
+
+    task = Task.load(path, model_cache).update(terms=terms)
+    built = _build(task, out)
+    return built, task.load_kind().estimate_cost(built.spec)
+
+
+def _build(task: "Task", out: Path) -> "BuiltTask":
+    """Build a task such that too large a model gives an error, instead of invoking the OOM killer."""
+    from tier_local.site.policy.resources import limit_to_free_memory, restore_memory_limit
+
+    task.load_kind()
+    with restore_memory_limit():
+        limit_to_free_memory()
+        return task.build(out)
+
+
+def _require_hospital_extra() -> None:
+    if find_spec("peft") is None:
+        raise bad_input("building a task needs PEFT: pip install 'collegium[hospital]'", "bad_usage")

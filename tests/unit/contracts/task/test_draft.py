@@ -1,0 +1,108 @@
+"""A draft is a short form of a spec: it loses nothing, and its derived settings follow its edits."""
+
+import json
+import tomllib
+from typing import Any
+
+import pytest
+
+from contracts.errors import ProtocolError
+from contracts.task.draft import Draft
+from contracts.task.privacy import DifferentialPrivacy
+
+CHAT = Draft.parse(
+    {
+        "name": "notes",
+        "model": f"maker/model@{'a' * 40}",
+        "hospital_size": 400,
+        "initial_adapter_digest": "0x" + "1" * 64,
+        "data": {"kind": "chat", "max_tokens": 512, "system": 'Be "brief".\n\x7f'},
+        "training": {"learning_rate": 2e-4},
+    }
+)
+PRIVATE = CHAT.update({"privacy": {"epsilon": 8, "unit": "patient"}})
+MOMENTUM = CHAT.update({"outer_optimiser": {"name": "nesterov", "momentum": 0.9, "learning_rate": 0.7}})
+
+
+def test_recommended_settings_follow_the_hospitals_size() -> None:
+    def describe(size: int) -> tuple[int | None, ...]:
+        spec = CHAT.update({"hospital_size": size}).to_spec()
+        training = spec.training
+        return training.batch_size, training.steps, training.inner_rounds, spec.data.max_vote_examples
+
+    assert list(map(describe, (20, 400, 50_000))) == [(10, 10, 1, 64), (10, 80, 4, 80), (16, 1000, 10, 1024)]
+
+
+@pytest.mark.parametrize(("tokens", "size"), [(64, 4), (512, 2), (8192, 1)])
+def test_longer_records_get_smaller_micro_batches(tokens: int, size: int) -> None:
+    assert CHAT.update({"data": {"max_tokens": tokens}}).to_spec().training.micro_batch_size == size
+
+
+@pytest.mark.parametrize("draft", [CHAT, PRIVATE, MOMENTUM, CHAT.update({"early_stopping": None})])
+def test_neither_a_file_nor_a_spec_loses_a_setting(draft: Draft) -> None:
+    spec = draft.to_spec()
+    for same in (draft.shorten(), Draft.parse(json.loads(spec.canonical_bytes()))):
+        text = same.to_toml()
+        assert Draft.parse(tomllib.loads(text)).to_spec().digest == spec.digest
+        assert "micronats" not in text
+        assert "millionths" not in text
+
+
+@pytest.mark.parametrize("change", [{"rounds": 8}, {"terms": {"rounds": 8}}])
+def test_one_number_of_rounds_sets_terms_schedule_and_budget(change: dict[str, Any]) -> None:
+    spec = (draft := PRIVATE.update({"rounds": 2}).update(change)).to_spec()
+    assert (draft.to_terms(spec).rounds, spec.training.schedule.rounds, spec.max_rounds) == (8, 8, 8)
+    with pytest.raises(ProtocolError, match="budget"):
+        spec.build_terms(rounds=9)
+
+
+def test_decimals_become_the_specs_integers() -> None:
+    spec = MOMENTUM.update({"tolerance": 0.035}).to_spec()
+    assert (spec.tolerance_micronats, spec.outer_optimiser.momentum_millionths) == (35_000, 900_000)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"adapter": {"method": "dora"}},
+        {"adapter": {"method": "ia3"}},
+        {"aggregation": {"rule": "coordinate_median"}},
+        {"training": {"gradient_averaging": True}},
+        {"training": {"steps": 2, "epochs": False}},
+        {"training": {"schedule": {"shape": "constant"}}},
+    ],
+)
+def test_recommendations_give_way_to_an_edit(change: dict[str, Any]) -> None:
+    assert CHAT.update(change).to_spec().digest != CHAT.to_spec().digest
+
+
+def test_missing_noise_is_computed_once_and_widens_the_tolerance() -> None:
+    def calibrate(privacy: DifferentialPrivacy) -> DifferentialPrivacy:
+        return privacy.model_copy(update={"noise_multiplier": 1.0, "vote_noise_multiplier": 2.0})
+
+    draft = PRIVATE.update({"privacy": {"noise_multiplier": 7}})
+    spec = draft.add_noise(calibrate).add_noise(calibrate).to_spec()
+    assert (spec.privacy.noise_multiplier, spec.privacy.vote_noise_multiplier) == (7, 2)
+    assert spec.tolerance_micronats == 50_000 + 200_000
+
+
+@pytest.mark.parametrize(
+    ("change", "key"),
+    [
+        ({"round": 3}, "round"),
+        ({"rounds": 0}, "rounds"),
+        ({"rounds": 3, "training": {"schedule": {"rounds": 4}}}, "schedule.rounds"),
+        ({"tolerance": "0.1"}, "tolerance"),
+        ({"tolerance_micronats": 0.1}, "tolerance"),
+        ({"model": "maker/model"}, "model"),
+        ({"base_model": {"source": {"kind": "none"}}}, "base_model.source"),
+        ({"training": {"learning_rate": 0.1, "batch_size": 0}}, "batch_size"),
+        ({"training": 1}, "training"),
+        ({"adapter": "lora"}, "adapter"),
+        ({"data": []}, "data"),
+        ({"privacy": 8}, "privacy"),
+    ],
+)
+def test_an_invalid_key_is_named(change: dict[str, Any], key: str) -> None:
+    with pytest.raises(ProtocolError, match=key):
+        Draft.parse(CHAT.settings | change).to_spec()

@@ -1,0 +1,111 @@
+"""Reading the named columns of a task without a causal language model.
+
+Only the task's columns are kept, so a site stores nothing that the task does not use.
+"""
+
+import base64
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import Any, Self
+
+from contracts.task.data import ModuleData
+from tier_local.data.cells import has_value, match_label, parse_category, parse_patient
+from tier_local.data.layout import Header, Layout, describe_columns, get_nested
+from tier_local.data.records import InvalidRecordError
+from tier_local.data.row_files import BinaryText, Row, RowFile
+from tier_local.data.series import CONCEPT, collect_series
+from tier_local.errors import InvalidInputError
+
+TARGET_ROLES = ("target", "label")
+_CONCEPT_COLUMNS = ("measurement_concept_id", "observation_concept_id", "itemid", "code.coding.0.code")
+"""Says what a row measures, in OMOP, MIMIC and FHIR."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class FieldLayout(Layout):
+    """The file's column for each of a task's columns, and for `patient` and `time` if it has them."""
+
+    data: ModuleData
+
+    @classmethod
+    def detect(cls, file: RowFile, data: ModuleData, named: Mapping[str, str]) -> Self:
+        """Find a task's columns in a file; `named` has those that the file calls differently.
+
+        Raises:
+            InvalidInputError: A column is missing, or the task reads the patient's identifier.
+        """
+        aliases = set(TARGET_ROLES).difference(data.columns)
+        named = {data.target if role in aliases else role: name for role, name in named.items()}
+        if unknown := named.keys() - {*data.columns, "patient", "time"}:
+            raise InvalidInputError(
+                f"--column {min(unknown)}: expected patient, site, time or a column of the task"
+            )
+        header, found = Header(file), {}
+        for role, name in {**{column: column for column in data.columns}, **named}.items():
+            if (column := header.find([name])) is None:
+                raise InvalidInputError(
+                    f"{file.path} has no column {name!r}; name it with --column {role}=NAME"
+                )
+            found[role] = column
+        if identifiers := header.list_patient_columns():
+            found.setdefault("patient", identifiers[0])
+        read = {found[column] for column in data.columns}
+        if exposed := read.intersection([*identifiers, found.get("patient")]):
+            raise InvalidInputError(f"{min(exposed)!r} identifies patients, so no task may read it")
+        if len(read) < len(data.columns):
+            raise InvalidInputError(f"two of the task's columns are the same column of {file.path}")
+        if "time" in named and (concept := header.find(_CONCEPT_COLUMNS)) and concept not in read:
+            found[CONCEPT] = concept
+        used = {*found.values(), *(name.partition(".")[0] for name in found.values())}
+        columns = {role: (name,) for role, name in found.items()}
+        return cls(columns, tuple(name for name in header.names if name not in used), data=data)
+
+    def __str__(self) -> str:
+        shown = {role: names for role, names in self.columns.items() if names != (role,) or role == "patient"}
+        columns = describe_columns({"target": self.columns[self.data.target]} | shown, self.unused)
+        return f"{len(self.data.inputs)} input column(s) {columns}"
+
+    def read(self, file: RowFile) -> Iterator[Row]:
+        """Return the records, as JSON values under the task's column names and `patient`."""
+        rows = map(self._select, file.rows())
+        if "time" not in self.columns.keys() - set(self.data.columns):
+            return rows
+        step_minutes = self.data.options.get("step_minutes")
+        if "patient" not in self.columns or not isinstance(step_minutes, int | float) or step_minutes <= 0:
+            raise InvalidInputError(
+                "--column time needs a patient column, and the task's option step_minutes"
+            )
+        return collect_series(rows, self.data.columns, step_minutes)
+
+    def _select(self, row: Row) -> Row:
+        try:
+            source, target = row.require_fields(), self.data.target
+            fields = {role: _to_json(get_nested(source, name)) for role, (name,) in self.columns.items()}
+            if self.data.labels:
+                fields[target] = match_label(parse_category(target, fields[target]), self.data.labels)
+            if "patient" in fields:
+                fields["patient"] = parse_patient(get_nested(source, self.columns["patient"][0]))
+        except InvalidRecordError as error:
+            return Row(row.number, error)
+        return Row(row.number, fields)
+
+
+def _to_json(value: Any) -> Any:
+    """Convert a cell to JSON data: a file to base64, a date to text, and anything empty to None."""
+    match value:
+        case InvalidRecordError():
+            raise value
+        case BinaryText() if "\0" in value:
+            return _to_json(value.encode(errors="surrogateescape"))
+        case bytes():
+            return base64.b64encode(value).decode()
+        case list():
+            return list(map(_to_json, value))
+        case dict():
+            return {name: _to_json(part) for name, part in value.items()}
+        case _ if not has_value(value):
+            return None
+        case Decimal():
+            return float(value)
+    return value if isinstance(value, int | float) else str(value)

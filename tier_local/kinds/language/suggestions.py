@@ -1,0 +1,267 @@
+"""Draft settings for a causal language model, from its size and a sample of the data.
+
+From the data they contain only a shared system prompt and the names of labels and strata, and only names that
+several records share: a value that occurs once could be a patient's name.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from itertools import islice
+from pathlib import Path
+from typing import TYPE_CHECKING, Literal
+
+import numpy as np
+
+from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData
+from contracts.task.defaults import Settings, merge_settings
+from tier_local.data.cells import merge_spellings, normalize_label
+from tier_local.data.records import InvalidRecordError
+from tier_local.data.row_files import RowFile
+from tier_local.errors import InvalidInputError
+from tier_local.kinds.base import DraftRequest
+from tier_local.kinds.language.chat_templates import split_reasoning
+from tier_local.kinds.language.inspection import UNLIMITED_TOKENS, RecordInspector
+from tier_local.kinds.language.layouts import Conversation, ConversationLayout
+from tier_local.kinds.language.untrained_tokens import find_untrained_tokens
+from tier_local.models.auto_class import load_config, resolve_auto_class
+from tier_local.models.model_size import (
+    count_parameters,
+    find_last_linear_layer,
+    get_context_length,
+    select_preset,
+)
+from tier_local.models.tokenizer import load_tokenizer
+
+if TYPE_CHECKING:
+    from transformers import PreTrainedTokenizerFast
+
+_MIN_RECORDS = 3
+"""Records that a label or stratum needs to appear in the draft."""
+_MAX_NAMES = 1000
+"""Maximum number of labels or strata in a task. High enough to classify ICD codes."""
+_MAX_NAME_CHARACTERS = 80
+_MAX_SYSTEM_CHARACTERS = 10_000
+_MAX_LABELS_IN_PROMPT = 20
+_SAMPLE_RECORDS = 2000
+_TOKENS_STEP = 64
+_MAX_COMPLETION_TOKENS = 1024
+"""Completion tokens that a draft leaves room for. Memory grows with length; the rest is truncated."""
+_MIN_COVERAGE = 0.9
+_FROZEN_A_RATE = 0.008
+_TEMPLATE_TOKENS, _TEMPLATE_RECORDS = 1024, 400
+"""Assumed without data. An admin who knows better changes the steps when drafting a task."""
+_PROBE = Conversation(({"role": "user", "content": "Why?"}, {"role": "assistant", "content": "So."}))
+_ANY_CHAT = ChatData(kind="chat", max_tokens=UNLIMITED_TOKENS)
+
+
+@dataclass
+class _DatasetStats:
+    """Counts over a dataset, used to choose between a chat and a classification task."""
+
+    records: int = 0
+    options: int = 0
+    multi_turn: int = 0
+    reasoning: int = 0
+    roles: frozenset[str] = frozenset()
+    completions: Counter[str] = field(default_factory=Counter)
+    systems: Counter[str] = field(default_factory=Counter)
+    strata: Counter[str] = field(default_factory=Counter)
+
+    def add(self, conversation: Conversation) -> None:
+        """Count one record."""
+        turns = conversation.turns
+        systems = [str(turn["content"]) for turn in turns if turn["role"] == "system"]
+        self.records += 1
+        self.options += conversation.choice is not None
+        self.multi_turn += len(turns) - len(systems) > 2
+        self.reasoning += bool(split_reasoning(str(turns[-1]["content"]))[0])
+        self.completions[conversation.choice[0] if conversation.choice else str(turns[-1]["content"])] += 1
+        self.systems["".join(systems)] += 1
+        if conversation.stratum is not None:
+            self.strata[conversation.stratum] += 1
+
+    def labels(self) -> tuple[str, ...] | None:
+        """Return the sorted labels if the dataset looks like a classification task, otherwise None."""
+        if self.reasoning or "labels" in self.roles:
+            return None
+        if self.multi_turn or len(self.systems) > 1 or len(self.system) > _MAX_SYSTEM_CHARACTERS:
+            return None
+        return _frequent_names(merge_spellings(self.completions), self.records)
+
+    @property
+    def system(self) -> str:
+        """The system message of the first record."""
+        return next(iter(self.systems))
+
+
+def suggest_settings(request: DraftRequest) -> Settings:
+    """Return the keys of a draft that suit the model and the data.
+
+    Raises:
+        InvalidInputError: There is no causal language model, or the files have no usable record.
+    """
+    if (model := request.model_folder) is None or request.settings["data"]:
+        raise InvalidInputError(
+            "a causal language model needs --model, and neither --kind nor --option: its kind follows from "
+            "the columns. For any other model, pass --kind, such as --kind tabular-classification"
+        )
+    resolve_auto_class(load_config(model))
+    preset = select_preset(count_parameters(model))
+    settings = {
+        **(_fit_records(request, model) if request.files else _assume_chats(model)),
+        "columns": request.columns,
+        "base_model": {"precision": preset.precision},
+        "training": {
+            "learning_rate": _FROZEN_A_RATE if request.freeze_a else preset.learning_rate,
+            "gradient_checkpointing": preset.gradient_checkpointing,
+        },
+    }
+    if not request.freeze_a:
+        return settings
+    block, name, inputs = find_last_linear_layer(model)
+    adapter = {"rank": min(256, inputs // 2), "target_modules": [name], "layers_to_transform": [block]}
+    return merge_settings(settings, {"adapter": adapter | {"freeze_a": True}})
+
+
+def _assume_chats(model: Path) -> Settings:
+    data = {
+        "kind": "chat",
+        "max_tokens": min(_TEMPLATE_TOKENS, get_context_length(model) or _TEMPLATE_TOKENS),
+    }
+    try:
+        RecordInspector(_ANY_CHAT, load_tokenizer(model)).tokenize(_PROBE.to_json_line(_ANY_CHAT))
+    except InvalidInputError:
+        data["template"] = "plain"
+    return {"hospital_size": _TEMPLATE_RECORDS, "data": data}
+
+
+def _fit_records(request: DraftRequest, model: Path) -> Settings:
+    tokenizer = load_tokenizer(model)
+    layouts = {file: ConversationLayout.detect(file, request.columns) for file in request.files}
+    roles = frozenset(role for layout in layouts.values() for role in layout.columns)
+    stats, rejected = _DatasetStats(roles=roles), Counter[str]()
+    for conversation in _conversations(layouts, rejected):
+        stats.add(conversation)
+    if not stats.records:
+        raise InvalidInputError(f"no record is usable for training{_most_common_reason(rejected)}")
+    try:
+        data, lengths, used = _sample_lengths(stats, "model", tokenizer, layouts)
+    except InvalidInputError as error:
+        if stats.reasoning and tokenizer.chat_template is not None:
+            raise InvalidInputError(f"the base model cannot learn the records' reasoning: {error}") from error
+        data, lengths, used = _sample_lengths(stats, "plain", tokenizer, layouts)
+    tokens, prompt_lengths = np.array(lengths).T
+    needed = np.minimum(tokens, prompt_lengths + _MAX_COMPLETION_TOKENS)
+    max_tokens = min(
+        _round_up_tokens(np.percentile(needed, 99)), get_context_length(model) or UNLIMITED_TOKENS
+    )
+    section = {"kind": data.kind, **data.model_dump(exclude_defaults=True), "max_tokens": max_tokens}
+    if (fitting := np.mean(tokens <= max_tokens)) < _MIN_COVERAGE:
+        section["too_long"] = "cut"
+        request.warn(
+            f"only {fitting:.0%} of the records fit into {max_tokens} tokens; the others are truncated"
+        )
+    if isinstance(data, ChoicesData):
+        section["prompt"] = data.prompt
+        if len(set(map(normalize_label, data.labels))) < len(data.labels):
+            request.warn("some labels differ only in case; merge any that mean the same, in the prompt too")
+    untrained = find_untrained_tokens(model, used & tokenizer.added_tokens_decoder.keys())
+    return {
+        "hospital_size": stats.records,
+        "data": section,
+        "adapter": {"trainable_token_indices": untrained or None},
+    }
+
+
+def _sample_lengths(
+    stats: _DatasetStats,
+    template: Literal["model", "plain"],
+    tokenizer: PreTrainedTokenizerFast,
+    layouts: Mapping[RowFile, ConversationLayout],
+) -> tuple[LanguageData, list[tuple[int, int]], set[int]]:
+    """Build the `data` section; also return a sample's (total, prompt) lengths and its common token ids."""
+    data = _build_data_spec(stats, template)
+    inspector = RecordInspector(data, tokenizer)
+    lengths, rejected, used = [], Counter[str](), Counter[int]()
+    for conversation in islice(_conversations(layouts), 0, None, stats.records // _SAMPLE_RECORDS + 1):
+        try:
+            tokens, prompt_length, token_ids = inspector.tokenize(conversation.to_json_line(data))
+            lengths.append((tokens, prompt_length))
+            used.update(token_ids)
+        except (InvalidRecordError, InvalidInputError) as error:
+            rejected[str(error)] += 1
+    if not lengths:
+        raise InvalidInputError(f"no record is usable for training{_most_common_reason(rejected)}")
+    return data, lengths, {token for token, count in used.items() if count >= _MIN_RECORDS}
+
+
+def _conversations(
+    layouts: Mapping[RowFile, ConversationLayout], rejected: Counter[str] | None = None
+) -> Iterator[Conversation]:
+    """Yield the rows that can be parsed, and count the others by reason in `rejected`."""
+    for file, layout in layouts.items():
+        for row in file.rows():
+            try:
+                conversation = layout.parse_row(row.require_fields())
+                # Reject text that cannot be encoded; it could not be written to the draft either.
+                conversation.to_json_line(_ANY_CHAT)
+            except InvalidRecordError as error:
+                if rejected is not None:
+                    rejected[str(error)] += 1
+                continue
+            yield conversation
+
+
+def _most_common_reason(rejected: Counter[str]) -> str:
+    """Format the most frequent rejection reason as a suffix for an error message."""
+    return f"; most common reason: {rejected.most_common(1)[0][0]}" if rejected else ""
+
+
+def _frequent_names(names: Counter[str], records: int) -> tuple[str, ...] | None:
+    """Return the sorted names that several records share, if they cover nearly all records."""
+    common = sorted(
+        name
+        for name, count in names.items()
+        if count >= _MIN_RECORDS and name and len(name) <= _MAX_NAME_CHARACTERS
+    )
+    covered = sum(names[name] for name in common)
+    return tuple(common) if 2 <= len(common) <= _MAX_NAMES and covered >= _MIN_COVERAGE * records else None
+
+
+def _round_up_tokens(tokens: float) -> int:
+    return math.ceil(tokens / _TOKENS_STEP) * _TOKENS_STEP
+
+
+def _build_data_spec(stats: _DatasetStats, template: Literal["model", "plain"]) -> LanguageData:
+    """Build the spec's `data` section, without a token limit."""
+    if "note" in stats.roles:
+        return TextData(kind="text", max_tokens=UNLIMITED_TOKENS)
+    labels = stats.labels()
+    if labels is None:
+        return ChatData(
+            kind="chat",
+            template=template,
+            max_tokens=UNLIMITED_TOKENS,
+            strata=_frequent_names(stats.strata, stats.records),
+            reasoning=stats.reasoning > 0,
+            multi_label="labels" in stats.roles,
+        )
+    hint, counts = "", [stats.completions[label] for label in labels]
+    if stats.options:
+        hint = "\n\nAnswer with the letter of one option."
+    elif len(labels) <= _MAX_LABELS_IN_PROMPT and not any("{text}" in label for label in labels):
+        # The prompt must contain "{text}" exactly once.
+        hint = f"\n\nAnswer with one of: {', '.join(labels)}."
+    return ChoicesData(
+        kind="choices",
+        template=template,
+        max_tokens=UNLIMITED_TOKENS,
+        system=stats.system or None,
+        prompt="{text}" + hint,
+        labels=labels,
+        stratum_weights="already_equal" if 2 * min(counts) >= max(counts) else "equal",
+    )

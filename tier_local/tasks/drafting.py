@@ -1,0 +1,188 @@
+"""Drafting a task of any kind: the user's choices, the kind's suggestions, and the recommended settings."""
+
+import logging
+import tempfile
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from contracts.errors import ProtocolError
+from contracts.protocol.terms import DEFAULT_ROUNDS
+from contracts.task.defaults import PRIVATE_RATE_FACTOR, Settings, limit_learning_rate, merge_settings
+from contracts.task.draft import Draft
+from contracts.task.privacy import DEFAULT_DELTA
+from contracts.task.training import BUILTIN_TRAINER
+from tier_local.data.layout import Header
+from tier_local.data.row_files import RowFile
+from tier_local.data.tables import DataSource, PooledTable, open_tables
+from tier_local.errors import InvalidInputError
+from tier_local.files import DEFAULT_CACHE
+from tier_local.kinds.base import DraftRequest
+from tier_local.kinds.registry import DEFAULT_KIND, import_kind
+from tier_local.models import model_cache as models
+from tier_local.plugins.authoring import build_wheel
+from tier_local.plugins.store import Plugin, install_plugin, read_wheel
+from tier_local.tasks.check import CheckResult
+from tier_local.tasks.task import Task
+
+_SITE_COLUMNS = [
+    name + suffix
+    for name in ("hospital", "site", "center", "centre", "clinic", "institution", "facility")
+    for suffix in ("", "_id", "_name")
+]
+
+logger = logging.getLogger("collegium.draft")
+
+
+def draft(
+    data: DataSource,
+    model: str | Path | None = None,
+    *,
+    kind: str | None = None,
+    rounds: int = DEFAULT_ROUNDS,
+    options: Mapping[str, Any] | None = None,
+    epsilon: float | None = None,
+    delta: float | None = None,
+    secure_aggregation: bool = False,
+    freeze_a: bool = False,
+    public_texts: str | Path | None = None,
+    plugin: str | Path | None = None,
+    trainer: str = BUILTIN_TRAINER,
+    model_cache: str | Path = DEFAULT_CACHE,
+    warn: Callable[[str], None] = logger.warning,
+    columns: Mapping[str, str] | None = None,
+    **roles: str | Sequence[str],
+) -> Task:
+    """Return a task whose settings suit a model and a sample of data.
+
+    Args:
+        data: Files, a DataFrame, a Dataset or a list of dicts: about as much as a typical hospital has, or
+            the data of several with a site column. Common labels and rounded scales are copied from it.
+        model: A Hugging Face name, a model's folder, `package:NAME` or `folder:NAME`.
+        kind: Such as `tabular-classification`. Omit it for a causal language model.
+        rounds: The rounds to train for.
+        options: The kind's own options, which replace those that it derives from the data.
+        epsilon: Add differential privacy with this ε; per patient, if the data names patients.
+        delta: Its δ. Default: 1e-5.
+        secure_aggregation: Show each network's server only sums.
+        freeze_a: Train only LoRA's B, in the last linear layer, which suits differential privacy.
+        public_texts: Texts (.txt) or records (.jsonl) to fit LoRA's A to. Never use patients' data.
+        plugin: A wheel or a project's folder with the `kind` or the `trainer`. It is installed.
+        trainer: The name of the plugin's trainer.
+        model_cache: The folder of base models and plugins.
+        warn: Receives guesses and doubts. Default: they are logged.
+        columns: Column names by role, where they cannot be guessed: `prompt`, `completion`, `label`,
+            `target`, `inputs`, `patient`, `site` and others. The task remembers them. The site's column is
+            no input of the model; an empty name says that there is none.
+        **roles: `columns` as keywords.
+
+    Raises:
+        InvalidInputError: The data, the model and the options do not fit together.
+
+    Example:
+        ```python
+        task = collegium.draft("notes.csv", model="Qwen/Qwen3-0.6B", prompt="dialogue", completion="note")
+        task = collegium.draft(frame, kind="tabular-classification", label="died", patient="mrn", epsilon=8)
+        ```
+    """
+    if epsilon is None and delta is not None:
+        raise InvalidInputError("--delta needs --epsilon")
+    if trainer != BUILTIN_TRAINER and plugin is None:
+        raise InvalidInputError(f"the trainer {trainer} is not built in; pass --plugin")
+    cache, named = Path(model_cache), _name_columns({**(columns or {}), **roles})
+    files, site = _separate_sites(open_tables(data), named.pop("site", None), named, warn)
+    installed = _install(Path(plugin), cache, warn) if plugin else None
+    kind_type = import_kind(kind or DEFAULT_KIND, installed)
+    source, folder = models.obtain(str(model), cache) if model else (None, None)
+    chosen = {
+        "model": source and str(source),
+        "rounds": rounds,
+        "plugin": installed and installed.wheel.digest,
+        "public_texts": public_texts and str(Path(public_texts).absolute()),
+        "data": {"kind": kind, "options": options or None},
+        "training": {"secure_aggregation": secure_aggregation or None},
+    }
+    settings = merge_settings({"name": "my-task"}, chosen)
+    if trainer != BUILTIN_TRAINER:
+        # Each inner round starts the trainer's process anew, which takes seconds.
+        settings["training"] |= {"trainer": trainer, "inner_rounds": 1}
+    try:
+        if installed:
+            installed.wheel.require(kind or DEFAULT_KIND, trainer)
+        suggested = kind_type.suggest(DraftRequest(settings, files, named, folder, freeze_a, warn))
+        settings = merge_settings(settings, suggested)
+        if epsilon is not None:
+            settings = _add_privacy(settings, Task(settings, cache).check(files), epsilon, delta, warn)
+        if not freeze_a:
+            rate = settings["training"]["learning_rate"]
+            settings["training"]["learning_rate"] = (
+                round(PRIVATE_RATE_FACTOR * rate, 6) if epsilon else limit_learning_rate(settings, rate)
+            )
+        sites = {name for file in files if isinstance(file, PooledTable) for name in file.sites.values()}
+        size = max(1, settings["hospital_size"] // max(1, len(sites)))
+        settings = merge_settings(settings, {"hospital_size": size, "columns": {"site": site}})
+        return Task(Draft.parse(settings).shorten().settings, cache)
+    except ProtocolError as error:
+        raise InvalidInputError(str(error)) from error
+
+
+def draft_template(model: str, model_cache: Path) -> Task:
+    """Return a chat task for a language model without any data, from which a hub drafts other tasks.
+
+    It has the learning rate for classification, which the hub lowers for a task on free text.
+    """
+    source, folder = models.obtain(model, model_cache)
+    settings = {"name": "template", "model": str(source), "data": {}}
+    request = DraftRequest(settings, (), {}, folder, freeze_a=False, warn=logger.warning)
+    return Task(merge_settings(settings, import_kind(DEFAULT_KIND, None).suggest(request)), model_cache)
+
+
+def _name_columns(given: Mapping[str, object]) -> dict[str, str]:
+    named = {}
+    for role, names in given.items():
+        if not (isinstance(names, Sequence) and all(isinstance(name, str) for name in names)):
+            raise InvalidInputError(f"{role}: expected a column's name; change settings with Task.update")
+        named[role] = names if isinstance(names, str) else ",".join(names)
+    return named
+
+
+def _separate_sites(
+    files: list[RowFile], site: str | None, named: Mapping[str, str], warn: Callable[[str], None]
+) -> tuple[list[RowFile], str | None]:
+    """Return the files without their site column, and its name, which is guessed if `site` is None."""
+    header = Header(files[0])
+    if site is None:
+        taken = {header.find([name.strip()]) for names in named.values() for name in names.split(",")}
+        if site := header.find(name for name in _SITE_COLUMNS if header.find([name]) not in taken):
+            warn(
+                f'{site!r} is taken for the site column, so the model does not read it; to undo, set site=""'
+            )
+    elif site and not header.find([site]):
+        raise InvalidInputError(f"{files[0].path} has no site column {site!r}")
+    return (PooledTable.separate_sites(files, site, named), site) if site else (files, None)
+
+
+def _install(plugin: Path, cache: Path, progress: Callable[[str], None]) -> Plugin:
+    with tempfile.TemporaryDirectory() as scratch:
+        wheel = build_wheel(plugin, Path(scratch)) if plugin.is_dir() else plugin
+        return install_plugin(read_wheel(wheel), cache, progress)
+
+
+def _add_privacy(
+    settings: Settings, checked: CheckResult, epsilon: float, delta: float | None, warn: Callable[[str], None]
+) -> dict[str, Any]:
+    """Add a guarantee, and drop the suggestions for which a private task has its own recommendations."""
+    unit, units = "patient", len(set(checked.patients))
+    if not units:
+        unit, units = "record", len(checked.lines)
+        warn('the data has no patient column, so ε holds per record; to change that, set unit = "patient"')
+    if (delta or DEFAULT_DELTA) * units >= 1:
+        raise InvalidInputError(f"with {units} {unit}s, δ must be well below {1 / units:.0e}; pass --delta")
+    changes = {
+        "hospital_size": units,
+        "privacy": {"epsilon": epsilon, "delta": delta, "unit": unit},
+        "data": {"stratum_weights": None},
+        "training": {"epochs": None, "batch_size": None},
+        "early_stopping": None,
+    }
+    return merge_settings(settings, changes)

@@ -1,0 +1,200 @@
+"""A task on its author's machine: a draft, with the model cache that turns it into a spec."""
+
+import json
+import tempfile
+import tomllib
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import cached_property
+from pathlib import Path
+from typing import Any, Self
+
+from collegium.client.api import Client
+from collegium.system.files import atomic_write
+from collegium.system.privileges import UnsafePathError, require_root_only
+from collegium.task_folder import ADAPTER_FILE, SPEC_FILE, TERMS_FILE, BuiltTask
+from contracts.adapter.manifest import Manifest
+from contracts.api.council import GovernanceActionResponse
+from contracts.digests import sha256_digest
+from contracts.errors import ProtocolError
+from contracts.protocol.terms import Terms
+from contracts.task import MAX_SPEC_BYTES, TaskSpec
+from contracts.task.defaults import Settings, get_setting, merge_settings
+from contracts.task.draft import COMPUTED_KEYS, Draft
+from tier_local.data.tables import DataSource
+from tier_local.errors import InvalidInputError
+from tier_local.files import DEFAULT_CACHE, make_output_folder, mmap_chunks, read_user_text
+from tier_local.kinds import load_kind
+from tier_local.kinds.base import AnyKind
+from tier_local.models import model_cache as models
+from tier_local.plugins.store import find_kind_plugin, find_plugin
+from tier_local.privacy.accounting import calibrate, find_epsilon_violation
+from tier_local.tasks.check import CheckResult, check_data
+
+
+class Task:
+    """What to train and how. Get one from `collegium.draft` or `Task.load`, and print it to see its settings.
+
+    Every method raises `InvalidInputError` if a setting, the model or the data is unusable.
+
+    Args:
+        settings: The keys of a draft, or of a complete spec.
+        model_cache: The folder of base models and plugins. A missing model is downloaded into it.
+
+    Example:
+        ```python
+        task = collegium.Task.load("task.toml").update(rounds=10, training={"epochs": 2})
+        print(task.check("notes.csv"))
+        ```
+    """
+
+    def __init__(self, settings: Settings, model_cache: str | Path = DEFAULT_CACHE) -> None:
+        self.model_cache = Path(model_cache)
+        self._kind: AnyKind | None = None
+        with _translate_errors():
+            self._draft = Draft.parse(settings)
+            # Unlike `spec`, this lacks the noise, which takes seconds to compute.
+            self._outline = self._draft.to_spec()
+
+    def __repr__(self) -> str:
+        return self._draft.to_toml()
+
+    @classmethod
+    def load(cls, path: str | Path, model_cache: str | Path = DEFAULT_CACHE) -> Self:
+        """Read a draft in TOML or JSON, or a built `task.json`."""
+        path = Path(path)
+        text, is_toml = read_user_text(path, "the task", MAX_SPEC_BYTES), path.suffix == ".toml"
+        try:
+            task = cls(tomllib.loads(text) if is_toml else json.loads(text), model_cache)
+        except (ValueError, RecursionError) as error:
+            raise InvalidInputError(f"{path}: not {'TOML' if is_toml else 'JSON'}: {error}") from error
+        except InvalidInputError as error:
+            raise InvalidInputError(f"{path}: {error}") from error
+        texts = task._draft.public_texts
+        return task.update(public_texts=str(path.absolute().parent / texts)) if texts else task
+
+    def save(self, path: str | Path) -> None:
+        """Write the draft as commented TOML, replacing any file at `path`."""
+        if (path := Path(path)).suffix != ".toml":
+            raise InvalidInputError(f"{path}: the name of a draft must end in .toml")
+        make_output_folder(path.parent)
+        atomic_write(path, self._draft.to_toml().encode())
+
+    def update(self, **changes: Any) -> Self:
+        """Return a copy with some settings changed. Tables are merged, and None removes a key."""
+        with _translate_errors():
+            return type(self)(self._draft.update(changes).settings, self.model_cache)
+
+    def expand(self) -> Self:
+        """Return the same task with its recommended settings and its noise written out."""
+        spec = Draft.parse(json.loads(self.spec.canonical_bytes())).settings
+        del spec["base_model"]["digest"], spec["manifest"], spec["initial_adapter_digest"]
+        return type(self)(merge_settings(self.settings, spec | {"hospital_size": None}), self.model_cache)
+
+    @property
+    def settings(self) -> dict[str, Any]:
+        """A copy of the draft's keys."""
+        return self._draft.settings
+
+    @property
+    def columns(self) -> dict[str, str]:
+        """The remembered column names, by role."""
+        return dict(self._draft.columns)
+
+    @cached_property
+    def spec(self) -> TaskSpec:
+        """The spec with all settings. Only `build` fills in the digests and the manifest."""
+        with _translate_errors():
+            return self._draft.add_noise(calibrate).to_spec()
+
+    @property
+    def terms(self) -> Terms:
+        """The on-chain terms. Only `build` fills in their digests."""
+        with _translate_errors():
+            return self._draft.to_terms(
+                self.spec.model_copy(update={"initial_adapter_digest": self.spec.digest})
+            )
+
+    def load_kind(self) -> AnyKind:
+        """Return the task's kind, after fetching its base model if needed."""
+        if self._kind is None:
+            spec, cache = self._outline, self.model_cache
+            folder = models.find(models.complete(spec.base_model, cache), cache)
+            kind = load_kind(spec.data, folder, find_kind_plugin(spec, cache))
+            kind.require_fits(spec)
+            self._kind = kind
+        return self._kind
+
+    def check(
+        self,
+        data: DataSource,
+        columns: Mapping[str, str] | None = None,
+        progress: Callable[[int], None] = lambda _: None,
+    ) -> CheckResult:
+        """Convert data as a hospital would. Print the result to see which records are usable, and why not.
+
+        Args:
+            data: Files, a DataFrame, a Dataset or a list of dicts.
+            columns: Names by role that replace the remembered ones. An empty name forgets one.
+            progress: Called every 1,000 rows with the number done.
+        """
+        checked = check_data(self.load_kind(), data, {**self.columns, **(columns or {})}, progress)
+        if columns and columns.get("site") and not checked.sites:
+            raise InvalidInputError(f"the data has no site column {columns['site']!r}")
+        return checked
+
+    def build(self, folder: str | Path) -> BuiltTask:
+        """Create the initial adapter on the CPU, and write it into a folder with the spec and the terms."""
+        folder, draft = Path(folder), self.spec
+        terms = self.terms.model_dump_json(indent=2, exclude={"spec_digest", "initial_adapter_digest"})
+        if draft.privacy is not None and (problem := find_epsilon_violation(draft.privacy)):
+            raise InvalidInputError(problem)
+        find_plugin(draft, self.model_cache)
+        kind = self.load_kind()
+        make_output_folder(folder)
+        tensors = kind.create_initial_adapter(draft)
+        with _translate_errors():
+            if texts := self._draft.public_texts:
+                require_root_only(Path(texts))
+                tensors = kind.initialize_from_texts(draft, tensors, Path(texts))
+            manifest = Manifest.from_tensors(tensors)
+            adapter = mmap_chunks(manifest.iter_chunks(tensors), folder)
+            spec = self._complete(manifest, sha256_digest(adapter))
+        atomic_write(folder / ADAPTER_FILE, adapter)
+        atomic_write(folder / TERMS_FILE, terms.encode())
+        atomic_write(folder / SPEC_FILE, spec.canonical_bytes())
+        return BuiltTask(spec, self._draft.to_terms(spec), folder)
+
+    def submit(self, hub: Client, out: str | Path | None = None) -> GovernanceActionResponse:
+        """Build and upload the task; return the action that creates it once the council has signed.
+
+        Args:
+            hub: A client with an admin's token.
+            out: A folder in which to keep the built task.
+
+        Raises:
+            HubError: The hub is unreachable, or refuses the task.
+        """
+        with tempfile.TemporaryDirectory() as scratch:
+            return self.build(out or scratch).submit(hub)
+
+    def _complete(self, manifest: Manifest, adapter_digest: str) -> TaskSpec:
+        computed = {
+            "base_model": {"digest": models.complete(self.spec.base_model, self.model_cache).digest},
+            "manifest": manifest.model_dump(mode="json", exclude_unset=True),
+            "initial_adapter_digest": adapter_digest,
+        }
+        for key in COMPUTED_KEYS:
+            if get_setting(self.settings, key) not in (None, get_setting(computed, key)):
+                raise InvalidInputError(f"{key}: the settings give another value; remove this key")
+        # Validate again as every reader will, now that the number and sizes of the tensors are known.
+        spec = merge_settings(json.loads(self.spec.canonical_bytes()), computed)
+        return TaskSpec.parse(json.dumps(spec, separators=(",", ":")).encode())
+
+
+@contextmanager
+def _translate_errors() -> Iterator[None]:
+    try:
+        yield
+    except (ProtocolError, UnsafePathError) as error:
+        raise InvalidInputError(str(error)) from error
