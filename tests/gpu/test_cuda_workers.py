@@ -10,7 +10,7 @@ import torch
 
 from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.devices import make_hospital, run_doctor
-from tests.support.one_hospital import make_task, run_assignment
+from tests.support.one_hospital import make_task, run_request
 from tests.support.workers import CASES, Comparison, make_hospital_with_workers, start_two_workers, wait_until
 from tier_local.messages import decode_reply
 from tier_local.site.cache import SiteCache
@@ -58,11 +58,9 @@ def test_idle_site_returns_its_gpu_memory(tmp_path: Path) -> None:
     return_freed_memory()
     before = torch.cuda.memory_reserved()
     with closing(SiteCache()) as cache:
-        run_assignment(site, spec, "train", parent, cache=cache)
+        run_request(site, spec, "train", parent, cache=cache)
         assert torch.cuda.memory_reserved() > before
-        run_assignment(
-            site.model_copy(update={"idle_timeout_seconds": 0}), spec, "train", parent, cache=cache
-        )
+        run_request(site.model_copy(update={"idle_timeout_seconds": 0}), spec, "train", parent, cache=cache)
         wait_until(lambda: torch.cuda.memory_reserved() <= before)
 
 
@@ -74,5 +72,5 @@ def test_running_site_follows_the_policys_gpu_permission(tmp_path: Path) -> None
         for fraction, device in ((1.0, "cuda"), (None, "cpu"), (1.0, "cuda")):
             policy["resources"]["gpu_memory_fraction"] = fraction
             write_policy(hospital.policy_file, policy)
-            reply = run_assignment(hospital.site_file(), spec, "train", parent, cache=cache)
+            reply = run_request(hospital.site_file(), spec, "train", parent, cache=cache)
             assert decode_reply(reply).device == device

@@ -8,7 +8,7 @@ from typing import Any
 from tests.integration.collegium.machine import test_backup
 from tests.support.kind_data import Rows, write_rows
 from tests.support.node_settings import set_settings
-from tests.support.one_hospital import run_assignment
+from tests.support.one_hospital import run_request
 from tier_local.hospital.operations import Hospital
 from tier_local.messages import JobKind, Meta
 from tier_local.runners.commands import read_spec
@@ -57,4 +57,4 @@ class Site:
 
     def request(self, task: DraftedTask, kind: JobKind) -> Meta:
         site = self.hospital.settings.site_file().model_copy(update={"progress_file": self.home / "progress"})
-        return run_assignment(site, task.spec, kind, task.initial)
+        return run_request(site, task.spec, kind, task.initial)

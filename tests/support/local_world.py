@@ -93,12 +93,15 @@ def draft(**changes: Any) -> dict[str, Any]:
     } | changes
 
 
-def make_world(folder: Path) -> LocalWorld:
-    """Write the files and create the initial adapter."""
+def make_world(folder: Path, records: int = 24) -> LocalWorld:
+    """Write the files and create the initial adapter.
+
+    The network's sites get the default policy, which rounds their `records` down to a multiple of five.
+    """
     world = LocalWorld(folder)
     generator = random.Random(5)
     for number in (1, 2):
-        write_records(world.hospital(number) / "train.jsonl", 24, generator)
+        write_records(world.hospital(number) / "train.jsonl", records, generator)
         write_records(world.hospital(number) / "heldout.jsonl", 8, generator)
     write_records(world.test_file, 20, generator)
     sites = [{"name": f"hospital-{n}", "data_folder": str(world.hospital(n))} for n in (1, 2)]

@@ -57,7 +57,7 @@ def make_site(folder: Path, trainer: str, plugin: str | None = None) -> SiteFile
     )
 
 
-def run_assignment(
+def run_request(
     site: SiteFile,
     spec: TaskSpec,
     kind: JobKind,
@@ -85,7 +85,7 @@ def main(folder: Path, trainer: str, wheel: str | None = None) -> None:
     initial_adapter = (folder / "task" / "adapter.safetensors").read_bytes()
     kinds: tuple[JobKind, ...] = ("train", "evaluate")
     for kind in kinds:
-        reply = run_assignment(site, spec, kind, initial_adapter)
+        reply = run_request(site, spec, kind, initial_adapter)
         if (failure := decode_failure(reply)) is not None:
             sys.exit(failure[1])
         sys.stdout.write(decode_reply(reply).model_dump_json() + "\n")

@@ -8,7 +8,7 @@ from transformers import AutoConfig, AutoModelForCausalLM
 
 from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.devices import ADAPTERS, make_hospital, run_doctor, train_on
-from tests.support.one_hospital import make_task, run_assignment
+from tests.support.one_hospital import make_task, run_request
 from tier_local import devices
 from tier_local.devices import AttnImplementation
 from tier_local.errors import DeviceUnavailableError, InvalidInputError
@@ -80,13 +80,13 @@ def test_site_set_to_cuda_refuses_without_its_gpu(tmp_path: Path, fraction: floa
     site = make_hospital(tmp_path, MISSING_GPU, gpu_memory_fraction=fraction).site_file()
     parent = (tmp_path / "task/adapter.safetensors").read_bytes()
     for kind in ("train", "evaluate"):
-        assert decode_refusal_rule(run_assignment(site, spec, kind, parent)) is Rule.DEVICE
+        assert decode_refusal_rule(run_request(site, spec, kind, parent)) is Rule.DEVICE
 
 
 def test_reply_and_doctor_name_the_device(tmp_path: Path) -> None:
     spec, hospital = make_task(tmp_path, "builtin"), make_hospital(tmp_path, "cpu")
     parent = (tmp_path / "task/adapter.safetensors").read_bytes()
-    assert decode_reply(run_assignment(hospital.site_file(), spec, "train", parent)).device == "cpu"
+    assert decode_reply(run_request(hospital.site_file(), spec, "train", parent)).device == "cpu"
     checks = run_doctor(hospital, spec)
     assert (checks["device"].detail, checks["trial round"].state) == ("cpu", "ok")
 

@@ -12,7 +12,7 @@ from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from orchestrator.artifacts.checks import load_spec
 from tests.support.local_world import write_records
-from tests.support.one_hospital import make_site, run_assignment
+from tests.support.one_hospital import make_site, run_request
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_server import serving
 from tier_local.messages import decode_failure, decode_reply
@@ -68,7 +68,7 @@ def test_hospital_trains_a_task_drafted_from_a_template(tmp_path: Path) -> None:
 
     site = make_site(tmp_path, "builtin")
     write_records(site.data_folder / "train.jsonl", 8, random.Random(1))
-    encoded_reply = run_assignment(site, spec, "train", initial_adapter)
+    encoded_reply = run_request(site, spec, "train", initial_adapter)
     assert decode_failure(encoded_reply) is None
     reply = decode_reply(encoded_reply)
     assert (reply.records, reply.trained_tokens, reply.adapter is None) == (8, 2, False)

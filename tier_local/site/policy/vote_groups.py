@@ -43,7 +43,9 @@ def select_records(
             Of identical records only the first is used.
     """
     if min_records == 1:
-        return select_ungrouped(records, data)
+        # Shuffled, because files are often sorted. The seed is fixed so that all votes use the same records.
+        order = random.Random(0).sample(range(len(records)), len(records))
+        return _select_groups([[index] for index in order], records, data)
     indices: dict[bytes, int] = {}
     for index, record in enumerate(records):
         indices.setdefault(ledger.keyed_hash(_content(record, data)), index)
@@ -60,22 +62,6 @@ def select_records(
     ledger.add_vote_groups(min_records, new_groups)
     complete = [group for group in (*groups, *new_groups) if all(member in indices for member in group)]
     return _select_groups([[indices[member] for member in group] for group in complete], records, data)
-
-
-def select_ungrouped(records: Sequence[Record], data: Data) -> dict[int, bool]:
-    """Sample the held-out records on which a hospital scores adapters, without privacy grouping.
-
-    Used where the loss of a single record may be reported. Samples evenly, with a fixed seed, from each
-    stratum (a named subset of records, such as a specialty) up to `data.max_vote_examples` in total. Each
-    stratum contributes `data.min_stratum_records` records if it has them, even beyond that limit.
-
-    Returns:
-        A mapping from each chosen index in `records` to whether its loss is pooled across strata. This is
-            always False here; the shape matches the result of `select_records`.
-    """
-    # Shuffled, because files are often sorted. The seed is fixed so that all votes use the same records.
-    order = random.Random(0).sample(range(len(records)), len(records))
-    return _select_groups([[index] for index in order], records, data)
 
 
 def _select_groups(groups: Sequence[Sequence[int]], records: Sequence[Record], data: Data) -> dict[int, bool]:

@@ -24,7 +24,7 @@ SITES = *SURVIVORS, VICTIM = tuple(f"hospital-{number}" for number in (1, 2, 3, 
 
 @pytest.fixture
 def federation(tmp_path: Path) -> Iterator[Federation]:
-    world = make_world(tmp_path)
+    world = make_world(tmp_path, records=25)
     for number in (3, 4):
         for name in ("train.jsonl", "heldout.jsonl"):
             write_records(world.hospital(number) / name, 20 * number, random.Random(f"{number} {name}"))

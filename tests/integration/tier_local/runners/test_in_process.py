@@ -29,7 +29,7 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> LocalWorld:
 @pytest.fixture(scope="module")
 def endless(tmp_path_factory: pytest.TempPathFactory) -> LocalWorld:
     """A task that trains until it is stopped."""
-    return make_world(tmp_path_factory.mktemp("endless")).with_steps(100_000)
+    return make_world(tmp_path_factory.mktemp("endless")).with_steps(10_000)
 
 
 @pytest.fixture(scope="module")
@@ -64,7 +64,8 @@ def test_a_train_job_leaves_the_networks_adapter_and_report(world: LocalWorld, t
     assert report["adapter_bytes"] == len(adapter)
     assert report["parent_digest"] == world.spec.initial_adapter_digest != report["adapter_digest"]
     assert report["task_digest"] == world.spec.digest
-    assert (report["sites"], report["records"], report["steps_per_site"]) == (2, 48, 6)
+    # The default policy rounds each site's 24 records down.
+    assert (report["sites"], report["records"], report["steps_per_site"]) == (2, 40, 6)
     assert report["sites_left_out"] == {}
     assert json.loads((trained / "progress.json").read_bytes()) == {
         "stage": "done",
@@ -92,24 +93,29 @@ def test_evaluate_job_scores_parent_and_candidates(world: LocalWorld, trained: P
     assert isinstance(losses, dict)
     assert losses.keys() == {"parent", "all", "without-0"}
     assert losses["parent"] == losses["without-0"] != losses["all"]
-    assert (report["sites"], report["records"], report["strata"]) == (2, 16, 2)
+    # No site has five records of a label, so all are pooled.
+    assert (report["sites"], report["records"], report["strata"]) == (2, 16, 1)
     # No per-hospital count appears in what leaves the network.
     assert "hospital" not in json.dumps(report)
 
 
-def test_invalid_record_is_bad_input_and_is_not_quoted(tmp_path: Path) -> None:
+def test_invalid_record_is_skipped_with_a_warning_that_does_not_quote_it(
+    trained: Path, tmp_path: Path
+) -> None:
     world = make_world(tmp_path)
     with (world.hospital(2) / "train.jsonl").open("a") as records:
         records.write('{"text": "patient Smith", "label": "z"}\n')
     out = tmp_path / "out"
     done = run(*world.job("train", out))
-    assert done.returncode == 2
-    assert done.stderr.count("\n") == 1
-    assert "site hospital-2" in done.stderr
+    assert (done.returncode, done.stderr.count("\n")) == (0, 1)
+    assert "hospital-2" in done.stderr
     assert "line 25: label:" in done.stderr
     assert "Smith" not in done.stderr
-    assert not (out / "report.json").exists()
-    assert not (out / "adapter.safetensors").exists()
+    assert report_in(out)["adapter_digest"] == report_in(trained)["adapter_digest"]
+
+
+def test_a_site_that_names_no_policy_refuses_by_the_default_one(tmp_path: Path) -> None:
+    assert run_job_command(make_world(tmp_path).with_steps(10_001).job("train", tmp_path / "out")) == 3
 
 
 def test_a_failing_site_is_left_out_if_the_others_suffice(tmp_path: Path) -> None:

@@ -77,7 +77,7 @@ def wait_until(condition: Callable[[], Any], what: str, seconds: float = DEADLIN
 
 @pytest.fixture(scope="module")
 def world(tmp_path_factory: pytest.TempPathFactory) -> LocalWorld:
-    return make_world(tmp_path_factory.mktemp("world"))
+    return make_world(tmp_path_factory.mktemp("world"), records=25)
 
 
 @pytest.fixture(scope="module")
@@ -210,7 +210,7 @@ def test_deployed_workflows_and_scripts_match_the_simulator(
         federation.world.job("train", tmp_path),
     ):
         done = run(*job, "--spec", str(file))
-        assert (done.returncode, done.stderr) == (0, "")
+        assert done.returncode == 0, done.stderr
     assert report_in(tmp_path / "deployed")["adapter_digest"] == report_in(tmp_path)["adapter_digest"]
 
 

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.usefixtures("no_memory_limit")
 
 @pytest.fixture
 def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalWorld:
-    # The enforcer sets this variable for the whole process.
+    # Admission sets this variable for the whole process.
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
     return make_world(tmp_path)
 
@@ -38,7 +38,7 @@ def batches(monkeypatch: pytest.MonkeyPatch) -> list[Sequence[Example]]:
 def test_result_matches_central_training_on_the_joined_batches(
     world: LocalWorld, batches: list[Sequence[Example]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    write_records(world.hospital(1) / "train.jsonl", 48, random.Random(1))
+    write_records(world.hospital(1) / "train.jsonl", 40, random.Random(1))
     schedule = {"shape": "cosine", "rounds": 2, "warmup_steps": 8}
     spec = with_training(
         world, gradient_averaging=True, weight_decay=0.1, max_grad_norm=0.5, schedule=schedule
@@ -60,11 +60,12 @@ def test_result_matches_central_training_on_the_joined_batches(
 def test_epochs_count_passes_over_the_whole_network(
     world: LocalWorld, batches: list[Sequence[Example]]
 ) -> None:
-    write_records(world.hospital(1) / "train.jsonl", 72, random.Random(1))
+    write_records(world.hospital(1) / "train.jsonl", 60, random.Random(1))
     spec = with_training(world, gradient_averaging=True, steps=100, epochs=1, min_inner_steps=1)
     network, parent = build_network(world, spec)
     network.train(parent, 1)
-    assert sum(map(len, batches)) == 72 + 24
+    # The other hospital reports its 24 records as 20.
+    assert sum(map(len, batches)) == 60 + 20
 
 
 @pytest.mark.parametrize(

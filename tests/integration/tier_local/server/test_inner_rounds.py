@@ -79,9 +79,9 @@ def test_an_epoch_uses_each_example_once_across_inner_rounds(
     assert len(seen) == len(set(seen)) == 200
 
 
-def test_three_contrary_records_do_not_undo_a_large_site(world: LocalWorld) -> None:
-    write_records(world.hospital(1) / "train.jsonl", 300, random.Random(1))
-    (world.hospital(2) / "train.jsonl").write_text((json.dumps({"text": "mnopmx", "label": "b"}) + "\n") * 3)
+def test_five_contrary_records_do_not_undo_a_large_site(world: LocalWorld) -> None:
+    write_records(world.hospital(1) / "train.jsonl", 500, random.Random(1))
+    (world.hospital(2) / "train.jsonl").write_text((json.dumps({"text": "mnopmx", "label": "b"}) + "\n") * 5)
 
     def gain_nats(hospitals: int, site_weights: str) -> float:
         network, parent = build_network(

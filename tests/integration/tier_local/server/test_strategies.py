@@ -88,7 +88,7 @@ def test_a_swarm_computes_fedavg_without_showing_the_server_an_update(
     assert "hospital-3" in swarm.list_egress("hospital-2", "adapter")[0].recipient
 
 
-def test_a_swarm_works_with_noise_and_without_policies(tmp_path: Path) -> None:
+def test_a_swarm_works_with_noise_and_with_default_policies(tmp_path: Path) -> None:
     network = create(tmp_path, "swarm", with_privacy(TABLE), privacy=PRIVACY_LIMITS)
     network.train()
     network = create(tmp_path / "plain", "swarm")

@@ -70,7 +70,7 @@ def steps(monkeypatch: pytest.MonkeyPatch) -> Steps:
 
 @pytest.fixture
 def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> LocalWorld:
-    # The enforcer sets this variable for the whole process.
+    # Admission sets this variable for the whole process.
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
     return make_world(tmp_path)
 

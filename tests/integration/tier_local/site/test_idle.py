@@ -1,4 +1,4 @@
-"""A site keeps its model between assignments, and frees it when it is idle or the policy changes."""
+"""A site keeps its model between requests, and frees it when it is idle or the policy changes."""
 
 import json
 import os
@@ -13,7 +13,7 @@ import psutil
 import pytest
 
 from tests.support.devices import make_hospital
-from tests.support.one_hospital import make_task, run_assignment
+from tests.support.one_hospital import make_task, run_request
 from tier_local.messages import decode_refusal_rule, is_failure
 from tier_local.rules import Rule
 from tier_local.site.cache import SiteCache
@@ -34,7 +34,7 @@ class WarmSite:
 
     def train(self, **settings: float) -> None:
         site = self.hospital.site_file().model_copy(update=settings)
-        assert not is_failure(run_assignment(site, self.spec, "train", self.parent, cache=self.cache))
+        assert not is_failure(run_request(site, self.spec, "train", self.parent, cache=self.cache))
 
     def set_limits(self, **limits: float | None) -> None:
         file = self.hospital.policy_file
@@ -58,7 +58,7 @@ def test_model_is_kept_until_the_timeout_and_then_loaded_again(warm: WarmSite) -
 
 
 def test_work_on_another_task_evicts_the_idle_model(warm: WarmSite) -> None:
-    assert not is_failure(run_assignment(warm.hospital.site_file(), warm.spec, "evaluate", warm.parent))
+    assert not is_failure(run_request(warm.hospital.site_file(), warm.spec, "evaluate", warm.parent))
     assert warm.freed.is_set()
 
 
@@ -70,7 +70,7 @@ def test_model_is_not_evicted_within_a_round(tmp_path: Path) -> None:
     assert not freed.is_set()
 
 
-def test_closing_spares_the_running_assignment(warm: WarmSite) -> None:
+def test_closing_spares_the_running_request(warm: WarmSite) -> None:
     with warm.cache.use(warm.hospital.site_file()):
         warm.cache.close()
         assert not warm.freed.is_set()
@@ -79,7 +79,7 @@ def test_closing_spares_the_running_assignment(warm: WarmSite) -> None:
 
 def test_refusal_frees_the_model(warm: WarmSite) -> None:
     warm.hospital.policy_file.with_name("STOP").touch()
-    reply = run_assignment(warm.hospital.site_file(), warm.spec, "train", warm.parent, cache=warm.cache)
+    reply = run_request(warm.hospital.site_file(), warm.spec, "train", warm.parent, cache=warm.cache)
     assert decode_refusal_rule(reply) is Rule.KILL_SWITCH
     assert warm.freed.is_set()
 

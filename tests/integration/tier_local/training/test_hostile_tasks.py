@@ -10,7 +10,7 @@ import pytest
 from collegium.system.sandbox import Sandbox
 from contracts.adapter.manifest import Manifest
 from contracts.task import TaskSpec
-from tests.support.one_hospital import WORD, make_site, make_task, run_assignment
+from tests.support.one_hospital import WORD, make_site, make_task, run_request
 from tests.support.task_specs import changed
 from tier_local.messages import decode_failure
 from tier_local.provisioning.kit import Kit, Role
@@ -37,7 +37,7 @@ def test_mismatched_manifest_is_reported(task: tuple[Path, TaskSpec], site: Site
     tensors = {tensor.name: np.zeros((1, *tensor.shape), np.float32) for tensor in spec.manifest.tensors}
     manifest = Manifest.from_tensors(tensors)
     other = changed(spec, manifest=manifest.model_dump(mode="json"), aggregation={"rule": "mean"})
-    failure = decode_failure(run_assignment(site, other, "evaluate", manifest.encode(tensors)))
+    failure = decode_failure(run_request(site, other, "evaluate", manifest.encode(tensors)))
     assert failure is not None
     assert re.search("manifest.*adapter configuration", failure[1])
 
@@ -48,7 +48,7 @@ def test_hospital_uses_only_the_parent_named_in_its_log(task: tuple[Path, TaskSp
     other = {tensor.name: np.full(tensor.shape, 0.01, np.float32) for tensor in spec.manifest.tensors}
     for kind in ("train", "evaluate"):
         failure = decode_failure(
-            run_assignment(site, spec, kind, spec.manifest.encode(other), spec.initial_adapter_digest)
+            run_request(site, spec, kind, spec.manifest.encode(other), spec.initial_adapter_digest)
         )
         assert failure is not None
         assert re.search("bytes.*digest", failure[1])
@@ -68,7 +68,7 @@ def test_record_text_in_library_errors_stays_out_of_replies_and_logs(
     monkeypatch.setattr(Learner, "evaluate", fails)
     initial_adapter = (folder / "task" / "adapter.safetensors").read_bytes()
     with caplog.at_level(logging.ERROR):
-        failure = decode_failure(run_assignment(site, spec, "evaluate", initial_adapter))
+        failure = decode_failure(run_request(site, spec, "evaluate", initial_adapter))
     assert failure is not None
     assert "ValueError" not in failure[1]
     assert f"ValueError in {Path(__file__).name} line " in (folder / "state" / "site.log").read_text()

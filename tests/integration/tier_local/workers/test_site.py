@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.devices import run_doctor
-from tests.support.one_hospital import make_task, run_assignment
+from tests.support.one_hospital import make_task, run_request
 from tests.support.task_specs import changed
 from tests.support.workers import find_workers, make_hospital_with_workers, wait_until
 from tier_local.messages import decode_refusal_rule
@@ -44,7 +44,7 @@ def test_kill_switch_stops_a_frozen_worker_on_another_host(
     site, parent = hospital.site_file(), (tmp_path / "task/adapter.safetensors").read_bytes()
     with serve_launches(site.worker_plan) as environment, ThreadPoolExecutor() as pool:
         monkeypatch.setenv(LAUNCHER_VARIABLE, environment[LAUNCHER_VARIABLE])
-        reply = pool.submit(run_assignment, site, spec, "train", parent)
+        reply = pool.submit(run_request, site, spec, "train", parent)
         try:
             wait_until(
                 lambda: site.progress_file.exists() and json.loads(site.progress_file.read_text())["done"]

@@ -27,7 +27,7 @@ NO_WORK_LIMITS = policy_fields(Path("/"))["work"]
 
 @pytest.fixture
 def hospital(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Hospital:
-    # The permit sets this variable for the whole process.
+    # Admission sets this variable for the whole process.
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
     return Hospital(tmp_path, spec=make_spec(steps=1000, epochs=1, inner_rounds=5, min_inner_steps=1))
 
