@@ -156,7 +156,11 @@ def _reproducible_sites() -> Iterator[None]:
 def _list_egress(state_folder: Path) -> Iterator[str]:
     for row in read_rows(state_folder):
         if isinstance(row.entry, EgressEvent):
-            yield from (f"{each.kind} {each.digest}" for each in row.entry.payloads)
+            # Masking keys are random.
+            yield from (
+                each.kind if each.kind == "masking_key" else f"{each.kind} {each.digest}"
+                for each in row.entry.payloads
+            )
         else:
             # The policy's digest covers the temporary folder's name.
             yield row.entry.model_dump_json(exclude={"time_unix_s", "policy_digest"})

@@ -113,7 +113,9 @@ def list_payloads(
 ) -> list[Payload]:
     """Return the size and digest of each part of a result, for the egress log."""
     match result:
-        case Acceptance() | MaskingKey():
+        case MaskingKey():
+            return [Payload.from_json("masking_key", result.key.model_dump())]
+        case Acceptance():
             return [Payload.from_json("dry_run", {})]
         case Update():
             kind: PayloadKind = "gradient" if spec.training.gradient_averaging else "adapter"

@@ -51,6 +51,7 @@ PayloadKind = Literal[
     "metrics",
     "loss_sums",
     "statistics",
+    "masking_key",
     "dry_run",
     "refusal",
     "failure",

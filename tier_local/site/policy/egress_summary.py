@@ -28,7 +28,7 @@ _KINDS: Mapping[str, EgressKind] = {
     "refusal": "refusal",
     "failure": "failure",
 }
-"""Maps payload kinds to the summary's kinds. Dry runs, summaries and a swarm's averages are not counted."""
+"""Maps payload kinds to the summary's kinds. The others, such as dry runs, are not counted."""
 
 
 def summarize_egress(rows: Sequence[EgressRow], policy: Policy) -> EgressSummary:

@@ -10,7 +10,7 @@ import pytest
 
 from contracts.task.parent import read_parent
 from tests.support.kind_data import make_table
-from tests.support.local_policies import with_privacy
+from tests.support.local_policies import policy_fields, with_privacy
 from tests.support.local_world import make_world, write_records
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.task_specs import changed
@@ -206,6 +206,15 @@ def test_a_private_round_that_would_exceed_the_reply_limit_spends_nothing(tmp_pa
     assert all(row.entry.kind != "privacy" for row in read_rows(network.hospitals[VICTIM].state))
     network.permit(secure_aggregation=PINS, max_replies_per_day=7)
     network.train()
+
+
+def test_a_private_round_logs_its_key_and_may_use_the_last_permitted_steps(tmp_path: Path) -> None:
+    network = create(tmp_path, draft=with_privacy(TABLE), steps=2)
+    network.permit(secure_aggregation=PINS, work=policy_fields(tmp_path)["work"] | {"max_steps_per_task": 2})
+    network.train()
+    entries = [row.entry for row in read_rows(network.hospitals[VICTIM].state)]
+    kinds = [each.payloads[0].kind if each.kind == "egress" else each.kind for each in entries]
+    assert kinds == ["dry_run", "training", "privacy", "masking_key", "adapter", "unmasking"]
 
 
 def test_a_result_is_summed_only_once(network: SimulatedNetwork, monkeypatch: pytest.MonkeyPatch) -> None:
