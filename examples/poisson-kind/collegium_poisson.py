@@ -5,9 +5,7 @@ import math
 import torch
 from torch import Tensor, nn
 
-from tier_local.data.cells import parse_number
-from tier_local.data.records import InvalidRecordError
-from tier_local.kinds.module import DraftDefaults, Fields, ModuleKind
+from collegium.plugin import DraftDefaults, Fields, InvalidRecordError, ModuleKind, parse_number
 
 
 class PoissonRegression(ModuleKind):

@@ -12,12 +12,15 @@ from torch.optim import AdamW
 from torch.optim.lr_scheduler import LambdaLR
 from trl import SFTConfig, SFTTrainer
 
-from contracts.adapter.manifest import Tensors
-from tier_local.kinds.language.encoding import Example
-from tier_local.models.language_model import load_model
-from tier_local.models.tokenizer import load_tokenizer
-from tier_local.plugins.context import TrainerError, TrainingContext
-from tier_local.training.adapters import attach
+from collegium.plugin import (
+    Example,
+    Tensors,
+    TrainerError,
+    TrainingContext,
+    attach,
+    load_model,
+    load_tokenizer,
+)
 
 IGNORE_INDEX = -100
 """The label of tokens that Transformers excludes from the loss."""

@@ -2,8 +2,8 @@
 
 from torch import nn
 
+from collegium.plugin import Classifier, Fields
 from fraud_flock.model import build_net, parse_payment
-from tier_local.kinds.module import Classifier, Fields
 
 
 class CardFraud(Classifier):

@@ -4,8 +4,8 @@ from collections import OrderedDict
 
 from torch import nn
 
+from collegium.plugin import Classifier, Fields
 from heart_nvflare.model import Net, parse_patient
-from tier_local.kinds.module import Classifier, Fields
 
 
 class HeartDisease(Classifier):
