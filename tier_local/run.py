@@ -12,7 +12,7 @@ plugins, so whoever wrote the folder could then choose the code that runs.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from statistics import fmean
 from typing import TYPE_CHECKING, Any, Self
@@ -20,18 +20,21 @@ from urllib.parse import quote
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from collegium.cli.output import progress_bars
+from collegium.cli.output import print_status, progress_bars
 from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Buffer, Tensors
 from contracts.digests import sha256_digest
 from contracts.sanitize import describe_validation_error, sanitize_text
 from contracts.task import TaskSpec
-from tier_local.data.records import Message, sample_evenly
+from tier_local.data.layout import Header
+from tier_local.data.records import InvalidRecordError, Message, sample_evenly
+from tier_local.data.row_files import RowFile
+from tier_local.data.tables import DataSource, open_tables
 from tier_local.devices import select_device
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.evaluator import Evaluator, Metric
 from tier_local.evaluation.results import BASE, CENTRAL, FEDERATED, Evaluation
-from tier_local.files import make_output_folder, mmap_file, read_input
+from tier_local.files import DEFAULT_CACHE, make_output_folder, mmap_file, read_input
 from tier_local.kinds.base import AnyKind, ExportOptions
 from tier_local.kinds.registry import load_exam, load_kind
 from tier_local.models.model_cache import find as find_base_model
@@ -45,7 +48,6 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
 RUN_FILE = "run.json"
-DEFAULT_CACHE = Path("models")
 _MAX_LEGEND_ENTRIES = 10
 
 
@@ -82,7 +84,7 @@ class RoundSummary(BaseModel):
 
 
 class _RunFile(BaseModel):
-    model_config = ConfigDict(extra="forbid")
+    model_config = ConfigDict(extra="forbid", ser_json_inf_nan="strings")
 
     columns: dict[str, str] = {}
     relaxed_rules: tuple[str, ...] = ()
@@ -150,9 +152,12 @@ class Run:
             raise InvalidInputError(f"{folder} already holds a run; choose another folder")
         make_output_folder(folder)
         atomic_write(folder / SPEC_FILE, spec.canonical_bytes())
-        # A test set need not say which hospital a record is from.
-        kept = {role: name for role, name in (columns or {}).items() if role != "site"}
-        run = cls(folder, spec, model_cache, _RunFile(columns=kept, relaxed_rules=tuple(relaxed_rules)))
+        run = cls(
+            folder,
+            spec,
+            model_cache,
+            _RunFile(columns=dict(columns or {}), relaxed_rules=tuple(relaxed_rules)),
+        )
         run._save()
         return run
 
@@ -195,7 +200,7 @@ class Run:
 
     def evaluate(
         self,
-        data: Path,
+        data: DataSource,
         *,
         columns: Mapping[str, str] | None = None,
         metrics: Mapping[str, Metric] | None = None,
@@ -249,6 +254,43 @@ class Run:
                 "adapter_digests": {name: sha256_digest(mmap_file(file)) for name, file in files.items()},
             }
         )
+
+    def predict(
+        self, data: DataSource, *, columns: Mapping[str, str] | None = None, adapter: str = FEDERATED
+    ) -> list[dict[str, Any]]:
+        """Apply a model to new records, which need no target.
+
+        Args:
+            data: A file, a DataFrame, a Dataset or a list of dicts.
+            columns: The column for each role, where it differs from the training data's.
+            adapter: The model: `base`, or one of `adapters`.
+
+        Returns:
+            One dict for each record, in order: `prediction`, a classifier's `probability_LABEL` for each
+            label, and `patient` if the data names one. An unusable record has only `error`.
+        """
+        tensors = None if adapter == BASE else self.load_adapter(adapter)
+        results: list[dict[str, Any]] = []
+        examples = []
+        for file in open_tables(data):
+            layout = self._kind.detect_input_layout(file, self._name_inputs(file, columns or {}))
+            for row in layout.read(file):
+                try:
+                    example, patient = self._kind.parse_input(layout, row.require_fields())
+                except (InvalidRecordError, InvalidInputError) as reason:
+                    results.append({"error": f"{file.unit} {row.number}: {reason}"})
+                else:
+                    examples.append(example)
+                    results.append({} if patient is None else {"patient": patient})
+        if not examples:
+            raise InvalidInputError(f"no record is usable; {results[0]['error']}")
+        if unusable := len(results) - len(examples):
+            print_status(f"warning: {unusable} record(s) have no prediction; see the column `error`")
+        if self.spec.data.labels and self.spec.data.stratum_weights == "equal":
+            print_status("warning: the probabilities assume equally frequent labels, so they are not risks")
+        with progress_bars() as update:
+            found = iter(self._kind.predict(self._model, tensors, examples, partial(update, "predicting")))
+        return [each if "error" in each else each | next(found) for each in results]
 
     def chat(self, adapter: str = FEDERATED) -> Chat:
         """Start a conversation with a language model: `base`, or one of `adapters`."""
@@ -316,6 +358,13 @@ class Run:
     @cached_property
     def _model(self) -> TaskModel[Any]:
         return self._kind.load_model(self.spec, select_device("auto"), None)
+
+    def _name_inputs(self, file: RowFile, columns: Mapping[str, str]) -> dict[str, str]:
+        """Return the columns by role. Unlike training data, new records need no patient and no site."""
+        named = dict(self._contents.columns)
+        if "patient" in named and not Header(file).find([named["patient"]]):
+            del named["patient"]
+        return {role: name for role, name in {**named, **columns}.items() if name and role != "site"}
 
     def _list_relaxed_rules(self) -> list[str]:
         return [f"relaxed: {rule}" for rule in self.relaxed_rules]

@@ -5,10 +5,12 @@ envelope: `{"ok": true, "data": ...}` or `{"ok": false, "error": {"code": ..., "
 """
 
 import json
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import wraps
+from html import escape
 from inspect import Parameter, Signature, isfunction, signature
 from typing import TYPE_CHECKING, Annotated, Any, NoReturn, ParamSpec, TypeVar, get_args
 
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
     from collegium.system.checks import Check
 
 _REFUSAL_STATUSES = (401, 403, 409, 412)
+_NOTEBOOK_REFRESH_S = 0.1
 
 Item = TypeVar("Item", bound="BaseModel")
 Parameters = ParamSpec("Parameters")
@@ -118,15 +121,19 @@ def exit_with_checks(checks: "Iterable[Check]", as_json: bool) -> NoReturn:
 
 @contextmanager
 def progress_bars() -> Iterator[Callable[[str, int, int], None]]:
-    """Show progress bars on stderr if it is a terminal.
+    """Show progress bars in a notebook, or on stderr if it is a terminal.
 
     Yields:
-        A function `update(label, completed, total)`; each label gets its own bar.
+        A function `update(label, completed, total)`; in a terminal, each label gets its own bar.
     """
     from rich.console import Console
     from rich.progress import Progress
 
     console = Console(stderr=True)
+    if console.is_jupyter:
+        with _notebook_bar() as show:
+            yield show
+        return
     with Progress(console=console, transient=True, disable=not console.is_terminal) as bars:
         task_ids: dict[str, TaskID] = {}
 
@@ -136,6 +143,26 @@ def progress_bars() -> Iterator[Callable[[str, int, int], None]]:
             bars.update(task_ids[label], completed=completed, total=total)
 
         yield update
+
+
+@contextmanager
+def _notebook_bar() -> Iterator[Callable[[str, int, int], None]]:
+    """Show the current stage as an HTML bar. Rich's own would need ipywidgets and its browser extension."""
+    from IPython.display import display
+
+    handle, due_s = display({"text/plain": ""}, raw=True, display_id=True), 0.0
+
+    def update(label: str, completed: int, total: int) -> None:
+        nonlocal due_s
+        if time.monotonic() >= due_s:
+            due_s = time.monotonic() + _NOTEBOOK_REFRESH_S
+            bar = f'<progress value="{completed}" max="{total}"></progress> {escape(label)}'
+            handle.update({"text/html": bar}, raw=True)
+
+    try:
+        yield update
+    finally:
+        handle.update({"text/plain": ""}, raw=True)
 
 
 def list_result(items: Iterable[Item], format_item: Callable[[Item], str], if_empty: str) -> CommandResult:

@@ -1,18 +1,23 @@
 """`collegium evaluate`, `predict`, `chat` and `export`: the methods of `collegium.Run` as commands."""
 
+import csv
+import io
 import json
 import os
+import re
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
+from pydantic_core import to_json
 
 from collegium.cli.output import JsonOption, print_result
+from collegium.system.files import atomic_writer
 from contracts.sanitize import sanitize_text
-from tier_local.cli.common import CacheOption, ColumnOption, handle_errors
+from tier_local.cli.common import CacheOption, ColumnOption, DataArgument, handle_errors
 from tier_local.errors import InvalidInputError
 from tier_local.evaluation.results import FEDERATED
 from tier_local.files import DEFAULT_CACHE
@@ -21,6 +26,7 @@ if TYPE_CHECKING:
     from tier_local.run import Run
 
 evaluate_app = typer.Typer(add_completion=False)
+predict_app = typer.Typer(add_completion=False)
 chat_app = typer.Typer(add_completion=False)
 export_app = typer.Typer(add_completion=False)
 
@@ -92,6 +98,34 @@ def evaluate(
     print_result(json.loads(evaluation.model_dump_json()), str(evaluation), as_json)
 
 
+@predict_app.command()
+def predict(
+    run: RunArgument,
+    data: DataArgument,
+    out: Annotated[Path | None, typer.Option(help="A new CSV file. Default: print the table.")] = None,
+    adapter: Annotated[str, typer.Option(help="Which of the run's models predicts, or base.")] = FEDERATED,
+    column: ColumnOption = None,
+    model_cache: CacheOption = DEFAULT_CACHE,
+    threads: ThreadsOption = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Apply a trained model to new records, and write one CSV row for each."""
+    from tier_local.data.layout import parse_assignments
+
+    with handle_errors(as_json):
+        if out is not None and (out.exists() or not os.access(out.parent, os.W_OK)):
+            raise InvalidInputError(f"--out {out}: name a new file in a writable folder")
+        columns = parse_assignments(column, "--column")
+        rows = _load_run(run, model_cache, threads).predict(data, columns=columns, adapter=adapter)
+    if out is None:
+        result = json.loads(to_json({"predictions": rows}, inf_nan_mode="null"))
+        print_result(result, sanitize_text(_format_csv(rows).removesuffix("\n")), as_json)
+        return
+    with atomic_writer(out, is_private=True) as file:
+        file.write(_format_csv(rows).encode())
+    print_result({"file": str(out), "records": len(rows)}, f"wrote {len(rows)} row(s) to {out}", as_json)
+
+
 @chat_app.command()
 def chat(
     run: RunArgument,
@@ -155,6 +189,21 @@ def _load_run(folder: Path, model_cache: Path, threads: int | None) -> "Run":
 
         torch.set_num_threads(threads)
     return run
+
+
+def _format_csv(rows: list[dict[str, Any]]) -> str:
+    names = sorted(dict.fromkeys(name for row in rows for name in row), key=lambda name: name == "error")
+    table = csv.DictWriter(text := io.StringIO(), names, lineterminator="\n")
+    table.writeheader()
+    table.writerows({name: _format_cell(value) for name, value in row.items()} for row in rows)
+    return text.getvalue()
+
+
+def _format_cell(value: object) -> str:
+    if not isinstance(value, str):
+        return json.dumps(value)
+    # Other parties trained the model and chose the labels, and a spreadsheet would run a formula.
+    return f"'{value}" if re.match(r"(?![+-][\d.]*\Z)\s*[=+@-]", value) else value
 
 
 def _read_prompts() -> Iterator[str]:

@@ -243,6 +243,20 @@ class TaskKind(ModelLoader[ExampleT]):
     def metrics(self, outputs: Any, targets: Any) -> Mapping[str, float]:
         """Return metrics by name for rows of an `Inference`. Each resample of the patients calls this."""
 
+    @abstractmethod
+    def detect_input_layout(self, file: RowFile, columns: Mapping[str, str]) -> Layout:
+        """Like `detect_layout`, for new rows, which need no target."""
+
+    @abstractmethod
+    def parse_input(self, layout: Any, fields: Mapping[str, Any]) -> tuple[ExampleT, str | None]:
+        """Return a new row as `predict` takes it, and its patient. Raises `InvalidRecordError`."""
+
+    @abstractmethod
+    def predict(
+        self, model: Any, adapter: Tensors | None, examples: Sequence[ExampleT], progress: ProgressCallback
+    ) -> list[dict[str, Any]]:
+        """Return each example's `prediction`, and any further columns, as JSON values."""
+
     def generate(
         self,
         model: Any,

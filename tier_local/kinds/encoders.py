@@ -23,6 +23,7 @@ from tier_local.data.records import InvalidRecordError
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.features import MIN_SHARED_RECORDS, TOKEN_BINS
+from tier_local.kinds.fields import FieldLayout
 from tier_local.kinds.frozen_blocks import FrozenBlockCache
 from tier_local.kinds.layers import HiddenSizes, Mlp, save_onnx
 from tier_local.kinds.metrics import compute_entity_metrics
@@ -223,6 +224,24 @@ class TokenClassification(_FineTuned[TagOptions]):
     def metrics(self, outputs: Tensor, targets: Tensor) -> Mapping[str, float]:
         """Return F1, precision and recall of whole entities."""
         return compute_entity_metrics(outputs.argmax(dim=2), targets, self.options.tags)
+
+    def fill_target(self, fields: Fields) -> Fields:
+        """Give every word the first tag."""
+        words = _parse_words(fields, self.data.inputs[0])
+        return {**fields, self.data.target: [self.options.tags[0]] * len(words)}
+
+    def decode(self, outputs: Tensor, example: ArrayExample) -> Fields:
+        """Return the tag of each word."""
+        indices = outputs[np.flatnonzero(example.target != IGNORE_INDEX)].argmax(dim=1)
+        return {"prediction": [self.options.tags[index] for index in indices]}
+
+    def parse_input(self, layout: FieldLayout, fields: Fields) -> tuple[ArrayExample, str | None]:
+        """Refuse a row whose tags would not line up with its words."""
+        example, patient = super().parse_input(layout, fields)
+        (column,) = self.data.inputs
+        if (example.target != IGNORE_INDEX).sum() != len(_parse_words(fields, column)):
+            raise InvalidRecordError(column, "a word is empty, or lies beyond max_tokens")
+        return example, patient
 
     def estimate_baseline(self, examples: Sequence[ArrayExample]) -> float:
         """Return the loss of predicting the tags' frequencies."""

@@ -29,7 +29,9 @@ class FieldLayout(Layout):
     data: ModuleData
 
     @classmethod
-    def detect(cls, file: RowFile, data: ModuleData, named: Mapping[str, str]) -> Self:
+    def detect(
+        cls, file: RowFile, data: ModuleData, named: Mapping[str, str], *, with_target: bool = True
+    ) -> Self:
         """Find a task's columns in a file; `named` has those that the file calls differently.
 
         Raises:
@@ -42,7 +44,10 @@ class FieldLayout(Layout):
                 f"--column {min(unknown)}: expected patient, site, time or a column of the task"
             )
         header, found = Header(file), {}
-        for role, name in {**{column: column for column in data.columns}, **named}.items():
+        wanted = data.columns if with_target else data.inputs
+        if not with_target:
+            named.pop(data.target, None)
+        for role, name in {**{column: column for column in wanted}, **named}.items():
             if (column := header.find([name])) is None:
                 raise InvalidInputError(
                     f"{file.path} has no column {name!r}; name it with --column {role}=NAME"
@@ -50,10 +55,10 @@ class FieldLayout(Layout):
             found[role] = column
         if identifiers := header.list_patient_columns():
             found.setdefault("patient", identifiers[0])
-        read = {found[column] for column in data.columns}
+        read = {found[column] for column in wanted}
         if exposed := read.intersection([*identifiers, found.get("patient")]):
             raise InvalidInputError(f"{min(exposed)!r} identifies patients, so no task may read it")
-        if len(read) < len(data.columns):
+        if len(read) < len(wanted):
             raise InvalidInputError(f"two of the task's columns are the same column of {file.path}")
         if "time" in named and (concept := header.find(_CONCEPT_COLUMNS)) and concept not in read:
             found[CONCEPT] = concept
@@ -76,13 +81,15 @@ class FieldLayout(Layout):
             raise InvalidInputError(
                 "--column time needs a patient column, and the task's option step_minutes"
             )
-        return collect_series(rows, self.data.columns, step_minutes)
+        return collect_series(
+            rows, [name for name in self.data.columns if name in self.columns], step_minutes
+        )
 
     def _select(self, row: Row) -> Row:
         try:
             source, target = row.require_fields(), self.data.target
             fields = {role: _to_json(get_nested(source, name)) for role, (name,) in self.columns.items()}
-            if self.data.labels:
+            if self.data.labels and target in fields:
                 fields[target] = match_label(parse_category(target, fields[target]), self.data.labels)
             if "patient" in fields:
                 fields["patient"] = parse_patient(get_nested(source, self.columns["patient"][0]))

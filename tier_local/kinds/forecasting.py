@@ -23,9 +23,11 @@ from contracts.spec_model import SpecModel
 from contracts.task.data import ModuleData
 from tier_local.data.cells import parse_cell, parse_list, parse_number
 from tier_local.data.records import InvalidRecordError
+from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.features import Bins, Scale, round_to_two_digits
+from tier_local.kinds.fields import FieldLayout
 from tier_local.kinds.layers import HiddenSizes, Mlp, Standardize, save_onnx
 from tier_local.kinds.metrics import compute_regression_metrics
 from tier_local.kinds.model_card import escape_markdown
@@ -129,6 +131,23 @@ class Forecasting(ModuleKind[ForecastingOptions]):
         """Return RMSE, MAE and MARD over all windows."""
         return compute_regression_metrics(outputs, targets)
 
+    def detect_input_layout(self, file: RowFile, columns: Mapping[str, str]) -> FieldLayout:
+        """Find the target's column too, because its past is an input."""
+        return self.detect_layout(file, columns)
+
+    def fill_target(self, fields: Fields) -> Fields:
+        """Keep the latest window, and extend it to the horizon."""
+        length, horizon = self.options.context_length, self.options.horizon
+        latest_LC = _parse_series(fields, self.data)[-length:]
+        if len(latest_LC) < length or np.isnan(latest_LC).any():
+            raise InvalidRecordError(self.data.target, f"a forecast needs the last {length} readings")
+        series = np.pad(latest_LC, [(0, horizon), (0, 0)]).T.tolist()
+        return {**fields, **dict(zip(self.data.columns, series, strict=True))}
+
+    def decode(self, outputs: Tensor, example: ArrayExample) -> Fields:
+        """Return the forecast for `horizon` steps after the last reading."""
+        return {"prediction": outputs.item()}
+
     def list_bins(self) -> Mapping[str, Sequence[str]]:
         """Return the bins of a series' length and mean."""
         target = self.data.target
@@ -150,13 +169,17 @@ class Forecasting(ModuleKind[ForecastingOptions]):
         return save_onnx(model, [length, len(columns)], description, folder)
 
 
-def _cut_windows(fields: Fields, data: ModuleData, window: Window) -> tuple[_Array, _Array]:
+def _parse_series(fields: Fields, data: ModuleData) -> _Array:
     if isinstance(parse_cell(fields[data.target]), int | float):
         raise InvalidRecordError(data.target, "one reading, not a series; pass --column time=NAME")
     series = [[parse_number(name, each) for each in parse_list(name, fields[name])] for name in data.columns]
     if len(set(map(len, series))) > 1:
         raise InvalidRecordError("the record", "its series differ in length")
-    values_TC, span = np.array(series).T, window.context_length + window.horizon
+    return np.array(series).T
+
+
+def _cut_windows(fields: Fields, data: ModuleData, window: Window) -> tuple[_Array, _Array]:
+    values_TC, span = _parse_series(fields, data), window.context_length + window.horizon
     if len(values_TC) < span:
         raise InvalidRecordError(data.target, f"fewer than {span} readings")
     windows_WLC = sliding_window_view(values_TC[: -window.horizon], window.context_length, axis=0).swapaxes(

@@ -1,4 +1,4 @@
-"""Metrics for people. Votes never use them. A metric that is undefined for the examples is NaN.
+"""Metrics and predictions for people. Votes never use them. An undefined metric is NaN.
 
 Shapes: N examples, T tokens, C classes.
 """
@@ -37,6 +37,15 @@ def compute_classification_metrics(logits_NC: Tensor, targets_N: Tensor) -> dict
         )
     auroc, auprc, f1 = torch.tensor(by_class).mean(dim=0).tolist()
     return {"auroc": auroc, "auprc": auprc, "f1": f1} | metrics
+
+
+def decode_logits(logits_C: Tensor, labels: Sequence[str]) -> dict[str, str | float]:
+    """Return the most likely label as `prediction`, and a `probability_LABEL` for each label."""
+    probabilities = zip(labels, logits_C.double().softmax(dim=0).tolist(), strict=True)
+    return {
+        "prediction": labels[logits_C.argmax()],
+        **{f"probability_{name}": p for name, p in probabilities},
+    }
 
 
 def compute_regression_metrics(predictions: Tensor, targets: Tensor) -> dict[str, float]:

@@ -31,14 +31,14 @@ from contracts.task.defaults import Settings, merge_settings
 from contracts.task.draft import Draft
 from tier_local.data.cells import match_label
 from tier_local.data.layout import Header
-from tier_local.data.records import InvalidRecordError, Record, RecordReader
+from tier_local.data.records import InvalidRecordError, Record, RecordReader, parse_record
 from tier_local.data.row_files import RowFile
 from tier_local.devices import AttnImplementation
 from tier_local.errors import InvalidInputError, is_out_of_memory, redact_error
 from tier_local.kinds.base import DraftRequest, EncodedDataset, ExportOptions, Inference, TaskKind
 from tier_local.kinds.features import round_to_two_digits
 from tier_local.kinds.fields import TARGET_ROLES, FieldLayout
-from tier_local.kinds.metrics import compute_classification_metrics
+from tier_local.kinds.metrics import compute_classification_metrics, decode_logits
 from tier_local.kinds.model_card import CARD_FILE, render_module_card
 from tier_local.kinds.sample import Sample, parse_data, select_columns, select_labels
 from tier_local.models.model_files import WEIGHTS_FILE, copy_licences
@@ -176,6 +176,14 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
     def prepare(self, fields: Fields) -> Fields:
         """Return the form in which a site stores a record, for example with a smaller image."""
         return fields
+
+    def fill_target(self, fields: Fields) -> Fields:
+        """Give a new record any target that `parse` accepts, so that `collegium predict` can read it."""
+        return {**fields, self.data.target: self.data.labels[0] if self.data.labels else 0}
+
+    def decode(self, outputs: Tensor, example: ArrayExample) -> Fields:
+        """Return the columns of `collegium predict` for one example's outputs, which may be padded."""
+        return {"prediction": outputs.tolist()}
 
     def attach(self, model: nn.Module, adapter: Adapter) -> AttachedAdapter:
         """Select the weights that the task trains."""
@@ -322,16 +330,31 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         progress: ProgressCallback,
     ) -> Inference:
         """Return the padded outputs and targets of all examples."""
-        rows: dict[int, Tensor] = {}
-        losses_N = np.zeros(len(test.examples))
-        for indices, batch_outputs, losses_B in model.predict(adapter, test.examples):
-            rows |= zip(indices, batch_outputs, strict=True)
-            losses_N[indices] = losses_B.numpy()
-            progress(len(rows), len(losses_N))
-        outputs = collate([rows[index] for index in sorted(rows)])
+        rows, losses_N = model.collect_outputs(adapter, test.examples, progress)
+        outputs = collate(rows)
         targets = collate([example.target for example in test.examples])
         labels_N = outputs.argmax(dim=1).numpy() if self.data.labels else None
         return Inference(losses_N, np.arange(len(rows)), outputs, targets, labels_N)
+
+    def detect_input_layout(self, file: RowFile, columns: Mapping[str, str]) -> FieldLayout:
+        """Find the task's input columns, and the patient's."""
+        return FieldLayout.detect(file, self.data, columns, with_target=False)
+
+    def parse_input(self, layout: FieldLayout, fields: Fields) -> tuple[ArrayExample, str | None]:
+        """Convert a new row as in training, with the target from `fill_target`."""
+        line, patient = self.parse_row(layout, self.fill_target(fields))
+        return self._encode_record(parse_record(line)), patient
+
+    def predict(
+        self,
+        model: "ModuleModel",
+        adapter: Tensors | None,
+        examples: Sequence[ArrayExample],
+        progress: ProgressCallback,
+    ) -> list[dict[str, Any]]:
+        """Run the model, and `decode` its outputs."""
+        outputs, _ = model.collect_outputs(adapter, examples, progress)
+        return list(map(dict, map(self.decode, outputs, examples)))
 
     def _encode_record(self, record: Record) -> ArrayExample:
         assert record.fields is not None
@@ -366,6 +389,10 @@ class Classifier(ModuleKind[OptionsT]):
     def metrics(self, outputs: Tensor, targets: Tensor) -> Mapping[str, float]:
         """Return accuracy, AUROC, AUPRC and F1."""
         return compute_classification_metrics(outputs, targets)
+
+    def decode(self, outputs: Tensor, example: ArrayExample) -> Fields:
+        """Return the most likely label, and every label's probability."""
+        return decode_logits(outputs, self.labels)
 
     def estimate_baseline(self, examples: Sequence[ArrayExample]) -> float:
         """Return the loss of guessing."""
@@ -421,6 +448,18 @@ class ModuleModel(TaskModel[ArrayExample]):
                 progress(done // len(adapters), len(examples))
             metrics[name] = PerExampleMetrics(losses_N, is_correct=np.zeros(len(examples), dtype=np.bool_))
         return metrics
+
+    def collect_outputs(
+        self, tensors: Tensors | None, examples: Sequence[ArrayExample], progress: ProgressCallback
+    ) -> tuple[list[Tensor], NDArray[np.float64]]:
+        """Return an adapter's outputs and loss for each example, in input order."""
+        rows: dict[int, Tensor] = {}
+        losses_N = np.zeros(len(examples))
+        for indices, outputs, losses_B in self.predict(tensors, examples):
+            rows |= zip(indices, outputs, strict=True)
+            losses_N[indices] = losses_B.numpy()
+            progress(len(rows), len(examples))
+        return [rows[index] for index in sorted(rows)], losses_N
 
     @torch.no_grad()
     def predict(

@@ -47,6 +47,7 @@ _DATASET_FORMATS: Mapping[tuple[str, ...], str] = {
 _MAIN_ROLES = ("messages", "prompt", "completion")
 _MAIN_NAMES = frozenset(name for role in _MAIN_ROLES for name in COLUMN_ALIASES[role])
 _COMPLETE_ROLES = ({"messages"}, {"prompt", "completion"}, {"prompt", "labels"}, {"note"})
+_TARGET_ROLES = ("completion", "labels", "stratum")
 _MAX_LIST_ITEMS = 20
 
 
@@ -78,7 +79,9 @@ def resolve_roles(columns: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
     return named
 
 
-def detect_columns(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, ...]]:
+def detect_columns(
+    file: RowFile, named: Columns, *, with_target: bool = True
+) -> tuple[Columns, tuple[str, ...]]:
     """Work out from their names which of a file's columns hold the prompt, the completion and so on.
 
     Reads the whole file.
@@ -86,6 +89,7 @@ def detect_columns(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, .
     Args:
         file: The data file.
         named: Columns that the user assigned; they override detection.
+        with_target: Whether the file must have completions.
 
     Returns:
         The column names by role (a key of `COLUMN_ALIASES`), and the names of the unused columns.
@@ -98,10 +102,11 @@ def detect_columns(file: RowFile, named: Columns) -> tuple[Columns, tuple[str, .
     # Scan all rows, because files are often concatenated.
     together = {frozenset(_main_names(row.fields)) for row in file.rows() if isinstance(row.fields, Mapping)}
     finder = _ColumnFinder([name for fields in rows for name in _names(fields)], together)
-    finder.use_named(file.path, named)
+    finder.use_named(file.path, named, optional=() if with_target else _TARGET_ROLES)
     finder.find()
-    columns = _refine_by_values(finder.columns, named, rows)
+    columns = _refine_by_values({role: names for role, names in finder.columns.items() if names}, named, rows)
     is_known = any(roles <= columns.keys() for roles in _COMPLETE_ROLES)
+    is_known |= "prompt" in columns and not with_target
     # A single object is probably pandas' column-oriented JSON, or records nested under a key.
     is_table = not is_known or all(isinstance(value, Mapping) for value in rows[0].values())
     if file.format == "JSON lines" and is_table and len(list(islice(file.rows(), 2))) == 1:
@@ -165,13 +170,13 @@ class _ColumnFinder:
             self._present.setdefault(name.strip().casefold(), []).append(name)
         self.columns: dict[str, tuple[str, ...]] = {}
 
-    def use_named(self, path: Path, named: Columns) -> None:
-        """Assign the columns that the user named. Raises `InvalidInputError` if one is missing."""
+    def use_named(self, path: Path, named: Columns, optional: Collection[str]) -> None:
+        """Assign the columns that the user named. Raises `InvalidInputError` if a required one is missing."""
         for role, names in named.items():
             for name in names:
-                if not self._matching(name):
+                if not self._matching(name) and role not in optional:
                     raise InvalidInputError(f"{path} has no column {name!r}")
-            self.columns[role] = tuple(self._matching(name)[0] for name in names)
+            self.columns[role] = tuple(column for name in names for column in self._matching(name)[:1])
 
     def find(self) -> None:
         """Detect the columns for the remaining roles."""

@@ -1,6 +1,7 @@
 """The kinds `chat`, `choices` and `text`, which fine-tune a causal language model."""
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -12,9 +13,9 @@ from numpy.typing import NDArray
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.adapter import Lora
-from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData
+from contracts.task.data import ChatData, ChoicesData, LanguageData, TextData, get_strata
 from contracts.task.defaults import Settings
-from tier_local.data.records import Message, Record, sample_evenly
+from tier_local.data.records import InvalidRecordError, Message, Record, RecordReader, sample_evenly
 from tier_local.data.row_files import RowFile
 from tier_local.devices import AttnImplementation
 from tier_local.errors import InvalidInputError
@@ -29,6 +30,7 @@ from tier_local.kinds.base import (
 )
 from tier_local.kinds.features import TOKEN_BINS
 from tier_local.kinds.language import generation, public_init
+from tier_local.kinds.language.columns import detect_columns, resolve_roles
 from tier_local.kinds.language.encoding import Encoder, Example
 from tier_local.kinds.language.export import export_adapter, export_merged
 from tier_local.kinds.language.inspection import RecordInspector
@@ -36,7 +38,7 @@ from tier_local.kinds.language.layouts import ConversationLayout
 from tier_local.kinds.language.model import CausalLmModel
 from tier_local.kinds.language.suggestions import suggest_settings
 from tier_local.kinds.language.synthetic import build_synthetic_conversation
-from tier_local.kinds.metrics import compute_text_metrics
+from tier_local.kinds.metrics import compute_text_metrics, decode_logits
 from tier_local.models.auto_class import load_config, resolve_auto_class
 from tier_local.models.language_model import load_model
 from tier_local.models.model_size import estimate_step_cost, estimate_weight_bytes, require_fits_context
@@ -191,6 +193,55 @@ class CausalLm(TaskKind[Example]):
             return compute_text_metrics(list(outputs), list(targets), are_label_sets=self.data.multi_label)
         return {"accuracy": float((outputs.argmax(axis=1) == targets).mean())}
 
+    def detect_input_layout(self, file: RowFile, columns: Mapping[str, str]) -> ConversationLayout:
+        """Find the prompt, or the messages."""
+        layout, unused = detect_columns(file, resolve_roles(columns), with_target=False)
+        # Without a completion beside it, a prompt looks like a note.
+        wrong, right = ("prompt", "note") if isinstance(self.data, TextData) else ("note", "prompt")
+        return ConversationLayout({right if role == wrong else role: layout[role] for role in layout}, unused)
+
+    def parse_input(
+        self, layout: ConversationLayout, fields: Mapping[str, Any]
+    ) -> tuple[Example, str | None]:
+        """Tokenize a row up to its last prompt, as in training."""
+        anything = get_strata(self.data)[0]
+        row = replace(
+            layout.parse_row(fields, with_target=False), stratum=anything, choice=(anything, anything)
+        )
+        record = RecordReader(self.data).record(row.to_json_line(self.data))
+        if isinstance(self.data, ChoicesData):
+            examples = self.encode([record], on_unusable=_reject).examples
+        else:
+            prompt = self.encoder.encode_prompt(record.messages[:-1] or record.messages)
+            fits = len(prompt) < self.data.max_tokens
+            examples = [Example(prompt, np.zeros(len(prompt), dtype=np.bool_), 0)] if fits else []
+        if not examples:
+            _reject(f"longer than max_tokens ({self.data.max_tokens})")
+        return examples[0], row.patient
+
+    def predict(
+        self,
+        model: CausalLmModel,
+        adapter: Tensors | None,
+        examples: Sequence[Example],
+        progress: ProgressCallback,
+    ) -> list[dict[str, Any]]:
+        """Return the labels' probabilities, or greedy completions."""
+        if labels := self.data.labels:
+            return [
+                decode_logits(row, labels)
+                for row in torch.from_numpy(model.classify(adapter, examples, progress))
+            ]
+        # One at a time, because in a batch a long prompt would run past the model's context.
+        predictions = []
+        for prompt in (example.input_ids for example in examples):
+            (text,) = self._complete(
+                model, adapter, [prompt], [self._count_free_tokens(prompt)], lambda *_: None
+            )
+            predictions.append({"prediction": text})
+            progress(len(predictions), len(examples))
+        return predictions
+
     def generate(
         self,
         model: CausalLmModel,
@@ -238,6 +289,10 @@ class CausalLm(TaskKind[Example]):
             self.tokenizer.decode(tokens[:limit], skip_special_tokens=True).strip()
             for tokens, limit in zip(completions, limits, strict=True)
         ]
+
+
+def _reject(reason: str) -> None:
+    raise InvalidRecordError("the record", reason)
 
 
 def _read_labels(

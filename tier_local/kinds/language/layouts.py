@@ -141,11 +141,12 @@ class ConversationLayout(Layout):
     def __str__(self) -> str:
         return f"{describe_format(self.columns)} {describe_columns(self.columns, self.unused)}"
 
-    def parse_row(self, fields: Mapping[str, Any]) -> Conversation:
+    def parse_row(self, fields: Mapping[str, Any], *, with_target: bool = True) -> Conversation:
         """Convert a row, given as values by column name, to chat messages.
 
         Multiple-choice options are appended to the prompt. Assistant messages before the first prompt and
-        user messages after the last completion are dropped.
+        user messages after the last completion are dropped. Without `with_target`, a placeholder stands in
+        for the last completion.
 
         Raises:
             InvalidRecordError: The prompt or completion is missing, or a field is malformed.
@@ -162,16 +163,14 @@ class ConversationLayout(Layout):
             choice = None
         else:
             options = self._options(fields)
-            choice = self._choice(fields, options) if options else None
-            turns = [
-                *self._history(fields),
-                *self._prompt_turns(fields, options),
-                *(
-                    [_turn("assistant", f"{choice[0]}. {choice[1]}")]
-                    if choice
-                    else self._completion_turns(fields)
-                ),
-            ]
+            choice = self._choice(fields, options) if options and with_target else None
+            turns = [*self._history(fields), *self._prompt_turns(fields, options)]
+            if choice:
+                turns.append(_turn("assistant", f"{choice[0]}. {choice[1]}"))
+            elif with_target:
+                turns += self._completion_turns(fields)
+        if not with_target and turns[-1]["role"] != "assistant":
+            turns.append(_turn("assistant", "?"))
         turns = _trim_turns(turns)
         if system and turns and turns[0]["role"] != "system":
             turns = [_turn("system", system), *turns]

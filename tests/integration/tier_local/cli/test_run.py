@@ -254,3 +254,15 @@ def test_prompt_from_stdin_is_completed(trained_task: TrainedTask) -> None:
     both = chat("--adapter=base", "--adapter=federated")
     assert both.startswith("base: ")
     assert both.endswith(f"federated: {COMPLETION}\n")
+
+
+def test_new_prompts_are_completed_in_any_layout(trained_task: TrainedTask) -> None:
+    run, prompt = Run.load(trained_task.run, trained_task.cache), "I have a headache"
+    for row in (
+        {"text": prompt},
+        {"messages": [{"role": "user", "content": prompt}]},
+        json.loads(record("pain")),
+    ):
+        assert run.predict([row]) == [{"prediction": COMPLETION}]
+    too_long, _ = run.predict([{"question": prompt * 9}, {"question": prompt}])
+    assert "max_tokens" in too_long["error"]

@@ -20,6 +20,7 @@ from tier_global.cli.hub_link import export_for_peft
 from tier_local.evaluation import intervals
 from tier_local.kinds.registry import load_kind
 from tier_local.models import model_cache
+from tier_local.run import Run
 from tier_local.site.policy.task_review import describe_task
 from tier_local.tasks.check import load_records
 
@@ -82,6 +83,7 @@ def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     example = kind.encode(load_records(kind, test)).examples[0]
     model = kind.load_model(task.spec, torch.device("cpu"), None)
     ((_, expected, _),) = model.predict(task.spec.manifest.decode(trained.read_bytes()), [example])
+    check_prediction(Run.load(trained.parent, tmp_path / "models"), rows[0], expected[0])
     is_lora = task.spec.adapter.method == "lora"
     for number, options in enumerate([["--merged"], ["--base", base]] if is_lora else [[]]):
         out = tmp_path / f"export-{number}"
@@ -98,6 +100,22 @@ def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
         export_for_peft(task.spec, trained)
         loaded = peft.PeftModel.from_pretrained(kind.build_model(), trained.parent)
         torch.testing.assert_close(kind.forward(loaded, torch.tensor(example.inputs[None])), expected)
+
+
+def check_prediction(trained: Run, row: dict[str, Any], outputs: torch.Tensor) -> None:
+    """Check that a row without its target gets the prediction that it was evaluated with."""
+    data, new = trained.spec.data, dict(row)
+    target = new.pop(data.target)
+    if data.kind == "forecasting":
+        new[data.target] = target[:-1]
+    (found,) = trained.predict([new])
+    if data.labels:
+        probabilities = [found[f"probability_{label}"] for label in data.labels]
+        assert probabilities == pytest.approx(outputs.softmax(dim=0).tolist(), abs=1e-5)
+    elif data.kind == "token-classification":
+        assert found["prediction"] == target
+    else:
+        assert found["prediction"] == pytest.approx(outputs.ravel()[-1].item(), rel=1e-5)
 
 
 def run_card(folder: Path, row: dict[str, Any]) -> Any:
