@@ -1,6 +1,7 @@
 # The public API. To export a name, add it here and to docs/reference/python-api.md.
 
 from collegium import plugin as plugin
+from collegium import testing as testing
 from collegium.chain.errors import ChainError as ChainError
 from collegium.chain.provider_check import check_provider as check_provider
 from collegium.client.api import Client as Client

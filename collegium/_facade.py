@@ -6,6 +6,7 @@ A module lists its exports once, in its `.pyi` file, where type checkers and the
 import ast
 from functools import cached_property
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 
 _EXTRAS = {"tier_local": "hospital", "deploy": "demo"}
@@ -41,10 +42,14 @@ class Facade:
         source = self._sources[name]
         if source == self._module:
             return import_module(f"{source}.{name}")
+        extra = _EXTRAS.get(source.partition(".")[0])
         try:
+            # Most of these names import PyTorch only when they are called.
+            if extra and find_spec("torch") is None:
+                raise ModuleNotFoundError(name="torch")
             return getattr(import_module(source), name)
         except ModuleNotFoundError as error:
-            if (extra := _EXTRAS.get(source.partition(".")[0])) is None:
+            if extra is None:
                 raise
             raise ModuleNotFoundError(
                 f"{self._module}.{name} needs {error.name}: install collegium[{extra}]", name=error.name

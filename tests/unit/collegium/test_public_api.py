@@ -27,7 +27,7 @@ def loaded_packages(code: str) -> set[str]:
     return {name.partition(".")[0] for name in done.stdout.split()}
 
 
-@pytest.mark.parametrize("module", [collegium, collegium.plugin])
+@pytest.mark.parametrize("module", [collegium, collegium.plugin, collegium.testing])
 def test_every_export_resolves_and_is_in_the_reference(module: ModuleType) -> None:
     page = (ROOT / "docs/reference/python-api.md").read_text()
     exported = {name for name in module.__all__ if not inspect.ismodule(getattr(module, name))}
@@ -42,7 +42,7 @@ def test_export_documents_an_example(name: str) -> None:
 
 def test_missing_dependency_names_the_extra() -> None:
     with pytest.raises(subprocess.CalledProcessError) as caught:
-        loaded_packages("sys.modules['torch'] = None; from collegium.plugin import ModuleKind")
+        loaded_packages("sys.modules['torch'] = None; collegium.draft")
     assert "needs torch: install collegium[hospital]" in caught.value.stderr
 
 

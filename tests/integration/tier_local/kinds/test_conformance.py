@@ -1,0 +1,122 @@
+"""`check_kind` passes every built-in kind and the shipped plugins, and names the mistake in a broken kind."""
+
+import random
+from collections.abc import Callable
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+import pytest
+import torch
+from torch import Tensor, nn
+
+import collegium
+from collegium.testing import KindCheckError, check_kind
+from contracts.task.tags import BUILTIN_TAGS
+from deploy.demo import random_llama
+from tests.support import kind_data
+from tests.support.kind_data import save_tiny_encoder
+from tests.support.plugins import make_wheel
+from tier_local.plugins.authoring import create_project
+
+POISSON = Path(__file__).parents[4] / "examples/poisson-kind/collegium_poisson.py"
+VISITS = [{"risk": n / 50, "target": n // 20} for n in range(100)]
+SENTENCES = kind_data.make_sentences(60)
+SAMPLES: dict[str, tuple[kind_data.Rows, Callable[[Path], object] | None]] = {
+    "chat": (
+        [{"prompt": f"Bed {n}?", "completion": row["text"]} for n, row in enumerate(SENTENCES)],
+        random_llama.write,
+    ),
+    "choices": ([{"text": row["text"], "label": row["label"]} for row in SENTENCES], random_llama.write),
+    "text": ([{"text": row["text"]} for row in SENTENCES], random_llama.write),
+    "embedding-classification": (SENTENCES, save_tiny_encoder),
+    "forecasting": (kind_data.make_series(60), None),
+    "image-classification": (kind_data.make_images(60), None),
+    "tabular-classification": (kind_data.make_table(60), None),
+    "tabular-regression": (kind_data.make_stays(60), None),
+    "text-classification": (SENTENCES, save_tiny_encoder),
+    "token-classification": (SENTENCES, save_tiny_encoder),
+}
+
+
+@pytest.mark.parametrize("kind", BUILTIN_TAGS)
+def test_builtin_kind_passes(kind: str, tmp_path: Path) -> None:
+    rows, save_model = SAMPLES[kind]
+    if save_model:
+        save_model(tmp_path / "base")
+    task = collegium.draft(rows, save_model and tmp_path / "base", kind=kind, model_cache=tmp_path / "models")
+    assert task.spec.data.kind == kind
+    check_kind(task, rows, steps=8)
+
+
+@pytest.mark.slow
+def test_template_passes(tmp_path: Path) -> None:
+    create_project(project := tmp_path / "new-kind")
+    check_kind(collegium.draft(VISITS, plugin=project, kind="new-kind", model_cache=tmp_path), VISITS)
+
+
+@pytest.fixture(scope="module")
+def poisson(tmp_path_factory: pytest.TempPathFactory) -> collegium.Task:
+    wheel = tmp_path_factory.mktemp("poisson") / "own.whl"
+    wheel.write_bytes(make_wheel(POISSON.read_text(), "collegium.kinds", "own_code:PoissonRegression"))
+    return collegium.draft(VISITS, plugin=wheel, kind="own", model_cache=wheel.parent)
+
+
+def test_plugin_passes_and_leaves_pytorch_as_it_was(poisson: collegium.Task) -> None:
+    torch.use_deterministic_algorithms(False)
+    check_kind(poisson, VISITS)
+    assert not torch.are_deterministic_algorithms_enabled()
+
+
+def test_too_few_records_prove_nothing(poisson: collegium.Task) -> None:
+    with pytest.raises(collegium.InvalidInputError):
+        check_kind(poisson, VISITS[:7])
+
+
+def build_unseeded() -> nn.Module:
+    linear = nn.Linear(1, 1)
+    nn.init.constant_(linear.bias, random.random())
+    return nn.Sequential(linear, nn.Flatten(0))
+
+
+def forward_with_memory(model: Any, inputs: Tensor) -> Tensor:
+    if torch.is_grad_enabled():
+        model.center = inputs.mean()
+    return model(inputs - getattr(model, "center", 0))
+
+
+def distance(outputs: Tensor, targets: Tensor) -> Tensor:
+    return (outputs - targets).abs()
+
+
+calls = count()
+MISTAKES = {
+    "parse has state": ("encoding", {"parse": lambda fields: ([float(next(calls))], 1.0)}),
+    "bin out of range": ("statistics", {"list_bins": lambda: {"x": ["low"]}, "assign_bins": lambda _: [-1]}),
+    "unseeded weights": ("initialization", {"build_model": build_unseeded}),
+    "mean loss": ("loss", {"nll": lambda *both: distance(*both).mean()}),
+    "negative loss": ("loss", {"nll": lambda *both: distance(*both) - 1}),
+    "huge loss": ("loss", {"nll": lambda *both: distance(*both) + 10}),
+    "infinite loss": ("loss", {"nll": lambda outputs, targets: distance(outputs, targets.log())}),
+    "state outside the adapter": ("state", {"forward": forward_with_memory}),
+    "mixed rows": ("batching", {"forward": lambda model, inputs: model(inputs - inputs.mean())}),
+    "random loss": (
+        "training",
+        {"nll": lambda *both: distance(*both) * random.random(), "vote_loss": distance},
+    ),
+    "higher is better": ("training", {"vote_loss": lambda *both: 5 - distance(*both)}),
+    "tensor metric": ("metrics", {"metrics": lambda *both: {"mae": distance(*both).mean()}}),
+    "metric needs two labels": ("metrics", {"metrics": lambda _, targets: {"r": 1 / float(targets.std())}}),
+    "varying names": ("metrics", {"metrics": lambda _, targets: {f"{each}": 0.0 for each in targets}}),
+    "no weights saved": ("export", {"save": lambda *_: ("pytorch", "")}),
+}
+
+
+@pytest.mark.parametrize("mistake", MISTAKES)
+def test_broken_kind_fails(mistake: str, poisson: collegium.Task, monkeypatch: pytest.MonkeyPatch) -> None:
+    check, methods = MISTAKES[mistake]
+    for name, method in methods.items():
+        monkeypatch.setattr(poisson.load_kind(), name, method)
+    with pytest.raises(KindCheckError) as caught:
+        check_kind(poisson, VISITS)
+    assert caught.value.check == check
