@@ -57,7 +57,7 @@ def merge_settings(base: Settings, changes: Settings) -> dict[str, Any]:
 def recommend_settings(given: Settings, hospital_size: int) -> dict[str, Any]:
     """Return the settings that suit a draft's own choices, and hospitals with this many records."""
     is_language = get_setting(given, "data.kind") in LANGUAGE_KINDS
-    method = get_setting(given, "adapter.method", "lora" if is_language else "full")
+    method = "lora" if is_language else "full"
     settings: dict[str, Any] = {
         "adapter": {"method": method},
         "training": {"seed": 1, "schedule": {"shape": "cosine", "restart_warmup_steps": 3}},
@@ -67,7 +67,7 @@ def recommend_settings(given: Settings, hospital_size: int) -> dict[str, Any]:
         },
         "aggregation": {"rule": "mean"},
     }
-    if method in _LORA_METHODS:
+    if get_setting(given, "adapter.method", method) in _LORA_METHODS:
         settings["adapter"] |= {"rank": 16, "alpha": 2 * _get_number(given, "adapter.rank", 16)}
     recommend = _recommend_for_language_model if is_language else _recommend_for_module
     settings = merge_settings(settings, recommend(merge_settings(settings, given), hospital_size))
