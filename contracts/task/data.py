@@ -47,6 +47,8 @@ class _Data(SpecModel):
     stratum_weights: StratumWeights = "equal"
     min_stratum_records: Annotated[int, Field(ge=1, le=10_000)] = 1
     max_vote_examples: Annotated[int, Field(ge=1, le=10_000_000)] | None = None
+    layout_keys: ClassVar[tuple[str, ...]] = ()
+    """The keys in which two tasks must agree to exchange adapters."""
 
     @property
     def tags(self) -> Tags:
@@ -193,6 +195,8 @@ class ModuleData(_Data):
     options: dict[ShortName, JsonValue] = Field(default_factory=dict)
     template: ClassVar[None] = None
     max_tokens: ClassVar[None] = None
+    # The same shapes can stand for other columns, scales or labels.
+    layout_keys = ("kind", "inputs", "target", "labels", "options")
 
     @property
     def columns(self) -> tuple[str, ...]:

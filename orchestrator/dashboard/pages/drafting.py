@@ -11,7 +11,7 @@ from contracts.api.drafts import DraftPreview, DraftProblem, TaskDraft
 from contracts.api.statistics import DatasetStatistics
 from contracts.digests import Digest
 from contracts.protocol.deployment import Deployment
-from contracts.task.data import LANGUAGE_KINDS
+from contracts.task.tags import get_tags
 from orchestrator.dashboard.context import PageContext, PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.pages.council import get_action_path
@@ -79,7 +79,7 @@ def draft_task(
         templates = unit[SpecRepository].task_templates()
         chosen = next((each for each in templates if each.task_template == values.get("task_template")), None)
         statistics = unit[SpecRepository].list_statistics(chosen.task_template) if chosen else []
-    if chosen and chosen.kind not in LANGUAGE_KINDS:
+    if chosen and not get_tags(chosen.kind).generates_text:
         values["kind"] = "template"
     draft, preview = _preview(drafts, values)
     if step == "networks" and not values["requested_nodes"]:  # the API would read this as all networks

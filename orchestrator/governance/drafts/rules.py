@@ -22,17 +22,23 @@ from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS, MAX_START_DELAY_
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Lora
-from contracts.task.data import ModuleData, get_strata, is_builtin_kind
+from contracts.task.data import get_strata, is_builtin_kind
 from contracts.task.defaults import can_average_updates, fit_inner_rounds, limit_learning_rate, merge_settings
 from contracts.task.draft import Draft
 
 _FIELDS = tuple(TaskDraft.model_fields)
+_FORM_KINDS = set(get_args(TaskDraft.model_fields["kind"].annotation)) - {"template"}
+"""The kinds whose data section the form can write."""
 _DATA_FIELDS = {"kind", "system", "prompt", "labels", "label_words", "strata", "max_tokens", "too_long"}
 _TRAINING_FIELDS = {"steps", "epochs", "inner_rounds", "gradient_averaging", "batch_size", "learning_rate"}
 _TERMS_FIELDS = DEFAULT_TERMS.keys() - {"gate"}
 _FIELD_AT = {"text": "example_text", "completion": "example_completion", "gate": "notice_s"}
 """Maps spec and terms keys to the draft fields that have a different name."""
-_CODES: dict[str, DraftProblemCode] = {"missing": "missing", "extra_forbidden": "unused"}
+_CODES: dict[str, DraftProblemCode] = {
+    "missing": "missing",
+    "extra_forbidden": "unused",
+    "incompatible": "unused",
+}
 _LIMIT_CODES: dict[str, DraftProblemCode] = {
     "ge": "too_small",
     "gt": "too_small",
@@ -79,21 +85,20 @@ def parse_draft_form(fields: Mapping[str, object]) -> TaskDraft:
 
 def describe_template(template: TaskSpec) -> TaskTemplateResponse:
     """Summarise the model, adapter and training settings of a spec that is a template for new tasks."""
-    language = None if isinstance(template.data, ModuleData) else template.data
     return TaskTemplateResponse.from_source(
         template.training,
         task_template=template.digest,
         base_model=str(template.base_model.source),
         base_model_digest=template.base_model.digest,
         precision=template.base_model.precision,
-        template=language and language.template,
+        template=template.data.template,
         name=template.name,
         kind=template.data.kind,
         method=template.adapter.method,
         rank=template.adapter.rank if isinstance(template.adapter, Lora) else None,
         adapter_bytes=template.manifest.file_bytes,
         initial_adapter_digest=template.initial_adapter_digest,
-        max_tokens=language and language.max_tokens,
+        max_tokens=template.data.max_tokens,
         min_improvement_micronats=(template.early_stopping or DRAFT_EARLY_STOPPING).min_improvement_micronats,
         rule=template.aggregation.rule,
     )
@@ -102,9 +107,7 @@ def describe_template(template: TaskSpec) -> TaskTemplateResponse:
 def have_same_layout(one: TaskSpec, other: TaskSpec) -> bool:
     """Return whether two tasks share base model and adapter layout, so that adapters are exchangeable."""
     parts: Any = {"base_model": {"digest"}, "adapter": True, "manifest": True}
-    if isinstance(one.data, ModuleData):
-        # The same shapes can stand for other columns, scales or labels.
-        parts["data"] = {"kind", "inputs", "target", "labels", "options"}
+    parts["data"] = set(one.data.layout_keys)
     if not is_builtin_kind(one.data.kind):
         parts["plugin"] = True
     return one.model_dump(include=parts) == other.model_dump(include=parts)
@@ -128,7 +131,7 @@ def build_spec(draft: TaskDraft, template: TaskSpec, initial_adapter_digest: str
     except ValidationError as error:
         raise _first([*errors, *_translate_errors(error)]) from error
     if len(spec.canonical_bytes()) > MAX_SPEC_BYTES:
-        field = "labels" if draft.kind == "choices" else "strata"
+        field = "labels" if spec.data.labels else "strata"
         errors.append(
             InvalidDraftError(field, "too_large", f"a task spec has at most {MAX_SPEC_BYTES} bytes")
         )
@@ -190,9 +193,7 @@ def build_draft(spec: TaskSpec, terms: Terms, taken: Collection[str]) -> TaskDra
         taken: Task names that are already in use.
     """
     data = spec.data.model_dump()
-    is_editable = data["kind"] in ("chat", "choices") and not (
-        data.get("reasoning") or data.get("multi_label")
-    )
+    is_editable = spec.data.kind in _FORM_KINDS and not (data.get("reasoning") or data.get("multi_label"))
     stem, _, number = spec.name.rpartition("-")
     stem, last = (stem, int(number)) if stem and number.isdecimal() and len(number) < 7 else (spec.name, 1)
     names = (f"{stem[:_NAME_STEM_CHARACTERS]}-{number}" for number in count(last + 1))
@@ -254,17 +255,14 @@ def _given(draft: TaskDraft, fields: set[str]) -> dict[str, Any]:
 
 def _find_data_problems(draft: TaskDraft, template: TaskSpec) -> Iterator[InvalidDraftError]:
     """Find the errors that hospitals would report, as far as that is possible without a tokenizer."""
-    if template.privacy is not None:
-        for field in ("epochs", "gradient_averaging"):
-            if getattr(draft, field):
-                yield InvalidDraftError(field, "unused", "differential privacy does not cover it")
-        if draft.batch_size not in (None, template.training.batch_size):
-            yield InvalidDraftError("batch_size", "unused", "the template's sample rate sets the batches")
+    if template.privacy is not None and draft.batch_size not in (None, template.training.batch_size):
+        yield InvalidDraftError("batch_size", "unused", "the template's sample rate sets the batches")
     if draft.kind == "template":
         for field in draft.model_dump(include=_DATA_FIELDS - {"kind"}, exclude_defaults=True):
             yield InvalidDraftError(field, "unused", "the task template defines the records")
         return
-    if isinstance(template.data, ModuleData):
+    if (limit := template.data.max_tokens) is None:
+        # The form describes only records that are tokenized.
         yield InvalidDraftError(
             "kind", "invalid", f'a {template.data.kind} template needs the kind "template"'
         )
@@ -277,7 +275,6 @@ def _find_data_problems(draft: TaskDraft, template: TaskSpec) -> Iterator[Invali
         yield InvalidDraftError(
             "labels", "alike", "two labels are equal, or differ only in invisible characters"
         )
-    limit = template.data.max_tokens
     max_tokens = limit if draft.max_tokens is None else draft.max_tokens
     if max_tokens > limit:
         yield InvalidDraftError(

@@ -35,6 +35,7 @@ from contracts.digests import Digest, sha256_digest
 from contracts.sanitize import describe_validation_error
 from contracts.task import TaskSpec
 from contracts.task.base_model import Precision
+from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.privacy import DifferentialPrivacy, PrivacyUnit, TargetDelta
 from contracts.task.training import MIN_MASKING_SITES, PeerWorkflow, TrainerName
 from tier_local.errors import PolicyRefusalError
@@ -219,9 +220,13 @@ class Policy(_PolicyModel):
         return self
 
     @model_validator(mode="after")
-    def _check_gradients_and_noise(self) -> Self:
-        if self.share_gradients and self.privacy:
-            raise ValueError("share_gradients: must be false, because gradients get no noise")
+    def _check_compatibility(self) -> Self:
+        features = {
+            Feature.SHARED_GRADIENTS: self.share_gradients,
+            Feature.REQUIRED_PRIVACY: bool(self.privacy),
+        }
+        if conflict := find_conflict(features):
+            raise ValueError(str(conflict))
         return self
 
     @model_validator(mode="after")

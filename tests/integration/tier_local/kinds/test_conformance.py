@@ -39,12 +39,19 @@ SAMPLES: dict[str, tuple[kind_data.Rows, Callable[[Path], object] | None]] = {
 }
 
 
-@pytest.mark.parametrize("kind", BUILTIN_TAGS)
+@pytest.mark.parametrize(
+    "kind",
+    [each if each == "choices" else pytest.param(each, marks=pytest.mark.slow) for each in BUILTIN_TAGS],
+)
 def test_builtin_kind_passes(kind: str, tmp_path: Path) -> None:
     rows, save_model = SAMPLES[kind]
     if save_model:
         save_model(tmp_path / "base")
-    task = collegium.draft(rows, save_model and tmp_path / "base", kind=kind, model_cache=tmp_path / "models")
+    # A language model's kind follows from the columns.
+    named = None if BUILTIN_TAGS[kind].generates_text else kind
+    task = collegium.draft(
+        rows, save_model and tmp_path / "base", kind=named, model_cache=tmp_path / "models"
+    )
     assert task.spec.data.kind == kind
     check_kind(task, rows, steps=8)
 
