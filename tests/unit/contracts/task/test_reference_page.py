@@ -11,6 +11,7 @@ from pydantic import BaseModel
 from contracts.api.drafts import TaskDraft
 from contracts.protocol.terms import DEFAULT_TERMS, Terms
 from contracts.task import TaskSpec
+from contracts.task.draft import Draft
 from tests.support.paths import REPOSITORY
 from tier_local.tasks.task import Task
 
@@ -52,7 +53,7 @@ def test_search_reaches_nested_models() -> None:
     assert {"revision", "dtype", "warmup_steps", "multi_krum"} <= set(keys_and_values(TaskSpec))
 
 
-@pytest.mark.parametrize("model", [TaskSpec, TaskDraft, Terms])
+@pytest.mark.parametrize("model", [TaskSpec, Draft, TaskDraft, Terms])
 def test_page_names_every_key_and_value(model: type[BaseModel]) -> None:
     missing = {name for name in keys_and_values(model) if not re.search(rf'`"?{re.escape(name)}"?`', PAGE)}
 
