@@ -57,8 +57,8 @@ def submit(
     hub = None if dry_run else open_hub(url, token_file, _config)
     changes = (read_json_object(terms) if terms else {}) | parse_term_assignments(term or ())
     changes |= {"rounds": rounds} if rounds else {}
-    if out and task.is_dir():
-        raise bad_input(f"{task} is already built; omit --out", "bad_usage")
+    if (out or rounds) and task.is_dir():
+        raise bad_input(f"{task} is already built; --out and --rounds need its draft", "bad_usage")
     with handle_errors(as_json), TemporaryDirectory() as scratch:
         built, cost = _prepare(task, model_cache, out or Path(scratch), changes)
         if hub is not None:

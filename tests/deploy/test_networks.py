@@ -250,7 +250,7 @@ def test_restored_and_upgraded_machines_run_another_task(deployed: Consortium, t
 
         author, create = machines["author"], commands_in(NETWORK_PAGE["task"])[-1]
         author.run("sed -i s/my-task/second-task/ ~/task.toml; rm -r ~/task")
-        deployed.sign(find_action(author.run(create.replace("rounds=3", "rounds=1"))))
+        deployed.sign(find_action(author.run(create.replace("--rounds 3", "--rounds 1"))))
         approve_at_hospitals(deployed)
         run_task(deployed, 2)
 

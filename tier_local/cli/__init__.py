@@ -1,1 +1,1 @@
-"""The `collegium local` commands, `collegium draft`, and the job commands that a node runs."""
+"""The commands for ML engineers, and the job commands that a node runs."""

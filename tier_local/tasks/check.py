@@ -26,6 +26,7 @@ from tier_local.data.records import (
     InvalidRecordError,
     Record,
     RecordReader,
+    parse_record,
     read_records,
 )
 from tier_local.data.row_files import RowFile
@@ -341,13 +342,11 @@ def _add_patient(line: bytes, patient: bytes) -> bytes:
 
 def record_text(line: bytes) -> str:
     """Return the text of a JSON Lines record for duplicate detection: all content but the system message."""
-    fields = json.loads(line)
-    if "fields" in fields:
-        first, *others = fields["fields"].values()
-        if len(others) == 1 and isinstance(first, str) and len(first.split()) >= _MIN_PROSE_WORDS:
-            return first
-        # As JSON, all rows of a table resemble each other, so only identical ones count.
-        return sha256(line).hexdigest()
-    if "text" in fields:
-        return str(fields["text"])
-    return "\n".join(turn["content"] for turn in fields["messages"] if turn["role"] != "system")
+    record = parse_record(line)
+    if record.fields is None:
+        return "\n".join(message.content for message in record.messages if message.role != "system")
+    first, *others = record.fields.values()
+    if len(others) == 1 and isinstance(first, str) and len(first.split()) >= _MIN_PROSE_WORDS:
+        return first
+    # As JSON, all rows of a table resemble each other, so only identical ones count.
+    return sha256(line).hexdigest()

@@ -19,6 +19,7 @@ from contracts.digests import sha256_digest
 from contracts.errors import ProtocolError
 from contracts.protocol.terms import Terms
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
+from contracts.task.base_model import BaseModelSpec
 from contracts.task.defaults import Settings, get_setting, merge_settings
 from contracts.task.draft import COMPUTED_KEYS, Draft
 from tier_local.data.tables import DataSource
@@ -119,7 +120,7 @@ class Task:
         """Return the task's kind, after fetching its base model if needed."""
         if self._kind is None:
             spec, cache = self._outline, self.model_cache
-            folder = models.find(models.complete(spec.base_model, cache), cache)
+            folder = models.find(self._base_model, cache)
             kind = load_kind(spec.data, folder, find_kind_plugin(spec, cache))
             kind.require_fits(spec)
             self._kind = kind
@@ -178,9 +179,13 @@ class Task:
         with tempfile.TemporaryDirectory() as scratch:
             return self.build(out or scratch).submit(hub)
 
+    @cached_property
+    def _base_model(self) -> BaseModelSpec:
+        return models.complete(self._outline.base_model, self.model_cache)
+
     def _complete(self, manifest: Manifest, adapter_digest: str) -> TaskSpec:
         computed = {
-            "base_model": {"digest": models.complete(self.spec.base_model, self.model_cache).digest},
+            "base_model": {"digest": self._base_model.digest},
             "manifest": manifest.model_dump(mode="json", exclude_unset=True),
             "initial_adapter_digest": adapter_digest,
         }
