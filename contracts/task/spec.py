@@ -156,8 +156,8 @@ class TaskSpec(SpecModel):
     def default_terms(self) -> dict[str, object]:
         """The fields of the task's on-chain terms, before its creator overrides any."""
         own = self.model_dump(include={"initial_adapter_digest", "tolerance_micronats"}, exclude_none=True)
-        if self.max_rounds is not None:
-            own["rounds"] = min(self.max_rounds, MAX_ROUNDS)
+        if limits := list(filter(None, (self.training.schedule.rounds, self.max_rounds))):
+            own["rounds"] = min(*limits, MAX_ROUNDS)
         return DEFAULT_TERMS | own | {"spec_digest": self.digest}
 
     def build_terms(self, /, **overrides: object) -> Terms:

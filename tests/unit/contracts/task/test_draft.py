@@ -56,6 +56,10 @@ def test_one_number_of_rounds_sets_terms_schedule_and_budget(change: dict[str, A
         spec.build_terms(rounds=9)
 
 
+def test_a_specs_default_terms_play_its_whole_schedule() -> None:
+    assert CHAT.update({"rounds": 8}).to_spec().build_terms().rounds == 8
+
+
 def test_decimals_become_the_specs_integers() -> None:
     spec = MOMENTUM.update({"tolerance": 0.035}).to_spec()
     assert (spec.tolerance_micronats, spec.outer_optimiser.momentum_millionths) == (35_000, 900_000)
