@@ -28,7 +28,12 @@ def task(tmp_path_factory: pytest.TempPathFactory) -> DraftedTask:
     """A task whose budget covers two rounds and three votes."""
     folder, rows = tmp_path_factory.mktemp("task"), make_table(100)
     return DraftedTask(
-        folder, "tabular-classification", rows, ["--epsilon=8"], privacy={"max_steps": 20, "max_votes": 3}
+        folder,
+        "tabular-classification",
+        rows,
+        ["--epsilon=8"],
+        rounds=2,
+        privacy={"max_steps": 20, "max_votes": 3},
     )
 
 

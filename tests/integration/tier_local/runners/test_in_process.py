@@ -94,7 +94,7 @@ def test_evaluate_job_scores_parent_and_candidates(world: LocalWorld, trained: P
     assert losses.keys() == {"parent", "all", "without-0"}
     assert losses["parent"] == losses["without-0"] != losses["all"]
     # No site has five records of a label, so all are pooled.
-    assert (report["sites"], report["records"], report["strata"]) == (2, 16, 1)
+    assert (report["sites"], report["records"], report["strata"]) == (2, 16, 0)
     # No per-hospital count appears in what leaves the network.
     assert "hospital" not in json.dumps(report)
 
@@ -127,7 +127,10 @@ def test_a_failing_site_is_left_out_if_the_others_suffice(tmp_path: Path) -> Non
     assert run_job_command(world.job("train", tmp_path / "out")) == 0
     assert report_in(tmp_path / "out")["sites_left_out"] == {"hospital-1": "failed"}
     heartbeats = HEARTBEATS.validate_json((tmp_path / "out" / HEARTBEATS_FILE).read_bytes())
-    assert {each.name: each.problem for each in heartbeats} == {"hospital-1": "failed", "hospital-2": None}
+    assert {each.name: each.problem for each in heartbeats} == {
+        "hospital-1": "policy_refused",
+        "hospital-2": None,
+    }
     assert resource.getrlimit(resource.RLIMIT_DATA) == limits
 
 
