@@ -14,6 +14,8 @@ from collegium.verify.errors import VerificationError as VerificationError
 from collegium.verify.verdict import Verdict as Verdict
 from contracts.protocol.deployment import Deployment as Deployment
 from contracts.task import TaskSpec as TaskSpec
+from deploy.consortium.simulation import simulate as simulate
+from deploy.consortium.traffic import estimate_traffic as estimate_traffic
 from tier_local.errors import InvalidInputError as InvalidInputError
 from tier_local.evaluation.results import Evaluation as Evaluation
 from tier_local.run import Run as Run

@@ -1,12 +1,16 @@
-"""The files and folders of a demo run."""
+"""The files and folders of a consortium on this machine."""
 
 import json
 import os
 from dataclasses import dataclass
 from pathlib import Path
 
+from collegium.cli.output import CommandError
+
 ANVIL = Path(__file__).parents[2] / "contracts" / "evm" / "node_modules" / ".bin" / "anvil"
 """The local chain's executable. `make setup` installs it, so it exists only in a source checkout."""
+MIN_PHASE_S = 10
+"""The shortest phase that the local chain's contracts allow."""
 
 
 @dataclass(frozen=True)
@@ -127,7 +131,7 @@ class RunLayout:
 
     @property
     def baselines(self) -> Path:
-        """The folder of the adapters that each network trained alone, for comparison."""
+        """The folder of the baselines' adapters."""
         return self.folder / "baselines"
 
     @property
@@ -155,6 +159,14 @@ class RunLayout:
         """The key file of the account that funds the demo's rewards with test tokens."""
         return self.folder / "funder" / "key"
 
+    def round_adapter(self, number: int) -> Path:
+        """Return the file to which a round's result is downloaded."""
+        return self.evaluations / f"round-{number}.safetensors"
+
+    def policy_file(self, network: str, hospital: str) -> Path:
+        """Return the file of a hospital's policy."""
+        return self.network(network) / hospital / "policy" / "policy.json"
+
     def council_key(self, member: str) -> Path:
         """Return the key file of a council member."""
         return self.folder / "council" / member / "key"
@@ -180,17 +192,23 @@ class RunLayout:
         return self.network(name) / "signer" / "socket"
 
     def make(self) -> None:
-        """Create the run's folders, and the marker file that allows the next run to delete them.
-
-        The folders for keys, tokens and logs are accessible only to their owner.
-        """
+        """Create the daemons' folders. Those for keys, tokens and logs are accessible only to their owner."""
         self.folder.mkdir(parents=True, exist_ok=True)
-        self.marker.write_text("Created by `collegium demo`. The next run deletes this folder.\n")
         for folder in (self.chain_state.parent, self.hub, self.evaluations):
             folder.mkdir(parents=True, exist_ok=True)
         # Logs are private too, in case a daemon logs something sensitive.
         for folder in (self.keys, self.tokens, self.logs):
             folder.mkdir(mode=0o700, exist_ok=True)
+
+
+def require_anvil() -> None:
+    """Raise ``CommandError`` unless the local chain is installed."""
+    if not ANVIL.exists():
+        raise CommandError(
+            f"the local chain Anvil is not at {ANVIL}. It is installed only in a source checkout: clone the "
+            "repository and run `make demo` there",
+            code="no_anvil",
+        )
 
 
 def write_json(path: Path, value: object) -> None:

@@ -17,6 +17,8 @@ from deploy.node.inner_backend import LocalTierBackend
 from tier_global.node.inner import EvaluationResult
 from tier_local.report import ADAPTER_FILE, REPORT_FILE
 
+POISONING_BACKEND = "deploy.consortium.poison:PoisoningBackend"
+BREAKING_BACKEND = "deploy.consortium.poison:BreakingBackend"
 SCALES = {"poison": -5.0, "break": 1e30}
 CLAIMED_HARM_NATS = 8.0
 

@@ -17,15 +17,15 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError, bad_input, exit_on_error, print_status
 from collegium.client.errors import HubError
 from collegium.system.files import try_lock
-from deploy.consortium.layout import ANVIL, RunLayout
+from deploy.consortium.layout import RunLayout, require_anvil
 from deploy.demo.profile import PROFILES, Profile
 
 if TYPE_CHECKING:
+    from deploy.consortium.deployed.hub import LocalHub
     from deploy.demo.report import RunReport
-    from deploy.demo.run import DemoHub, DemoOptions
+    from deploy.demo.run import DemoOptions
 
 DEFAULT_FOLDER = Path("var/demo")
-_STOP_GRACE_S = 5.0
 _DATA, _VARIATIONS, _EXISTING = "Your own model and data", "Variations", "An existing run"
 
 app = typer.Typer(add_completion=False)
@@ -83,7 +83,10 @@ def demo(
         ),
     ] = False,
     baselines: Annotated[
-        bool, typer.Option("--baselines", help="Also train each network alone.", rich_help_panel=_VARIATIONS)
+        bool,
+        typer.Option(
+            "--baselines", help="Also train each network alone, and centrally.", rich_help_panel=_VARIATIONS
+        ),
     ] = False,
     private: Annotated[
         bool,
@@ -123,20 +126,15 @@ def demo(
         raise bad_input("--model and --column need --data (with make: DATA=file)", "bad_usage")
     if private and (data or baselines):
         raise bad_input("--private works with neither --data nor --baselines", "bad_usage")
-    if not ANVIL.exists():
-        raise CommandError(
-            f"the demo needs the local chain Anvil, which is not at {ANVIL}. It is installed only in a "
-            "source checkout: clone the repository and run `make demo` there",
-            code="no_anvil",
-        )
+    require_anvil()
     if approve_task is not None:
-        _approve_task(RunLayout(folder), approve_task)
+        typer.echo(f"Approved at {approve_at_all_hospitals(RunLayout(folder), approve_task)} hospitals.")
         return
     if reopen:
         _reopen(folder)
         return
 
-    from deploy.consortium.deployed.networks import BREAKING_BACKEND, POISONING_BACKEND
+    from deploy.consortium.poison import BREAKING_BACKEND, POISONING_BACKEND
     from deploy.demo.custom_data import DEMO_MODEL
     from deploy.demo.run import CustomData, DemoOptions
 
@@ -180,6 +178,7 @@ def new_run_folder(folder: Path) -> Iterator[RunLayout]:
             )
         shutil.rmtree(folder, ignore_errors=True)
         layout.make()
+        layout.marker.write_text("Created by `collegium demo`. The next run deletes this folder.\n")
         yield layout
 
 
@@ -189,7 +188,7 @@ def _run(profile: Profile, folder: Path, options: "DemoOptions", *, keep: bool) 
     from deploy.demo.report import print_report, print_samples
     from deploy.demo.run import DemoRun
 
-    with new_run_folder(folder) as layout, managed_processes():
+    with new_run_folder(folder) as layout, _managed_processes():
         run = DemoRun(profile, layout, options, Console(stderr=True, highlight=False))
         try:
             report = run.run()
@@ -208,29 +207,32 @@ def _run(profile: Profile, folder: Path, options: "DemoOptions", *, keep: bool) 
 
 
 def _reopen(folder: Path) -> None:
+    from deploy.consortium.deployed.hub import LocalHub
     from deploy.consortium.deployed.services import HubAddresses
-    from deploy.demo.run import DemoHub
 
     layout = RunLayout(folder.resolve())
     if not (layout.report.is_file() and layout.ports.is_file()):
         raise bad_input(f"{folder} holds no finished run: run the demo first, or give its --folder", "no_run")
-    with _lock_folder(folder), managed_processes():
-        hub = DemoHub(layout, HubAddresses.load(layout.ports))
+    with _lock_folder(folder), _managed_processes():
+        hub = LocalHub(layout, HubAddresses.load(layout.ports))
         try:
             print_status("Restarting the chain and the hub")
             hub.reopen()
             _serve_until_interrupted(hub)
         finally:
-            hub.stop()
+            hub.close()
 
 
-def _approve_task(layout: RunLayout, spec_digest: str) -> None:
-    from deploy.consortium.hospitals import approve_at_all_hospitals
+def approve_at_all_hospitals(layout: RunLayout, spec_digest: str) -> int:
+    """Approve a task at every hospital of a run, and return how many hospitals there are."""
+    from tier_local.site.policy.approval import approve_task
 
-    count = approve_at_all_hospitals(layout, spec_digest)
-    if not count:
+    files = list(layout.folder.glob(str(layout.policy_file("*", "*").relative_to(layout.folder))))
+    if not files:
         raise bad_input(f"{layout.folder} has no hospitals: give the --folder of a run", "no_run")
-    typer.echo(f"Approved at {count} hospitals.")
+    for file in files:
+        approve_task(file, spec_digest)
+    return len(files)
 
 
 @contextmanager
@@ -244,15 +246,14 @@ def _lock_folder(folder: Path) -> Iterator[None]:
 
 
 @contextmanager
-def managed_processes() -> Iterator[None]:
+def _managed_processes() -> Iterator[None]:
     """Stop all descendant processes on exit, and turn stop signals and hub errors into ``CommandError``."""
-    from collegium.system.processes import ProcessTree
+    from deploy.consortium.deployed.supervisor import contain_processes
 
     for signal_number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(signal_number, _raise_interrupted)
     try:
-        with ProcessTree.create(grace_seconds=_STOP_GRACE_S) as tree:
-            tree.mark_children()
+        with contain_processes():
             yield
     except HubError as error:
         raise CommandError(str(error), code=error.code) from error
@@ -277,7 +278,7 @@ def _print_summary(report: "RunReport", layout: RunLayout) -> None:
     typer.echo(f"Report: {layout.report}")
 
 
-def _serve_until_interrupted(hub: "DemoHub") -> None:
+def _serve_until_interrupted(hub: "LocalHub") -> None:
     typer.echo(f"To verify the task yourself: {_format_command(*hub.verify_arguments(1))}")
     typer.echo(hub.sign_in_instructions())
     with suppress(_Interrupted):

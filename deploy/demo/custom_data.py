@@ -1,8 +1,6 @@
 """``collegium demo --data``: turn the user's file into a task draft and the data of eight hospitals.
 
 The demo runs this module as a subprocess, so that it need not import transformers itself.
-
-Shapes: R is the number of records in one output file.
 """
 
 import argparse
@@ -20,12 +18,13 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import atomic_write
 from collegium.system.garbage_collection import reduce_full_collections
 from deploy.consortium.layout import write_json
-from deploy.demo.partitioning import MAX_BATCH_SIZE, MIN_RECORDS, Workload, partition
+from deploy.consortium.partition import Partitioner, write_partition
+from deploy.demo.profile import HOSPITALS_PER_NETWORK, NETWORK_NAMES
+from deploy.demo.workload import MAX_BATCH_SIZE, MIN_RECORDS, Workload
 from tier_local.data.layout import parse_assignments
 from tier_local.data.near_duplicates import group_near_duplicates
 from tier_local.data.row_files import Row, RowFile
 from tier_local.errors import InnerRoundError, InvalidInputError
-from tier_local.files import make_output_folder
 from tier_local.models.model_size import count_parameters, select_preset
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.tasks import drafting
@@ -40,6 +39,7 @@ _MAX_EPOCHS = 2
 """Per round. More make a small data set overfit."""
 _CHAT_TOKENS = 256
 _MIN_BLOCKS = 8
+_SKEW = 0.7
 
 
 @dataclass(frozen=True)
@@ -118,14 +118,23 @@ def prepare(
         passes_per_record=len(labels) if any(len(tokenizer.tokenize(each)) > 1 for each in labels) else 1,
     )
     write_json(draft, _apply_workload(task, workload, folder).settings)
-    files = partition(np.array(checked.strata)[unique], workload, seed)
-    for name, indices_R in files.items():
-        make_output_folder((data / name).parent)
-        lines = b"".join(checked.lines[unique[position]] + b"\n" for position in indices_R)
-        atomic_write(data / name, lines, is_private=True)
+    _write_records(checked.select(unique.tolist()), min(workload.test_records, len(unique) // 6), seed, data)
     return (
         f"{len(unique)} records of {path.name} were split among eight hospitals and a test set. "
         f"Each hospital trains up to {workload.steps} steps with batch size {workload.batch_size} per round."
+    )
+
+
+def _write_records(checked: CheckResult, test_records: int, seed: int, folder: Path) -> None:
+    """Write a stratified test set, and partition the other records so that each network has a specialty."""
+    count = len(checked.lines)
+    order = sorted(random.Random(seed).sample(range(count), count), key=checked.strata.__getitem__)
+    test = [order[(2 * number + 1) * count // (2 * test_records)] for number in range(test_records)]
+    rest = checked.select(sorted(set(order).difference(test)))
+    networks = Partitioner(len(NETWORK_NAMES), HOSPITALS_PER_NETWORK, _SKEW, seed=seed).assign(rest.strata)
+    write_partition(rest, dict(zip(NETWORK_NAMES, networks.values(), strict=True)), folder)
+    atomic_write(
+        folder / "test.jsonl", b"".join(checked.lines[each] + b"\n" for each in test), is_private=True
     )
 
 
@@ -157,6 +166,7 @@ def _apply_workload(task: Task, workload: Workload, model: Path) -> Task:
     return task.update(
         name="trial",
         rounds=None,
+        data={"max_vote_examples": workload.heldout_records},
         adapter={"layers_to_transform": list(range(blocks - adapted, blocks))},
         training={"steps": workload.steps, "batch_size": workload.batch_size, "learning_rate": rate}
         # All hospitals are on this machine, so short updates expose nothing. Long ones would overfit.

@@ -101,7 +101,7 @@ class Evaluator:
     ) -> Mapping[str, Evaluation]:
         task, round_number, parent = resource.task, resource.round, resource.parent_digest
         digest = resource.aggregate_digest or parent
-        adapter = self._layout.evaluations / f"round-{round_number}.safetensors"
+        adapter = self._layout.round_adapter(round_number)
         hub.download(digest, adapter)
         evaluations = self._evaluate(f"round-{round_number}", adapter, samples)
         if is_first:

@@ -12,7 +12,7 @@ from deploy.demo.report import TestSetReport
 _SIZE_INCHES, _DPI = (8.0, 4.96), 125
 """1000 x 620 pixels."""
 _BLUE, _INK, _GREY, _GRID = "#1f66c1", "#1d273b", "#667085", "#e6e8ec"
-_BASELINE_COLOURS = ("#e69f00", "#009e73", "#cc79a7", "#d55e00")
+_BASELINE_COLOURS = ("#e69f00", "#009e73", "#cc79a7", "#d55e00", "#555555")
 """From the Okabe-Ito palette, which is safe for colour-blind readers."""
 
 
@@ -55,13 +55,13 @@ def plot_learning_curve(report: TestSetReport, file: Path) -> None:
 
 
 def _plot_baselines(axes: Axes, baselines: Mapping[str, float], value_format: str) -> None:
-    for index, (network, value) in enumerate(sorted(baselines.items(), key=lambda item: -item[1])):
+    for index, (name, value) in enumerate(sorted(baselines.items(), key=lambda item: -item[1])):
         axes.axhline(
             value,
             color=_BASELINE_COLOURS[index % len(_BASELINE_COLOURS)],
             linestyle="--",
             linewidth=1.4,
-            label=f"{network} alone ({value_format.format(value)})",
+            label=f"{name} ({value_format.format(value)})",
         )
     axes.legend(frameon=False, labelcolor=_INK, fontsize=10)
 

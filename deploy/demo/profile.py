@@ -2,17 +2,11 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from enum import StrEnum
 from pathlib import Path
 from typing import Literal, Self
 
 from contracts.task.training import MIN_MASKING_SITES
-
-TOKEN = 10**18
-"""One token, in base units."""
-POOL, COLLATERAL = 3_000 * TOKEN, 1_000 * TOKEN
-"""The task's reward pool and each network's collateral, with ``--money``."""
-MIN_PHASE_S = 10
+from deploy.consortium.layout import MIN_PHASE_S
 
 NETWORK_NAMES = ("oncology", "internal", "senses", "perinatal")
 """The hospital networks, in the order of ``icd10.SPECIALTIES``."""
@@ -21,21 +15,11 @@ HOSPITALS_PER_NETWORK = 2
 _HERE = Path(__file__).parent
 
 
-class InnerMode(StrEnum):
-    """Where the networks' inner rounds run."""
-
-    SIMULATOR = "simulator"
-    """At the node, without NVFlare. Only for tests that are not about the inner tier."""
-    DEPLOYED = "deployed"
-    """In a provisioned NVFlare federation per network, which stays up between rounds."""
-
-
 @dataclass(frozen=True)
 class Profile:
-    """A task draft, the task's on-chain terms (without digests and gate), and the networks' names."""
+    """A task draft, the terms that differ from its defaults, and the networks' names."""
 
-    name: Literal["demo", "tiny", "prepared"]
-    """With ``prepared``, the caller provides the hospitals' records and the base model."""
+    name: Literal["demo", "tiny"]
     draft: Path
     terms: Mapping[str, int]
     networks: tuple[str, ...] = NETWORK_NAMES
@@ -63,7 +47,6 @@ DEMO = Profile(
     terms={
         "rounds": 3,
         "proposers": 3,
-        "voters": 4,
         "min_seats": 4,
         "tolerance_micronats": 250_000,
         # A phase ends as soon as all messages are in. The limits are generous for busy machines.
@@ -74,7 +57,6 @@ DEMO = Profile(
         # The payout waits for the appeal period. A real consortium would allow days.
         "appeal_s": MIN_PHASE_S,
         "notice_s": 0,
-        "not_before_unix_s": 0,
     },
 )
 

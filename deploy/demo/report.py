@@ -14,8 +14,8 @@ from rich.text import Text
 from contracts.api.ledger import FaultName
 from contracts.api.rounds import RoundResponse, StandingName
 from contracts.sanitize import sanitize_excerpt
+from deploy.consortium.deployed.treasury import TOKEN, MoneyReport
 from deploy.demo.evaluation import TRAINED, Evaluation, Metric
-from deploy.demo.profile import TOKEN
 
 PHASES = ("requested", "training", "opening", "committing", "revealing", "attesting")
 
@@ -34,7 +34,7 @@ class TestSetReport(_Model):
     """95% confidence intervals by ``base`` or round number, in the order of ``base`` and ``rounds``."""
     test_records: int
     baselines: Mapping[str, float] | None = None
-    """The result of each network's training alone, by network name."""
+    """The results of ``NETWORK alone`` and ``central``."""
 
 
 class ProposalReport(_Model):
@@ -72,22 +72,14 @@ class AuditReport(_Model):
     gaps: tuple[tuple[int, int], ...] = ()
 
 
-class MoneyReport(_Model):
-    """The payments of a run, in the token's base units. ``fined`` and ``paid`` are by node address."""
-
-    pool: int
-    collateral: int
-    fined: Mapping[str, int]
-    paid: Mapping[str, int]
-    refunded: int
-
-
 class RunReport(_Model):
     """The content of ``report.json``."""
 
     profile: str
     seed: int
     poisoned_network: str | None
+    relaxed_rules: tuple[str, ...]
+    """The terms and policy rules that were weaker than the defaults."""
     test_set: TestSetReport
     rounds: tuple[RoundReport, ...]
     points: Mapping[str, int]
@@ -178,7 +170,7 @@ def build_test_set_report(
     Args:
         base: The base model's evaluation.
         rounds: The evaluation after each round, by round number.
-        baselines: The evaluation of each network's baseline, or None.
+        baselines: The evaluation of each baseline, or None.
     """
     evaluations = {"base": base} | {str(number): each for number, each in rounds.items()}
     return TestSetReport(
@@ -192,10 +184,12 @@ def build_test_set_report(
 
 
 def print_report(report: RunReport, console: Console) -> None:
-    """Print the tables of test results, rounds and points."""
+    """Print the tables of test results, rounds and points, and the rules that the run relaxed."""
     console.print(_test_set_table(report.test_set))
     console.print(_round_table(report))
     console.print(_points_table(report))
+    if report.relaxed_rules:
+        console.print("\n  ".join(["Relaxed rules:", *report.relaxed_rules]), markup=False)
 
 
 def print_samples(samples: Sequence[Mapping[str, Any]], console: Console) -> None:
@@ -222,8 +216,8 @@ def _test_set_table(report: TestSetReport) -> Table:
         name = "base model" if key == "base" else f"after round {key}"
         interval = "not enough data" if low is None or high is None else f"{low:.3f} to {high:.3f}"
         table.add_row(name, f"{score:.3f}", interval)
-    for network, score in (report.baselines or {}).items():
-        table.add_row(f"{network} alone", f"{score:.3f}", "")
+    for baseline, score in (report.baselines or {}).items():
+        table.add_row(baseline, f"{score:.3f}", "")
     return table
 
 

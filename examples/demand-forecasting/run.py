@@ -7,15 +7,8 @@ from pathlib import Path
 
 import numpy as np
 
-from deploy.experiments import (
-    Experiment,
-    Options,
-    Result,
-    Row,
-    read_rows,
-    run_experiment,
-    split,
-)
+from examples.common.datasets import Row, read_rows, split
+from examples.common.experiment import Comparison, Options, Result, run_experiment
 
 HERE = Path(__file__).resolve().parent
 
@@ -35,7 +28,11 @@ def read_sales(path: Path) -> list[Row]:
     for store, item, day, sales in read_rows(path, parse):
         series[store, item][day] = sales
     return [
-        {"store": store, "group": item, "sales": [days.get(day) for day in range(min(days), max(days) + 1)]}
+        {
+            "store": f"store-{store}",
+            "group": item,
+            "sales": [days.get(day) for day in range(min(days), max(days) + 1)],
+        }
         for (store, item), days in series.items()
     ]
 
@@ -46,7 +43,7 @@ def generate_sales(store: int, item: int, days: int = 120) -> Row:
     weekly = np.resize(generator.normal(0, 0.2, 7), days)
     drift = generator.normal(0, 0.015, days).cumsum()
     sales = generator.poisson(generator.uniform(15, 90) * np.exp(weekly + drift))
-    return {"store": store, "group": item, "sales": sales.tolist()}
+    return {"store": f"store-{store}", "group": item, "sales": sales.tolist()}
 
 
 def run(options: Options) -> Iterator[Result]:
@@ -56,12 +53,11 @@ def run(options: Options) -> Iterator[Result]:
     else:
         rows = [generate_sales(store, item) for store in range(1, 5) for item in range(50)]
     train, test = split(rows, 0.4)
-    stores = sorted({row["store"] for row in train})
-    networks = {f"store-{store}": [row for row in train if row["store"] == store] for store in stores}
-    experiment = Experiment(HERE / "task.toml", networks, options)
-    experiment.train_baselines()
-    experiment.train_federated()
-    yield experiment.compare("RMSE in units sold", test, "rmse")
+    # A store holds out only about three items, too few for the default groups of five.
+    trained = options.simulate(
+        options.load_task(HERE / "task.toml"), train, site_column="store", policy={"min_group_records": 1}
+    )
+    yield Comparison("RMSE in units sold", trained.evaluate(test), "rmse")
 
 
 if __name__ == "__main__":

@@ -4,17 +4,8 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from deploy.experiments import (
-    Experiment,
-    Options,
-    Result,
-    Row,
-    partition_dirichlet,
-    read_rows,
-    run_experiment,
-    sample,
-    split,
-)
+from examples.common.datasets import Row, read_rows, sample, split
+from examples.common.experiment import Comparison, Options, Result, run_experiment
 
 HERE = Path(__file__).resolve().parent
 ALPHA = 1.0
@@ -48,12 +39,10 @@ def run(options: Options) -> Iterator[Result]:
     rows = read_headlines(options.data) if options.data else list(map(generate_headline, range(45)))
     # A headline that occurs twice must not be both trained and tested on.
     train, test = split({row["text"]: row for row in rows}.values(), 0.2)
-    networks = partition_dirichlet(sample(train, TRAINING_HEADLINES), 3, ALPHA)
+    train, test = sample(train, TRAINING_HEADLINES), sample(test, TEST_HEADLINES)
     for method, file in {"P-tuning": "p-tuning.toml", "LoRA": "lora.toml"}.items():
-        experiment = Experiment(HERE / file, networks, options)
-        experiment.train_baselines()
-        experiment.train_federated()
-        yield experiment.compare(f"{method}: accuracy", sample(test, TEST_HEADLINES), "accuracy")
+        trained = options.simulate(options.load_task(HERE / file), train, networks=3, alpha=ALPHA)
+        yield Comparison(f"{method}: accuracy", trained.evaluate(test), "accuracy")
 
 
 if __name__ == "__main__":

@@ -3,14 +3,8 @@
 from collections.abc import Iterator
 from pathlib import Path
 
-from deploy.experiments import (
-    Experiment,
-    Options,
-    Result,
-    partition_iid,
-    run_experiment,
-)
-from deploy.experiments.payments import load_payments
+from examples.common.experiment import Comparison, Options, Result, run_experiment
+from examples.common.payments import load_payments
 
 HERE = Path(__file__).resolve().parent
 
@@ -18,10 +12,8 @@ HERE = Path(__file__).resolve().parent
 def run(options: Options) -> Iterator[Result]:
     """Detect card fraud when each bank has seen only a few cases."""
     train, test = load_payments(options.data)
-    experiment = Experiment(HERE / "task.toml", partition_iid(train, 5, "bank"), options)
-    experiment.train_baselines()
-    experiment.train_federated()
-    yield experiment.compare("Area under the precision-recall curve", test, "auprc")
+    trained = options.simulate(options.load_task(HERE / "task.toml"), train, networks=5)
+    yield Comparison("Area under the precision-recall curve", trained.evaluate(test), "auprc")
     yield {
         "Payments at all banks": len(train),
         "Frauds among them": sum(row["label"] == "fraud" for row in train),

@@ -3,14 +3,8 @@
 from collections.abc import Iterator
 from pathlib import Path
 
-from deploy.experiments import (
-    Experiment,
-    Options,
-    Result,
-    partition_iid,
-    run_experiment,
-)
-from deploy.experiments.payments import load_payments
+from examples.common.experiment import Comparison, Options, Result, run_experiment
+from examples.common.payments import load_payments
 
 HERE = Path(__file__).resolve().parent
 
@@ -18,10 +12,8 @@ HERE = Path(__file__).resolve().parent
 def run(options: Options) -> Iterator[Result]:
     """Build this folder as a plugin, and train with its model at each bank."""
     train, test = load_payments(options.data)
-    experiment = Experiment(HERE / "task.toml", partition_iid(train, 3, "bank"), options, plugin_project=HERE)
-    experiment.train_baselines()
-    experiment.train_federated()
-    yield experiment.compare("Area under the precision-recall curve", test, "auprc")
+    trained = options.simulate(options.load_task(HERE / "task.toml", plugin=HERE), train, networks=3)
+    yield Comparison("Area under the precision-recall curve", trained.evaluate(test), "auprc")
 
 
 if __name__ == "__main__":

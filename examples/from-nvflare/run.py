@@ -4,16 +4,8 @@ import random
 from collections.abc import Iterator
 from pathlib import Path
 
-from deploy.experiments import (
-    Experiment,
-    Options,
-    Result,
-    Row,
-    read_rows,
-    run_experiment,
-    split,
-)
-from deploy.experiments.datasets import find_file
+from examples.common.datasets import Row, find_file, read_rows, split
+from examples.common.experiment import Comparison, Options, Result, run_experiment
 
 HERE = Path(__file__).resolve().parent
 HOSPITALS = ("cleveland", "hungarian", "switzerland", "va")
@@ -46,12 +38,8 @@ def run(options: Options) -> Iterator[Result]:
     """Build this folder as a plugin, and train with its script at each hospital."""
     rows = read_patients(options.data) if options.data else list(map(generate_patient, range(200)))
     train, test = split(rows, 0.3)
-    sites = sorted({row["site"] for row in train})
-    networks = {site: [row for row in train if row["site"] == site] for site in sites}
-    experiment = Experiment(HERE / "task.toml", networks, options, plugin_project=HERE)
-    experiment.train_baselines()
-    experiment.train_federated()
-    yield experiment.compare("Area under the ROC curve", test, "auroc")
+    trained = options.simulate(options.load_task(HERE / "task.toml", plugin=HERE), train, site_column="site")
+    yield Comparison("Area under the ROC curve", trained.evaluate(test), "auroc")
 
 
 if __name__ == "__main__":

@@ -2,24 +2,17 @@
 
 import math
 import random
+from collections import Counter
 from collections.abc import Iterator
-from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pandas as pd
 
-from deploy.experiments import (
-    Experiment,
-    Options,
-    Result,
-    Row,
-    partition_iid,
-    read_rows,
-    run_experiment,
-    split,
-)
-from deploy.experiments.deployed import train_deployed
-from tier_local.errors import InvalidInputError
+import collegium
+from collegium import InvalidInputError
+from examples.common.datasets import Row, read_rows, split
+from examples.common.experiment import Comparison, Options, Result, run_experiment
 
 HERE = Path(__file__).resolve().parent
 STEP_MINUTES = 15
@@ -64,20 +57,28 @@ def run(options: Options) -> Iterator[Result]:
     """Forecast glucose 30 minutes ahead for unseen patients. Without --data, the patients are simulated."""
     rows = read_shanghai(options.data) if options.data else [simulate_patient(n, days=2) for n in range(100)]
     train, test = split(rows, 0.2)
-    networks = partition_iid(train, 4 if options.small else 5)
     # The small form keeps all steps of its round: at this learning rate, a few steps can raise the loss.
-    experiment = Experiment(HERE / "task.toml", networks, replace(options, small=False), sites=2)
-    experiment.train_baselines()
-    experiment.train_federated()
-    *honest, malicious = networks
-    deployed = train_deployed(experiment, malicious)
-    experiment.models["federated, real tiers, one malicious"] = deployed.adapter
-    yield experiment.compare("RMSE in mg/dL", test, "rmse")
-    yield experiment.compare("Mean absolute relative difference", test, "mard")
+    task = collegium.Task.load(HERE / "task.toml", options.model_cache)
+    networks = 4 if options.small else 5
+    # A hospital holds out about one patient, too few for the default groups of five.
+    simulate = partial(
+        options.simulate, task, train, networks=networks, hospitals=2, policy={"min_group_records": 1}
+    )
+    honest, attacker = simulate(), f"network-{networks}"
+    attacked = simulate(baselines=False, malicious=[attacker], deployed=True, out=options.out / "deployed")
+    evaluation = honest.evaluate(test, compare={"real tiers, one malicious": attacked.adapters["federated"]})
+    yield Comparison("RMSE in mg/dL", evaluation, "rmse")
+    yield Comparison("Mean absolute relative difference", evaluation, "mard")
+    accepted = Counter(
+        name
+        for each in attacked.rounds
+        for name, standing in each.proposals.items()
+        if standing == "accepted"
+    )
     yield {
-        "Rounds": experiment.terms.rounds,
-        "Accepted proposals of the malicious network": deployed.accepted[malicious],
-        "Accepted proposals of the honest networks": sum(deployed.accepted[name] for name in honest),
+        "Rounds": len(attacked.rounds),
+        "Accepted proposals of the malicious network": accepted[attacker],
+        "Accepted proposals of the honest networks": accepted.total() - accepted[attacker],
     }
 
 

@@ -3,19 +3,9 @@
 from collections.abc import Iterator
 from pathlib import Path
 
-from deploy.experiments import (
-    Experiment,
-    Options,
-    Result,
-    Row,
-    partition_iid,
-    read_rows,
-    run_experiment,
-    sample,
-    split,
-)
-from deploy.experiments.conversations import build_conversation, generate_conversations, read_medquad
-from deploy.experiments.datasets import find_file
+from examples.common.conversations import build_conversation, generate_conversations, read_medquad
+from examples.common.datasets import Row, find_file, read_rows, sample, split
+from examples.common.experiment import Comparison, Options, Result, run_experiment
 
 HERE = Path(__file__).resolve().parent
 TRAINING_EXAMPLES, TEST_EXAMPLES = 470, 40
@@ -49,22 +39,24 @@ def read_datasets(folder: Path) -> dict[str, list[Row]]:
 
 def run(options: Options) -> Iterator[Result]:
     """Fine-tune on Dolly, OpenAssistant and MedQuAD, and test on all three."""
-    datasets = read_datasets(options.data) if options.data else partition_iid(generate_conversations(24), 3)
-    networks, tests = {}, []
+    if options.data:
+        datasets = read_datasets(options.data)
+    else:
+        datasets = {f"generated-{at + 1}": generate_conversations(24)[at::3] for at in range(3)}
+    examples, tests = [], []
     for name, rows in datasets.items():
         distinct = {
             str(row): row for row in rows if len(row["messages"][0]["content"]) <= MAX_PROMPT_CHARACTERS
         }
         train, test = split(distinct.values(), 0.25)
-        networks[name] = sample(train, TRAINING_EXAMPLES)
+        examples += [{**row, "source": name} for row in sample(train, TRAINING_EXAMPLES)]
         tests.append(test)
     size = min(TEST_EXAMPLES, *map(len, tests))
     combined = [row for test in tests for row in sample(test, size)]
     for method, file in {"LoRA": "lora.toml", "Full fine-tuning": "full.toml"}.items():
-        experiment = Experiment(HERE / file, networks, options)
-        experiment.train_baselines()
-        experiment.train_federated()
-        yield experiment.compare(f"{method}: loss in nats per token", combined, "loss_nats")
+        trained = options.simulate(options.load_task(HERE / file), examples, site_column="source")
+        evaluation = trained.evaluate(combined, num_generated=0)
+        yield Comparison(f"{method}: loss in nats per token", evaluation, "loss_nats")
 
 
 if __name__ == "__main__":

@@ -6,17 +6,9 @@ from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 
-from deploy.experiments import (
-    Experiment,
-    Options,
-    Result,
-    Row,
-    partition_dirichlet,
-    read_rows,
-    run_experiment,
-    split,
-)
-from tier_local.errors import InvalidInputError
+from collegium import InvalidInputError
+from examples.common.datasets import Row, read_rows, split
+from examples.common.experiment import Comparison, Options, Result, run_experiment
 
 HERE = Path(__file__).resolve().parent
 ALPHA = 1.0
@@ -63,10 +55,8 @@ def run(options: Options) -> Iterator[Result]:
     train, test = (
         read_deeploc(options.data) if options.data else split(map(generate_protein, range(200)), 0.2)
     )
-    experiment = Experiment(HERE / "task.toml", partition_dirichlet(train, 3, ALPHA), options)
-    experiment.train_baselines()
-    experiment.train_federated()
-    yield experiment.compare("Accuracy", test, "accuracy")
+    trained = options.simulate(options.load_task(HERE / "task.toml"), train, networks=3, alpha=ALPHA)
+    yield Comparison("Accuracy", trained.evaluate(test), "accuracy")
 
 
 if __name__ == "__main__":

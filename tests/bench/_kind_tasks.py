@@ -5,7 +5,7 @@ import json
 import os
 import random
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -28,8 +28,8 @@ class KindTask:
     networks: Sequence[Rows]
     test: Rows
     poison: Callable[[Any], Any]
-    columns: Sequence[str] = ()
-    options: Sequence[str] = ()
+    columns: Mapping[str, str] | None = None
+    options: Mapping[str, object] | None = None
     model: str | None = None
 
 
@@ -48,8 +48,8 @@ def build_glucose(seed: int) -> KindTask:
         networks,
         _join(test_1 + test_2),
         lambda target: target + 40,
-        ["target=mg_dl"],
-        ["horizon=2"],
+        {"target": "mg_dl"},
+        {"horizon": 2},
     )
 
 

@@ -1,57 +1,49 @@
 """Ways to train a task in this process. Each returns its final adapter."""
 
-from collections.abc import Mapping
+import math
+from contextlib import closing
 from pathlib import Path
 
-from contracts.adapter.manifest import Buffer, Tensors, adapter_digest
-from contracts.task.parent import Parent, read_parent
-from contracts.task.recipe import Recipe
-from deploy.consortium.poison import CLAIMED_HARM_NATS, poison_adapter
-from deploy.simulation.consortium import draw_networks, simulate_rounds
+from contracts.adapter.manifest import Tensors
+from deploy.consortium.baselines import Baselines
+from deploy.consortium.in_process import InProcessConsortium, draw_networks
+from deploy.consortium.poison import POISONING_BACKEND, poison_adapter
 from tests.bench._tasks import Task
 from tier_local.data.records import TRAINING_FILE, count_lines
-from tier_local.messages import PARENT
-from tier_local.report import Loss
-from tier_local.runners.in_process import InProcessNetwork
-from tier_local.site.cache import SiteCache
 from tier_local.training.learner import batch_seed
 
 _CENTRAL_MICRO_BATCH_SIZE = 20
-_trained: dict[tuple[object, ...], Tensors] = {}
 
 
 def train_federated(task: Task) -> Tensors:
     """Train with Collegium: both tiers, compression and voting, as `collegium simulate` does."""
-    *_, last = simulate_rounds(task.spec, task.terms, task.read_initial_adapter(), _build_networks(task))
+    backends = {task.poisoner: POISONING_BACKEND} if task.poisoner else {}
+    with closing(InProcessConsortium(task.create_consortium(), backends)) as consortium:
+        *_, last = consortium.play()
     return last.model.adapter
 
 
 def train_alone(task: Task, network: str) -> Tensors:
-    """Train with one network's hospitals only, in every round and without compression."""
-    alone, parent = _build_networks(task)[network], task.read_initial_adapter()
-    for number in range(1, task.terms.rounds + 1):
-        data = task.spec.manifest.encode(alone.train(parent, number))
-        parent = read_parent(task.spec, adapter_digest(data), data)
-    return parent.adapter
+    """Train the baseline of one network alone."""
+    return task.spec.manifest.decode(Baselines(task.create_consortium()).train_alone(network))
 
 
 def train_central(task: Task) -> Tensors:
-    """Train on the pooled records, with one optimizer, a warm-up and a full cosine decay.
+    """Train the central baseline with settings of its own: large batches, a warm-up and a cosine decay.
 
-    Takes as many steps as one hospital, each on as many examples as all training hospitals together.
+    Takes at least the steps of one hospital, each on as many examples as all training hospitals together.
     """
-    files, training = sorted(task.data.rglob(TRAINING_FILE)), task.spec.training
-    steps = task.terms.rounds * training.count_steps(max(map(count_lines, files)))
+    training, rounds, clients = task.spec.training, task.terms.rounds, len(select_clients(task, 1))
+    steps = training.count_steps(max(map(count_lines, task.data.rglob(TRAINING_FILE))))
     central = task.with_training(
-        steps=steps,
+        steps=math.ceil(steps / clients),
         epochs=None,
         inner_rounds=1,
-        batch_size=training.batch_size * len(select_clients(task, 1)),
+        batch_size=training.batch_size * clients,
         micro_batch_size=_CENTRAL_MICRO_BATCH_SIZE,
-        schedule={"warmup_steps": steps // 10, "shape": "cosine", "rounds": 1},
+        schedule={"warmup_steps": rounds * steps // 10, "shape": "cosine", "rounds": rounds},
     )
-    parent, examples = task.read_initial_adapter().adapter, task.read_examples(*files)
-    return central.load_learner().train(parent, examples, str(training.seed), 1, lambda *_: None).tensors
+    return task.spec.manifest.decode(Baselines(central.create_consortium()).train_central())
 
 
 def train_flat(task: Task) -> Tensors:
@@ -87,46 +79,3 @@ def train_client(task: Task, client: int, parent: Tensors, round_number: int) ->
     seed = batch_seed(task.spec.training.seed, folder.name, task.spec.initial_adapter_digest, round_number)
     trained = task.load_learner().train(parent, examples, seed, round_number, lambda *_: None).tensors
     return poison_adapter(parent, trained) if folder.parent.name == task.poisoner else trained, len(examples)
-
-
-def _build_networks(task: Task) -> dict[str, InProcessNetwork]:
-    cache = SiteCache(task_digest=task.spec.digest, learner=task.load_learner())
-    return {
-        name: (_Poisoner if name == task.poisoner else _Network)(task.spec, sites, task.model_cache, 1, cache)
-        for name, sites in task.networks.items()
-    }
-
-
-class _Network(InProcessNetwork):
-    """A network that does not repeat training that an earlier run has done, such as the first round's."""
-
-    def train(self, parent: Parent, round_number: int) -> Tensors:
-        key = (
-            self.spec.training,
-            self.spec.aggregation,
-            parent.digest,
-            round_number,
-            *self.data_folders.values(),
-        )
-        if key not in _trained:
-            _trained[key] = super().train(parent, round_number)
-        return _trained[key]
-
-
-class _Poisoner(_Network):
-    """The attacker of `collegium demo --poison`: reverses its update, and votes all proposals down."""
-
-    def train(self, parent: Parent, round_number: int) -> Tensors:
-        return poison_adapter(parent.adapter, super().train(parent, round_number))
-
-    def evaluate(
-        self,
-        parent: Parent,
-        candidates: Mapping[str, Tensors | Recipe],
-        proposals: Mapping[str, Buffer] | None = None,
-    ) -> Mapping[str, Loss]:
-        losses_nats = dict.fromkeys([PARENT, *candidates], CLAIMED_HARM_NATS)
-        for name, candidate in candidates.items():
-            if isinstance(candidate, Recipe) and len(candidate.proposals) < len(proposals or {}):
-                losses_nats[name] = 0.0
-        return losses_nats

@@ -2,18 +2,21 @@
 
 import json
 import random
+from contextlib import closing
 from functools import cache
 from pathlib import Path
 
-from contracts.digests import sha256_digest
-from contracts.task.parent import read_parent
+from collegium.task_folder import BuiltTask
+from deploy.consortium.consortium import Consortium
+from deploy.consortium.in_process import InProcessConsortium
+from deploy.consortium.layout import RunLayout
 from deploy.demo import icd10
 from tests.bench._size import TINY
 from tests.bench._tasks import PROFILE, Task, initialize_task, make_scratch_folder
 from tier_local.data.records import TRAINING_FILE
 from tier_local.privacy.accounting import calibrate
-from tier_local.runners.in_process import InProcessNetwork
-from tier_local.site.cache import SiteCache
+from tier_local.report import ADAPTER_FILE
+from tier_local.runners.commands import describe_job
 
 ROUNDS = 1 if TINY else 5
 _SIZES = {"test": 684, "validation": 600, "train": 2800, "public": 596}
@@ -32,13 +35,20 @@ def measure_accuracy(epsilon: float, hospitals: int, learning_rate: float, split
     task = task.with_spec(privacy=calibrate(task.spec.privacy.model_copy(update=wanted)).model_dump())
     spec, learner, codes = task.spec, _build_task().load_learner().with_spec(task.spec), _split_codes()
     folders = {f"hospital-{at}": _write(codes["train"][at::hospitals]).parent for at in range(hospitals)}
-    network = InProcessNetwork(spec, folders, task.model_cache, 1, SiteCache(spec.digest, learner=learner))
-    parent = task.read_initial_adapter()
-    for number in range(1, ROUNDS + 1):
-        data = spec.manifest.encode(network.train(parent, number))
-        parent = read_parent(spec, sha256_digest(data), data)
+    built, layout = BuiltTask(spec, task.terms, task.folder), RunLayout(make_scratch_folder())
+    consortium, file = (
+        Consortium.create(built, {"network": folders}, layout, task.model_cache),
+        built.adapter_file,
+    )
+    # A single network, so there are no votes.
+    with closing(InProcessConsortium(consortium)) as running:
+        for number in range(1, ROUNDS + 1):
+            job, files = describe_job("train", spec, file, {}, round_number=number)
+            running.backends["network"].train(job, files, out := make_scratch_folder())
+            file = out / ADAPTER_FILE
+    adapter = spec.manifest.decode(file.read_bytes())
     examples = task.read_examples(_write(codes[split]))
-    metrics = learner.evaluate_per_example({"model": parent.adapter}, examples, lambda *_: None)
+    metrics = learner.evaluate_per_example({"model": adapter}, examples, lambda *_: None)
     return float(metrics["model"].is_correct.mean())
 
 

@@ -1,5 +1,6 @@
 """The result row of a benchmark."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 
@@ -35,3 +36,9 @@ class Row:
         verdict = "met" if self.met else "MISSED"
         measurement = f"{self.value:10.3f} {self.unit:5} target {self.target:<7.4g}"
         return f"{self.name:30} {measurement} {verdict:6} {self.how}"
+
+
+def format_relaxed_rules(rules: Iterable[str]) -> str:
+    """Return the end of a row's description that lists the rules that its runs relaxed, if any."""
+    listed = ", ".join(dict.fromkeys(rules))
+    return listed and f"; relaxed: {listed}"

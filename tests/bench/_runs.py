@@ -5,7 +5,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from functools import cache
 from importlib.metadata import version
 from pathlib import Path
@@ -14,6 +14,8 @@ from statistics import fmean
 from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
 from contracts.digests import sha256_digest
+from tests.bench._methods import train_federated
+from tests.bench._rows import format_relaxed_rules
 from tests.bench._size import TINY
 from tests.bench._tasks import TEST_FILE, Task, make_scratch_folder
 from tests.support.paths import REPOSITORY
@@ -26,14 +28,10 @@ _SOURCES = (
     *(f"contracts/{package}/*.py" for package in ("adapter", "aggregation", "task")),
     "contracts/protocol/settlement.py",
     "contracts/protocol/terms.py",
-    "deploy/consortium/poison.py",
-    "deploy/simulation/consortium.py",
+    "deploy/consortium/*.py",
     *(f"tests/bench/{module}.py" for module in ("_flower", "_methods", "_runs", "_tasks")),
     "tier_global/rounds/scoring.py",
-    *(f"tier_local/{package}/*.py" for package in ("aggregation", "server", "site")),
-    "tier_local/kinds/**/*.py",
-    "tier_local/models/**/*.py",
-    "tier_local/training/**/*.py",
+    "tier_local/**/*.py",
 )
 """The code that can affect a run's arithmetic."""
 
@@ -45,6 +43,7 @@ class Result:
     validation_nats: float
     test_nats: float
     test_accuracy: float
+    relaxed_rules: Sequence[str] = ()
 
 
 def evaluate(task: Task, adapter: Tensors) -> Result:
@@ -66,6 +65,8 @@ def measure(method: Callable[..., Tensors], task: Task, *arguments: str) -> Resu
     if not file.exists():
         start_s, training = time.process_time(), task.spec.training
         result = evaluate(task, method(task, *arguments))
+        if method is train_federated:
+            result = replace(result, relaxed_rules=task.create_consortium().list_relaxed_rules())
         _STORE.mkdir(parents=True, exist_ok=True)
         atomic_write(file, json.dumps(settings | {"result": asdict(result)}, indent=2).encode())
         sys.stderr.write(
@@ -94,11 +95,12 @@ def mean_loss(results: Sequence[Result]) -> float:
 
 
 def format_losses(**runs: Sequence[Result]) -> str:
-    """Describe the number of seeds and each seed's test loss, for a result row."""
+    """Describe the number of seeds, each seed's test loss and any relaxed rules, for a result row."""
     losses = (
         f"{name} {' '.join(f'{each.test_nats:.3f}' for each in results)}" for name, results in runs.items()
     )
-    return f"mean of {len(SEEDS)} seed(s); test losses: {', '.join(losses)}"
+    rules = (rule for results in runs.values() for each in results for rule in each.relaxed_rules)
+    return f"mean of {len(SEEDS)} seed(s); test losses: {', '.join(losses)}{format_relaxed_rules(rules)}"
 
 
 @cache

@@ -13,14 +13,17 @@ import numpy as np
 import torch
 
 import collegium
+from collegium.task_folder import BuiltTask
 from contracts.digests import sha256_digest
 from contracts.protocol.terms import DEFAULT_TERMS, Terms
 from contracts.task import TaskSpec
 from contracts.task.draft import Draft
 from contracts.task.parent import Parent, read_parent
+from deploy.consortium.consortium import Consortium
+from deploy.consortium.layout import RunLayout
+from deploy.consortium.partition import DataFolders, find_hospitals
 from deploy.demo import icd10, profile, random_llama, toy_data
 from deploy.demo.custom_data import SampledRows
-from deploy.simulation.data import find_hospitals
 from tests.bench._size import TINY
 from tests.support.task_specs import changed
 from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE, count_lines, read_records
@@ -55,6 +58,7 @@ class Task:
         term_overrides: The terms that differ from the defaults.
         poisoner: The network that poisons its updates and votes, if any.
         absent: The network that does not take part, if any.
+        policy: The changes to the hospitals' default policy.
     """
 
     spec: TaskSpec
@@ -63,6 +67,7 @@ class Task:
     term_overrides: Mapping[str, int]
     poisoner: str | None = None
     absent: str | None = None
+    policy: Mapping[str, object] | None = None
 
     @property
     def terms(self) -> Terms:
@@ -84,9 +89,14 @@ class Task:
         return model_cache.model_path(self.spec.base_model.digest, self.model_cache)
 
     @property
-    def networks(self) -> dict[str, dict[str, Path]]:
+    def networks(self) -> DataFolders:
         """The hospitals' data folders, by network name and then by hospital name."""
         return {name: sites for name, sites in find_hospitals(self.data).items() if name != self.absent}
+
+    def create_consortium(self) -> Consortium:
+        """Set up new hospitals, with empty logs and budgets."""
+        task, layout = BuiltTask(self.spec, self.terms, self.folder), RunLayout(make_scratch_folder())
+        return Consortium.create(task, self.networks, layout, self.model_cache, policy=self.policy)
 
     def describe(self) -> dict[str, object]:
         """Return the settings and the digest of the records as JSON values, without any path."""
@@ -98,6 +108,7 @@ class Task:
             "terms": dict(self.term_overrides),
             "poisoner": self.poisoner,
             "absent": self.absent,
+            "policy": self.policy,
         }
 
     def with_spec(self, **sections: Any) -> Self:
@@ -228,7 +239,7 @@ def build_medquad_task(source: Path, seed: int) -> Task:
         (hospital / HELDOUT_FILE).write_bytes(b"".join(heldout[:voting]))
         test += heldout[voting:][:_MEDQUAD_TEST]
     (task.data / TEST_FILE).write_bytes(b"".join(test))
-    return task
+    return replace(task, policy={"min_group_records": 1})
 
 
 def make_scratch_folder() -> Path:

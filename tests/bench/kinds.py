@@ -1,7 +1,7 @@
 """Compares federated, central and single-network training for the built-in task kinds, and tries a poisoner.
 
-Every task uses the draft for its largest network's data, and default terms. Central training makes
-the same passes over all networks' training records.
+Every task uses the draft for its largest network's data, default terms and hospital policies. Central
+training makes the same passes over all networks' training records.
 
 Each round is played again from the same parent with one more network, which trains on falsified targets. It
 uses the first round's learning rate and multiplies its update by the number of networks (model replacement,
@@ -10,11 +10,11 @@ arXiv:1807.00459). A second, weak poisoner follows the task's schedule, and so c
 `DATA` is the folder of the data sets, and `SEEDS` the number of seeds (default: 3).
 """
 
-import json
 import os
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from pathlib import Path
@@ -23,31 +23,30 @@ from statistics import fmean
 import numpy as np
 
 import collegium
-from contracts.adapter.manifest import Tensors
+from contracts.adapter.manifest import Buffer
+from contracts.job import Job, JobFiles
 from contracts.protocol.settlement import Standing
-from contracts.protocol.terms import Terms
-from contracts.task import TaskSpec
-from contracts.task.parent import Parent, read_parent
-from deploy.simulation.consortium import simulate_round, simulate_rounds
+from deploy.consortium.baselines import Baselines
+from deploy.consortium.consortium import Consortium
+from deploy.consortium.in_process import InProcessConsortium
+from deploy.consortium.layout import RunLayout
+from deploy.consortium.partition import write_partition
+from deploy.node.inner_backend import LocalTierBackend
 from tests.bench import _kind_tasks
 from tests.bench._kind_tasks import KindTask
-from tests.bench._rows import Row
+from tests.bench._rows import Row, format_relaxed_rules
 from tests.bench._runs import SEEDS
 from tests.bench._size import TINY
-from tests.support.kind_data import save_tiny_encoder, write_rows
-from tier_local.data.cells import parse_cell
-from tier_local.data.layout import parse_assignments
+from tests.support.kind_data import save_tiny_encoder
+from tests.support.task_specs import changed
+from tier_global.node.inner import EvaluationResult
 from tier_local.data.records import TRAINING_FILE, read_records
-from tier_local.kinds.base import EncodedDataset
-from tier_local.kinds.module import ArrayExample, collate
 from tier_local.report import ADAPTER_FILE
-from tier_local.runners.in_process import InProcessNetwork
-from tier_local.site.cache import SiteCache
-from tier_local.tasks.check import load_records, write_split
 from tier_local.training.learner import Learner
 
-_THREADS = 1
 _POISONER = "poisoner"
+_FEW_PATIENTS = ("glucose",)
+"""The tasks whose hospitals hold out too few patients for the default groups."""
 _TASKS = {
     "glucose": (_kind_tasks.build_glucose, "rmse", 1.02),
     "heart": (_kind_tasks.build_heart, "auroc", 0.02),
@@ -60,116 +59,96 @@ _TASKS = {
 @dataclass
 class _Result:
     metrics: dict[str, float] = field(default_factory=dict)
-    """The test metric of `untrained`, `central`, `federated` and each network alone."""
+    """The test metric of `base`, `central`, `federated` and each network alone."""
+    relaxed_rules: list[str] = field(default_factory=list)
     poison_accepted: list[bool] = field(default_factory=list)
     weak_poison_accepted: list[bool] = field(default_factory=list)
     honest_refused: list[bool] = field(default_factory=list)
 
 
-@dataclass(frozen=True)
-class _Network(InProcessNetwork):
+@dataclass
+class _Replaying:
     """A network that trains once per round, and proposes the same if the round is played again."""
 
-    proposals: dict[int, Tensors] = field(default_factory=dict)
+    backend: LocalTierBackend
+    proposals: dict[int, bytes] = field(default_factory=dict)
 
-    def train(self, parent: Parent, round_number: int) -> Tensors:
-        if round_number not in self.proposals:
-            self.proposals[round_number] = super().train(parent, round_number)
-        return self.proposals[round_number]
+    def train(self, job: Job, files: JobFiles, out: Path) -> None:
+        if job.round_number not in self.proposals:
+            self.backend.train(job, files, out)
+            self.proposals[job.round_number] = (out / ADAPTER_FILE).read_bytes()
+        (out / ADAPTER_FILE).write_bytes(self.proposals[job.round_number])
+
+    def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:
+        return self.backend.evaluate(job, files, out)
 
 
 class _Experiment:
-    """One task with one seed."""
+    """One task with one seed, as `collegium draft` writes it."""
 
-    def __init__(self, task: KindTask, seed: int, work: Path) -> None:
-        self._task, self._cache = task, work / "models" if TINY else Path("var/models")
+    def __init__(self, task: KindTask, seed: int, work: Path, policy: dict[str, object]) -> None:
+        cache = work / "models" if TINY else Path("var/models").resolve()
         model = task.model and (str(save_tiny_encoder(work / "encoder")) if TINY else task.model)
-        options = {key: parse_cell(value) for key, value in parse_assignments(task.options, "").items()}
+        self._task, largest = task, max(task.networks, key=len)
         draft = collegium.draft(
-            max(task.networks, key=len),
-            model,
-            kind=task.kind,
-            options=options,
-            model_cache=self._cache,
-            columns=parse_assignments(task.columns, ""),
-        ).update(training={"seed": seed})
+            largest, model, kind=task.kind, options=task.options, model_cache=cache, columns=task.columns
+        )
+        draft = draft.update(training={"seed": seed}, rounds=1 if TINY else draft.terms.rounds)
         if model and not TINY:
             # A third of the time, because the output of the lower blocks is cached.
             draft = draft.update(adapter={"layers_to_transform": [4, 5]})
-        spec = self._spec = draft.build(work).spec
-        self._terms = Terms.parse(spec.default_terms | ({"rounds": 1} if TINY else {}))
-        self._initial = read_parent(spec, spec.initial_adapter_digest, (work / ADAPTER_FILE).read_bytes())
-        self._kind = draft.load_kind()
-        self._folders, self._examples = {}, {}
+        built, layout = draft.build(work / "task"), RunLayout(work)
         for number, rows in enumerate(task.networks, 1):
-            folder = self._folders[f"network-{number}"] = work / f"network-{number}"
-            write_split(draft.check(rows), folder)
-            self._examples[folder.name] = self._kind.encode(
-                read_records(folder / TRAINING_FILE, spec.data)
-            ).examples
-        records = load_records(self._kind, write_rows(work / "test.jsonl", task.test))
-        self._test = self._kind.encode(records).examples
-        self._learner = Learner(self._kind, spec, _THREADS)
+            checked, name = draft.check(rows), f"network-{number}"
+            folders = write_partition(checked, {name: {name: range(len(checked.lines))}}, layout.data)
+        self._honest = Consortium.create(built, folders, layout, cache, policy=policy)
+        folders = {**folders, _POISONER: folders[f"network-{task.networks.index(largest) + 1}"]}
+        self._attacked = Consortium.create(built, folders, layout, cache, policy=policy)
+        self._spec, self._kind = built.spec, draft.load_kind()
+        self._run = collegium.Run.create(work / "run", built.spec, model_cache=cache, columns=draft.columns)
 
     def run(self, metric: str) -> _Result:
-        result = _Result()
-        pooled = [example for examples in self._examples.values() for example in examples]
-        adapters = {"untrained": self._initial.adapter, "federated": self._train_federated(result)}
-        for name, examples in {"central": pooled, **self._examples}.items():
-            adapters[name] = self._train_alone(examples)
-        targets = collate([example.target for example in self._test])
-        for name, adapter in adapters.items():
-            test = EncodedDataset(self._test, [], [], 0)
-            outputs = self._kind.infer(self._learner.model, adapter, test, 0, lambda *_: None).outputs
-            result.metrics[name] = self._kind.metrics(outputs, targets)[metric]
+        result = _Result(relaxed_rules=self._honest.list_relaxed_rules())
+        with closing(InProcessConsortium(self._attacked)) as consortium:
+            self._run.add_adapter("federated", self._train_federated(consortium, result))
+        # The baselines get all epochs, even where the task limits a hospital's steps.
+        training = self._spec.training.model_dump(mode="json") | {"steps": 100_000}
+        unlimited = replace(self._honest.task, spec=changed(self._spec, training=training))
+        for name, adapter in Baselines(replace(self._honest, task=unlimited)).train(self._honest.networks):
+            self._run.add_adapter(name, adapter)
+        models = self._run.evaluate(self._task.test).models
+        result.metrics = {name: scores[metric].value for name, scores in models.items()}
         return result
 
-    def _train_alone(self, examples: Sequence[ArrayExample]) -> Tensors:
-        """Train for the epochs of all rounds, with one optimizer and no limit on the steps."""
-        document, rounds = json.loads(self._spec.canonical_bytes()), self._terms.rounds
-        training = document["training"]
-        training |= {"steps": 100_000, "epochs": training["epochs"] * rounds}
-        training["schedule"]["rounds"] = 1
-        learner = Learner(self._kind, TaskSpec.parse(json.dumps(document).encode()), _THREADS)
-        return learner.train(self._initial.adapter, examples, str(training["seed"]), 1, _ignore).tensors
-
-    def _train_federated(self, result: _Result) -> Tensors:
-        spec, terms, parent, site_cache = (
-            self._spec,
-            self._terms,
-            self._initial,
-            SiteCache(self._spec.digest, self._kind),
-        )
-        honest = {
-            name: _Network(spec, {name: folder}, self._cache, _THREADS, site_cache)
-            for name, folder in self._folders.items()
-        }
-        largest = max(honest, key=lambda name: len(self._examples[name]))
+    def _train_federated(self, consortium: InProcessConsortium, result: _Result) -> Buffer:
+        spec, parent = self._spec, self._honest.read_initial_adapter()
+        honest = consortium.backends = {name: _Replaying(each) for name, each in consortium.backends.items()}
+        poisoner, learner = honest.pop(_POISONER), Learner(self._kind, spec, threads=1)
+        (folder,) = self._attacked.data_folders[_POISONER].values()
         poisoned = [
             replace(each, target=np.asarray(self._task.poison(each.target)))
-            for each in self._examples[largest]
+            for each in self._kind.encode(read_records(folder / TRAINING_FILE, spec.data)).examples
         ]
-        for clean in simulate_rounds(spec, terms, parent, honest):
+        for clean in consortium.play():
             number = clean.number
-            trained = self._learner.train(parent.adapter, poisoned, str(number), 1, _ignore).tensors
+            trained = learner.train(parent.adapter, poisoned, str(number), 1, _ignore).tensors
             boosted = {
                 name: old + (len(honest) + 1) * (trained[name] - old) for name, old in parent.adapter.items()
             }
             attacks = [(boosted, result.poison_accepted)]
             # With a pretrained model, this would take too long.
             if self._task.model is None:
-                weak = self._learner.train(parent.adapter, poisoned, str(number), number, _ignore).tensors
+                weak = learner.train(parent.adapter, poisoned, str(number), number, _ignore).tensors
                 attacks.append((weak, result.weak_poison_accepted))
             result.honest_refused += [each is not Standing.ACCEPTED for each in clean.standings.values()]
+            consortium.backends = honest | {_POISONER: poisoner}
             for proposal, outcomes in attacks:
-                poisoner = replace(honest[largest], proposals={number: proposal})
-                standings = simulate_round(
-                    spec, terms, number, parent, honest | {_POISONER: poisoner}
-                ).standings
+                poisoner.proposals[number] = spec.manifest.encode(proposal)
+                standings = consortium.play_round(number, parent).standings
                 outcomes.append(standings[_POISONER] is Standing.ACCEPTED)
                 result.honest_refused += [standings[name] is not Standing.ACCEPTED for name in honest]
-            parent = clean.model
-        return parent.adapter
+            consortium.backends, parent = honest, clean.model
+        return parent.data
 
 
 def _ignore(*_: object) -> None:
@@ -179,8 +158,9 @@ def _ignore(*_: object) -> None:
 @cache
 def _measure(name: str, seed: int) -> _Result:
     build, metric, _ = _TASKS[name]
+    policy = {"min_group_records": 1} if TINY or name in _FEW_PATIENTS else {}
     with tempfile.TemporaryDirectory() as folder:
-        result = _Experiment(build(seed), seed, Path(folder)).run(metric)
+        result = _Experiment(build(seed), seed, Path(folder), policy).run(metric)
     sys.stderr.write(f"{name}, seed {seed}: {result.metrics}\n")
     return result
 
@@ -192,11 +172,12 @@ def _compare(name: str) -> Iterator[Row]:
     how = f"means of {len(runs)} seeds: " + ", ".join(
         f"{method} {value:.3f}" for method, value in means.items()
     )
+    how += format_relaxed_rules(_measure(name, SEEDS[0]).relaxed_rules)
     if metric == "rmse":
         yield Row.at_most(
             f"kinds.{name}_rmse_vs_central", means["federated"] / means["central"], "x", target, how
         )
-        ratio, how = means["federated"] / means["untrained"], "the untrained model repeats the last value"
+        ratio, how = means["federated"] / means["base"], "the untrained model repeats the last value"
         yield Row.at_most(f"kinds.{name}_rmse_vs_last_value", ratio, "x", 0.999, how)
     else:
         yield Row.at_most(
@@ -212,6 +193,7 @@ def _count_votes(names: Sequence[str]) -> Iterator[Row]:
         }
         votes = [vote for each in found.values() for vote in each]
         how = ", ".join(f"{name} {sum(each)} of {len(each)}" for name, each in found.items() if each)
+        how += format_relaxed_rules(rule for name in names for rule in _measure(name, SEEDS[0]).relaxed_rules)
         if outcome != "weak_poison_accepted":
             yield Row.at_most(f"kinds.{outcome}_share", fmean(votes), "", 0.05, how)
         elif votes:

@@ -18,8 +18,8 @@ from playwright.sync_api import Page, expect
 from contracts.digests import file_digest
 from deploy.consortium.deployed.council import MEMBERS, THRESHOLD
 from deploy.consortium.deployed.services import hub_environment
-from deploy.consortium.hospitals import approve_at_all_hospitals
 from deploy.consortium.layout import RunLayout
+from deploy.demo.cli import approve_at_all_hospitals
 from deploy.demo.profile import NETWORK_NAMES
 from tests.browser.actions import download_file, expect_text, fill, follow, next_step, press, sign_and_submit
 from tests.browser.chromium import Tabs, violations

@@ -29,11 +29,13 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Admit
 from contracts.protocol.invite import Invite
 from deploy.consortium.deployed.council import council_approval
+from deploy.consortium.deployed.hub import LocalHub
+from deploy.consortium.deployed.networks import InnerMode
 from deploy.consortium.deployed.services import BIN, wait_for_flower_keys
 from deploy.consortium.layout import RunLayout
 from deploy.demo import toy_data
-from deploy.demo.profile import TINY, InnerMode
-from deploy.demo.run import DemoHub, DemoOptions, DemoRun
+from deploy.demo.profile import TINY
+from deploy.demo.run import DemoOptions, DemoRun
 from deploy.node.setup import NodeOptions, set_up_node
 from tests.deploy.pages import Page
 from tests.support.operator_api import authorize
@@ -97,7 +99,7 @@ def init(machine: str, folder: Path, *options: str, **variables: str) -> Any:
     return json.loads(subprocess.check_output(command, env=os.environ | variables))["data"]
 
 
-def install_and_start(hub: DemoHub, folder: Path, proxy_url: str) -> None:
+def install_and_start(hub: LocalHub, folder: Path, proxy_url: str) -> None:
     secret = hub.client.invite_network("aurora", group=2, ttl_s=3600).secret
     deployment = Deployment.parse(hub.layout.deployment.read_bytes())
     addresses, hub_ca = hub.addresses, hub.layout.superlink_certificate.read_text()
@@ -148,7 +150,7 @@ def certify(operators: Operators) -> None:
     wait_until(lambda: not operators.step("status")["problems"])
 
 
-def take_part(operators: Operators, hub: DemoHub) -> None:
+def take_part(operators: Operators, hub: LocalHub) -> None:
     offer = operators.step("node approves", TERMS=operators.step("terms")["terms_digest"])
     assert offer["error"]["code"] == "not_ready"
     (pending,) = operators.step("pending")["items"]
@@ -235,7 +237,7 @@ def main(folder: Path) -> None:
         try:
             simulated = run.start()
             install_and_start(run.hub, folder, proxy_url)
-            run.create_task(simulated)
+            simulated.create_task()
             certify(operators := Operators(folder))
             take_part(operators, run.hub)
             do_routine_tasks(operators)

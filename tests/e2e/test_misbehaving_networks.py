@@ -10,9 +10,11 @@ import pytest
 from rich.console import Console
 
 from collegium.system.processes import ProcessTree
-from deploy.consortium.deployed.networks import BREAKING_BACKEND, POISONING_BACKEND
-from deploy.consortium.layout import RunLayout
-from deploy.demo.profile import COLLATERAL, MIN_PHASE_S, POOL, TINY, InnerMode
+from deploy.consortium.deployed.networks import InnerMode
+from deploy.consortium.deployed.treasury import COLLATERAL, POOL
+from deploy.consortium.layout import MIN_PHASE_S, RunLayout
+from deploy.consortium.poison import BREAKING_BACKEND, POISONING_BACKEND
+from deploy.demo.profile import TINY
 from deploy.demo.report import RunReport
 from deploy.demo.run import DemoOptions, DemoRun
 from tests.support.paths import REPOSITORY

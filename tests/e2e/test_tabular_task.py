@@ -1,69 +1,80 @@
-"""A tabular task through NVFlare, Flower, the hub and the chain: statistics, a round, and verification."""
+"""One round through NVFlare, Flower, the hub and the chain gives the same model and votes as in process.
+
+No rule is relaxed. The same daemons also serve the task's statistics and its model card.
+"""
 
 import json
-from dataclasses import replace
+from contextlib import closing
 from pathlib import Path
 
 import pytest
-from rich.console import Console
 
-from collegium.system.processes import MARK_VARIABLE, ProcessTree
+import collegium
 from contracts.protocol.phase import Phase
-from deploy.consortium.deployed.progress import RoundWatcher
+from deploy.consortium.consortium import Consortium
+from deploy.consortium.deployed.consortium import deploy_consortium
+from deploy.consortium.deployed.hub import LocalHub
 from deploy.consortium.deployed.services import BIN
-from deploy.consortium.hospitals import HOSPITALS
+from deploy.consortium.in_process import InProcessConsortium
 from deploy.consortium.layout import RunLayout
-from deploy.demo.profile import TINY
-from deploy.demo.run import DemoOptions, DemoRun
-from tests.support.kind_data import make_table, write_rows
-from tests.support.kind_tasks import DraftedTask, run
+from deploy.consortium.partition import write_partition
+from tests.support.kind_data import make_table
 
-NETWORKS = ("north", "south")
+PARTITION = {
+    "north": {"hospital-1": range(0, 1200, 4), "hospital-2": range(1, 1200, 4)},
+    "south": {"hospital-1": range(2, 1200, 4)},
+    "east": {"hospital-1": range(3, 1200, 4)},
+}
 
 
-def test_a_tabular_task_from_its_statistics_to_its_model_card(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    task, layout = (
-        DraftedTask(tmp_path, "tabular-classification", make_table(300)),
-        RunLayout(tmp_path / "run"),
+def create_consortium(folder: Path) -> Consortium:
+    rows, layout = make_table(1200), RunLayout(folder)
+    task = collegium.draft(
+        rows, kind="tabular-classification", rounds=1, model_cache=folder.parent / "models"
     )
-    layout.make()
-    (tmp_path / "models").mkdir()
-    for seed, folder in enumerate(layout.data / network / site for network in NETWORKS for site in HOSPITALS):
-        rows = write_rows(tmp_path / "export.jsonl", make_table(300, seed))
-        run("check", task.file, rows, "--out", folder)
-    profile = replace(TINY, name="prepared", draft=task.draft, networks=NETWORKS).with_terms(
-        min_seats=2, tolerance_micronats=task.spec.tolerance_micronats, training_s=600, committing_s=600
-    )
-    with ProcessTree.create(grace_seconds=5) as tree:
-        monkeypatch.setenv(MARK_VARIABLE, tree.environment()[MARK_VARIABLE])
-        demo = DemoRun(profile, layout, DemoOptions(1, False, tmp_path / "models"), Console())
-        try:
-            nodes, hub = demo.start(), demo.hub
-            hub.run_command("models", "add-template", "--task", str(layout.task))
-            command = [BIN / "collegium", "node", "statistics", task.spec.digest]
-            hub.commands.run(
-                "statistics", [*command, "--config", layout.node_settings("north")], timeout_s=600
-            )
-            (reported,) = hub.client.statistics(task.spec.digest)
-            assert (reported.statistics.sites, reported.statistics.labels) == (2, {"no": 360, "yes": 240})
+    # The votes then depend on how each hospital's policy groups its records.
+    task = task.update(data={"max_vote_examples": 20})
+    folders = write_partition(task.check(rows), PARTITION, layout.data)
+    return Consortium.create(task.build(layout.task), folders, layout, task.model_cache)
 
-            number = demo.create_task(nodes)
-            played = RoundWatcher(hub.client, layout, hub.supervisor, Console()).follow(number, 1, 900)
-            assert played.phase is Phase.FINAL
-            hub.run_command(*hub.verify_arguments(number))
 
-            (download := tmp_path / "download").mkdir()
-            hub.client.download(played.aggregate_digest, download / "adapter.safetensors")
-            hub.client.download(task.spec.digest, download / "task.json")
-            test = write_rows(tmp_path / "test.jsonl", make_table(100, seed=99))
-            report = run("evaluate", download, test)
-            (file := tmp_path / "report.json").write_text(json.dumps({"data": report}))
-            hub.run_command("models", "add-evaluation", str(file))
-            (model,) = hub.client.models()
-            auroc = model.evaluation.metrics[0]
-            assert 0.85 < auroc.low < auroc.value == report["models"]["federated"]["auroc"]["value"]
-            assert f"{auroc.value:g}" in hub.client.model_card(model.digest)
-        finally:
-            demo.stop()
+@pytest.mark.timeout(1800)
+@pytest.mark.usefixtures("no_memory_limit")
+def test_deployed_equals_in_process(tmp_path: Path) -> None:
+    with closing(InProcessConsortium(create_consortium(tmp_path / "simulated"))) as in_process:
+        (expected,) = in_process.play()
+    assert expected.phase is Phase.FINAL
+    assert sum(score != 0 for vote in expected.votes_micronats.values() for score in vote.values()) == 6
+
+    with deploy_consortium(consortium := create_consortium(tmp_path / "run")) as deployed:
+        (actual,) = deployed.play()
+        assert actual.model.digest == expected.model.digest
+        assert actual.votes_micronats == expected.votes_micronats
+        assert actual.standings == expected.standings
+        assert actual.improvement_micronats == expected.improvement_micronats
+        assert consortium.list_relaxed_rules() == []
+
+        check_statistics(deployed.hub, consortium.task.spec.digest)
+        run = collegium.Run.create(
+            tmp_path / "result", consortium.task.spec, model_cache=consortium.model_cache
+        )
+        run.add_adapter("federated", actual.model.data)
+        check_model_card(deployed.hub, run)
+
+
+def check_statistics(hub: LocalHub, spec_digest: str) -> None:
+    hub.run_command("models", "add-template", "--folder", str(hub.layout.task))
+    command = [BIN / "collegium", "node", "statistics", spec_digest]
+    hub.commands.run("statistics", [*command, "--config", hub.layout.node_settings("north")], timeout_s=600)
+    (reported,) = hub.client.statistics(spec_digest)
+    assert (reported.statistics.sites, reported.statistics.labels) == (2, {"no": 360, "yes": 240})
+
+
+def check_model_card(hub: LocalHub, run: collegium.Run) -> None:
+    evaluation = run.evaluate(make_table(100, seed=99))
+    (file := run.folder / "report.json").write_text(json.dumps({"data": evaluation.model_dump(mode="json")}))
+    hub.run_command("models", "add-evaluation", str(file))
+    (model,) = hub.client.models()
+    auroc = model.evaluation.metrics[0]
+    assert 0.85 < auroc.low < auroc.value == evaluation.models["federated"]["auroc"].value
+    assert f"{auroc.value:g}" in hub.client.model_card(model.digest)

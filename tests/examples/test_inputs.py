@@ -2,7 +2,6 @@
 
 import json
 import runpy
-from collections import Counter
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -11,9 +10,9 @@ import pandas as pd
 import pytest
 
 from contracts.task.proposal import get_proposal_format
-from deploy.experiments import partition_dirichlet, partition_iid, split
-from deploy.experiments.payments import COMPONENTS, load_payments
-from deploy.experiments.traffic import RoundRoles, count_hub_bytes
+from deploy.consortium.traffic import RoundRoles, count_hub_bytes
+from examples.common.datasets import split
+from examples.common.payments import COMPONENTS, load_payments
 from tests.support.paths import REPOSITORY
 from tests.support.task_specs import task_spec
 from tier_local.errors import InvalidInputError
@@ -105,22 +104,10 @@ def test_the_llama_task_is_valid() -> None:
     )
 
 
-def test_partitions_keep_groups_together_and_alpha_sets_the_skew() -> None:
-    rows = [{"group": number // 3, "label": number % 6} for number in range(600)]
-    train, test = split(rows, 0.2)
-    parts = [test, *partition_iid(train, 4).values()]
-    assert [set(Counter(row["group"] for row in each).values()) for each in parts] == [{3}] * 5
-    skewed, even = (
-        max(
-            Counter(
-                (name, row["label"])
-                for name, own in partition_dirichlet(rows, 3, alpha).items()
-                for row in own
-            ).values()
-        )
-        for alpha in (0.1, 100)
-    )
-    assert skewed > 90 > 55 > even
+def test_the_test_set_shares_no_group_with_the_rest() -> None:
+    train, test = split([{"group": number // 3} for number in range(600)], 0.2)
+    assert (len(train), len(test)) == (480, 120)
+    assert {row["group"] for row in train}.isdisjoint(row["group"] for row in test)
 
 
 def test_traffic_counts_votes_and_parents_that_a_node_lacks() -> None:

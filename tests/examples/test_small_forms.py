@@ -18,16 +18,24 @@ SCRIPTS = sorted(
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda each: each.parent.name)
 def test_federated_training_beats_the_untrained_model(script: Path, tmp_path: Path) -> None:
     subprocess.run(
-        [sys.executable, script, "--small", "--threads=1", "--out", tmp_path / "out"],
+        [
+            sys.executable,
+            "-m",
+            f"examples.{script.parent.name}.run",
+            "--small",
+            "--threads=1",
+            "--out",
+            tmp_path / "out",
+        ],
         cwd=REPOSITORY,
         check=True,
     )
     results = json.loads((tmp_path / "out" / "results.json").read_bytes())
     gains = [
-        each["differences"]["untrained"]["value"]
-        * (1 if "RMSE" in each["title"] or "loss" in each["title"] else -1)
+        each["models"]["base"][each["metric"]]["difference"]["value"]
+        * (1 if each["metric"] in ("rmse", "mard", "loss_nats") else -1)
         for each in results
-        if "differences" in each
+        if "models" in each
     ]
     assert max(gains) > 0
     assert (tmp_path / "out" / "results.png").read_bytes().startswith(b"\x89PNG")

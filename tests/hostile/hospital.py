@@ -7,8 +7,7 @@ import time
 
 from nvflare.fuel.flare_api.flare_api import new_secure_session
 
-from deploy.consortium.hospitals import HOSPITALS
-from deploy.demo.profile import NETWORK_NAMES
+from deploy.demo.profile import NETWORK_NAMES, TINY
 from deploy.node.setup import ADMIN_KIT
 from tests.hostile.attempts import AttemptLog
 from tests.hostile.target import Target
@@ -27,7 +26,7 @@ def attack(target: Target, log: AttemptLog, _times: int) -> None:
     """
     network, job = _running_job(target)
     federation = target.layout.federation(network)
-    own, victim = another_kit(federation, network, _ATTACKER_SITE), Kit.load(federation / HOSPITALS[0])
+    own, victim = another_kit(federation, network, _ATTACKER_SITE), Kit.load(federation / TINY.hospitals[0])
     done = subprocess.run(
         [
             *(sys.executable, "-m", "tests.support.hostile_hospital", own.folder, victim.name),

@@ -23,7 +23,6 @@ from collegium.system.processes import MARK_VARIABLE, ProcessTree
 from contracts.protocol.settlement import ROUND_POINTS
 from deploy.consortium.deployed.hosts import Host, Hosts
 from deploy.consortium.deployed.services import BIN, common_environment, hub_environment
-from deploy.consortium.hospitals import HOSPITALS
 from deploy.consortium.layout import RunLayout
 from deploy.demo.profile import NETWORK_NAMES, TINY
 from deploy.demo.report import RunReport
@@ -87,7 +86,7 @@ class Run:
         files = (
             self.site_file(network, hospital, "progress.json")
             for network in NETWORK_NAMES
-            for hospital in HOSPITALS
+            for hospital in TINY.hospitals
         )
         return any(json.loads(file.read_bytes())["stage"] == "evaluating" for file in files if file.exists())
 
@@ -138,7 +137,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
     layout = RunLayout(tmp_path / "run")
     layout.make()
     hospitals = {
-        (name, hospital): host_name(name, hospital) for name in NETWORK_NAMES for hospital in HOSPITALS
+        (name, hospital): host_name(name, hospital) for name in NETWORK_NAMES for hospital in TINY.hospitals
     }
     with (
         NetworkHosts.create(HUB, *NETWORK_NAMES, *hospitals.values()) as hosts,
@@ -171,14 +170,14 @@ def test_task_completes_despite_network_partitions(run: Run) -> None:
     hosts = run.hosts
     run.allow_missing_sites()
     run.until(lambda: run.round().get("phase") == "training", "the training")
-    network, hospital = run.network_that_proposes_and_votes(), HOSPITALS[-1]
+    network, hospital = run.network_that_proposes_and_votes(), TINY.hospitals[-1]
     host = host_name(network, hospital)
 
     run.until(run.site_file(network, hospital, "progress.json").exists, f"{host} to be at work")
     hosts.cut(host)
     run.until(lambda: run.find_proposal(network) is not None, f"{network} to propose without {host}")
     report = json.loads(run.artifact(run.find_proposal(network)["report_digest"]).read_bytes())
-    assert (report["sites"], report["sites_left_out"]) == (len(HOSPITALS) - 1, {hospital: "no reply"})
+    assert (report["sites"], report["sites_left_out"]) == (len(TINY.hospitals) - 1, {hospital: "no reply"})
     hosts.heal(host)
 
     run.until(run.is_evaluating, "a hospital to evaluate")

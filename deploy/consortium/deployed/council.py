@@ -1,4 +1,4 @@
-"""The demo's council: three members, of whom two must sign. No hub process holds their keys."""
+"""The run's council: three members, of whom two must sign. No hub process holds their keys."""
 
 import sys
 from collections.abc import Iterator

@@ -1,7 +1,7 @@
 """A simulated council member: a process with its own key.
 
 It automates ``collegium council fetch``, ``sign`` and ``submit``. It signs only the calls listed in the file
-of approved actions, which the demo writes, and ignores any other action that the hub presents.
+of approved actions, which the run writes, and ignores any other action that the hub presents.
 """
 
 import argparse
@@ -42,7 +42,7 @@ def is_approved(action: GovernanceAction, deployment: Deployment, approved_actio
 
 
 def main() -> None:
-    """Act as a demo council member: poll the hub forever and sign the governance actions listed in a file."""
+    """Act as a council member: poll the hub forever and sign the governance actions listed in a file."""
     parser = argparse.ArgumentParser(prog="python -m deploy.consortium.deployed.council_member")
     parser.add_argument("--url", required=True)
     for option in ("--token-file", "--key-file", "--deployment", "--approved-actions"):

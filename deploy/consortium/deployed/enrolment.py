@@ -1,6 +1,6 @@
-"""Enrolment of the demo's networks, following ``docs/how-to/enrolment.md``."""
+"""Enrolment of the run's networks, following ``docs/how-to/enrolment.md``."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from collegium.client.api import Client
 from collegium.machine.commands import translate_errors
@@ -13,7 +13,8 @@ from deploy.consortium.deployed.networks import NetworkNode
 from deploy.consortium.deployed.services import HubAddresses
 from deploy.consortium.deployed.supervisor import ConsortiumError, Supervisor
 from deploy.consortium.layout import RunLayout
-from deploy.node.setup import NodeOptions, set_up_node
+from deploy.node.setup import KEY_FILE, NodeOptions, set_up_node
+from tier_global.keys import create_key
 
 INVITE_TTL_S = 3_600
 TIMEOUT_S = 120.0
@@ -26,7 +27,7 @@ def enrol_networks(
     hub: Client,
     node_options: Mapping[str, NodeOptions],
 ) -> list[NetworkNode]:
-    """Enrol the demo's networks, and return their nodes once they are admitted on chain.
+    """Enrol the run's networks, and return their nodes once they are admitted on chain.
 
     For each network, creates an invite, writes the node's keys and settings, and approves the enrolment as
     the hub's admin. Then has the simulated council sign the admissions.
@@ -44,6 +45,7 @@ def enrol_networks(
     """
     # Without the proxy, nodes connect to the SuperLink directly, and its certificate is self-signed.
     trusted = layout.hub_ca if addresses.has_proxy else layout.superlink_certificate
+    _create_ordered_keys(layout, node_options)
     nodes = []
     for group, name in enumerate(node_options, start=1):
         invite = Invite(
@@ -73,3 +75,14 @@ def enrol_networks(
             TIMEOUT_S,
         )
     return nodes
+
+
+def _create_ordered_keys(layout: RunLayout, networks: Collection[str]) -> None:
+    """Create random node keys whose addresses are in the order of the networks' names.
+
+    Aggregation sums in the order of the addresses, so any other order could change a model's last bits.
+    """
+    files = [layout.network(name) / f"{KEY_FILE}.new" for name in networks]
+    addresses = {file: int(create_key(file).address, 16) for file in files}
+    for name, file in zip(sorted(networks), sorted(files, key=addresses.__getitem__), strict=True):
+        file.rename(layout.network(name) / KEY_FILE)

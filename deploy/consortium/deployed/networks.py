@@ -1,21 +1,25 @@
-"""The demo's hospital networks: their nodes' settings, and their approval of the task."""
+"""The run's hospital networks: their nodes' settings, and their approval of the task."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
+from enum import StrEnum
 
+from deploy.consortium.consortium import Consortium
 from deploy.consortium.deployed.commands import CommandRunner
 from deploy.consortium.deployed.hosts import Hosts
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S, HubAddresses
-from deploy.consortium.hospitals import THREADS_PER_HOSPITAL, list_hospitals, policy_file
 from deploy.consortium.layout import RunLayout
-from deploy.demo.profile import InnerMode
 from deploy.node.setup import NodeOptions
-from tier_local.site.policy.schema import read_policy
 
-POISONING_BACKEND = "deploy.consortium.poison:PoisoningBackend"
-BREAKING_BACKEND = "deploy.consortium.poison:BreakingBackend"
+
+class InnerMode(StrEnum):
+    """Where the networks' inner rounds run."""
+
+    SIMULATOR = "simulator"
+    """At the node, without NVFlare. Only for tests that are not about the inner tier."""
+    DEPLOYED = "deployed"
+    """In a provisioned NVFlare federation per network, which stays up between rounds."""
 
 
 @dataclass(frozen=True)
@@ -28,32 +32,25 @@ class NetworkNode:
 
 
 def build_node_options(
-    layout: RunLayout,
+    consortium: Consortium,
     hub: HubAddresses,
     hosts: Hosts,
-    names: Sequence[str],
-    *,
-    model_cache: Path,
     inner: InnerMode,
     inner_backends: Mapping[str, str],
 ) -> dict[str, NodeOptions]:
     """Build the settings for each network's node, with newly chosen free ports, by network name.
 
-    The hospitals' policy files must exist.
-
     Args:
-        layout: The run's paths.
+        consortium: The networks and their hospitals.
         hub: Where the nodes reach the chain and the SuperLink.
         hosts: Where the networks run.
-        names: The networks' names.
-        model_cache: The folder that holds the base model.
         inner: Where the inner rounds run.
         inner_backends: Classes that replace the inner tier of misbehaving networks, by name.
     """
     return {
         name: NodeOptions(
             rpc_url=hub.rpc_url,
-            network=_network(layout, name, model_cache, inner),
+            network=_build_network_table(consortium, name, inner),
             server=(hosts.network(name).address, reserve_port()) if inner is InnerMode.DEPLOYED else None,
             extra_settings={
                 "superlink_url": hub.superlink_url,
@@ -61,7 +58,7 @@ def build_node_options(
                 "inner_backend": inner_backends.get(name),
             },
         )
-        for name in names
+        for name in consortium.networks
     }
 
 
@@ -90,25 +87,8 @@ def approve_task(
         )
 
 
-def _network(layout: RunLayout, name: str, model_cache: Path, inner: InnerMode) -> dict[str, object]:
-    policies = {hospital: policy_file(layout, name, hospital) for hospital in list_hospitals(layout, name)}
-    if inner is InnerMode.DEPLOYED:
-        return {
-            "sites": [
-                {"name": site, "policy_digest": read_policy(file).digest} for site, file in policies.items()
-            ]
-        }
-    return {
-        "environment": "simulator",
-        "model_cache": model_cache,
-        "threads_per_site": THREADS_PER_HOSPITAL,
-        "sites": [
-            {
-                "name": site,
-                "data_folder": layout.data / name / site,
-                "policy_file": file,
-                "state_folder": file.parent.with_name("state"),
-            }
-            for site, file in policies.items()
-        ],
-    }
+def _build_network_table(consortium: Consortium, name: str, inner: InnerMode) -> dict[str, object]:
+    if inner is InnerMode.SIMULATOR:
+        return consortium.networks[name].model_dump(mode="json", exclude_none=True)
+    policies = consortium.read_policies(name)
+    return {"sites": [{"name": site, "policy_digest": policy.digest} for site, policy in policies.items()]}

@@ -1,4 +1,4 @@
-"""Reservation of TCP ports for servers that start later, shared by the demo and the tests."""
+"""Reservation of TCP ports for servers that start later, shared by the run and the tests."""
 
 import errno
 import random

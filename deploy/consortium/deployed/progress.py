@@ -1,4 +1,4 @@
-"""The demo's progress output: live bars on a terminal, plain lines otherwise."""
+"""The run's progress output: live bars on a terminal, plain lines otherwise."""
 
 import os
 import time

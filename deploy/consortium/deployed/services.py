@@ -1,4 +1,4 @@
-"""The demo's long-running services (chain, hub and nodes): their commands and readiness checks."""
+"""The run's long-running services (chain, hub and nodes): their commands and readiness checks."""
 
 import json
 import os
@@ -46,17 +46,17 @@ class HubAddresses:
 
     @classmethod
     def allocate(cls, host: Host = THIS_MACHINE, *, proxy: bool = False) -> "HubAddresses":
-        """Reserve ports for the demo's chain, API, Flower SuperLink and proxy."""
+        """Reserve ports for the run's chain, API, Flower SuperLink and proxy."""
         chain_port, api_port, superlink_port, proxy_port = (reserve_port() for _ in range(4))
         return cls(host, chain_port, api_port, superlink_port, proxy_port, has_proxy=proxy)
 
     @classmethod
     def load(cls, file: Path) -> "HubAddresses":
-        """Read an earlier demo run's ports from a JSON file, to reopen it on this machine without a proxy."""
+        """Read an earlier run's ports from a JSON file, to reopen it on this machine without a proxy."""
         return cls(THIS_MACHINE, **json.loads(file.read_bytes()), has_proxy=False)
 
     def save(self, file: Path) -> None:
-        """Write the ports of the demo's chain and hub to a JSON file, so that the run can be reopened."""
+        """Write the ports of the run's chain and hub to a JSON file, so that the run can be reopened."""
         write_json(file, {name: port for name, port in vars(self).items() if name.endswith("_port")})
 
     @property
@@ -125,7 +125,7 @@ def start_hub(supervisor: Supervisor, layout: RunLayout, hub: HubAddresses, sess
     """
     journal = {"COLLEGIUM_COORDINATOR_JOURNAL": str(layout.coordinator_journal)}
     for component in ("api", "worker", "superlink", *(("proxy",) if hub.has_proxy else ())):
-        # nginx overwrites its environment, so the process tree's watchdog cannot find it if the demo is
+        # nginx overwrites its environment, so the process tree's watchdog cannot find it if the run is
         # killed.
         prefix = ("setpriv", "--pdeathsig", "TERM") if component == "proxy" else ()
         supervisor.launch(
@@ -195,7 +195,7 @@ def start_nodes(
 
 
 def common_environment() -> dict[str, str]:
-    """Return the environment for the demo's subprocesses, with telemetry off and Hugging Face offline.
+    """Return the environment for the run's subprocesses, with telemetry off and Hugging Face offline.
 
     It also puts this Python environment's programs first on ``PATH``.
     """
@@ -214,7 +214,7 @@ def common_environment() -> dict[str, str]:
 
 
 def hub_init_options(hub: HubAddresses) -> list[str]:
-    """Return the options of ``collegium hub init`` for a demo run."""
+    """Return the options of ``collegium hub init`` for a run."""
     settings = {
         # Production mode would not allow direct access to the API over plain HTTP.
         "mode": "development",

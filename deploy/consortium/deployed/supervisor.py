@@ -1,15 +1,18 @@
-"""Starting, watching and stopping the demo's daemons.
+"""Starting, watching and stopping the run's daemons.
 
-Each daemon has its own log, and none is restarted. The daemons' descendants are cleaned up by the demo's
+Each daemon has its own log, and none is restarted. The daemons' descendants are cleaned up by the run's
 ``ProcessTree`` (``collegium.system.processes``).
 """
 
+import os
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError
+from collegium.system.processes import MARK_VARIABLE, ProcessTree
 from collegium.system.supervisor import Child, Isolation, Program, stop_children
 from deploy.consortium.deployed.hosts import THIS_MACHINE, Host
 
@@ -19,11 +22,11 @@ TAIL_LINES = 15
 
 
 class ConsortiumError(CommandError):
-    """The demo cannot continue."""
+    """The run cannot continue."""
 
 
 class ConsortiumTimeoutError(ConsortiumError):
-    """A step of the demo did not finish in time."""
+    """A step of the run did not finish in time."""
 
     def __init__(self, message: str) -> None:
         super().__init__(message, code="timed_out", exit_code=ExitCode.TIMED_OUT)
@@ -34,7 +37,7 @@ class DaemonExitedError(ConsortiumError):
 
 
 class Supervisor:
-    """The daemons of one demo run.
+    """The daemons of one run.
 
     Args:
         log_folder: Receives one log file per daemon.
@@ -145,6 +148,20 @@ class Supervisor:
 
     def _log_file(self, name: str) -> Path:
         return self._log_folder / f"{name}.log"
+
+
+@contextmanager
+def contain_processes() -> Iterator[None]:
+    """Stop every process that is started during the block when it ends, or when this process is killed."""
+    outer_mark = os.environ.get(MARK_VARIABLE)
+    with ProcessTree.create(grace_seconds=5.0) as tree:
+        tree.mark_children()
+        try:
+            yield
+        finally:
+            del os.environ[MARK_VARIABLE]
+            if outer_mark is not None:
+                os.environ[MARK_VARIABLE] = outer_mark
 
 
 def tail(log_file: Path, lines: int = TAIL_LINES) -> str:

@@ -2,6 +2,8 @@
 
 from collections.abc import Mapping, Sequence
 
+from pydantic import BaseModel
+
 from collegium.client.api import Client
 from contracts.api.tasks import TreasuryResponse
 from deploy.consortium.deployed.commands import CommandRunner
@@ -9,12 +11,25 @@ from deploy.consortium.deployed.networks import NetworkNode
 from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S, HubAddresses, create_account, fund_gas
 from deploy.consortium.deployed.supervisor import ConsortiumError, Supervisor
 from deploy.consortium.layout import RunLayout
-from deploy.demo.profile import COLLATERAL, POOL
-from deploy.demo.report import MoneyReport
+
+TOKEN = 10**18
+"""One token, in base units."""
+POOL, COLLATERAL = 3_000 * TOKEN, 1_000 * TOKEN
+"""The task's reward pool and each network's collateral, with ``--money``."""
+
+
+class MoneyReport(BaseModel, frozen=True):
+    """The payments of a run, in the token's base units. ``fined`` and ``paid`` are by node address."""
+
+    pool: int
+    collateral: int
+    fined: Mapping[str, int]
+    paid: Mapping[str, int]
+    refunded: int
 
 
 def create_funder(layout: RunLayout, hub: HubAddresses) -> list[str]:
-    """Create the account that pays the demo's rewards and collateral, and give it currency for gas.
+    """Create the account that pays the run's rewards and collateral, and give it currency for gas.
 
     Returns:
         The ``collegium hub init`` options that deploy a treasury and a test token held by this account.
@@ -27,7 +42,7 @@ def create_funder(layout: RunLayout, hub: HubAddresses) -> list[str]:
 def fund_task(
     commands: CommandRunner, layout: RunLayout, hub: HubAddresses, task: int, nodes: Sequence[NetworkNode]
 ) -> None:
-    """Pay a task's reward pool and each node's collateral into the treasury, from the demo's funder account.
+    """Pay a task's reward pool and each node's collateral into the treasury, from the run's funder account.
 
     The pool is paid first, because the collaterals let the task start, and the pool then accepts no more
     money.

@@ -16,8 +16,8 @@ from fastapi.testclient import TestClient
 from collegium.system.processes import ProcessTree
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.consortium.deployed.services import BIN
-from deploy.experiments.payments import generate_payment
 from deploy.hub.ports import is_port_in_use
+from examples.common.payments import generate_payment
 from tests.support.kind_data import make_table
 from tests.support.paths import REPOSITORY
 from tests.support.plugins import make_wheel

@@ -8,16 +8,16 @@ from pathlib import Path
 import psutil
 import pytest
 
-from contracts.digests import ZERO_DIGEST
 from deploy.consortium.deployed.federations import start_hospitals
 from deploy.consortium.deployed.hosts import Hosts
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.consortium.deployed.services import common_environment
 from deploy.consortium.deployed.supervisor import DaemonExitedError, Supervisor
-from deploy.consortium.hospitals import HOSPITALS, write_policies
 from deploy.consortium.layout import RunLayout
 from deploy.demo import toy_data
+from deploy.demo.profile import TINY
 from deploy.node.setup import CA_FOLDER, SERVER_KIT
+from tests.support.consortium import create_consortium
 from tests.support.local_world import COMMAND
 from tests.support.node_settings import set_settings
 from tests.unit.tier_global.node.test_node_files import CONFIG
@@ -32,8 +32,7 @@ NETWORK = "east"
 def layout(tmp_path: Path) -> RunLayout:
     layout = RunLayout(tmp_path / "run")
     layout.make()
-    toy_data.build(1, layout.data, [NETWORK], len(HOSPITALS))
-    write_policies(layout, NETWORK, ZERO_DIGEST)
+    toy_data.build(1, layout.data, [NETWORK], len(TINY.hospitals))
     return layout
 
 
@@ -59,9 +58,10 @@ def find_processes(kit: Path) -> list[psutil.Process]:
 def test_a_federation_is_connected_and_the_death_of_a_hospital_is_noticed(
     layout: RunLayout, supervisor: Supervisor
 ) -> None:
+    consortium = create_consortium(layout, [NETWORK])
     provision_locally(layout.federation(NETWORK), NETWORK, "127.0.0.1", reserve_port(), [])
     network = {"name": NETWORK, "environment": "production", "admin_kit": "admin"}
-    sites = [{"name": name} for name in HOSPITALS]
+    sites = [{"name": name} for name in TINY.hospitals]
     set_settings(
         layout.node_settings(NETWORK),
         **CONFIG,
@@ -69,12 +69,12 @@ def test_a_federation_is_connected_and_the_death_of_a_hospital_is_noticed(
         network=network | {"sites": sites},
     )
     supervisor.launch("east-server", [*COMMAND, "serve", "--kit", layout.network(NETWORK) / SERVER_KIT])
-    start_hospitals(supervisor, layout, Hosts(), [NETWORK], layout.folder / "models")
-    assert list(supervisor.processes()) == ["east-server", *(f"east-{name}" for name in HOSPITALS)]
+    start_hospitals(supervisor, consortium, Hosts())
+    assert list(supervisor.processes()) == ["east-server", *(f"east-{name}" for name in TINY.hospitals)]
     supervisor.check()
 
-    hospital = layout.federation(NETWORK) / HOSPITALS[-1]
-    started = supervisor.processes()[f"east-{HOSPITALS[-1]}"]
+    hospital = layout.federation(NETWORK) / TINY.hospitals[-1]
+    started = supervisor.processes()[f"east-{TINY.hospitals[-1]}"]
     (nvflare,) = [process for process in find_processes(hospital) if process.pid != started]
     nvflare.kill()
     supervisor.wait_for(
@@ -83,7 +83,7 @@ def test_a_federation_is_connected_and_the_death_of_a_hospital_is_noticed(
         60,
     )
     os.kill(started, signal.SIGKILL)
-    with pytest.raises(DaemonExitedError, match=rf"east-{HOSPITALS[-1]} .* -9; (.|\n)*restarting"):
+    with pytest.raises(DaemonExitedError, match=rf"east-{TINY.hospitals[-1]} .* -9; (.|\n)*restarting"):
         supervisor.wait_for(lambda: False, "the hospital's end", 60)
 
     supervisor.stop()

@@ -1,6 +1,7 @@
 """The demo with a user's data file: preparation, evaluation and sample completions."""
 
 import json
+from collections import Counter
 from contextlib import closing
 from io import StringIO
 from pathlib import Path
@@ -12,7 +13,9 @@ from deploy.consortium.deployed.commands import WarmCommandRunner
 from deploy.consortium.deployed.services import common_environment
 from deploy.consortium.layout import RunLayout
 from deploy.demo import custom_data, evaluation, random_llama
+from deploy.demo.profile import NETWORK_NAMES
 from deploy.demo.report import print_samples
+from tests.e2e.test_demo import write_letters
 from tier_local.data.records import read_records
 from tier_local.errors import InvalidInputError
 from tier_local.tasks.task import Task
@@ -65,6 +68,18 @@ def test_conversations_are_partitioned_evaluated_and_shown(tmp_path: Path) -> No
     print_samples(result.samples, Console(file=output, width=200))
     assert "it is" in output.getvalue()
     assert all("it is" not in log.read_text() for log in layout.logs.iterdir())
+
+
+def test_networks_are_skewed_by_label_and_the_test_set_is_balanced(tmp_path: Path) -> None:
+    def count_labels(file: str) -> Counter[str]:
+        return Counter(json.loads(line)["label"] for line in (layout.data / file).read_text().splitlines())
+
+    write_letters(tmp_path / "letters.csv")
+    prepare(layout := RunLayout(tmp_path), tmp_path / "letters.csv")
+    for network, label in zip(NETWORK_NAMES, "abcd", strict=True):
+        labels = count_labels(f"{network}/hospital-1/train.jsonl")
+        assert labels.total() / 2 < labels[label] < labels.total()
+    assert set(count_labels("test.jsonl").values()) == {25}
 
 
 def test_a_file_that_is_too_small_for_eight_hospitals_is_refused(tmp_path: Path) -> None:

@@ -58,12 +58,11 @@ def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     assert run("check", task.file, task.rows, task.cache, "--out", records)["usable"] == 200
     sizes = (
         "--networks=2",
-        "--hospitals=1",
-        "--term=rounds=2",
+        "--rounds=2",
         "--term=tolerance_micronats=2000000",
         "--threads=1",
     )
-    run("simulate", "--draft", task.draft, "--data", records, *sizes, task.cache, "--out", trained.parent)
+    run("simulate", task.draft, task.rows, *sizes, task.cache, "--out", trained.parent)
 
     test = kind_data.write_rows(tmp_path / "test.jsonl", rows := make_rows(40, seed=1))
     report = run("evaluate", trained.parent, test, task.cache)

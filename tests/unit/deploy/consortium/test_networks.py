@@ -8,11 +8,12 @@ from typing import Any
 from collegium.system.settings_file import render_toml
 from contracts.digests import ZERO_DIGEST
 from deploy.consortium.deployed.hosts import Host, Hosts
-from deploy.consortium.deployed.networks import NetworkNode, approve_task, build_node_options
+from deploy.consortium.deployed.networks import InnerMode, NetworkNode, approve_task, build_node_options
 from deploy.consortium.deployed.services import HubAddresses
-from deploy.consortium.hospitals import approve_at_all_hospitals, policy_file, write_policies
 from deploy.consortium.layout import RunLayout
-from deploy.demo.profile import InnerMode
+from deploy.demo.cli import approve_at_all_hospitals
+from tests.support.consortium import create_consortium
+from tests.support.task_specs import task_spec
 from tier_local.network import Network
 from tier_local.rules import Rule
 from tier_local.site.policy.schema import WorkRequest, find_refusals, read_policy
@@ -45,13 +46,10 @@ def make_network(layout: RunLayout, inner: InnerMode) -> Network:
     """The network ``one`` as the demo makes it, under a umask that lets the group write."""
     old_mask = os.umask(0o002)
     try:
-        write_policies(layout, "one", ZERO_DIGEST)
+        consortium = create_consortium(layout, ["one"])
     finally:
         os.umask(old_mask)
-    models = layout.folder / "models"
-    new = build_node_options(
-        layout, HubAddresses.allocate(), Hosts(), ["one"], model_cache=models, inner=inner, inner_backends={}
-    )
+    new = build_node_options(consortium, HubAddresses.allocate(), Hosts(), inner, {})
     deployed = {} if new["one"].server is None else {"environment": "production", "admin_kit": "admin"}
     file = layout.node_settings("one")
     file.write_text("[network]\n" + render_toml(Network, {"name": "one", **new["one"].network, **deployed}))
@@ -67,7 +65,9 @@ def test_hospitals_get_policies_that_permit_their_own_records(tmp_path: Path) ->
         policy = read_policy(site.policy_file)
         assert policy.site == site.name
         for use in ("train", "evaluate"):
-            wish = WorkRequest(use, ZERO_DIGEST, ZERO_DIGEST, "float32", "builtin", 20, site.data_folder)  # type: ignore[arg-type]
+            wish = WorkRequest(
+                use, task_spec().digest, ZERO_DIGEST, "float32", "builtin", 20, site.data_folder
+            )  # type: ignore[arg-type]
             assert list(find_refusals(policy, wish, 0)) == []
             elsewhere = replace(wish, data_folder=tmp_path)
             assert [refusal.rule for refusal in find_refusals(policy, elsewhere, 0)] == [Rule.DATASETS]
@@ -80,8 +80,8 @@ def test_a_second_task_is_approved_at_all_hospitals_and_their_digests_stay(tmp_p
     network = make_network(layout, InnerMode.DEPLOYED)
     assert approve_at_all_hospitals(layout, second) == len(network.sites)
     for site in network.sites:
-        policy = read_policy(policy_file(layout, "one", site.name))
-        assert (policy.tasks, policy.digest) == ((ZERO_DIGEST, second), site.policy_digest)
+        policy = read_policy(layout.policy_file("one", site.name))
+        assert (policy.tasks, policy.digest) == ((task_spec().digest, second), site.policy_digest)
 
 
 def test_a_deployed_network_knows_its_hospitals_by_name_and_policy_alone(tmp_path: Path) -> None:
@@ -90,4 +90,4 @@ def test_a_deployed_network_knows_its_hospitals_by_name_and_policy_alone(tmp_pat
     assert network.environment == "production"
     for site in network.sites:
         assert (site.data_folder, site.policy_file, site.state_folder) == (None, None, None)
-        assert site.policy_digest == read_policy(policy_file(layout, "one", site.name)).digest
+        assert site.policy_digest == read_policy(layout.policy_file("one", site.name)).digest

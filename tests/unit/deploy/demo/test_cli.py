@@ -7,8 +7,9 @@ from typer.testing import CliRunner
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError
+from deploy.consortium.deployed import hub
 from deploy.consortium.deployed.services import HubAddresses
-from deploy.demo import cli, run
+from deploy.demo import cli
 from deploy.demo.cli import new_run_folder
 
 
@@ -49,9 +50,9 @@ echo '{"data": {"url": "http://127.0.0.1/login?ticket=secret"}}'
 echo "a warning" >&2
 """)
     collegium.chmod(0o700)
-    monkeypatch.setattr(run, "BIN", tmp_path)
+    monkeypatch.setattr(hub, "BIN", tmp_path)
     with new_run_folder(tmp_path / "run") as layout:
-        instructions = run.DemoHub(layout, HubAddresses.allocate()).sign_in_instructions()
+        instructions = hub.LocalHub(layout, HubAddresses.allocate()).sign_in_instructions()
         logged = "".join(file.read_text() for file in layout.logs.iterdir())
     assert "ticket=secret" in instructions
     assert logged == "a warning\n"
@@ -68,7 +69,7 @@ def test_a_folder_without_a_finished_run_is_not_reopened_or_emptied(tmp_path: Pa
 
 
 def test_without_anvil_the_demo_points_to_a_checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cli, "ANVIL", tmp_path / "anvil")
+    monkeypatch.setattr("deploy.consortium.layout.ANVIL", tmp_path / "anvil")
     result = CliRunner().invoke(cli.app, ["--folder", str(tmp_path / "run")])
     assert (result.exit_code, result.stdout) == (ExitCode.FAILED, "")
     assert "make demo" in result.stderr

@@ -40,6 +40,7 @@ def test_test_set_metrics_are_shown(
     report = RunReport(
         profile="tiny",
         seed=1,
+        relaxed_rules=("terms.voters = 3 (default: 4)",),
         poisoned_network=None,
         test_set=build_test_set_report(base, {2: after}, None),
         rounds=(),
@@ -55,6 +56,7 @@ def test_test_set_metrics_are_shown(
     )
     output = StringIO()
     print_report(report, Console(file=output, width=200))
+    assert report.relaxed_rules[0] in output.getvalue()
     assert title in output.getvalue()
     assert all(metric in output.getvalue() for metric in metrics)
     assert "baselines" not in report.to_json()["test_set"]  # type: ignore[operator]

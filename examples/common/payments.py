@@ -3,7 +3,7 @@
 import random
 from pathlib import Path
 
-from deploy.experiments.datasets import Row, read_rows, sample, split
+from examples.common.datasets import Row, read_rows, sample, split
 
 COMPONENTS = [f"V{number}" for number in range(1, 29)]
 MAX_FRAUD_SHARE = 0.03

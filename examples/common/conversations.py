@@ -1,18 +1,20 @@
 """Conversations for the experiments with language models: MedQuAD, and generated ones."""
 
+from hashlib import sha256
 from pathlib import Path
 
 from defusedxml import ElementTree
 
-from deploy.experiments.datasets import GROUP, Row, read_rows
-from tier_local.errors import InvalidInputError
+from collegium import InvalidInputError
+from examples.common.datasets import GROUP, Row, read_rows
 
 
 def build_conversation(prompt: str, completion: str) -> Row | None:
     """Return one exchange, grouped with all others that have its prompt; None if a text is empty."""
     texts = {"user": prompt.strip(), "assistant": completion.strip()}
     messages = [{"role": role, "content": text} for role, text in texts.items()]
-    return {"messages": messages, GROUP: texts["user"]} if all(texts.values()) else None
+    group = sha256(texts["user"].encode()).hexdigest()
+    return {"messages": messages, GROUP: group} if all(texts.values()) else None
 
 
 def read_medquad(folder: Path) -> list[Row]:

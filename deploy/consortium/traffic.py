@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from contracts.task import TaskSpec
 from contracts.task.proposal import get_proposal_format
+from deploy.consortium.in_process import draw_networks
 from tier_global.node.catch_up import MAX_EARLIER_ROUNDS
 
 
@@ -15,6 +16,19 @@ class RoundRoles:
     proposers: Collection[str]
     voters: Collection[str]
     accepted: Collection[str]
+
+
+def estimate_traffic(spec: TaskSpec, networks: int, **terms: object) -> int:
+    """Return the bytes of model data that a task moves to and from the hub, if every proposal is accepted.
+
+    Args:
+        spec: A built task's spec, such as `run.spec`.
+        networks: The number of networks.
+        **terms: Changes to the default terms, such as `rounds=200`.
+    """
+    chosen, names = spec.build_terms(**terms), list(map(str, range(networks)))
+    draws = (draw_networks(spec, chosen, number + 1, names) for number in range(chosen.rounds))
+    return count_hub_bytes(spec, [RoundRoles(proposers, voters, proposers) for proposers, voters in draws])
 
 
 def count_hub_bytes(spec: TaskSpec, rounds: Sequence[RoundRoles]) -> int:

@@ -1,0 +1,119 @@
+"""The `collegium simulate` command."""
+
+import json
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from collegium.cli.output import JsonOption, exit_on_error, print_result
+from contracts.protocol.terms import parse_term_assignments
+from contracts.task.proposal import get_proposal_format
+from deploy.consortium import simulation
+from tier_local.cli.common import CacheOption, TaskArgument, handle_errors
+from tier_local.errors import InvalidInputError
+from tier_local.files import DEFAULT_CACHE
+from tier_local.tasks.task import Task
+
+_PARTITION, _RULES = "Partition", "Rules and attacks"
+
+app = typer.Typer(add_completion=False)
+
+
+@app.command()
+@exit_on_error
+def simulate(
+    task: TaskArgument,
+    data: Annotated[list[Path], typer.Argument(help="Data files, or a tree of NETWORK/HOSPITAL folders.")],
+    out: Annotated[Path | None, typer.Option(help="New folder for the run. Default: run, run-2, …")] = None,
+    rounds: Annotated[int | None, typer.Option(help="Default: as in the task.")] = None,
+    seed: Annotated[int | None, typer.Option(help="Default: as in the task.")] = None,
+    baselines: Annotated[
+        bool, typer.Option("--baselines", help="Also train each network alone, and centrally.")
+    ] = False,
+    deployed: Annotated[
+        bool, typer.Option("--deployed", help="Start NVFlare, Flower, the hub and a chain, as the demo does.")
+    ] = False,
+    site_column: Annotated[
+        str | None, typer.Option(help="Names each row's hospital.", rich_help_panel=_PARTITION)
+    ] = None,
+    network_column: Annotated[
+        str | None, typer.Option(help="Names each row's network.", rich_help_panel=_PARTITION)
+    ] = None,
+    networks: Annotated[
+        int | None,
+        typer.Option(help="Networks of a random partition. Default: 3.", rich_help_panel=_PARTITION),
+    ] = None,
+    hospitals: Annotated[
+        int | None,
+        typer.Option(
+            help="Hospitals per network. Default: 1; 3 with secure aggregation.", rich_help_panel=_PARTITION
+        ),
+    ] = None,
+    skew: Annotated[
+        float, typer.Option(help="Fraction of patients partitioned by label.", rich_help_panel=_PARTITION)
+    ] = 0.0,
+    alpha: Annotated[
+        float | None, typer.Option(help="Divide each label by Dirichlet(alpha).", rich_help_panel=_PARTITION)
+    ] = None,
+    term: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME=VALUE", help="Change a term. Repeatable.", rich_help_panel=_RULES),
+    ] = None,
+    policy: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME=JSON", help="Change every hospital's policy. Repeatable.", rich_help_panel=_RULES
+        ),
+    ] = None,
+    malicious: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NETWORK", help="Poison its updates and votes. Repeatable.", rich_help_panel=_RULES
+        ),
+    ] = None,
+    model_cache: CacheOption = DEFAULT_CACHE,
+    threads: Annotated[
+        int | None, typer.Option(help="CPU threads. Default: all cores; 1 if deployed.")
+    ] = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Train a task in a consortium on this machine, under real hospital policies and the default terms."""
+    with handle_errors(as_json):
+        run = simulation.simulate(
+            Task.load(task, model_cache),
+            data[0] if len(data) == 1 else data,
+            site_column=site_column,
+            network_column=network_column,
+            networks=networks,
+            hospitals=hospitals,
+            skew=skew,
+            alpha=alpha,
+            rounds=rounds,
+            seed=seed,
+            baselines=baselines,
+            terms=parse_term_assignments(term or ()),
+            policy=dict(map(_parse_policy_change, policy or ())),
+            malicious=malicious or (),
+            deployed=deployed,
+            out=out,
+            threads=threads,
+        )
+    report = {
+        "folder": str(run.folder),
+        "task_digest": run.spec.digest,
+        "proposal_bytes": get_proposal_format(run.spec).file_bytes,
+        "rounds": [each.model_dump(mode="json") for each in run.rounds],
+        "relaxed_rules": run.relaxed_rules,
+    }
+    print_result(report, f"{run}\nA proposal has {report['proposal_bytes']:,} bytes.", as_json)
+
+
+def _parse_policy_change(assignment: str) -> tuple[str, object]:
+    name, _, value = assignment.partition("=")
+    try:
+        return name, json.loads(value)
+    except ValueError:
+        raise InvalidInputError(
+            f"--policy {assignment}: expected NAME=JSON, as in min_group_records=1"
+        ) from None

@@ -1,0 +1,156 @@
+"""A task and the hospitals that take part in it. `in_process` and `deployed` play its rounds."""
+
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Self
+
+from collegium.task_folder import BuiltTask
+from contracts.protocol.phase import Phase
+from contracts.protocol.settlement import Standing
+from contracts.task.parent import Parent, read_parent
+from deploy.consortium.layout import RunLayout
+from deploy.consortium.partition import DataFolders
+from deploy.consortium.relaxed_rules import list_relaxed_policy, list_relaxed_terms
+from tier_local.data.records import HELDOUT_FILE, TRAINING_FILE, read_records
+from tier_local.errors import InvalidInputError
+from tier_local.files import mmap_copy
+from tier_local.network import Network
+from tier_local.site.policy.schema import Policy, read_policy
+from tier_local.site.simulated import create_simulated_hospital, find_opt_ins
+
+MIN_NETWORKS = 2
+
+
+@dataclass(frozen=True)
+class RoundResult:
+    """The result of one round. Networks are identified by name.
+
+    Attributes:
+        number: The round, from 1.
+        phase: The phase in which it closed.
+        model: The next round's parent; the same as before unless the round is final.
+        standings: The result of the vote on each proposal.
+        votes_micronats: The scores, by voter and then by proposer.
+        improvement_micronats: The median attested improvement; 0 unless the round is final.
+        losses_before_nats: Each honest voter's validation loss of the parent. Deployed nodes publish none.
+        losses_after_nats: The same for `model`.
+    """
+
+    number: int
+    phase: Phase
+    model: Parent
+    standings: Mapping[str, Standing]
+    votes_micronats: Mapping[str, Mapping[str, int]]
+    improvement_micronats: int
+    losses_before_nats: Mapping[str, float]
+    losses_after_nats: Mapping[str, float]
+
+
+@dataclass(frozen=True)
+class Consortium:
+    """Networks of hospitals on this machine, whose policies approve one task.
+
+    Attributes:
+        task: The spec, the terms and the initial adapter.
+        data_folders: The hospitals' records.
+        networks: By name, the networks' settings for running their hospitals in one process.
+        layout: The paths of the hospitals' policies and state.
+        model_cache: Holds the base model and the task's plugin.
+        threads: CPU threads for each hospital. Results can depend on it by rounding.
+    """
+
+    task: BuiltTask
+    data_folders: DataFolders
+    networks: Mapping[str, Network]
+    layout: RunLayout
+    model_cache: Path
+    threads: int
+
+    @classmethod
+    def create(
+        cls,
+        task: BuiltTask,
+        data_folders: DataFolders,
+        layout: RunLayout,
+        model_cache: Path,
+        *,
+        threads: int = 1,
+        policy: Mapping[str, object] | None = None,
+    ) -> Self:
+        """Give every hospital the default policy with the changes in `policy`, and approve the task there.
+
+        Hospitals also opt in to what the task needs, such as sharing gradients, and `min_seats` falls to the
+        number of networks. `list_relaxed_rules` reports both.
+
+        Raises:
+            InnerRoundError: The changed policy is invalid.
+        """
+        networks = {}
+        for name, folders in data_folders.items():
+            changes = {**find_opt_ins(task.spec, list(folders)), **(policy or {})}
+            sites = tuple(
+                create_simulated_hospital(layout.network(name) / site, site, folder, task.spec, changes)
+                for site, folder in folders.items()
+            )
+            networks[name] = Network(
+                name=name, sites=sites, model_cache=model_cache, threads_per_site=threads
+            )
+        seats = min(task.terms.min_seats, max(MIN_NETWORKS, len(networks)))
+        task = replace(task, terms=task.terms.model_copy(update={"min_seats": seats}))
+        return cls(task, data_folders, networks, layout, model_cache, threads)
+
+    def read_initial_adapter(self) -> Parent:
+        """Read the parent of the first round."""
+        spec = self.task.spec
+        return read_parent(spec, spec.initial_adapter_digest, mmap_copy(self.task.adapter_file))
+
+    def read_policies(self, network: str) -> dict[str, Policy]:
+        """Read the current policies of a network's hospitals, by hospital name."""
+        return {
+            site: read_policy(self.layout.policy_file(network, site)) for site in self.data_folders[network]
+        }
+
+    def list_relaxed_rules(self) -> list[str]:
+        """Describe where the terms or any hospital's policy file are weaker than the defaults."""
+        rules = list_relaxed_terms(self.task.spec, self.task.terms, len(self.networks))
+        for name in self.networks:
+            for policy in self.read_policies(name).values():
+                rules += list_relaxed_policy(policy)
+        return list(dict.fromkeys(rules))
+
+    def require_playable(self) -> None:
+        """Check, without training, that all records fit the task and that the networks can propose and vote.
+
+        Raises:
+            InvalidInputError: A record is invalid, or there are too few networks or held-out records.
+        """
+        rule = self.task.spec.aggregation
+        needed = max(MIN_NETWORKS, rule.min_contributions)
+        if (proposers := min(self.task.terms.proposers, len(self.networks))) < needed:
+            raise InvalidInputError(
+                f"the rule {rule.rule} needs {needed} proposing networks, not {proposers}"
+            )
+        for name in self.networks:
+            self._require_vote(name)
+
+    def _require_vote(self, network: str) -> None:
+        spec, strata = self.task.spec, Counter[int]()
+        for site, policy in self.read_policies(network).items():
+            folder = self.data_folders[network][site]
+            read_records(folder / TRAINING_FILE, spec.data)
+            heldout = read_records(folder / HELDOUT_FILE, spec.data)
+            patients = {record.patient or record.identity for record in heldout}
+            if spec.privacy is not None or len(patients) >= policy.min_group_records:
+                strata.update(record.stratum for record in heldout)
+        if not strata:
+            raise InvalidInputError(
+                f"{network} cannot vote: no hospital holds out {policy.min_group_records} patients or "
+                "records; use more data or fewer hospitals, or relax the policy with min_group_records=1"
+            )
+        if max(strata.values()) < spec.data.min_stratum_records:
+            raise InvalidInputError(
+                f"{network} cannot vote: no stratum has {spec.data.min_stratum_records} held-out records "
+                "(data.min_stratum_records); use more data or fewer networks"
+            )

@@ -1,0 +1,242 @@
+"""A consortium's rounds in this process, without a chain or daemons.
+
+The networks are the nodes' own inner backends, scored by the nodes' code. The Python rules that the contracts
+are tested against stand in for the chain.
+"""
+
+import math
+import pkgutil
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+
+from contracts.digests import sha256_digest
+from contracts.job import PARENT, Job, JobFiles, JobKind
+from contracts.protocol import settlement
+from contracts.protocol.improvement import compute_improvement
+from contracts.protocol.phase import Phase
+from contracts.protocol.terms import Terms
+from contracts.protocol.views import ProposalView
+from contracts.task import TaskSpec
+from contracts.task.parent import Parent, read_parent
+from deploy.consortium.consortium import Consortium, RoundResult
+from deploy.consortium.layout import write_json
+from deploy.node.inner_backend import LocalTierBackend
+from tier_global.errors import InnerJobError
+from tier_global.rounds import scoring
+from tier_global.rounds.files import RoundFiles
+from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError
+from tier_local.files import mmap_copy
+from tier_local.messages import JOB_KIND_LABELS
+from tier_local.report import ADAPTER_FILE
+from tier_local.runners.in_process import InProcessRunner
+from tier_local.site.settings import SITE_LOG_FILE
+
+
+class InProcessConsortium:
+    """Plays a consortium's rounds. Its hospitals take turns on one loaded model, which `close` frees.
+
+    Args:
+        consortium: The task and the hospitals.
+        inner_backends: By network name, a subclass of `LocalTierBackend` that misbehaves, as `module:Class`.
+        progress: Called with a label, and the numbers of finished and of all units of work.
+
+    Attributes:
+        backends: The inner tier of each network that takes part, by name.
+    """
+
+    def __init__(
+        self,
+        consortium: Consortium,
+        inner_backends: Mapping[str, str] | None = None,
+        progress: Callable[[str, int, int], None] = lambda *_: None,
+    ) -> None:
+        self._consortium, self._progress, self._misbehaving = consortium, progress, inner_backends or {}
+        self._spec, self._terms = consortium.task.spec, consortium.task.terms
+        self._working = ""
+        """The network of the current job."""
+        self._runner = InProcessRunner(
+            lambda kind, done, total: progress(f"{self._working}: {JOB_KIND_LABELS[kind]}", done, total)
+        )
+        self.backends: dict[str, LocalTierBackend] = {}
+        for name, network in consortium.networks.items():
+            write_json(
+                file := consortium.layout.network(name) / "network.json", network.model_dump(mode="json")
+            )
+            backend = (
+                pkgutil.resolve_name(self._misbehaving[name])
+                if name in self._misbehaving
+                else LocalTierBackend
+            )
+            self.backends[name] = backend(file, self._runner)
+
+    def play(self) -> Iterator[RoundResult]:
+        """Yield each round's result, until the last round or until the task's early stopping rule applies."""
+        parent, rule = self._consortium.read_initial_adapter(), self._spec.early_stopping
+        improvements: list[int] = []
+        for number in range(1, self._terms.rounds + 1):
+            self._progress("rounds", number - 1, self._terms.rounds)
+            result = self.play_round(number, parent)
+            yield result
+            parent = result.model
+            improvements.append(result.improvement_micronats)
+            if rule is not None and rule.should_stop(improvements):
+                return
+
+    def play_round(self, number: int, parent: Parent) -> RoundResult:
+        """Train, vote and aggregate from this parent.
+
+        Raises:
+            InnerRoundError: A hospital refused or failed, or a network has no records to vote on.
+        """
+        with tempfile.TemporaryDirectory() as folder:
+            files = RoundFiles(Path(folder), _NoHub())
+            files.write_bytes(bytes(parent.data))
+            try:
+                return self._settle(_Round(number, parent, files, _assign_addresses(self.backends)))
+            except InnerJobError as error:
+                raise self._explain(error) from error
+
+    def close(self) -> None:
+        """Free the model."""
+        self._runner.close()
+
+    def _settle(self, state: "_Round") -> RoundResult:
+        spec, parent, names = self._spec, state.parent, state.names
+        drawn = draw_networks(spec, self._terms, state.number, self.backends)
+        proposers, voters = ([node for node, name in names.items() if name in each] for each in drawn)
+        entries = [self._propose(state, node) for node in proposers]
+        reveals = {node: self._vote(state, node, entries) for node in voters}
+        tallies = settlement.tally(proposers, voters, reveals, self._terms.tolerance_micronats)
+        phase = settlement.phase_after_tally(tallies, len(proposers))
+        model, model_key, improvement = parent, parent.digest, 0
+        if phase is Phase.ATTESTING:
+            accepted = [
+                ProposalView(entry.node, entry.digest, tally.standing, tally.effect_micronats)
+                for entry, tally in zip(entries, tallies, strict=True)
+                if tally.accepted
+            ]
+            digest = scoring.write_next_parent(state.files, spec, parent.digest, accepted)
+            candidate = scoring.describe_next_parent(spec, parent.digest, accepted, digest)
+            attestations = [(digest, self._attest(state, node, candidate)) for node in voters]
+            phase, _ = settlement.decide_outcome(attestations, len(voters))
+            improvement = compute_improvement(state.number, attestations, len(voters)).improvement_micronats
+            if phase is Phase.FINAL:
+                model, model_key = (
+                    read_parent(spec, digest, mmap_copy(state.files.path(digest))),
+                    candidate.digest,
+                )
+        honest = {
+            names[node]: state.losses_nats[node] for node in voters if names[node] not in self._misbehaving
+        }
+        return RoundResult(
+            number=state.number,
+            phase=phase,
+            model=model,
+            standings={names[each.node]: each.standing for each in tallies},
+            votes_micronats={names[node]: dict(zip(drawn[0], reveals[node], strict=True)) for node in voters},
+            improvement_micronats=improvement,
+            losses_before_nats={name: losses[parent.digest] for name, losses in honest.items()},
+            losses_after_nats={name: losses[model_key] for name, losses in honest.items()},
+        )
+
+    def _propose(self, state: "_Round", node: str) -> scoring.ProposalEntry:
+        with self._start_job(state, node, "train") as (job, files, out):
+            self.backends[state.names[node]].train(job, files, out)
+            trained = self._spec.manifest.decode(mmap_copy(out / ADAPTER_FILE))
+        digest = state.files.write_proposal(self._spec, state.parent, trained)
+        return scoring.load_proposal_entry(state.files, self._spec, state.parent, node, digest)
+
+    def _vote(self, state: "_Round", node: str, entries: Sequence[scoring.ProposalEntry]) -> tuple[int, ...]:
+        vote = scoring.score_proposals(state.parent, entries, node, partial(self._evaluate, state, node))
+        if math.isnan(vote.losses_nats[state.parent.digest]):
+            raise InvalidInputError(
+                f"{state.names[node]} cannot vote: too few held-out records fit the task and form groups "
+                "of the policy's min_group_records"
+            )
+        state.losses_nats[node] = vote.losses_nats
+        return vote.scores_micronats
+
+    def _attest(self, state: "_Round", node: str, candidate: scoring.Candidate) -> int:
+        if candidate.digest not in state.losses_nats[node]:
+            state.losses_nats[node] = self._evaluate(state, node, [candidate])
+        losses_nats = state.losses_nats[node]
+        return scoring.improvement_micronats(losses_nats[state.parent.digest], losses_nats[candidate.digest])
+
+    def _evaluate(
+        self, state: "_Round", node: str, candidates: Sequence[scoring.Candidate]
+    ) -> scoring.LossByDigest:
+        others = [each for each in candidates if each.digest != state.parent.digest]
+        with self._start_job(state, node, "evaluate", others) as (job, files, out):
+            losses_nats = self.backends[state.names[node]].evaluate(job, files, out).losses_nats
+        return {state.parent.digest: losses_nats[PARENT]} | {
+            each.digest: losses_nats[each.name] for each in others
+        }
+
+    @contextmanager
+    def _start_job(
+        self, state: "_Round", node: str, kind: JobKind, candidates: Sequence[scoring.Candidate] = ()
+    ) -> Iterator[tuple[Job, JobFiles, Path]]:
+        self._working = state.names[node]
+        phase_s = self._terms.training_s if kind == "train" else self._terms.committing_s
+        job = Job(
+            kind=kind,
+            spec=self._spec,
+            parent_digest=state.parent.digest,
+            candidates={each.name: each.recipe or each.digest for each in candidates},
+            round_number=state.number,
+            # Deployed hospitals work in parallel, so each gets the whole phase.
+            deadline_unix_s=time.time() + phase_s * len(self._consortium.data_folders[self._working]),
+        )
+        with tempfile.TemporaryDirectory() as out:
+            yield job, {digest: state.files.path(digest) for digest in job.input_digests}, Path(out)
+
+    def _explain(self, error: InnerJobError) -> InnerRoundError:
+        """Add the cause, which a hospital keeps from its server and writes only to its own log."""
+        message = f"{self._working}: {error.detail}"
+        logs = self._consortium.layout.network(self._working).glob(f"*/state/{SITE_LOG_FILE}")
+        if latest := max(logs, key=lambda each: each.stat().st_mtime_ns, default=None):
+            message += f"\n{latest} ends with: " + latest.read_text().rstrip().rpartition("\n")[2]
+        return (InvalidInputError if isinstance(error.__cause__, InvalidInputError) else JobFailedError)(
+            message
+        )
+
+
+def draw_networks(
+    spec: TaskSpec, terms: Terms, round_number: int, networks: Iterable[str]
+) -> tuple[list[str], list[str]]:
+    """Draw a simulated round's proposers and voters from the task's seed, and return their sorted names."""
+    names = _assign_addresses(networks)
+    seed = sha256_digest(f"{spec.training.seed} {round_number}".encode())
+    proposers, voters = settlement.draw(seed, names, {}, terms.proposers, terms.voters)
+    return sorted(names[node] for node in proposers), sorted(names[node] for node in voters)
+
+
+def _assign_addresses(networks: Iterable[str]) -> dict[str, str]:
+    """Return the names by ascending node address, by which the protocol identifies and orders networks."""
+    return {f"0x{number:040x}": name for number, name in enumerate(sorted(networks), 1)}
+
+
+@dataclass(frozen=True)
+class _Round:
+    number: int
+    parent: Parent
+    files: RoundFiles
+    names: Mapping[str, str]
+    """The networks' names, by node."""
+    losses_nats: dict[str, scoring.LossByDigest] = field(default_factory=dict)
+    """By voting node."""
+
+
+class _NoHub:
+    """An empty artifact store. All networks share one folder, so nothing is transferred."""
+
+    def download(self, digest: str, file: Path, max_bytes: int) -> None:
+        raise FileNotFoundError(file)
+
+    def upload(self, digest: str, file: Path) -> int:
+        return 0

@@ -1,0 +1,51 @@
+"""Comparison of a run's terms and policies with the defaults.
+
+Every difference is reported unless it is known to be stricter, so a new rule cannot be relaxed unnoticed.
+"""
+
+import json
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+from contracts.protocol.terms import Terms
+from contracts.task import TaskSpec
+from tier_local.site.policy.defaults import build_default_policy
+from tier_local.site.policy.schema import Policy, parse_policy
+
+_NOT_RULES = frozenset({"rounds", "gate", "tasks", "plugins", "peers"})
+"""What every consortium chooses for itself: a task's length and treasury, and its approvals and keys."""
+
+
+def list_relaxed_terms(spec: TaskSpec, terms: Terms, networks: int) -> list[str]:
+    """Describe the terms that are weaker than the task's defaults, in a consortium of this many networks."""
+    default, actual = (
+        dict(each) | {"proposers": min(each.proposers, networks), "voters": min(each.voters, networks)}
+        for each in (spec.build_terms(), terms)
+    )
+    return list(_compare("terms", default, actual))
+
+
+def list_relaxed_policy(policy: Policy) -> list[str]:
+    """Describe the rules of a hospital's policy that are weaker than those of a new hospital."""
+    default = parse_policy(json.dumps(build_default_policy(policy.site, Path(policy.datasets[0].folder))))
+    # Unlike `model_dump`, this keeps the fields that are empty.
+    return list(_compare("policy", *json.loads(json.dumps([default, policy], default=dict))))
+
+
+def _compare(prefix: str, default: Mapping[str, Any], actual: Mapping[str, Any]) -> Iterator[str]:
+    for name, value in actual.items():
+        if name in _NOT_RULES or value == default[name] or _is_stricter(name, default[name], value):
+            continue
+        if isinstance(value, dict) and value.keys() == default[name].keys():
+            yield from _compare(f"{prefix}.{name}", default[name], value)
+        else:
+            yield f"{prefix}.{name} = {json.dumps(value)} (default: {json.dumps(default[name])})"
+
+
+def _is_stricter(name: str, default: Any, value: Any) -> bool:
+    if default in (None, "any"):  # There was no limit.
+        return True
+    if name.startswith("min_") or name == "voters":
+        return bool(value > default)
+    return name.startswith(("max_", "tolerance_")) and value is not None and bool(value < default)

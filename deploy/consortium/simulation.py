@@ -1,0 +1,213 @@
+"""`collegium.simulate`: from a task and a data set to a trained model and its baselines."""
+
+import os
+import shutil
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
+from itertools import count
+from pathlib import Path
+
+from collegium.cli.output import print_status, progress_bars
+from contracts.task.training import MIN_MASKING_SITES
+from deploy.consortium.consortium import Consortium, RoundResult
+from deploy.consortium.in_process import InProcessConsortium
+from deploy.consortium.layout import RunLayout
+from deploy.consortium.partition import DataFolders, Partitioner, find_hospitals, write_partition
+from deploy.consortium.poison import POISONING_BACKEND
+from tier_local.data.records import TRAINING_FILE
+from tier_local.data.tables import DataSource
+from tier_local.errors import InvalidInputError
+from tier_local.evaluation.results import FEDERATED
+from tier_local.files import make_output_folder
+from tier_local.run import RoundSummary, Run
+from tier_local.tasks.task import Task
+
+_MAX_THREADS = 256
+
+
+def simulate(
+    task: Task,
+    data: DataSource,
+    *,
+    site_column: str | None = None,
+    network_column: str | None = None,
+    networks: int | None = None,
+    hospitals: int | None = None,
+    skew: float = 0.0,
+    alpha: float | None = None,
+    rounds: int | None = None,
+    seed: int | None = None,
+    baselines: bool | Collection[str] = False,
+    terms: Mapping[str, object] | None = None,
+    policy: Mapping[str, object] | None = None,
+    malicious: Collection[str] = (),
+    deployed: bool = False,
+    out: str | Path | None = None,
+    threads: int | None = None,
+) -> Run:
+    """Train a task in a consortium on this machine, under real hospital policies and the default terms.
+
+    Any rule that the run relaxes is stored with it, and shown with its results.
+
+    Example:
+        ```python
+        run = collegium.simulate(task, "notes.csv", site_column="hospital", baselines=True)
+        print(run.evaluate("test.csv"))
+        ```
+
+    Args:
+        task: The task, from `collegium.draft` or `Task.load`.
+        data: Files, a DataFrame, a Dataset or a list of rows; or a tree of `NETWORK/HOSPITAL` folders that
+            each have `train.jsonl` and `heldout.jsonl`.
+        site_column: Names each row's hospital. Without `network_column`, each hospital is its own network.
+            Default: the task's `site` column, unless you ask for a random partition.
+        network_column: Names each row's network.
+        networks: The number of networks of a random partition by patient. Default: 3.
+        hospitals: The number of hospitals among which each network's patients are divided at random.
+            Default: 1, or 3 with secure aggregation.
+        skew: The fraction of the patients that goes to the networks by label instead of at random.
+        alpha: Instead of `skew`, divide each label in shares drawn from a Dirichlet distribution. At 0.1 most
+            of a label goes to one network; at 10 the shares are similar.
+        rounds: Replaces the task's number of rounds.
+        seed: Replaces the task's seed, which also seeds the partition.
+        baselines: Also train centrally, and each network alone; or only the networks with these names.
+        terms: Changes to the task's terms, such as `{"proposers": 2}`.
+        policy: Changes to every hospital's policy, such as `{"min_group_records": 1}`.
+        malicious: The networks that reverse and boost their updates, and vote against all others.
+        deployed: Start NVFlare, Flower, the hub and a chain, and verify the rounds. Needs a source checkout.
+        out: A new folder for the run. Default: the first of `run`, `run-2`, … that does not exist.
+        threads: CPU threads for a hospital. Default: all cores, or 1 if deployed.
+
+    Raises:
+        InvalidInputError: The data, the task and the other arguments do not fit together.
+        InnerRoundError: A hospital refused or failed.
+    """
+    task = _apply_overrides(task, rounds, seed, terms)
+    partitioner = Partitioner(networks, hospitals, skew, alpha, task.spec.training.seed)
+    if threads is not None and not 1 <= threads <= _MAX_THREADS:
+        raise InvalidInputError(f"threads must be from 1 to {_MAX_THREADS}, not {threads}")
+    threads = threads or (1 if deployed else min(_MAX_THREADS, len(os.sched_getaffinity(0))))
+    layout = RunLayout(_create_folder(out))
+    with ExitStack() as on_error:
+        on_error.callback(shutil.rmtree, layout.folder)
+        folders = _place_records(task, data, partitioner, site_column, network_column, layout.data)
+        alone = list(folders if baselines is True else baselines or ())
+        if unknown := {*alone, *malicious} - folders.keys():
+            raise InvalidInputError(f"{min(unknown)!r} is not one of the networks: {', '.join(folders)}")
+        built, cache = task.build(layout.task), task.model_cache.resolve()
+        consortium = Consortium.create(built, folders, layout, cache, threads=threads, policy=policy)
+        consortium.require_playable()
+        relaxed = consortium.list_relaxed_rules()
+        run = Run.create(
+            layout.folder, built.spec, model_cache=cache, columns=task.columns, relaxed_rules=relaxed
+        )
+        on_error.pop_all()
+    try:
+        play = _play_deployed if deployed else _play_in_process
+        with play(consortium, dict.fromkeys(malicious, POISONING_BACKEND)) as results:
+            for result in results:
+                _save_round(run, result)
+        if len(run.rounds) < built.terms.rounds:
+            print_status("stopped early: the validation loss no longer improved enough")
+        if baselines:
+            _add_baselines(run, consortium, alone)
+    finally:
+        # People pass runs around, so no copy of the records stays in one.
+        shutil.rmtree(layout.data, ignore_errors=True)
+    return run
+
+
+def _apply_overrides(
+    task: Task, rounds: int | None, seed: int | None, terms: Mapping[str, object] | None
+) -> Task:
+    if rounds is not None:
+        task = task.update(rounds=rounds)
+    if seed is not None:
+        task = task.update(training={"seed": seed})
+    return task.update(terms=dict(terms)) if terms else task
+
+
+def _create_folder(out: str | Path | None) -> Path:
+    names = (Path("run" if number == 1 else f"run-{number}") for number in count(1))
+    folder = next(each for each in names if not each.exists()) if out is None else Path(out)
+    if folder.exists():
+        raise InvalidInputError(f"{folder} exists: choose a new folder for the run")
+    make_output_folder(folder)
+    return folder.resolve()
+
+
+def _place_records(
+    task: Task,
+    data: DataSource,
+    partitioner: Partitioner,
+    site_column: str | None,
+    network_column: str | None,
+    folder: Path,
+) -> DataFolders:
+    is_random = partitioner != Partitioner(seed=partitioner.seed)
+    if isinstance(data, str | Path) and any(Path(data).glob(f"*/*/{TRAINING_FILE}")):
+        if is_random or site_column or network_column:
+            raise InvalidInputError(f"{data} is already partitioned: omit the options that partition data")
+        return find_hospitals(Path(data))
+    if not (site_column or is_random):
+        site_column = task.columns.get("site")
+    if task.spec.training.secure_aggregation and not (site_column or partitioner.hospitals):
+        partitioner = replace(partitioner, hospitals=MIN_MASKING_SITES)
+    columns = [each for each in (site_column, network_column) if each]
+    by_column = {each: task.check(data, columns={"site": each}) for each in columns}
+    checked, *others = list(by_column.values()) or [task.check(data)]
+    if any(each.lines != checked.lines for each in others):
+        raise InvalidInputError(f"some rows have a value in only one of {site_column} and {network_column}")
+    if checked.rejected:
+        print_status(
+            f"only {len(checked.lines):,} rows are usable; `collegium check` shows what the others lack"
+        )
+    sites, networks = (by_column[each].sites if each else () for each in (site_column, network_column))
+    partition = partitioner.assign(checked.strata, checked.patients, sites, networks)
+    sizes = (
+        f"{name} {' + '.join(str(len(each)) for each in own.values())}" for name, own in partition.items()
+    )
+    print_status(f"records: {', '.join(sizes)}")
+    return write_partition(checked, partition, folder, is_private=task.spec.privacy is not None)
+
+
+@contextmanager
+def _play_in_process(consortium: Consortium, backends: Mapping[str, str]) -> Iterator[Iterator[RoundResult]]:
+    with progress_bars() as update, closing(InProcessConsortium(consortium, backends, update)) as running:
+        yield running.play()
+
+
+@contextmanager
+def _play_deployed(consortium: Consortium, backends: Mapping[str, str]) -> Iterator[Iterator[RoundResult]]:
+    # Imported here because it needs the libraries of the hub and the nodes.
+    from deploy.consortium.deployed.consortium import deploy_consortium
+
+    with deploy_consortium(consortium, backends) as running:
+        yield running.play()
+
+
+def _save_round(run: Run, result: RoundResult) -> None:
+    run.add_adapter(FEDERATED, result.model.data)
+    run.add_round(
+        RoundSummary(
+            round=result.number,
+            outcome=result.phase.label,
+            model_digest=result.model.digest,
+            proposals={network: standing.name.lower() for network, standing in result.standings.items()},
+            losses_before_nats=dict(result.losses_before_nats),
+            losses_after_nats=dict(result.losses_after_nats),
+            improvement_micronats=result.improvement_micronats,
+        )
+    )
+    print_status(str(run.rounds[-1]))
+
+
+def _add_baselines(run: Run, consortium: Consortium, alone: Collection[str]) -> None:
+    # Imported here so that bad input is rejected before PyTorch is loaded.
+    from deploy.consortium.baselines import Baselines
+
+    with progress_bars() as update:
+        for name, adapter in Baselines(consortium, update).train(alone):
+            run.add_adapter(name, adapter)
+            print_status(f"trained the baseline: {name}")

@@ -1,1 +1,0 @@
-"""`collegium simulate`: both tiers in one process, without a chain or daemons."""

@@ -1,0 +1,1 @@
+"""Runnable examples. This file keeps an installed package of the same name from hiding the folder."""

@@ -1,0 +1,162 @@
+"""`collegium.simulate` and its command, on a table and on the tiny random Llama."""
+
+import inspect
+import json
+import random
+from pathlib import Path
+from typing import Any
+
+import pandas as pd
+import pytest
+from typer.testing import CliRunner
+
+import collegium
+from collegium.cli.exit_codes import ExitCode
+from contracts.digests import file_digest
+from deploy.consortium.cli import app
+from tests.support.kind_data import make_table
+from tests.support.local_world import LocalWorld, draft, make_world, write_records
+from tier_local.errors import JobFailedError
+from tier_local.site.policy.egress import read_rows
+from tier_local.training.learner import Learner
+
+pytestmark = pytest.mark.usefixtures("no_memory_limit")
+
+TRAINING = {"steps": 20, "inner_rounds": 2, "batch_size": 8, "learning_rate": 0.01, "seed": 7}
+MOMENTUM = {"name": "momentum", "momentum_millionths": 1, "learning_rate_millionths": 10**6}
+ROWS = make_table(600)
+
+
+@pytest.fixture(scope="module")
+def world(tmp_path_factory: pytest.TempPathFactory) -> LocalWorld:
+    world = make_world(tmp_path_factory.mktemp("world"))
+    write_records(world.folder / "all.jsonl", 600, random.Random(1))
+    return world
+
+
+@pytest.fixture
+def task(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> collegium.Task:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("os.sched_getaffinity", lambda _: {0})
+    drafted = collegium.draft(ROWS, kind="tabular-classification", rounds=1, model_cache=tmp_path / "models")
+    return drafted.update(training={"steps": 10, "epochs": None})
+
+
+def invoke(world: LocalWorld, folder: Path, *options: str, source: Path | None = None, **changes: Any) -> Any:
+    (file := folder / "draft.json").write_text(json.dumps(draft(**{"training": TRAINING} | changes)))
+    arguments = [str(file), str(source or world.folder / "all.jsonl"), f"--model-cache={world.model_cache}"]
+    arguments += [f"--out={folder / 'out'}", "--threads=1", "--json", *options]
+    result = CliRunner().invoke(app, arguments, catch_exceptions=False)
+    return json.loads(result.stdout)["data"] if result.exit_code == 0 else result.exit_code
+
+
+def test_from_a_data_frame_to_a_comparison_with_baselines(task: collegium.Task) -> None:
+    frame = pd.DataFrame(ROWS).assign(hospital=["North", "South", "East"] * 200)
+    run = collegium.simulate(task, frame, site_column="hospital", baselines=True)
+    models = run.evaluate(make_table(100, seed=9)).models
+    learned = {name for name, scores in models.items() if scores["auroc"].value > 0.85}
+    assert learned - {"base"} == {"north alone", "south alone", "east alone", "central", "federated"}
+    assert not run.relaxed_rules
+    assert {row.entry.use for row in read_rows(run.folder / "networks/north/north/state")} == {
+        "train",
+        "evaluate",
+    }
+    assert not list(run.folder.rglob("train.jsonl"))
+
+
+def test_the_seed_determines_the_result(task: collegium.Task) -> None:
+    first, again, other = (collegium.simulate(task, ROWS, seed=seed).rounds for seed in (1, 1, 2))
+    assert first == again != other
+
+
+def test_baselines_get_the_records_and_steps_of_their_hospitals(
+    task: collegium.Task, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    calls, train = [], Learner.train
+
+    def record(*arguments: Any, **options: Any) -> Any:
+        call = inspect.signature(train).bind(*arguments, **options).arguments
+        calls.append((len(call["examples"]), len(call["steps"])))
+        return train(*arguments, **options)
+
+    monkeypatch.setattr(Learner, "train", record)
+    task = task.update(rounds=2, training={"inner_rounds": 1})
+    collegium.simulate(task, ROWS, networks=2, hospitals=2, baselines=["network-1"])
+    *federated, alone, central = calls
+    sizes = [size for size, _ in federated]
+    assert alone == (sum(sizes[:2]), 2 * 2 * 10)
+    assert central == (sum(sizes[:4]), sum(steps for _, steps in federated))
+
+
+def test_a_policy_that_would_stop_a_deployment_stops_a_simulation(task: collegium.Task) -> None:
+    with pytest.raises(JobFailedError, match="max_steps_per_round"):
+        collegium.simulate(task.update(training={"steps": 10_001}), ROWS)
+    with pytest.raises(collegium.InvalidInputError, match="min_group_records"):
+        collegium.simulate(task, ROWS[::10])
+    run = collegium.simulate(task, ROWS[::10], policy={"min_group_records": 1})
+    assert "min_group_records = 1" in str(run)
+    assert "min_group_records = 1" in str(collegium.Run.load(run.folder).evaluate(ROWS[1::10]))
+
+
+def test_a_malicious_network_is_refused(task: collegium.Task) -> None:
+    (played,) = collegium.simulate(task, ROWS, networks=4, malicious=["network-2"]).rounds
+    assert [name for name, standing in played.proposals.items() if standing != "accepted"] == ["network-2"]
+
+
+def test_task_stops_early(task: collegium.Task) -> None:
+    task = task.update(early_stopping={"rounds": 2, "min_improvement": 2.0})
+    assert len(collegium.simulate(task, ROWS, networks=2, rounds=5).rounds) == 2
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"compression": {"method": "quantized_delta"}},
+        {"aggregation": {"rule": "mean"}, "outer_optimiser": MOMENTUM},
+    ],
+    ids=["compressed", "outer optimiser"],
+)
+def test_rounds_lower_every_voters_loss(world: LocalWorld, tmp_path: Path, changes: dict[str, Any]) -> None:
+    report = invoke(world, tmp_path, "--rounds=2", "--term=proposers=2", **changes)
+    first, second = report["rounds"]
+    assert (first["outcome"], len(first["proposals"])) == ("final", 2)
+    assert second["losses_before_nats"] == pytest.approx(first["losses_after_nats"], abs=0.01)
+    assert max(second["losses_after_nats"].values()) < 0.9 * min(first["losses_before_nats"].values())
+    assert second["model_digest"] == file_digest(tmp_path / "out/adapter.safetensors")
+    assert report["relaxed_rules"] == ["terms.proposers = 2 (default: 3)"]
+
+
+def test_voters_refuse_a_network_with_swapped_labels(world: LocalWorld, tmp_path: Path) -> None:
+    tree, generator = tmp_path / "tree", random.Random(1)
+    for network in "abcd":
+        for name, count in (("train", 30), ("heldout", 12)):
+            write_records(tree / network / f"hospital/{name}.jsonl", count, generator)
+    file = tree / "b/hospital/train.jsonl"
+    file.write_text(file.read_text().replace('"a"', '"c"').replace('"b"', '"a"').replace('"c"', '"b"'))
+    (played,) = invoke(world, tmp_path, "--rounds=1", source=tree)["rounds"]
+    assert [name for name, standing in played["proposals"].items() if standing != "accepted"] == ["b"]
+    assert file.exists()
+
+
+@pytest.mark.parametrize(
+    "option",
+    [
+        *(
+            "--term=nonsense=5",
+            "--rounds=0",
+            "--networks=100",
+            "--skew=2",
+            "--site-column=nowhere",
+            "/nowhere",
+        ),
+        *("--policy=nonsense=1", "--policy=min_records", "--malicious=nobody", "--out=."),
+    ],
+)
+def test_bad_input_leaves_nothing_behind(world: LocalWorld, tmp_path: Path, option: str) -> None:
+    assert invoke(world, tmp_path, option) == ExitCode.BAD_INPUT
+    assert not (tmp_path / "out").exists()
+
+
+def test_network_that_could_not_vote_is_rejected_before_training(world: LocalWorld, tmp_path: Path) -> None:
+    assert invoke(world, tmp_path, data=draft()["data"] | {"min_stratum_records": 99}) == ExitCode.BAD_INPUT
+    assert not (tmp_path / "out").exists()
