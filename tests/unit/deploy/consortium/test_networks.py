@@ -12,8 +12,7 @@ from deploy.consortium.deployed.networks import InnerMode, NetworkNode, approve_
 from deploy.consortium.deployed.services import HubAddresses
 from deploy.consortium.layout import RunLayout
 from deploy.demo.cli import approve_at_all_hospitals
-from tests.support.consortium import create_consortium
-from tests.support.task_specs import task_spec
+from tests.support.consortium import SPEC, create_consortium
 from tier_local.network import Network
 from tier_local.rules import Rule
 from tier_local.site.policy.schema import WorkRequest, find_refusals, read_policy
@@ -65,9 +64,7 @@ def test_hospitals_get_policies_that_permit_their_own_records(tmp_path: Path) ->
         policy = read_policy(site.policy_file)
         assert policy.site == site.name
         for use in ("train", "evaluate"):
-            wish = WorkRequest(
-                use, task_spec().digest, ZERO_DIGEST, "float32", "builtin", 20, site.data_folder
-            )  # type: ignore[arg-type]
+            wish = WorkRequest(use, SPEC.digest, ZERO_DIGEST, "float32", "builtin", 20, site.data_folder)  # type: ignore[arg-type]
             assert list(find_refusals(policy, wish, 0)) == []
             elsewhere = replace(wish, data_folder=tmp_path)
             assert [refusal.rule for refusal in find_refusals(policy, elsewhere, 0)] == [Rule.DATASETS]
@@ -81,7 +78,7 @@ def test_a_second_task_is_approved_at_all_hospitals_and_their_digests_stay(tmp_p
     assert approve_at_all_hospitals(layout, second) == len(network.sites)
     for site in network.sites:
         policy = read_policy(layout.policy_file("one", site.name))
-        assert (policy.tasks, policy.digest) == ((task_spec().digest, second), site.policy_digest)
+        assert (policy.tasks, policy.digest) == ((SPEC.digest, second), site.policy_digest)
 
 
 def test_a_deployed_network_knows_its_hospitals_by_name_and_policy_alone(tmp_path: Path) -> None:
