@@ -18,6 +18,7 @@ from contracts.task.recipe import Recipe, list_proposals
 
 JobKind = Literal["train", "evaluate", "statistics"]
 OtherDestination = Literal["flock", "site_report"]
+"""`flock` is a FLock task's other participants. A `site_report` shows each hospital's losses by name."""
 Destination = Literal["consortium", OtherDestination]
 JobFiles = Mapping[str, Path]
 """Where each of a job's `input_digests` is stored on this machine."""

@@ -29,9 +29,8 @@ from tests.support.local_policies import with_privacy
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tier_local.models import model_cache
 from tier_local.privacy import noise
-from tier_local.privacy.masking import Identity
+from tier_local.privacy.keys import Identity
 from tier_local.site.policy.egress import EgressEvent, read_rows
-from tier_local.site.policy.peers import format_public_key, load_peer_key
 
 
 @dataclass(frozen=True)
@@ -135,9 +134,7 @@ def _create_network(name: str, folder: Path) -> SimulatedNetwork:
     network.permit(
         share_gradients=True,
         workflows=["cyclic", "swarm"],
-        peers={
-            site: format_public_key(load_peer_key(each.state)) for site, each in network.hospitals.items()
-        },
+        peers=pins,
         secure_aggregation={"peers": pins, "min_sites": 3} if "masked" in features else None,
     )
     return network

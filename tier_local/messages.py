@@ -1,6 +1,6 @@
-"""Messages and files that the network's server and its sites exchange in a job.
+"""Messages that the network's server and its sites exchange in a job.
 
-The server sends a site a `Request`, and gets a `Reply` or a failure. Neither trusts the other. Messages carry
+The server sends a site a `Request`, and gets a `Reply`. Neither trusts the other. Messages carry
 only text and numbers in NVFlare's metadata; adapters are fetched separately (`transfers`).
 
 This module imports neither torch nor NVFlare.
@@ -15,14 +15,12 @@ from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError,
 from collegium.cli.exit_codes import ExitCode
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.api.statistics import DatasetStatistics
-from contracts.api.status import SiteHeartbeat, SiteProblem
+from contracts.api.status import SiteHeartbeat
 from contracts.digests import Digest
-from contracts.errors import ProtocolError
-from contracts.job import Job
+from contracts.job import Destination, Job, JobKind
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
 from contracts.task.recipe import Recipe, list_proposals
-from contracts.traffic import Traffic
 from tier_local.devices import DeviceType
 from tier_local.errors import (
     InnerRoundError,
@@ -30,22 +28,16 @@ from tier_local.errors import (
     JobFailedError,
     ModelNotFoundError,
     PolicyRefusalError,
-    SiteRefusalError,
 )
 from tier_local.network import Roster, SiteName
-from tier_local.privacy.masking import Hex, Hex32, SignedKey
-from tier_local.report import ExclusionReason, SiteLosses
+from tier_local.privacy.keys import Hex, Hex32, SignedKey
 from tier_local.rules import Rule
-from tier_local.site.policy.schema import Destination
 from tier_local.training.scoring import StratumSums
 
-JobKind = Literal["train", "evaluate", "statistics"]
 JOB_KIND_LABELS: Mapping[JobKind, str] = {"train": "training", "evaluate": "voting"}
 """The kinds of job that make up a round."""
 MaskedPart = Literal["update", "lora_B", "lora_A", "vote"]
 """The sums of secure aggregation."""
-PARENT = "parent"
-"""Key of the parent among a job's adapters."""
 
 _FAILURE = "failure"
 _REQUEST = "request"
@@ -160,6 +152,8 @@ class Train(_AdapterRequest):
 
     job_kinds = ("train",)
     type: Literal["train"] = "train"
+    keys: Annotated[dict[SiteName, SignedKey], Field(max_length=100)] = {}
+    """In a swarm, the key with which each member accepted the job."""
 
 
 class Evaluate(_AdapterRequest):
@@ -197,6 +191,7 @@ class Aggregate(_AdapterRequest):
 
     job_kinds = ("train",)
     type: Literal["aggregate"] = "aggregate"
+    keys: Annotated[dict[SiteName, SignedKey], Field(max_length=100)] = {}
     updates: Annotated[dict[SiteName, FileReference], Field(max_length=100)] = {}
 
 
@@ -260,79 +255,109 @@ class LossSums(_StrictModel):
         )
 
 
-class Reply(_StrictModel):
-    """A site's successful reply. Withheld metrics appear as zero counts and no losses or device."""
+class AcceptanceReply(_StrictModel):
+    """The reply to `Precheck` and `DryRun`: the site would do the job."""
 
-    adapter: FileReference | None = None
-    """The trained adapter, or with gradient averaging the gradient. In a swarm, only the average is plain."""
+    type: Literal["acceptance"] = "acceptance"
+    key: SignedKey | None = None
+    """In the precheck of a swarm's training, the site's key for this job."""
+
+
+class TrainingMetrics(_StrictModel):
+    """A site's metrics of an inner round. Withheld ones appear as zero counts and no losses or device."""
+
     records: Count = 0
     records_too_long: Count = 0
     trained_tokens: Count = 0
     device: DeviceType | None = None
     first_loss_nats: float | None = None
     last_loss_nats: float | None = None
-    sums: dict[str, LossSums] = {}
-    """Loss sums by adapter name; set only in an evaluate job."""
-    statistics: DatasetStatistics | None = None
-    masking_key: SignedKey | None = None
-    """With secure aggregation, this takes the place of the result. `adapter` later names the masked one."""
+
+
+class UpdateReply(TrainingMetrics):
+    """The reply to `Train`: an adapter, or with gradient averaging a gradient. A swarm encrypts it."""
+
+    type: Literal["update"] = "update"
+    adapter: FileReference
+
+
+class AverageReply(_StrictModel):
+    """The reply to `Aggregate`."""
+
+    type: Literal["average"] = "average"
+    adapter: FileReference
+
+
+class VoteReply(_StrictModel):
+    """The reply to `Evaluate`: loss sums by adapter name."""
+
+    type: Literal["vote"] = "vote"
+    sums: dict[str, LossSums]
+
+
+class StatisticsReply(_StrictModel):
+    """The reply to `Statistics`."""
+
+    type: Literal["statistics"] = "statistics"
+    statistics: DatasetStatistics
+
+
+class MaskingKeyReply(_StrictModel):
+    """With secure aggregation, the reply to `Train` and `Evaluate`. The site holds back its result."""
+
+    type: Literal["masking_key"] = "masking_key"
+    key: SignedKey
     earlier_cohort: Annotated[tuple[SiteName, ...], Field(max_length=100)] = ()
     """If the work is a retry, the only sites with which this one will be summed."""
-    cohort_signature: Hex | None = None
-    self_mask_seed: Hex32 | None = None
 
 
-RESULT_FILE = "adapter.safetensors"
+class MaskedValuesReply(_StrictModel):
+    """The reply to `Mask`."""
+
+    type: Literal["masked_values"] = "masked_values"
+    values: FileReference
+    cohort_signature: Hex
 
 
-class DryRunFailure(_StrictModel):
-    """Why a site could not train or vote in a dry run. `rule` is set if its policy refused."""
+class MaskSeedReply(_StrictModel):
+    """The reply to `Unmask`."""
 
-    site: SiteName
-    kind: JobKind
+    type: Literal["mask_seed"] = "mask_seed"
+    seed: Hex32
+
+
+class Failure(_StrictModel):
+    """The reply to any request that failed. `rule` is set if the hospital's policy refused it."""
+
+    exit_code: ExitCode
     message: str
     rule: Rule | None = None
-
-
-class Outcome(_StrictModel):
-    """The result of a job: the network's aggregate metrics, or the reason for failure."""
-
-    failure: str | None = None
-    exit_code: ExitCode = ExitCode.OK
-    refused_by: SiteName | None = None
-    """The site whose policy refused the job."""
-    rule: str | None = None
-    """The policy rule by which that site refused."""
-    records: int = 0
-    records_too_long: int = 0
-    trained_tokens: int = 0
-    devices: dict[DeviceType, int] = {}
-    strata: int = 0
-    losses_nats: dict[str, float | None] = {}
-    """Per adapter in an evaluate job; ``first`` and ``last`` in a train job."""
-    sites: tuple[SiteName, ...] = ()
-    """The sites whose replies were aggregated."""
-    sites_left_out: dict[SiteName, ExclusionReason] = {}
-    traffic: Traffic = Traffic()
-    """Bytes of the files that the network's server sent to its sites and received from them."""
-    statistics: DatasetStatistics | None = None
-    """The sum over the sites; set only in a statistics job."""
-    site_losses: dict[SiteName, SiteLosses] = {}
-    """Set only in an evaluate job whose destination is a site report."""
-    dry_run_failures: tuple[DryRunFailure, ...] = ()
-    """Set only in a dry run."""
-    heartbeats: tuple[SiteHeartbeat, ...] = ()
-    """The status of every site that replied, even if the job failed."""
+    is_model_missing: bool = False
 
     @classmethod
-    def from_error(cls, error: InnerRoundError | ProtocolError | OSError) -> Self:
-        """Build the outcome of a job that failed with `error`; for a refusal, with the site and the rule."""
-        if isinstance(error, OSError):
-            error = JobFailedError(f"the network's server: {error.strerror or type(error).__name__}")
-        code = error.exit_code if isinstance(error, InnerRoundError) else JobFailedError.exit_code
-        if isinstance(error, SiteRefusalError):
-            return cls(failure=str(error), exit_code=code, refused_by=error.site, rule=error.rule.value)
-        return cls(failure=str(error), exit_code=code)
+    def from_error(cls, error: InnerRoundError) -> Self:
+        """Describe an error. Nothing is redacted here."""
+        return cls(
+            exit_code=error.exit_code,
+            # A path in the message may not be valid Unicode.
+            message=str(error).encode(errors="replace").decode(),
+            rule=error.rule if isinstance(error, PolicyRefusalError) else None,
+            is_model_missing=isinstance(error, ModelNotFoundError),
+        )
+
+
+_Success = (
+    AcceptanceReply
+    | UpdateReply
+    | AverageReply
+    | VoteReply
+    | StatisticsReply
+    | MaskingKeyReply
+    | MaskedValuesReply
+    | MaskSeedReply
+)
+Reply = _Success | Failure
+_SUCCESSES: TypeAdapter[_Success] = TypeAdapter(Annotated[_Success, Field(discriminator="type")])
 
 
 def encode_request(request: Request) -> Meta:
@@ -353,64 +378,31 @@ def decode_request(meta: Mapping[str, Any]) -> Request:
 
 
 def encode_reply(reply: Reply) -> Meta:
-    """Encode a site's training or evaluation result as NVFlare message metadata."""
+    """Encode a site's reply as NVFlare message metadata."""
+    if isinstance(reply, Failure):
+        return {_FAILURE: reply.model_dump(mode="json", exclude_defaults=True)}
     return {_REPLY: reply.model_dump(mode="json")}
 
 
-def decode_reply(meta: Mapping[str, Any]) -> Reply:
-    """Parse and validate a site's successful reply from the metadata of an NVFlare message.
-
-    Raises:
-        JobFailedError: It is missing or invalid.
-    """
-    try:
-        return Reply.model_validate(meta.get(_REPLY))
-    except ValidationError as error:
-        raise JobFailedError("the reply is malformed, or from another version of Collegium") from error
-
-
 def encode_failure(error: InnerRoundError) -> Meta:
-    """Encode an error's exit code and message as the metadata of a site's NVFlare reply.
+    """Encode an error as a site's reply. Nothing is redacted here."""
+    return encode_reply(Failure.from_error(error))
 
-    Also records the violated policy rule, or that the base model is missing. Nothing is redacted here.
-    """
-    failure: Meta = {"exit_code": int(error.exit_code), "message": str(error)}
-    if isinstance(error, PolicyRefusalError):
-        failure["rule"] = error.rule.value
-    elif isinstance(error, ModelNotFoundError):
-        failure["is_model_missing"] = True
-    return {_FAILURE: failure}
+
+def decode_reply(meta: Mapping[str, Any]) -> Reply:
+    """Parse a site's reply from the metadata of an NVFlare message. A malformed one becomes a `Failure`."""
+    try:
+        if is_failure(meta):
+            return Failure.model_validate(meta[_FAILURE])
+        return _SUCCESSES.validate_python(meta.get(_REPLY))
+    except ValidationError:
+        error = JobFailedError("the reply is malformed, or from another version of Collegium")
+        return Failure.from_error(error)
 
 
 def is_failure(meta: Mapping[str, Any]) -> bool:
     """Return whether message metadata reports a failure, without validating that failure."""
     return meta.get(_FAILURE) is not None
-
-
-def decode_failure(meta: Mapping[str, Any]) -> tuple[ExitCode, str] | None:
-    """Return the exit code and text of the failure in message metadata, or None if there is none.
-
-    Raises:
-        JobFailedError: The failure is malformed.
-    """
-    failure = meta.get(_FAILURE)
-    try:
-        return None if failure is None else (ExitCode(failure["exit_code"]), str(failure["message"]))
-    except (TypeError, KeyError, ValueError) as error:
-        raise JobFailedError("the failure is malformed, or from another version of Collegium") from error
-
-
-def decode_refusal_rule(meta: Mapping[str, Any]) -> Rule | None:
-    """Return the hospital policy rule that a site's reply cites for refusing work, or None if it cites none.
-
-    Raises:
-        JobFailedError: The rule is unknown to this version.
-    """
-    name = meta.get(_FAILURE, {}).get("rule")
-    try:
-        return None if name is None else Rule(name)
-    except ValueError as error:
-        raise JobFailedError("the refusal names a rule that this version does not know") from error
 
 
 def encode_heartbeat(heartbeat: SiteHeartbeat) -> Meta:
@@ -421,36 +413,10 @@ def encode_heartbeat(heartbeat: SiteHeartbeat) -> Meta:
 def decode_heartbeat(site: str, meta: Mapping[str, Any]) -> SiteHeartbeat:
     """Return the status that a site attached to its reply, such as its certificate's expiry.
 
-    The name is always `site`, whatever the reply claims, and `problem` is derived from the reply's failure,
-    if any. A missing or malformed status counts as empty and never raises.
+    The name is always `site`, whatever the reply claims. A missing or malformed status counts as empty.
     """
     try:
         reported = SiteHeartbeat.model_validate_json(meta[_HEARTBEAT])
     except (KeyError, ValidationError):
         reported = SiteHeartbeat(name=site)
-    return reported.model_copy(update={"name": site, "problem": _decode_site_issue(meta)})
-
-
-def update_heartbeat(earlier: SiteHeartbeat | None, site: str, meta: Mapping[str, Any]) -> SiteHeartbeat:
-    """Return a site's status after another of its replies in the same job.
-
-    Args:
-        earlier: Its status after its previous reply, if any.
-        site: The site's name.
-        meta: The metadata of the new reply.
-    """
-    heartbeat = decode_heartbeat(site, meta).merge(earlier)
-    # In a dry run, accepting the vote must not clear an earlier refusal to train.
-    return heartbeat.model_copy(update={"problem": heartbeat.problem or (earlier and earlier.problem)})
-
-
-def _decode_site_issue(meta: Mapping[str, Any]) -> SiteProblem | None:
-    match meta.get(_FAILURE):
-        case None:
-            return None
-        case {"rule": rule}:
-            return "stopped" if rule == Rule.KILL_SWITCH.value else "policy_refused"
-        case {"is_model_missing": True}:
-            return "model_missing"
-        case _:
-            return "failed"
+    return reported.model_copy(update={"name": site, "problem": None})

@@ -16,9 +16,19 @@ import numpy as np
 from nvflare.apis.fl_context import FLContext
 
 from contracts.adapter.slices import iter_named_slices
+from contracts.job import PARENT
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
-from tier_local.messages import PARENT, Evaluate, LossSums, Reply, Train, decode_request, encode_reply
+from tier_local.messages import (
+    AcceptanceReply,
+    Evaluate,
+    LossSums,
+    Train,
+    UpdateReply,
+    VoteReply,
+    decode_request,
+    encode_reply,
+)
 from tier_local.nvflare import job_process
 from tier_local.nvflare.launchers import SiteJobLauncher
 from tier_local.site import handlers
@@ -62,7 +72,7 @@ def _handle_request(
     """Train by adding random values from [0, 1). The loss is |1 - mean| of the first slice."""
     request = decode_request(task)
     if not isinstance(request, Train | Evaluate):
-        return encode_reply(Reply())
+        return encode_reply(AcceptanceReply())
     spec, cache = TaskSpec.parse(request.job.spec.encode()), cache or SiteCache()
     adapters = AdapterLoader(site, request, spec, transport, cache.adapters).load(lambda: None)
     if request.job.kind == "evaluate":
@@ -70,14 +80,14 @@ def _handle_request(
         for name, alias in adapters.aliases.items():
             loss_nats = abs(1 - float(next(iter_named_slices(adapters.distinct[alias or PARENT]))[1].mean()))
             sums[name] = LossSums(loss_sums_nats=(loss_nats,) * strata, records=(1,) * strata)
-        return encode_reply(Reply(sums=sums))
+        return encode_reply(VoteReply(sums=sums))
     random = np.random.default_rng(list(bytes(site.data_folder)))
     slices = (
         (name, values + random.random(values.shape, np.float32))
         for name, values in iter_named_slices(adapters.distinct[PARENT])
     )
     reference = publish_chunks(transport, spec.manifest.encode_slices(slices), site.progress_file.parent)
-    return encode_reply(Reply(adapter=reference, records=1, first_loss_nats=1.0, last_loss_nats=1.0))
+    return encode_reply(UpdateReply(adapter=reference, records=1, first_loss_nats=1.0, last_loss_nats=1.0))
 
 
 if __name__ == "__main__":

@@ -22,8 +22,9 @@ from tier_local.aggregation import masked_sums
 from tier_local.data.records import TRAINING_FILE
 from tier_local.evaluation.leakage_audit import AuditResult
 from tier_local.kinds import load_kind
-from tier_local.messages import Mask, Reply, Unmask
-from tier_local.privacy.masking import Identity, MaskingSession
+from tier_local.messages import FileReference, Mask, MaskedValuesReply, MaskingKeyReply, MaskSeedReply, Unmask
+from tier_local.privacy.keys import Identity
+from tier_local.privacy.masking import MaskingSession
 from tier_local.training.learner import Learner
 
 SEEDS = range(1, 2 if TINY else 1 + int(os.environ.get("SEEDS") or 3))
@@ -124,7 +125,7 @@ def _count_masking_bytes(seed: int) -> float:
     keys, own = {site: each.signed_key for site, each in sessions.items()}, sessions["hospital-0"]
     adapter, messages, size_bytes = (
         task.read_initial_adapter().adapter,
-        [Reply(masking_key=own.signed_key)],
+        [MaskingKeyReply(key=own.signed_key)],
         0,
     )
     for part in masked_sums.list_parts(task.spec):
@@ -133,9 +134,11 @@ def _count_masking_bytes(seed: int) -> float:
         size_bytes += sum(map(len, own.mask(terms, masked_sums.UPDATE_RESOLUTION)))
         messages += [
             Mask(part=part, keys=keys),
-            Reply(cohort_signature=signatures["hospital-0"]),
+            MaskedValuesReply(
+                values=FileReference(owner_cell="", reference=""), cohort_signature=signatures["hospital-0"]
+            ),
             Unmask(signatures=signatures),
-            Reply(self_mask_seed=own.reveal(signatures)),
+            MaskSeedReply(seed=own.reveal(signatures)),
         ]
     return (
         size_bytes + sum(len(each.model_dump_json()) for each in messages)

@@ -9,9 +9,9 @@ import torch
 from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.devices import ADAPTERS, make_hospital, run_doctor, train_on
 from tests.support.one_hospital import make_task, run_request
+from tests.support.replies import decode_success
 from tier_local import devices
 from tier_local.devices import AttnImplementation
-from tier_local.messages import decode_reply
 from tier_local.rules import Rule
 
 GPU = "cuda:0"
@@ -54,7 +54,7 @@ def test_fused_attention_matches_eager(context: ChatTask, attention: AttnImpleme
 def test_site_reports_its_gpu(tmp_path: Path) -> None:
     spec, site = make_task(tmp_path, "builtin"), make_hospital(tmp_path, GPU).site_file()
     parent = (tmp_path / "task/adapter.safetensors").read_bytes()
-    assert decode_reply(run_request(site, spec, "train", parent)).device == "cuda"
+    assert decode_success(run_request(site, spec, "train", parent)).device == "cuda"
 
 
 @pytest.mark.parametrize("max_memory_bytes", [None, 8 << 30])

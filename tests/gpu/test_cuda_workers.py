@@ -11,8 +11,8 @@ import torch
 from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.devices import make_hospital, run_doctor
 from tests.support.one_hospital import make_task, run_request
+from tests.support.replies import decode_success
 from tests.support.workers import CASES, Comparison, make_hospital_with_workers, start_two_workers, wait_until
-from tier_local.messages import decode_reply
 from tier_local.site.cache import SiteCache
 from tier_local.site.idle import return_freed_memory
 from tier_local.site.policy.defaults import write_policy
@@ -73,4 +73,4 @@ def test_running_site_follows_the_policys_gpu_permission(tmp_path: Path) -> None
             policy["resources"]["gpu_memory_fraction"] = fraction
             write_policy(hospital.policy_file, policy)
             reply = run_request(hospital.site_file(), spec, "train", parent, cache=cache)
-            assert decode_reply(reply).device == device
+            assert decode_success(reply).device == device

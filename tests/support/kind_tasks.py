@@ -5,12 +5,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from contracts.job import JobKind
 from tests.integration.collegium.machine import test_backup
 from tests.support.kind_data import Rows, write_rows
 from tests.support.node_settings import set_settings
 from tests.support.one_hospital import run_request
 from tier_local.hospital.operations import Hospital
-from tier_local.messages import JobKind, Meta
+from tier_local.messages import Meta
 from tier_local.runners.commands import read_spec
 from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.tasks.task import Task

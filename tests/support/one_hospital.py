@@ -8,14 +8,16 @@ import sys
 from pathlib import Path
 
 from contracts.digests import sha256_digest
+from contracts.job import PARENT, JobKind
 from contracts.task import TaskSpec
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import draft
+from tests.support.replies import decode_failure, decode_success
 from tests.support.site_requests import build_request
 from tests.support.transport_double import TransportDouble
-from tier_local.messages import PARENT, JobKind, Meta, decode_failure, decode_reply, encode_request
+from tier_local.messages import Meta, encode_request
 from tier_local.models.model_cache import add
 from tier_local.plugins.store import install_plugin
 from tier_local.site.cache import SiteCache
@@ -88,7 +90,7 @@ def main(folder: Path, trainer: str, wheel: str | None = None) -> None:
         reply = run_request(site, spec, kind, initial_adapter)
         if (failure := decode_failure(reply)) is not None:
             sys.exit(failure[1])
-        sys.stdout.write(decode_reply(reply).model_dump_json() + "\n")
+        sys.stdout.write(decode_success(reply).model_dump_json() + "\n")
 
 
 if __name__ == "__main__":

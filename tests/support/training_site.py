@@ -5,13 +5,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from contracts.job import PARENT
 from contracts.task import TaskSpec
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import LocalWorld
+from tests.support.replies import decode_success
 from tests.support.site_requests import build_request
 from tests.support.transport_double import TransportDouble
 from tier_local.data.records import read_records_by_line
-from tier_local.messages import PARENT, Meta, decode_reply, encode_request
+from tier_local.messages import Meta, encode_request
 from tier_local.site.cache import SiteCache
 from tier_local.site.handlers import handle_request
 from tier_local.site.policy import consent
@@ -58,7 +60,7 @@ class TrainingSite:
 
     def train(self, inner_round: int = 1, **changes: Any) -> tuple[bytes, dict[str, Any]]:
         """Send a training request that must succeed, and return the adapter's file and the metrics."""
-        reply, manifest = decode_reply(self.request(inner_round, **changes)), self.spec.manifest
+        reply, manifest = decode_success(self.request(inner_round, **changes)), self.spec.manifest
         assert reply.adapter is not None
         adapter = fetch_adapter(self.transport, manifest, reply.adapter, self.world.folder)
         return manifest.encode(adapter), reply.model_dump(exclude={"adapter"})

@@ -33,8 +33,9 @@ def list_parts(spec: TaskSpec) -> tuple[MaskedPart, ...]:
     return ("lora_B", "lora_A") if is_refitted else ("update",)
 
 
-def count_upload_bytes(spec: TaskSpec, job: Job, part: MaskedPart) -> int:
+def count_upload_bytes(job: Job, part: MaskedPart) -> int:
     """Return the size of one site's masked values."""
+    spec = job.spec
     if part == "vote":
         return VALUE_BYTES * len(job.evaluated_adapters) * _count_vote_values(spec)
     return VALUE_BYTES * sum(

@@ -14,11 +14,10 @@ from collegium.system.files import atomic_write
 from contracts.aggregation.blocks import map_slices
 from contracts.aggregation.weighted_mean import weighted_mean
 from contracts.digests import file_digest
-from contracts.job import Job, JobFiles, JobKind
+from contracts.job import PARENT, Job, JobFiles, JobKind
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.files import make_output_folder
 from tier_local.flock.parameters import load_parameters, save_parameters
-from tier_local.messages import PARENT
 from tier_local.network import Network
 from tier_local.report import ADAPTER_FILE
 from tier_local.runners import commands

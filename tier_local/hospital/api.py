@@ -115,13 +115,6 @@ class CertificateRequest(BaseModel):
     fingerprint: str
 
 
-class PeerKey(BaseModel):
-    """A hospital's entry for `peers` in the policies of a swarm."""
-
-    name: str
-    key: str
-
-
 class Log(BaseModel):
     """The latest lines of a log, oldest first."""
 
@@ -241,12 +234,6 @@ def approve_plugin(digest: Digest, wheel: WheelBody, hospital: HospitalDep, cont
 def revoke_plugin(digest: Digest, hospital: HospitalDep) -> None:
     """Revoke a plugin's approval, and uninstall it. Work with it stops, even within a round."""
     hospital.revoke_plugin(digest)
-
-
-@read.get("/v1/peer-key")
-def get_peer_key(hospital: HospitalDep) -> PeerKey:
-    """Get the public key with which the other hospitals of a swarm encrypt their updates for this one."""
-    return PeerKey(name=hospital.settings.name, key=hospital.read_peer_key())
 
 
 @read.get("/v1/datasets")

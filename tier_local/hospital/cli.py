@@ -533,14 +533,6 @@ def revoke_plugin(
     print_result({"digest": digest}, message, as_json)
 
 
-@app.command()
-def peer_key(config: ConfigOption = None, as_json: JsonOption = False) -> None:
-    """Print this hospital's entry for `peers` in the policies of a swarm. It is not secret."""
-    with open_hospital(config, as_json) as hospital:
-        name, key = hospital.settings.name, hospital.read_peer_key()
-    print_result({"name": name, "key": key}, f'"{name}": "{key}"', as_json)
-
-
 def _confirm(action: str, option: str) -> None:
     from collegium.machine.errors import MachineCommandError
 

@@ -15,7 +15,6 @@ from tier_local.provisioning.kit import CONFIG_FOLDERS, Kit
 from tier_local.runners.participant import get_running_pid
 from tier_local.site.policy import consent, egress
 from tier_local.site.policy.approval import OFFERED_TASKS_FOLDER, replace_policy
-from tier_local.site.policy.peers import PEER_KEY_FILE
 from tier_local.site.policy.privacy_budget import RESTORED_FILE
 from tier_local.site.policy.schema import read_policy
 from tier_local.site.settings import SITE_LOG_FILE
@@ -69,9 +68,7 @@ def _write_backup(file: Path, out: BinaryIO) -> None:
         backup.add_entries(
             home, REFUSALS_FOLDER, f"{API_FOLDER}/{DATABASE_FILE}", settings.signed_file(file).name
         )
-        backup.add_entries(
-            state, consent.LEDGER_FILE, consent.KEY_FILE, PEER_KEY_FILE, OFFERED_TASKS_FOLDER, SITE_LOG_FILE
-        )
+        backup.add_entries(state, consent.LEDGER_FILE, consent.KEY_FILE, OFFERED_TASKS_FOLDER, SITE_LOG_FILE)
         with egress.lock_egress_log(state) as log:
             backup.add_entries(state, egress.LOG_FILE, egress.HEAD_FILE)
             # Private tasks must not spend again what was spent after this row.

@@ -44,7 +44,6 @@ from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy import approval, consent, privacy_budget
 from tier_local.site.policy.approval import DEFAULT_DATASET
 from tier_local.site.policy.egress import lock_egress_log
-from tier_local.site.policy.peers import format_public_key, load_peer_key
 from tier_local.site.policy.schema import (
     DataUse,
     Policy,
@@ -69,7 +68,7 @@ SiteProblem = Literal["not_connected", "not_running", "no_certificate", "paused"
 class HospitalStatus(BaseModel):
     """The state of a site. It can work if `problems` is empty. `progress` is that of its latest job.
 
-    `key_fingerprint` is what other hospitals pin for secure aggregation.
+    `key_fingerprint` is what other hospitals pin for secure aggregation or a swarm.
     """
 
     name: str
@@ -386,10 +385,6 @@ class Hospital:
             raise ConflictError(refusal.detail, "plugin_not_approved")
         device = select_permitted_device(site.local_device, policy.resources)
         return LeakageAudit(spec, site.model_cache, self._read_training_records(spec), site.threads, device)
-
-    def read_peer_key(self) -> str:
-        """Return the public key with which a swarm's hospitals encrypt for this one. Creates it if needed."""
-        return format_public_key(load_peer_key(self.settings.state_folder))
 
     def fetch_model(self, spec: TaskSpec, copy: Path | None, progress: Callable[[str], None]) -> Path | None:
         """Download a task's base model, or take it from `copy`; verify it, and return its folder."""

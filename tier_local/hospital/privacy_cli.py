@@ -114,7 +114,7 @@ def recover(
 
 @app.command()
 def fingerprint(config: ConfigOption = None, as_json: JsonOption = False) -> None:
-    """Print this hospital's entry for `secure_aggregation.peers` in the policies. It is not secret."""
+    """Print this hospital's entry for `peers`, for secure aggregation or a swarm. It is not secret."""
     with open_hospital(config, as_json) as hospital:
         name = hospital.settings.name
         key = hospital.read_status().key_fingerprint or hospital.read_request_fingerprint()

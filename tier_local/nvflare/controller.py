@@ -1,7 +1,4 @@
-"""NVFlare controller of a standing job: delivers each job's messages to the sites and fetches the replies.
-
-A precheck comes first: no site starts until enough sites have accepted. Otherwise a hospital could spend its
-daily budget on a job that fails because another one refuses.
+"""NVFlare controller of a standing job: delivers each job's requests to the sites and fetches the replies.
 
 This runs inside NVFlare's server. It sees adapters and loss sums, never records, and does not import torch.
 `workflow` decides what to send, and aggregates the replies.
@@ -14,6 +11,7 @@ from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 from nvflare.apis.fl_constant import FLContextKey
 from nvflare.apis.job_def import JobMetaKey
@@ -21,27 +19,23 @@ from nvflare.apis.signal import Signal
 from nvflare.app_common.abstract.fl_model import FLModel
 from nvflare.app_common.workflows.model_controller import ModelController
 
-from contracts.api.status import SiteHeartbeat
 from contracts.errors import ProtocolError
 from contracts.job import Job
-from contracts.sanitize import sanitize_excerpt
-from tier_local.errors import PROCESS_KILLED_MESSAGE, InnerRoundError, JobFailedError, ServerUnavailableError
+from tier_local.errors import InnerRoundError, ServerUnavailableError
 from tier_local.files import mmap_file
 from tier_local.messages import (
-    JOB_KIND_LABELS,
-    RESULT_FILE,
     DryRun,
-    DryRunFailure,
-    JobHeader,
-    Meta,
-    Outcome,
+    Evaluate,
+    Failure,
+    InnerRound,
     Precheck,
+    Reply,
     Request,
-    decode_failure,
-    decode_refusal_rule,
+    Statistics,
+    Train,
+    decode_heartbeat,
+    decode_reply,
     encode_request,
-    is_failure,
-    update_heartbeat,
 )
 from tier_local.network import Roster
 from tier_local.nvflare.dispatcher_rpc import connect_dispatcher
@@ -49,8 +43,10 @@ from tier_local.nvflare.file_transfer import CellTransport
 from tier_local.provisioning.job_folder import EVALUATE_TASK, TRAIN_TASK
 from tier_local.rules import Rule
 from tier_local.server.dispatcher import INPUTS_FOLDER, LONG_POLL_S, SubmittedJob
-from tier_local.server.replies import FetchedReply, fetch_reply
-from tier_local.server.workflow import SiteRequest, run_workflow
+from tier_local.server.outcome import RESULT_FILE, Heartbeats, Outcome
+from tier_local.server.participants import Delivery
+from tier_local.server.replies import ReplyReader
+from tier_local.server.workflow import run_workflow
 
 _NVFLARE_TASK = {"train": TRAIN_TASK, "evaluate": EVALUATE_TASK, "statistics": EVALUATE_TASK}
 _RESOURCE_RULES = (Rule.MEMORY, Rule.GPU, Rule.DEVICE)
@@ -59,6 +55,8 @@ _MAX_CONCURRENT_FETCHES = 4
 _POLL_SECONDS = 0.1
 _CHUNK_TIMEOUT_SECONDS = 5.0
 """Timeout for fetching one chunk of a site's adapter."""
+
+T = TypeVar("T")
 
 
 class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare ships no types
@@ -71,8 +69,8 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
     def __init__(self) -> None:
         # Site failures are handled here, so NVFlare must not abort the job on them.
         super().__init__(persistor_id="", ignore_result_error=True)
-        self._heartbeats: dict[str, SiteHeartbeat] = {}
-        self._unfinished_messages = 0
+        self._heartbeats = Heartbeats()
+        self._unfinished_requests = 0
         self._report_progress: Callable[[int, int], None] = lambda _done, _total: None
 
     def run(self) -> None:
@@ -87,7 +85,7 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                     return
                 if submitted != "idle":
                     outcome, has_worked = self._run_job(submitted), True
-                    is_reusable = not (self._unfinished_messages or self._is_over(submitted.roster))
+                    is_reusable = not (self._unfinished_requests or self._is_over(submitted.roster))
                     dispatcher.finish(name, outcome, is_reusable=is_reusable)
         except ServerUnavailableError:
             # An abort also interrupts the calls to the dispatcher.
@@ -99,19 +97,17 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
 
     def _run_job(self, submitted: SubmittedJob) -> Outcome:
         """Return a job's outcome. Expected errors become part of it, so that the node sees them."""
-        self._heartbeats = {}
+        self._heartbeats = Heartbeats()
         self._report_progress(0, 1)
         try:
             outcome = self._run_workflow(submitted.job, submitted.roster, submitted.folder)
         except (InnerRoundError, ProtocolError, OSError) as error:
             outcome = Outcome.from_error(error)
         self.cancel_all_tasks(fl_ctx=self.fl_ctx)
-        return outcome.model_copy(update={"heartbeats": tuple(self._heartbeats.values())})
+        return self._heartbeats.attach(outcome)
 
     def _run_workflow(self, job: Job, roster: Roster, folder: Path) -> Outcome:
         inputs, result_file = folder / INPUTS_FOLDER, folder / RESULT_FILE
-        if job.is_dry_run:
-            return Outcome(dry_run_failures=tuple(self._dry_run(job, roster)))
         outcome = run_workflow(
             job,
             roster,
@@ -119,58 +115,44 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
             partial(self._collect_replies, job, roster, folder),
             result_file,
         )
-        if job.kind == "train":
+        if job.kind == "train" and not job.is_dry_run:
             with result_file.open("rb") as file:
                 os.fsync(file.fileno())
         return outcome
-
-    def _dry_run(self, job: Job, roster: Roster) -> Iterator[DryRunFailure]:
-        """Yield whatever would prevent each site from training or voting."""
-        for kind in JOB_KIND_LABELS:
-            message = DryRun(job=JobHeader.from_job(job, roster).model_copy(update={"kind": kind}))
-            replies = self._broadcast(message, roster.sites, partial(self._is_over, roster))
-            metas = {_site_name(response): response.meta for response in replies}
-            for site in roster.sites:
-                if site not in metas:
-                    yield DryRunFailure(site=site, kind=kind, message=f"no reply: {PROCESS_KILLED_MESSAGE}")
-                elif (failure := decode_failure(metas[site])) is not None:
-                    rule = decode_refusal_rule(metas[site])
-                    yield DryRunFailure(site=site, kind=kind, message=sanitize_excerpt(failure[1]), rule=rule)
 
     def _is_over(self, roster: Roster) -> bool:
         return self.abort_signal.triggered or _has_passed(roster.reply_deadline_unix_s)
 
     def _collect_replies(
-        self, job: Job, roster: Roster, work: Path, request: SiteRequest
-    ) -> dict[str, FetchedReply]:
+        self, job: Job, roster: Roster, work: Path, delivery: Delivery[T]
+    ) -> dict[str, T | Failure]:
         """Return the replies, by site, that were fully fetched in time."""
         stop = Signal(parent=self.abort_signal)
-        transport = CellTransport(self.engine.get_cell(), stop, _CHUNK_TIMEOUT_SECONDS, request.meter)
-        fetches: dict[str, Future[FetchedReply]] = {}
-        share_deadline_unix_s = _share_deadline(roster, request)
+        transport = CellTransport(self.engine.get_cell(), stop, _CHUNK_TIMEOUT_SECONDS, delivery.meter)
+        fetches: dict[str, Future[T | Failure]] = {}
+        share_deadline_unix_s = _share_deadline(roster, delivery)
 
         def should_stop() -> bool:
             # A frozen site that is not needed must not use up the time of the later inner rounds.
-            usable = sum(_succeeded(each) and not is_failure(each.result().meta) for each in fetches.values())
+            usable = sum(
+                _succeeded(each) and not isinstance(each.result(), Failure) for each in fetches.values()
+            )
             return self._is_over(roster) or (
-                usable >= request.min_replies and _has_passed(share_deadline_unix_s)
+                usable >= delivery.min_replies and _has_passed(share_deadline_unix_s)
             )
 
         # Not a context manager: shutdown must not wait for a site that froze in mid-transfer.
         pool = ThreadPoolExecutor(_MAX_CONCURRENT_FETCHES)
         try:
-            remaining = len(request.sites)
-            publish = partial(request.publish, transport, job.spec.manifest, work)
-            for response in self._request_work(request, publish, should_stop):
-                fetches[_site_name(response)] = pool.submit(
-                    fetch_reply, response.meta, job, job.spec, work, transport, request.reply_kind
-                )
-                if request.reply_kind == "work":
-                    self._report_progress(
-                        *_count_replies(roster, request.message, request.turn + len(fetches))
-                    )
-                remaining -= is_failure(response.meta)
-                if remaining < request.min_replies:
+            remaining, request = len(delivery.sites), delivery.request
+            publish = partial(delivery.publish, transport, job.spec.manifest, work)
+            for site, reply in self._request_work(delivery, publish, should_stop):
+                fetches[site] = pool.submit(delivery.receive, ReplyReader(job, transport, work), reply)
+                if isinstance(request, Train | Evaluate | Statistics):
+                    received = delivery.turn + len(fetches)
+                    self._report_progress(*_count_replies(roster, request.inner_round, received))
+                remaining -= isinstance(reply, Failure)
+                if remaining < delivery.min_replies:
                     # Too few sites remain. Fail early, so that the submitter can retry.
                     break
             while wait(fetches.values(), _POLL_SECONDS).not_done and not should_stop():
@@ -185,31 +167,27 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
         return {site: f.result() for site, f in fetches.items() if _succeeded(f)}
 
     def _request_work(
-        self,
-        request: SiteRequest,
-        publish: Callable[[], Request],
-        should_stop: Callable[[], bool],
-    ) -> Iterator[FLModel]:
+        self, delivery: Delivery[T], publish: Callable[[], Request], should_stop: Callable[[], bool]
+    ) -> Iterator[tuple[str, Reply]]:
         """Yield the refusals of the job's precheck and then, if enough sites accept, the work's replies."""
         accepted, declined = 0, set()
-        if request.needs_precheck:
-            precheck = Precheck(job=request.message.job)
-            for response in self._broadcast(precheck, request.sites, should_stop):
-                if is_failure(response.meta):
-                    declined.add(_site_name(response))
-                    yield response
+        if delivery.precheck is not None:
+            for site, reply in self._broadcast(delivery.precheck, delivery.sites, should_stop):
+                if isinstance(reply, Failure):
+                    declined.add(site)
+                    yield site, reply
                 else:
                     accepted += 1
-                if accepted == request.min_replies:
+                if accepted == delivery.min_replies:
                     break
             else:
                 return
-        yield from self._broadcast(publish(), set(request.sites) - declined, should_stop)
+        yield from self._broadcast(publish(), set(delivery.sites) - declined, should_stop)
 
     def _broadcast(
-        self, message: Request, sites: Collection[str], should_stop: Callable[[], bool]
-    ) -> Iterator[FLModel]:
-        """Send a message and yield replies until all have arrived, `should_stop`, or no site is left."""
+        self, request: Request, sites: Collection[str], should_stop: Callable[[], bool]
+    ) -> Iterator[tuple[str, Reply]]:
+        """Send a request, and yield replies until all have arrived, `should_stop`, or no site is left."""
         # If a site replied only to the later of two tasks, NVFlare would remove the earlier one twice and
         # then stop removing tasks.
         self.cancel_all_tasks(fl_ctx=self.fl_ctx)
@@ -219,10 +197,11 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
             return
         received: queue.SimpleQueue[FLModel] = queue.SimpleQueue()
         # NVFlare requires parameters or metrics in every message.
-        task = FLModel(metrics={}, meta=encode_request(message))
-        self.send_model(_NVFLARE_TASK[message.job.kind], task, targets, callback=received.put)
-        if not isinstance(message, Precheck | DryRun):
-            self._unfinished_messages += len(targets)
+        task = FLModel(metrics={}, meta=encode_request(request))
+        self.send_model(_NVFLARE_TASK[request.job.kind], task, targets, callback=received.put)
+        is_work = not isinstance(request, Precheck | DryRun)
+        if is_work:
+            self._unfinished_requests += len(targets)
         count = 0
         while count < len(targets) and not should_stop():
             # Check this before reading the queue, so that a last-moment reply is not lost.
@@ -234,48 +213,36 @@ class InnerRoundController(ModelController):  # type: ignore[misc] # NVFlare shi
                     return
             else:
                 count += 1
-                if not isinstance(message, Precheck | DryRun) and not _needs_restart(response.meta):
-                    self._unfinished_messages -= 1
-                self._record_heartbeat(response)
-                yield response
-
-    def _record_heartbeat(self, response: FLModel) -> None:
-        site = _site_name(response)
-        self._heartbeats[site] = update_heartbeat(self._heartbeats.get(site), site, response.meta)
+                site, reply = str(response.meta["client_name"]), decode_reply(response.meta)
+                if is_work and not _needs_restart(reply):
+                    self._unfinished_requests -= 1
+                self._heartbeats.record(decode_heartbeat(site, response.meta), reply)
+                yield site, reply
 
 
-def _share_deadline(roster: Roster, request: SiteRequest) -> float:
+def _share_deadline(roster: Roster, delivery: Delivery[T]) -> float:
     """Return when a request has used its share of the time that is left until the reply deadline."""
-    message = request.message
-    now_unix_s, rounds_left = time.time(), message.inner_round.total - message.inner_round.number + 1
+    inner, now_unix_s = delivery.request.inner_round, time.time()
     # The first inner round also loads the model and tokenizes the records.
-    shares = min(2, rounds_left) if message.inner_round.number == 1 else rounds_left
-    return now_unix_s + request.time_share * (roster.reply_deadline_unix_s - now_unix_s) / (
-        shares * request.turns - request.turn
-    )
+    shares = min(2, inner.total) if inner.number == 1 else inner.total - inner.number + 1
+    available_s = delivery.time_share * (roster.reply_deadline_unix_s - now_unix_s)
+    return now_unix_s + available_s / (shares * delivery.turns - delivery.turn)
 
 
-def _count_replies(roster: Roster, message: Request, received: int) -> tuple[int, int]:
+def _count_replies(roster: Roster, inner: InnerRound, received: int) -> tuple[int, int]:
     """Return a job's progress in replies. Sites do not report their steps, which would reveal their size."""
     sites = len(roster.sites)
-    return (message.inner_round.number - 1) * sites + received, message.inner_round.total * sites
+    return (inner.number - 1) * sites + received, inner.total * sites
 
 
-def _needs_restart(reply: Meta) -> bool:
+def _needs_restart(reply: Reply) -> bool:
     """Return whether a site failed in a way that can outlast the job, such as an error of its GPU."""
-    try:
-        return decode_failure(reply) is not None and decode_refusal_rule(reply) in (None, *_RESOURCE_RULES)
-    except JobFailedError:
-        return True
-
-
-def _site_name(response: FLModel) -> str:
-    return str(response.meta["client_name"])
+    return isinstance(reply, Failure) and reply.rule in (None, *_RESOURCE_RULES)
 
 
 def _has_passed(deadline_unix_s: float) -> bool:
     return time.time() >= deadline_unix_s
 
 
-def _succeeded(fetched: "Future[FetchedReply]") -> bool:
+def _succeeded(fetched: Future[T]) -> bool:
     return fetched.done() and not fetched.cancelled() and fetched.exception() is None

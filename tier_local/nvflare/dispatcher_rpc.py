@@ -31,9 +31,9 @@ from pydantic import TypeAdapter, ValidationError, validate_call
 from pydantic_core import to_jsonable_python
 
 from tier_local.errors import InnerRoundError, JobFailedError, ServerUnavailableError
-from tier_local.messages import Outcome
 from tier_local.nvflare.patches.message_rules import DISPATCHER_CHANNEL, MESSAGE_RULES
 from tier_local.server.dispatcher import LONG_POLL_S, Dispatcher
+from tier_local.server.outcome import Outcome
 
 JOBS_FOLDER = "dispatcher"
 """The dispatcher's folder in the server's workspace."""

@@ -19,7 +19,7 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE
 from contracts.digests import file_digest, sha256_digest
 from contracts.errors import ProtocolError
-from contracts.job import Job, JobFiles
+from contracts.job import PARENT, Job, JobFiles, JobKind
 from contracts.protocol.network_policy import NetworkPolicy
 from contracts.sanitize import describe_validation_error
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
@@ -27,7 +27,6 @@ from contracts.task.parent import extract_adapter
 from contracts.task.recipe import Recipe
 from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError, check_deadline
 from tier_local.files import make_output_folder, mmap_copy, read_user_text
-from tier_local.messages import PARENT, JobKind, Outcome
 from tier_local.models import model_cache as models
 from tier_local.network import Network
 from tier_local.report import (
@@ -41,6 +40,7 @@ from tier_local.rules import Rule
 from tier_local.runners.in_process import run_in_process
 from tier_local.runners.production import run_deployed
 from tier_local.runners.tracking import log_round_metrics
+from tier_local.server.outcome import Outcome
 from tier_local.site.policy.network_policy import build_network_policy, pin_approved_policies
 
 Runner = Callable[[Network, Job, Mapping[str, Buffer], Path], tuple[Outcome, memoryview | None]]

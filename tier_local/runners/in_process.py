@@ -7,19 +7,17 @@ simulate`. The server's and the sites' code is the same as in a deployed network
 import logging
 import shutil
 import tempfile
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Literal
+from typing import BinaryIO, Literal, TypeVar
 
 from contracts.adapter.manifest import Buffer, Tensors
-from contracts.api.status import SiteHeartbeat
 from contracts.digests import sha256_digest
 from contracts.errors import ProtocolError
-from contracts.job import Job
-from contracts.sanitize import sanitize_excerpt
+from contracts.job import Job, JobKind
 from contracts.task import TaskSpec
 from contracts.task.parent import Parent
 from contracts.task.recipe import Recipe
@@ -28,26 +26,21 @@ from tier_local.errors import DeadlineExceededError, InnerRoundError, check_dead
 from tier_local.files import mmap_chunks, mmap_copy
 from tier_local.messages import (
     JOB_KIND_LABELS,
-    RESULT_FILE,
-    DryRun,
-    DryRunFailure,
+    Failure,
     FileReference,
-    JobHeader,
-    JobKind,
-    Meta,
-    Outcome,
     Precheck,
+    Reply,
     Request,
-    decode_failure,
-    decode_refusal_rule,
+    decode_heartbeat,
+    decode_reply,
     encode_request,
-    is_failure,
-    update_heartbeat,
 )
 from tier_local.network import Network, Roster, Site
 from tier_local.report import PROGRESS_FILE, Loss, Progress, Stage
-from tier_local.server.replies import FetchedReply, fetch_reply
-from tier_local.server.workflow import SiteRequest, run_workflow
+from tier_local.server.outcome import RESULT_FILE, Heartbeats, Outcome
+from tier_local.server.participants import Delivery
+from tier_local.server.replies import ReplyReader
+from tier_local.server.workflow import run_workflow
 from tier_local.site.cache import SiteCache
 from tier_local.site.handlers import handle_request
 from tier_local.site.settings import SITE_LOG_FILE, SiteFile
@@ -58,6 +51,8 @@ _WORK_FOLDER = ".simulator"
 _HOSPITALS_FOLDER = ".hospitals"
 """Subfolder of a job's output folder, for sites that name no policy. Removed once the job succeeds."""
 _log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 
 class InProcessRunner:
@@ -100,7 +95,7 @@ class InProcessRunner:
         )
         if outcome.failure is None:
             shutil.rmtree(out / _HOSPITALS_FOLDER, ignore_errors=True)
-        return outcome.model_copy(update={"heartbeats": tuple(sites.heartbeats.values())}), adapter
+        return sites.heartbeats.attach(outcome), adapter
 
     def close(self) -> None:
         """Free the model and the tokenized records."""
@@ -261,50 +256,36 @@ class _LocalSites:
     work: Path
     cache: SiteCache
     on_progress: Callable[[str, Progress], None]
-    heartbeats: dict[str, SiteHeartbeat] = field(default_factory=dict)
+    heartbeats: Heartbeats = field(default_factory=Heartbeats)
 
     def run(self, inputs: Mapping[str, Buffer]) -> Outcome:
         """Run the job, leaving a trained adapter in the work folder. Raises `InnerRoundError`."""
-        if self.job.is_dry_run:
-            return Outcome(dry_run_failures=tuple(self._dry_run()))
         return run_workflow(self.job, self.roster, inputs, self._send, self.work / RESULT_FILE)
 
-    def _dry_run(self) -> Iterator[DryRunFailure]:
-        for kind in JOB_KIND_LABELS:
-            message = DryRun(job=JobHeader.from_job(self.job, self.roster).model_copy(update={"kind": kind}))
-            for site in self.roster.sites:
-                meta = self._deliver(site, message, _LocalTransport())
-                if (failure := decode_failure(meta)) is not None:
-                    reason, rule = sanitize_excerpt(failure[1]), decode_refusal_rule(meta)
-                    yield DryRunFailure(site=site, kind=kind, message=reason, rule=rule)
-
-    def _send(self, request: SiteRequest) -> dict[str, FetchedReply]:
-        replies: dict[str, FetchedReply] = {}
-        if request.needs_precheck:
-            # Ask all sites before the first request, so that none spends its budget on a job that fails.
-            metas = {
-                site: self._deliver(site, Precheck(job=request.message.job), _LocalTransport())
-                for site in request.sites
-            }
-            replies = {site: FetchedReply(meta) for site, meta in metas.items() if is_failure(meta)}
+    def _send(self, delivery: Delivery[T]) -> dict[str, T | Failure]:
+        replies: dict[str, T | Failure] = {}
         with closing(_LocalTransport()) as transport:
-            message = request.publish(transport, self.job.spec.manifest, self.work)
-            for site in sorted(set(request.sites) - replies.keys()):
-                if sum(is_failure(reply.meta) for reply in replies.values()) > request.spare_sites:
+            if delivery.precheck is not None:
+                checks = {site: self._call(site, delivery.precheck, transport) for site in delivery.sites}
+                replies = {site: each for site, each in checks.items() if isinstance(each, Failure)}
+            request = delivery.publish(transport, self.job.spec.manifest, self.work)
+            for site in sorted(set(delivery.sites) - replies.keys()):
+                failures = sum(isinstance(each, Failure) for each in replies.values())
+                # As in a deployed network, a precheck offers the task to every site.
+                if failures > delivery.spare_sites and not isinstance(request, Precheck):
                     break
-                meta = self._deliver(site, message, transport)
-                request.meter.add(Traffic(sent_bytes=transport.pop_copied_bytes()))
-                replies[site] = fetch_reply(
-                    meta, self.job, self.job.spec, self.work, transport, request.reply_kind
-                )
-                request.meter.add(Traffic(received_bytes=transport.pop_copied_bytes()))
+                reply = self._call(site, request, transport)
+                delivery.meter.add(Traffic(sent_bytes=transport.pop_copied_bytes()))
+                replies[site] = delivery.receive(ReplyReader(self.job, transport, self.work), reply)
+                delivery.meter.add(Traffic(received_bytes=transport.pop_copied_bytes()))
         return replies
 
-    def _deliver(self, site: str, message: Request, transport: "_LocalTransport") -> Meta:
-        task, on_progress = encode_request(message), partial(self.on_progress, site)
-        meta = handle_request(self.files[site], task, transport, self.cache, on_progress)
-        self.heartbeats[site] = update_heartbeat(self.heartbeats.get(site), site, meta)
-        return meta
+    def _call(self, site: str, request: Request, transport: "_LocalTransport") -> Reply:
+        on_progress = partial(self.on_progress, site)
+        meta = handle_request(self.files[site], encode_request(request), transport, self.cache, on_progress)
+        reply = decode_reply(meta)
+        self.heartbeats.record(decode_heartbeat(site, meta), reply)
+        return reply
 
 
 class _TotalProgress:

@@ -9,12 +9,13 @@ from collegium.system.checks import Check, all_pass, failed, note, ok
 from contracts.job import Job
 from contracts.task import TaskSpec
 from tier_local.errors import InnerRoundError
-from tier_local.messages import JOB_KIND_LABELS, DryRunFailure
+from tier_local.messages import JOB_KIND_LABELS
 from tier_local.network import Network
 from tier_local.provisioning.kit import Kit
 from tier_local.provisioning.kit_checks import check_certificate, check_server, probe_server
 from tier_local.rules import Rule
 from tier_local.runners.commands import run_job
+from tier_local.server.outcome import DryRunFailure
 
 DRY_RUN_TIMEOUT_S = 900.0
 """Generous, because a site reads its whole data files and may have to hash a new base model."""

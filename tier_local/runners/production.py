@@ -27,13 +27,13 @@ from tier_local.errors import (
     check_deadline,
 )
 from tier_local.files import mmap_chunks
-from tier_local.messages import Outcome
 from tier_local.network import Network, Roster
 from tier_local.nvflare.admin_session import CONNECT_SECONDS, admin_session
 from tier_local.provisioning.job_folder import write_job_folder
 from tier_local.provisioning.kit import Kit
 from tier_local.report import PROGRESS_FILE, Progress, Stage
 from tier_local.server.dispatcher import CHUNK_BYTES, LONG_POLL_S, Dispatcher, JobStatus
+from tier_local.server.outcome import Outcome
 
 _SUBMITTED, _FINISHED_PREFIX = "SUBMITTED", "FINISHED"
 _KEEPALIVE_S = 300.0

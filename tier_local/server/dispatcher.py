@@ -26,8 +26,8 @@ from collegium.system.files import atomic_write
 from contracts.job import Job
 from tier_local.errors import JobFailedError
 from tier_local.files import list_newest_first
-from tier_local.messages import RESULT_FILE, Outcome
 from tier_local.network import Roster
+from tier_local.server.outcome import RESULT_FILE, Outcome
 
 MAX_STANDING_JOBS = 4
 """Number of NVFlare jobs that a server runs at once. An idle one ends when another needs its place."""

@@ -6,33 +6,41 @@ Adapters stay on disk. Aggregation reads them in slices, which keeps the server'
 import os
 import tempfile
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, BinaryIO, Literal
+from typing import BinaryIO, TypeVar
 
 import numpy as np
 
-from contracts.adapter.manifest import FloatArray, Manifest
+from contracts.adapter.manifest import FloatArray, Manifest, Tensors
 from contracts.adapter.slices import LazyTensors
-from contracts.errors import ProtocolError
+from contracts.api.statistics import DatasetStatistics
 from contracts.job import Job
-from contracts.task import TaskSpec
 from contracts.task.data import get_strata
 from tier_local.aggregation.masked_sums import count_upload_bytes
+from tier_local.aggregation.swarm import count_update_bytes
 from tier_local.errors import JobFailedError
 from tier_local.messages import (
+    AcceptanceReply,
+    AverageReply,
+    FileReference,
     MaskedPart,
+    MaskedValuesReply,
+    MaskingKeyReply,
+    MaskSeedReply,
     Reply,
-    decode_failure,
-    decode_refusal_rule,
-    decode_reply,
-    encode_failure,
+    StatisticsReply,
+    TrainingMetrics,
+    UpdateReply,
+    VoteReply,
 )
-from tier_local.site.swarm import count_update_bytes
+from tier_local.privacy.keys import SignedKey
 from tier_local.training.scoring import StratumSums
-from tier_local.transfers import FileTransport, fetch_file
+from tier_local.transfers import FileSource, fetch_file
 
-ReplyKind = Literal["precheck", "work", "average", MaskedPart, "seed"]
+Vote = Mapping[str, StratumSums]
+"""Sums of held-out losses, by adapter name."""
+_Expected = TypeVar("_Expected", bound=Reply)
 _CHUNK_BYTES = 1 << 20
 
 
@@ -71,85 +79,74 @@ class StoredAdapter(LazyTensors):
 
 
 @dataclass(frozen=True)
-class FetchedReply:
-    """A site's reply with its adapter or loss sums. If the site failed, `meta` holds the failure."""
+class ReplyReader:
+    """Checks that a reply is the expected one for a job, and downloads its file into `folder`.
 
-    meta: Mapping[str, Any]
-    reply: Reply = field(default_factory=Reply)
-    adapter: StoredAdapter | None = None
-    sums: Mapping[str, StratumSums] = field(default_factory=dict)
-    encrypted_update: memoryview | None = None
-    """In a swarm or with secure aggregation, this takes the place of `adapter`."""
-
-
-def fetch_reply(
-    meta: Mapping[str, Any],
-    job: Job,
-    spec: TaskSpec,
-    work: Path,
-    transport: FileTransport,
-    kind: ReplyKind = "work",
-) -> FetchedReply:
-    """Validate a hospital's reply to a training or evaluation job, and download its adapter, if any.
-
-    An invalid reply or a failed download is returned as a failure of that site.
-
-    Args:
-        meta: The metadata of the site's message.
-        job: The job that it replies to.
-        spec: The task, which defines the expected tensors and the record categories to report losses for.
-        work: The folder for the adapter's unnamed temporary file.
-        transport: Downloads the adapter.
-        kind: What the site was asked for.
-
-    Raises:
-        OSError: The server's disk is full.
+    Its methods raise `JobFailedError` or `ProtocolError` for an invalid reply or a failed download.
     """
-    try:
-        if decode_failure(meta) is not None:
-            decode_refusal_rule(meta)
-            return FetchedReply(meta)
-        reply = decode_reply(meta)
-        if kind == "precheck":
-            return FetchedReply(meta)
-        if spec.training.secure_aggregation and job.kind != "statistics":
-            return FetchedReply(
-                meta, reply, encrypted_update=_fetch_masked(reply, job, spec, work, transport, kind)
-            )
-        if job.kind == "evaluate":
-            return FetchedReply(meta, reply, sums=_validated_sums(reply, job, spec))
-        if job.kind == "statistics":
-            counts = reply.statistics
-            if counts is None or counts.sites != 1 or counts.labels.keys() - set(get_strata(spec.data)):
-                raise JobFailedError("the reply has no statistics for this task")
-            return FetchedReply(meta, reply)
-        if reply.adapter is None:
-            raise JobFailedError("the reply has no adapter")
-        if spec.training.workflow == "swarm" and kind == "work":
-            update = fetch_file(transport, reply.adapter, count_update_bytes(spec), work)
-            return FetchedReply(meta, reply, encrypted_update=update)
-        file = tempfile.TemporaryFile(dir=work)  # noqa: SIM115 # owned by the StoredAdapter
-        transport.fetch(reply.adapter, file, spec.manifest.file_bytes)
-        return FetchedReply(meta, reply, adapter=StoredAdapter(file, spec.manifest))
-    except (JobFailedError, ProtocolError) as error:
-        return FetchedReply(encode_failure(JobFailedError(str(error))))
+
+    job: Job
+    files: FileSource
+    folder: Path
+
+    def read_acceptance(self, reply: Reply) -> AcceptanceReply:
+        """Return a site's statement that it would do the job."""
+        return _expect(AcceptanceReply, reply)
+
+    def read_update(self, reply: Reply) -> tuple[TrainingMetrics, Tensors]:
+        """Return a site's metrics, and its adapter or gradient."""
+        update = _expect(UpdateReply, reply)
+        return update, self._fetch_adapter(update.adapter)
+
+    def read_vote(self, reply: Reply) -> Vote:
+        """Return a site's loss sums for exactly the job's adapters and the task's strata."""
+        sums, strata = _expect(VoteReply, reply).sums, len(get_strata(self.job.spec.data))
+        if sums.keys() != self.job.evaluated_adapters:
+            raise JobFailedError("the reply's loss sums do not match the job's adapters")
+        return {name: each.to_stratum_sums(strata) for name, each in sums.items()}
+
+    def read_statistics(self, reply: Reply) -> DatasetStatistics:
+        """Return the counts of a single site's records."""
+        counts = _expect(StatisticsReply, reply).statistics
+        if counts.sites != 1 or counts.labels.keys() - set(get_strata(self.job.spec.data)):
+            raise JobFailedError("the reply has no statistics for this task")
+        return counts
+
+    def read_swarm_key(self, reply: Reply) -> SignedKey:
+        """Return the key with which a swarm's member accepted the job."""
+        if (key := self.read_acceptance(reply).key) is None:
+            raise JobFailedError("the reply has no key for the swarm")
+        return key
+
+    def read_encrypted_update(self, reply: Reply) -> tuple[TrainingMetrics, memoryview]:
+        """Return a site's metrics, and its update for a swarm's aggregator."""
+        update = _expect(UpdateReply, reply)
+        return update, fetch_file(self.files, update.adapter, count_update_bytes(self.job.spec), self.folder)
+
+    def read_average(self, reply: Reply) -> Tensors:
+        """Return the adapter that a swarm's aggregator computed."""
+        return self._fetch_adapter(_expect(AverageReply, reply).adapter)
+
+    def read_masking_key(self, reply: Reply) -> MaskingKeyReply:
+        """Return what a site sends in place of a result that it will mask."""
+        return _expect(MaskingKeyReply, reply)
+
+    def read_masked_values(self, reply: Reply, part: MaskedPart) -> tuple[str, memoryview]:
+        """Return a site's signature on the cohort, and its masked term of one sum."""
+        masked, size_bytes = _expect(MaskedValuesReply, reply), count_upload_bytes(self.job, part)
+        return masked.cohort_signature, fetch_file(self.files, masked.values, size_bytes, self.folder)
+
+    def read_mask_seed(self, reply: Reply) -> str:
+        """Return the seed of a site's self mask."""
+        return _expect(MaskSeedReply, reply).seed
+
+    def _fetch_adapter(self, reference: FileReference) -> StoredAdapter:
+        file = tempfile.TemporaryFile(dir=self.folder)  # noqa: SIM115 # owned by the StoredAdapter
+        self.files.fetch(reference, file, self.job.spec.manifest.file_bytes)
+        return StoredAdapter(file, self.job.spec.manifest)
 
 
-def _fetch_masked(
-    reply: Reply, job: Job, spec: TaskSpec, work: Path, transport: FileTransport, kind: ReplyKind
-) -> memoryview | None:
-    """Validate a message of secure aggregation, and download its masked values if it has any."""
-    match kind:
-        case "work" if reply.masking_key:
-            return None
-        case "seed" if reply.self_mask_seed:
-            return None
-        case "update" | "lora_A" | "lora_B" | "vote" if reply.adapter and reply.cohort_signature:
-            return fetch_file(transport, reply.adapter, count_upload_bytes(spec, job, kind), work)
-    raise JobFailedError("the reply lacks its part of secure aggregation")
-
-
-def _validated_sums(reply: Reply, job: Job, spec: TaskSpec) -> dict[str, StratumSums]:
-    if reply.sums.keys() != job.evaluated_adapters:
-        raise JobFailedError("the reply's loss sums do not match the job's adapters")
-    return {name: sums.to_stratum_sums(len(get_strata(spec.data))) for name, sums in reply.sums.items()}
+def _expect(expected: type[_Expected], reply: Reply) -> _Expected:
+    if not isinstance(reply, expected):
+        raise JobFailedError(f"the site sent {type(reply).__name__} instead of {expected.__name__}")
+    return reply

@@ -18,12 +18,13 @@ from contracts.adapter.manifest import Tensors
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS
 from contracts.digests import sha256_digest
 from contracts.errors import AdapterDigestMismatchError, NonFiniteError
+from contracts.job import PARENT
 from contracts.task import TaskSpec
 from contracts.task.proposal import decode_proposal, get_proposal_format
 from contracts.task.recipe import Recipe
 from tier_local.errors import InvalidInputError
 from tier_local.files import mmap_chunks
-from tier_local.messages import PARENT, Aggregate, Evaluate, FileReference, Train
+from tier_local.messages import Aggregate, Evaluate, FileReference, Train
 from tier_local.site.settings import SiteFile
 from tier_local.transfers import FileSource, fetch_adapter, fetch_file
 

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import AnyKind
-from tier_local.messages import Train
+from tier_local.messages import JobHeader, Train
+from tier_local.privacy.keys import SessionKey
 from tier_local.site.adapters import AdapterCache
 from tier_local.site.idle import IdleTimer, return_freed_memory
 from tier_local.site.permit import Permit
@@ -50,6 +51,8 @@ class SiteCache:
     """For each site's data folder, the examples and remaining batches of a round with gradient averaging."""
     pending: dict[str, tuple[Permit, PendingResult]] = field(default_factory=dict)
     """For each site, its last result under secure aggregation. It outlasts the idle timeout."""
+    swarm_keys: dict[str, tuple[JobHeader, SessionKey]] = field(default_factory=dict)
+    """For each site, its last swarm job and the key with which it accepted that."""
     limits: ResourceLimits | None = None
     """The policy's limits under which the model was loaded."""
     is_mid_round: bool = False

@@ -16,12 +16,13 @@ import numpy as np
 
 from collegium.system.checks import Check, failed, note, ok
 from collegium.system.garbage_collection import reduce_full_collections
+from contracts.job import JobKind
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.devices import describe_device, require_attention
 from tier_local.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError, redact_error
 from tier_local.kinds import load_kind
-from tier_local.messages import JOB_KIND_LABELS, JobHeader, JobKind
+from tier_local.messages import JOB_KIND_LABELS, JobHeader
 from tier_local.models import model_cache
 from tier_local.plugins.store import find_plugin
 from tier_local.site.idle import evict_idle_models

@@ -11,11 +11,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, assert_never
 
+from contracts.job import PARENT
 from contracts.task.data import get_strata
 from tier_local.devices import require_attention
 from tier_local.errors import InvalidInputError
 from tier_local.messages import (
-    PARENT,
     Aggregate,
     DryRun,
     Evaluate,
@@ -38,7 +38,7 @@ from tier_local.site.policy.resources import require_gpu_permission, select_perm
 from tier_local.site.records import RecordCache
 from tier_local.site.secure_aggregation import PendingResult
 from tier_local.site.settings import SiteFile
-from tier_local.site.swarm import SwarmRound, load_keyring
+from tier_local.site.swarm import SwarmRound, build_keyring, create_swarm_key
 from tier_local.site.trainer import Trainer
 from tier_local.training.scoring import StratumSums
 from tier_local.transfers import FileSource, FileTransport
@@ -108,8 +108,13 @@ class _Handlers:
         assert_never(request)
 
     def _precheck(self, request: Precheck) -> results.Acceptance:
-        select_workers(self.permit.site, self.permit.spec, request.job.kind)
-        return results.Acceptance()
+        site, spec, job = self.permit.site, self.permit.spec, request.job
+        select_workers(site, spec, job.kind)
+        if job.kind != "train" or spec.training.workflow != "swarm":
+            return results.Acceptance()
+        key = create_swarm_key(site, job)
+        self.cache.swarm_keys[site.site] = job, key
+        return results.Acceptance(key.signed)
 
     def _dry_run(self, request: DryRun) -> results.Acceptance:
         site, spec, limits = self.permit.site, self.permit.spec, self.permit.read_policy().resources
@@ -127,15 +132,18 @@ class _Handlers:
         progress = ProgressReporter(permit, self.on_progress)
         adapters = self._load_adapters(request)
         start = adapters.distinct[PARENT]
+        if is_swarm := training.workflow == "swarm":
+            # Refuse forged keys before any budget is spent. The pins are read again after the work.
+            self._join_swarm(request, adapters)
         self.cache.advance(permit.site, request)
         model = load_model(permit, self.cache, start, progress)
         trainer = Trainer(
             permit, model, start, permit.records(model.kind, self.cache.records, start), progress
         )
         update = trainer.compute_gradient(self.cache) if training.gradient_averaging else trainer.train()
-        if training.workflow == "swarm":
-            ciphertext = self._join_swarm(request, adapters).encrypt_update(update.adapter, update.records)
-            return results.EncryptedUpdate(update, ciphertext)
+        if is_swarm:
+            swarm = self._join_swarm(request, adapters)
+            return results.EncryptedUpdate(update, swarm.encrypt_update(update.adapter, update.records))
         return self._hold(update, adapters) if training.secure_aggregation else update
 
     def _evaluate(self, request: Evaluate) -> results.Result:
@@ -172,7 +180,8 @@ class _Handlers:
         return AdapterLoader(site, request, spec, self.files, self.cache.adapters).load(self.permit.check)
 
     def _join_swarm(self, request: Train | Aggregate, adapters: SiteAdapters) -> SwarmRound:
-        keyring = load_keyring(self.permit.site, self.permit.read_policy(), request.job.members)
+        job, key = self.cache.swarm_keys.get(self.permit.site.site, (None, None))
+        keyring = build_keyring(key if job == request.job else None, request.keys, self.permit.read_policy())
         return SwarmRound(self.permit.spec, request, keyring, adapters.distinct[PARENT])
 
     def _hold(self, result: results.Update | results.Vote, adapters: SiteAdapters) -> results.MaskingKey:

@@ -6,12 +6,12 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
 
 from contracts.adapter.manifest import Tensors
+from contracts.job import JobKind
 from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.devices import may_use_gpu
 from tier_local.kinds import load_kind
 from tier_local.kinds.base import AnyKind
-from tier_local.messages import JobKind
 from tier_local.models import model_cache
 from tier_local.plugins.store import find_kind_plugin
 from tier_local.report import Progress, Stage

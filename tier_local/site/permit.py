@@ -52,7 +52,7 @@ from tier_local.site.records import Dataset, RecordCache, RecordStore, Selection
 from tier_local.site.scope import Scope
 from tier_local.site.secure_aggregation import describe_work, require_pinned_peers
 from tier_local.site.settings import SiteFile
-from tier_local.site.swarm import load_keyring
+from tier_local.site.swarm import require_pinned_swarm
 from tier_local.training.training_state import TrainingState
 from tier_local.transfers import FileTransport, publish_chunks
 
@@ -385,7 +385,7 @@ def _admit(scope: Scope) -> Workload:
         require_pinned_peers(site, policy, request.job.members)
     find_plugin(spec, site.model_cache)
     if scope.use == "train" and spec.training.workflow == "swarm":
-        load_keyring(site, policy, request.job.members)
+        require_pinned_swarm(site, policy, request.job.members)
     return workload
 
 

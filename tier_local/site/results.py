@@ -13,8 +13,20 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.digests import digest_chunks
 from contracts.task import TaskSpec
 from tier_local.devices import DeviceType
-from tier_local.messages import FileReference, LossSums, Reply
-from tier_local.privacy.masking import SignedKey
+from tier_local.messages import (
+    AcceptanceReply,
+    AverageReply,
+    FileReference,
+    LossSums,
+    MaskedValuesReply,
+    MaskingKeyReply,
+    MaskSeedReply,
+    Reply,
+    StatisticsReply,
+    UpdateReply,
+    VoteReply,
+)
+from tier_local.privacy.keys import SignedKey
 from tier_local.site.policy.egress import Payload, PayloadKind
 from tier_local.training.scoring import StratumSums
 
@@ -24,7 +36,9 @@ _DEVICE_TYPES: Mapping[float | None, DeviceType] = {0: "cpu", 1: "cuda"}
 
 @dataclass(frozen=True)
 class Acceptance:
-    """The statement that the site would do a job."""
+    """The statement that the site would do a job, with its key if that is a swarm's training."""
+
+    key: SignedKey | None = None
 
 
 @dataclass(frozen=True)
@@ -138,31 +152,31 @@ def build_reply(
     """Return the message for a result. If the result has a file, `publish` offers it for download."""
     match result:
         case Acceptance():
-            return Reply()
+            return AcceptanceReply(key=result.key)
         case Update():
             return _build_update_reply(result, publish(spec.manifest.iter_chunks(result.adapter)))
         case EncryptedUpdate():
             return _build_update_reply(result.update, publish(result.chunks))
         case Vote():
-            return Reply(sums={name: LossSums.from_stratum_sums(each) for name, each in result.sums.items()})
-        case Counts():
-            return Reply(statistics=result.statistics)
-        case Average():
-            return Reply(adapter=publish(spec.manifest.iter_chunks(result.adapter)))
-        case MaskingKey():
-            return Reply(
-                records=result.key.records, masking_key=result.key, earlier_cohort=result.earlier_cohort
+            return VoteReply(
+                sums={name: LossSums.from_stratum_sums(each) for name, each in result.sums.items()}
             )
+        case Counts():
+            return StatisticsReply(statistics=result.statistics)
+        case Average():
+            return AverageReply(adapter=publish(spec.manifest.iter_chunks(result.adapter)))
+        case MaskingKey():
+            return MaskingKeyReply(key=result.key, earlier_cohort=result.earlier_cohort)
         case MaskedValues():
-            return Reply(adapter=publish(result.chunks), cohort_signature=result.signature)
+            return MaskedValuesReply(values=publish(result.chunks), cohort_signature=result.signature)
         case MaskSeed():
-            return Reply(self_mask_seed=result.seed)
+            return MaskSeedReply(seed=result.seed)
     assert_never(result)
 
 
 def _build_update_reply(update: Update, file: FileReference) -> Reply:
     metrics = update.metrics
-    return Reply(
+    return UpdateReply(
         adapter=file,
         records=update.records,
         records_too_long=int(metrics.get("records_too_long", 0)),

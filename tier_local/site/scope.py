@@ -13,6 +13,7 @@ from contracts.api.status import EgressSummary
 from contracts.digests import ZERO_DIGEST
 from contracts.errors import ProtocolError
 from contracts.task import TaskSpec
+from tier_local.aggregation.swarm import select_aggregator
 from tier_local.errors import PolicyRefusalError
 from tier_local.messages import Request, Train
 from tier_local.rules import Rule
@@ -27,7 +28,6 @@ from tier_local.site.policy.schema import (
     require_kill_switch_off,
 )
 from tier_local.site.settings import SiteFile
-from tier_local.site.swarm import select_aggregator
 
 CLOCK_TOLERANCE_S = 300
 """How far the clock may move backwards, to allow for NTP corrections."""

@@ -14,12 +14,13 @@ import numpy as np
 
 from contracts.aggregation.blocks import Float64Array
 from contracts.digests import digest_chunks
+from contracts.job import PARENT
 from contracts.task import TaskSpec
 from tier_local.aggregation import masked_sums
 from tier_local.aggregation.fedavg import compute_site_weights
 from tier_local.errors import PolicyRefusalError
-from tier_local.messages import PARENT, Mask, Request, Unmask
-from tier_local.privacy.masking import Identity, MaskingSession, dither
+from tier_local.messages import Mask, Request, Unmask
+from tier_local.privacy.masking import MaskingSession, dither
 from tier_local.rules import Rule
 from tier_local.site.adapters import SiteAdapters
 from tier_local.site.policy.schema import Policy, SecureAggregation
@@ -49,7 +50,7 @@ class PendingResult:
         }
         context = json.dumps([describe_work(request), digests, adapters.aliases], sort_keys=True)
         records = 0 if isinstance(result, Vote) else result.records
-        self._session = MaskingSession(_load_identity(site), context, records)
+        self._session = MaskingSession(site.load_identity(Rule.SECURE_AGGREGATION), context, records)
         self.key = MaskingKey(result, self._session.signed_key, digests[PARENT])
 
     def mask(self, request: Mask, policy: Policy, files: FileSource) -> MaskedValues:
@@ -86,7 +87,7 @@ class PendingResult:
 def require_pinned_peers(site: SiteFile, policy: Policy, members: Sequence[str]) -> None:
     """Raise `PolicyRefusalError`, before any work, if the site could not mask a result for these sites."""
     pins = _get_pins(policy)
-    if pins.peers.get(site.site) != (own := _load_identity(site).fingerprint):
+    if pins.peers.get(site.site) != (own := site.load_identity(Rule.SECURE_AGGREGATION).fingerprint):
         raise PolicyRefusalError(
             Rule.SECURE_AGGREGATION, f"secure_aggregation.peers.{site.site} must be {own}"
         )
@@ -107,14 +108,6 @@ def _get_pins(policy: Policy) -> SecureAggregation:
     # A policy without them permits no masked task.
     assert policy.secure_aggregation is not None
     return policy.secure_aggregation
-
-
-def _load_identity(site: SiteFile) -> Identity:
-    if site.key_file is not None:
-        return Identity.from_pem(site.site, site.key_file.read_bytes())
-    if not site.is_simulated:
-        raise PolicyRefusalError(Rule.SECURE_AGGREGATION, "the site has no certificate to sign with")
-    return Identity.for_simulation(site.site)
 
 
 def _log_overflow(terms: Iterable[Float64Array], site: SiteFile) -> Iterator[Float64Array]:

@@ -11,6 +11,8 @@ from contracts.sanitize import describe_validation_error
 from tier_local.devices import AttnImplementation, DeviceSetting
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.network import SiteName
+from tier_local.privacy.keys import Identity
+from tier_local.rules import Rule
 from tier_local.site.policy.schema import read_policy
 from tier_local.workers.agent import WorkerPlan
 from tier_local.workers.settings import WorkerSettings
@@ -50,7 +52,7 @@ class SiteFile(BaseModel):
     certificate_expires_unix_s: int | None = None
     """Expiry of the site's TLS certificate, if it has one. The server sees it on every connection anyway."""
     key_file: Path | None = None
-    """The certificate's private key, which signs the site's messages in secure aggregation."""
+    """The certificate's private key, which signs the site's keys in secure aggregation and in a swarm."""
 
     @property
     def work_folder(self) -> Path:
@@ -105,6 +107,14 @@ class SiteFile(BaseModel):
             # Admission meets the same error, and reports it.
             return self
         return self.model_copy(update={"data_folder": self.data_folder / (name or ""), "dataset": name})
+
+    def load_identity(self, rule: Rule) -> Identity:
+        """Return the key by which peers know the site. Without one, raise a refusal under `rule`."""
+        if self.key_file is not None:
+            return Identity.from_pem(self.site, self.key_file.read_bytes())
+        if not self.is_simulated:
+            raise PolicyRefusalError(rule, "the site has no certificate to sign with")
+        return Identity.for_simulation(self.site)
 
     def log_locally(self, message: str) -> None:
         """Append a line to `site.log`, which never leaves the hospital."""

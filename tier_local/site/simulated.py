@@ -12,11 +12,10 @@ from contracts.task import TaskSpec
 from contracts.task.training import MIN_MASKING_SITES
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.network import Site
-from tier_local.privacy.masking import Identity
+from tier_local.privacy.keys import Identity
 from tier_local.site.policy import consent
 from tier_local.site.policy.approval import approve_task, set_plugin_approval
 from tier_local.site.policy.defaults import build_default_policy, write_policy
-from tier_local.site.policy.peers import PEER_KEY_FILE, Keyring
 
 
 def find_opt_ins(spec: TaskSpec, sites: Sequence[str], destination: str = "consortium") -> dict[str, object]:
@@ -31,16 +30,16 @@ def find_opt_ins(spec: TaskSpec, sites: Sequence[str], destination: str = "conso
         InvalidInputError: The task uses secure aggregation, and there are too few hospitals for it.
     """
     training, fields = spec.training, dict[str, object]()
+    peers = {name: Identity.for_simulation(name).fingerprint for name in sites}
     if training.gradient_averaging:
         fields["share_gradients"] = True
     if training.workflow != "fedavg":
         fields["workflows"] = [training.workflow]
     if training.workflow == "swarm":
-        fields["peers"] = Keyring.for_simulation(sites[0], sites).peers
+        fields["peers"] = peers
     if training.secure_aggregation:
         if len(sites) < MIN_MASKING_SITES:
             raise InvalidInputError(f"secure aggregation needs at least {MIN_MASKING_SITES} sites")
-        peers = {name: Identity.for_simulation(name).fingerprint for name in sites}
         fields["secure_aggregation"] = {"peers": peers, "min_sites": MIN_MASKING_SITES}
     if destination != "consortium":
         fields["destinations"] = [destination]
@@ -71,7 +70,6 @@ def create_simulated_hospital(
     if spec.plugin is not None:
         set_plugin_approval(policy_file, spec.plugin, is_approved=True)
     state_folder.mkdir(mode=0o700, exist_ok=True)
-    for key_file in (state_folder / consent.KEY_FILE, state_folder / PEER_KEY_FILE):
-        if not key_file.exists():
-            atomic_write(key_file, hashlib.sha256(name.encode()).digest(), is_private=True)
+    if not (key_file := state_folder / consent.KEY_FILE).exists():
+        atomic_write(key_file, hashlib.sha256(name.encode()).digest(), is_private=True)
     return Site(name=name, data_folder=data_folder, policy_file=policy_file, state_folder=state_folder)

@@ -6,7 +6,7 @@ compute one member's update.
 """
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain
@@ -16,45 +16,45 @@ from contracts.adapter.manifest import Tensors
 from contracts.digests import digest_chunks
 from contracts.task import TaskSpec
 from tier_local.aggregation.fedavg import compute_site_weights, federated_average
-from tier_local.errors import PolicyRefusalError
+from tier_local.aggregation.swarm import COUNT_BYTES, Keyring, count_update_bytes, select_aggregator
+from tier_local.errors import JobFailedError, PolicyRefusalError
 from tier_local.files import mmap_chunks
-from tier_local.messages import Aggregate, FileReference, Train
+from tier_local.messages import Aggregate, FileReference, JobHeader, Train
+from tier_local.privacy.keys import SessionKey, SignedKey
 from tier_local.rules import Rule
-from tier_local.site.policy.peers import OVERHEAD_BYTES, Keyring, format_public_key, load_peer_key
 from tier_local.site.policy.schema import Policy
 from tier_local.site.settings import SiteFile
 from tier_local.transfers import FileSource, fetch_file
 
-_COUNT_BYTES = 8
+
+def require_pinned_swarm(site: SiteFile, policy: Policy, members: Collection[str]) -> None:
+    """Raise `PolicyRefusalError` unless the policy pins exactly these members, and this site's own key."""
+    if sorted(members) != sorted(policy.peers):
+        raise PolicyRefusalError(
+            Rule.PEERS, f"the swarm is {sorted(members)}, but the peers are {sorted(policy.peers)}"
+        )
+    if policy.peers.get(site.site) != (own := site.load_identity(Rule.PEERS).fingerprint):
+        raise PolicyRefusalError(Rule.PEERS, f"peers.{site.site} must be {own}")
 
 
-def select_aggregator(spec: TaskSpec, request: Train | Aggregate) -> str:
-    """Return the member that aggregates an inner round. The role moves on with each one."""
-    members = sorted(request.job.members)
-    return members[request.count_earlier_inner_rounds(spec) % len(members)]
+def create_swarm_key(site: SiteFile, job: JobHeader) -> SessionKey:
+    """Return a new key for a job. Members accept each other's only if they got the same header."""
+    return SessionKey(site.load_identity(Rule.PEERS), job.model_dump_json())
 
 
-def count_update_bytes(spec: TaskSpec) -> int:
-    """Return the size of an encrypted update."""
-    return OVERHEAD_BYTES + _COUNT_BYTES + spec.manifest.file_bytes
-
-
-def load_keyring(site: SiteFile, policy: Policy, members: Sequence[str]) -> Keyring:
-    """Return the site's private key and its peers' public keys, for a swarm with these members.
+def build_keyring(own: SessionKey | None, relayed: Mapping[str, SignedKey], policy: Policy) -> Keyring:
+    """Verify the keys that the server relayed, given the one with which this site accepted the job.
 
     Raises:
-        PolicyRefusalError: The policy pins other peers, or another key for this site.
+        JobFailedError: The site has no key.
+        PolicyRefusalError: They are not exactly the pinned peers' keys for the same job.
     """
-    peers, key = policy.peers, load_peer_key(site.state_folder)
-    if sorted(members) != sorted(peers):
-        raise PolicyRefusalError(
-            Rule.PEERS, f"the swarm is {sorted(members)}, but the peers are {sorted(peers)}"
-        )
-    if peers.get(site.site) != format_public_key(key):
-        raise PolicyRefusalError(
-            Rule.PEERS, f"peers.{site.site} is not the key of `collegium hospital peer-key`"
-        )
-    return Keyring(site.site, key, peers)
+    if own is None:
+        raise JobFailedError("the site has no key for the swarm; its process may have restarted")
+    if relayed.keys() != policy.peers.keys():
+        raise PolicyRefusalError(Rule.PEERS, "the server did not relay exactly one key of each peer")
+    own.require_peers(relayed, policy.peers, Rule.PEERS)
+    return Keyring(own, relayed)
 
 
 @dataclass(frozen=True)
@@ -64,7 +64,7 @@ class SwarmRound:
     Attributes:
         spec: The task.
         request: The server's request.
-        keyring: The keys that the site's policy pins.
+        keyring: The members' verified keys.
         start: The adapter that the inner round starts from.
     """
 
@@ -75,7 +75,7 @@ class SwarmRound:
 
     def encrypt_update(self, adapter: Tensors, records: int) -> Iterator[bytes]:
         """Encrypt the site's adapter together with its weight, so that the server can change neither."""
-        chunks = chain([records.to_bytes(_COUNT_BYTES)], self.spec.manifest.iter_chunks(adapter))
+        chunks = chain([records.to_bytes(COUNT_BYTES)], self.spec.manifest.iter_chunks(adapter))
         return self.keyring.encrypt(select_aggregator(self.spec, self.request), self._context, chunks)
 
     def aggregate(self, updates: Mapping[str, FileReference], transport: FileSource, folder: Path) -> Tensors:
@@ -92,8 +92,8 @@ class SwarmRound:
         for sender in sorted(updates):
             message = fetch_file(transport, updates[sender], count_update_bytes(spec), folder)
             plaintext = self.keyring.decrypt(sender, self._context, message, folder)
-            records.append(int.from_bytes(plaintext[:_COUNT_BYTES]))
-            adapters.append(spec.manifest.decode(plaintext[_COUNT_BYTES:]))
+            records.append(int.from_bytes(plaintext[:COUNT_BYTES]))
+            adapters.append(spec.manifest.decode(plaintext[COUNT_BYTES:]))
         average = federated_average(adapters, compute_site_weights(spec.training, records), spec, self.start)
         return spec.manifest.decode(mmap_chunks(average, folder))
 

@@ -9,11 +9,11 @@ from transformers import AutoConfig, AutoModelForCausalLM
 from tests.support.chat_task import ChatTask, build_chat_task
 from tests.support.devices import ADAPTERS, make_hospital, run_doctor, train_on
 from tests.support.one_hospital import make_task, run_request
+from tests.support.replies import decode_refusal_rule, decode_success
 from tier_local import devices
 from tier_local.devices import AttnImplementation
 from tier_local.errors import DeviceUnavailableError, InvalidInputError
 from tier_local.hospital.units import render_hospital_units
-from tier_local.messages import decode_refusal_rule, decode_reply
 from tier_local.models.language_model import load_model
 from tier_local.rules import Rule
 from tier_local.runners.sandbox_profiles import build_site_profile
@@ -86,7 +86,7 @@ def test_site_set_to_cuda_refuses_without_its_gpu(tmp_path: Path, fraction: floa
 def test_reply_and_doctor_name_the_device(tmp_path: Path) -> None:
     spec, hospital = make_task(tmp_path, "builtin"), make_hospital(tmp_path, "cpu")
     parent = (tmp_path / "task/adapter.safetensors").read_bytes()
-    assert decode_reply(run_request(hospital.site_file(), spec, "train", parent)).device == "cpu"
+    assert decode_success(run_request(hospital.site_file(), spec, "train", parent)).device == "cpu"
     checks = run_doctor(hospital, spec)
     assert (checks["device"].detail, checks["trial round"].state) == ("cpu", "ok")
 

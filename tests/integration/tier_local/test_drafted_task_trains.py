@@ -15,7 +15,7 @@ from tests.support.local_world import write_records
 from tests.support.one_hospital import make_site, run_request
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_server import serving
-from tier_local.messages import decode_failure, decode_reply
+from tests.support.replies import decode_failure, decode_success
 from tier_local.models.model_cache import add
 
 
@@ -70,5 +70,5 @@ def test_hospital_trains_a_task_drafted_from_a_template(tmp_path: Path) -> None:
     write_records(site.data_folder / "train.jsonl", 8, random.Random(1))
     encoded_reply = run_request(site, spec, "train", initial_adapter)
     assert decode_failure(encoded_reply) is None
-    reply = decode_reply(encoded_reply)
+    reply = decode_success(encoded_reply)
     assert (reply.records, reply.trained_tokens, reply.adapter is None) == (8, 2, False)

@@ -9,33 +9,35 @@ from nvflare.fuel.utils import fobs
 from collegium.cli.exit_codes import ExitCode
 from contracts.digests import ZERO_DIGEST
 from contracts.protocol.messages import MAX_PROPOSERS
-from tier_local.errors import InvalidInputError, JobFailedError
+from tests.support.replies import decode_failure
+from tier_local.errors import InvalidInputError, JobFailedError, PolicyRefusalError
 from tier_local.messages import (
+    Failure,
     FileReference,
     LossSums,
-    Reply,
-    decode_failure,
+    UpdateReply,
+    VoteReply,
     decode_reply,
     decode_request,
     encode_failure,
     encode_reply,
 )
+from tier_local.rules import Rule
 from tier_local.training.scoring import StratumSums
 
+UPDATE = {"type": "update", "adapter": {"owner_cell": "site-1.job", "reference": "R1"}}
 SUMS = StratumSums(np.array([1.5, np.inf, np.nan]), np.array([2, 0, 1]), 7.5, 5)
 
 
 def test_reply_round_trips() -> None:
     file = FileReference(owner_cell="site-1.job", reference="R1")
-    sent = Reply(
-        adapter=file,
-        records=3,
-        first_loss_nats=0.1,
-        last_loss_nats=None,
-        sums={"all": LossSums.from_stratum_sums(SUMS)},
+    update = UpdateReply(adapter=file, records=3, first_loss_nats=0.1)
+    refusal = Failure.from_error(PolicyRefusalError(Rule.HOURS, ""))
+    vote = VoteReply(sums={"all": LossSums.from_stratum_sums(SUMS)})
+    *others, back = (
+        decode_reply(fobs.loads(fobs.dumps(encode_reply(each)))) for each in (update, refusal, vote)
     )
-    back = decode_reply(fobs.loads(fobs.dumps(encode_reply(sent))))
-    assert (back.adapter, back.records, back.first_loss_nats, back.last_loss_nats) == (file, 3, 0.1, None)
+    assert others == [update, refusal]
     sums = back.sums["all"].to_stratum_sums(strata=3)
     np.testing.assert_array_equal(sums.loss_sums, SUMS.loss_sums)
     np.testing.assert_array_equal(sums.record_counts, SUMS.record_counts)
@@ -52,17 +54,26 @@ def test_sums_of_other_strata_are_refused() -> None:
     [
         {},
         {"reply": None},
-        {"reply": {"records": -1}},
-        {"reply": {"records": 2**80}},
-        {"reply": {"records": 1.5}},
-        {"reply": {"adapter": "R1"}},
-        {"reply": {"sums": {"all": {"loss_sums_nats": ["x"], "records": [1], "correct": [1]}}}},
-        {"reply": {"more": 1}},
+        {"failure": 1},
+        {"failure": {}},
+        {"failure": {"exit_code": 99, "message": "x"}},
+        {"failure": {"exit_code": 1, "message": "x", "rule": "none that is known"}},
+        {"reply": UPDATE | {"records": -1}},
+        {"reply": UPDATE | {"records": 2**80}},
+        {"reply": UPDATE | {"records": 1.5}},
+        {"reply": UPDATE | {"adapter": "R1"}},
+        {
+            "reply": {
+                "type": "vote",
+                "sums": {"all": {"loss_sums_nats": ["x"], "records": [1], "correct": [1]}},
+            }
+        },
+        {"reply": UPDATE | {"more": 1}},
     ],
 )
 def test_malformed_reply_is_rejected(wrong: dict[str, object]) -> None:
-    with pytest.raises(JobFailedError, match="malformed"):
-        decode_reply(wrong)
+    assert isinstance(decode_reply({"reply": UPDATE}), UpdateReply)
+    assert "malformed" in decode_reply(wrong).message
 
 
 def test_adapters_per_evaluation_are_limited_to_what_a_round_needs() -> None:
@@ -77,4 +88,3 @@ def test_adapters_per_evaluation_are_limited_to_what_a_round_needs() -> None:
 
 def test_error_round_trips() -> None:
     assert decode_failure(encode_failure(InvalidInputError("line 3"))) == (ExitCode.BAD_INPUT, "line 3")
-    assert decode_failure({}) is None

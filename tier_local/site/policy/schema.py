@@ -32,6 +32,7 @@ from pydantic import (
 
 from collegium.system.text_file import decode_text
 from contracts.digests import Digest, sha256_digest
+from contracts.job import Destination, OtherDestination
 from contracts.sanitize import describe_validation_error
 from contracts.task import TaskSpec
 from contracts.task.base_model import Precision
@@ -48,10 +49,7 @@ _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 Day = Literal["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"]
 _DAYS: tuple[Day, ...] = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 DataUse = Literal["train", "evaluate", "statistics"]
-OtherDestination = Literal["flock", "site_report"]
-"""`flock` is a FLock task's other participants. A `site_report` shows each hospital's losses by name."""
-Destination = Literal["consortium", OtherDestination]
-PeerKey = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{64}$")]
+Fingerprint = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{64}$")]
 DATASET_NAME_PATTERN = r"^[a-z0-9][a-z0-9_\-]{0,63}$"
 DatasetName = Annotated[str, StringConstraints(pattern=DATASET_NAME_PATTERN)]
 
@@ -155,7 +153,7 @@ class PrivacyLimits(_PolicyModel):
 class SecureAggregation(_PolicyModel):
     """The hospitals with whose updates and votes this one's must be summed."""
 
-    peers: dict[SiteName, PeerKey]
+    peers: dict[SiteName, Fingerprint]
     """The SHA-256 fingerprint of each hospital's certificate key, including this one's."""
     min_sites: Annotated[int, Field(ge=MIN_MASKING_SITES)]
 
@@ -179,8 +177,8 @@ class Policy(_PolicyModel):
     """Digests of the plugins that may run. Even ``"tasks": "any"`` permits no others."""
     workflows: tuple[PeerWorkflow, ...] = Field(default=(), exclude_if=not_)
     """The permitted workflows in which another hospital sees this one's update."""
-    peers: dict[SiteName, PeerKey] = Field(default_factory=dict, exclude_if=not_)
-    """The public keys of all hospitals of the swarm, including this one."""
+    peers: dict[SiteName, Fingerprint] = Field(default_factory=dict, exclude_if=not_)
+    """The fingerprint of each swarm member's certificate key, including this hospital's."""
     destinations: tuple[OtherDestination, ...] = Field(default=(), exclude_if=not_)
     """Permitted destinations of results, besides the consortium."""
     base_models: Digests | AnyValue
@@ -235,7 +233,7 @@ class Policy(_PolicyModel):
             raise ValueError("secure_aggregation: peers must include this hospital")
         if "swarm" in self.workflows and self.site not in self.peers:
             raise ValueError(
-                "peers: swarm needs every hospital's `collegium hospital peer-key`, also your own"
+                "peers: swarm needs each member's `collegium hospital privacy fingerprint`, also your own"
             )
         return self
 
@@ -244,9 +242,14 @@ class Policy(_PolicyModel):
         """SHA-256 of the policy as canonical JSON (RFC 8785), without approved tasks, data sets and plugins.
 
         A network signs this digest for each task, so it must not change when another task is approved or
-        revoked. It also omits the peers of secure aggregation, which change with every renewed certificate.
+        revoked. It also omits the pinned peers, which change with every renewed certificate.
         """
-        omitted: Any = {"task_datasets": True, "plugins": True, "secure_aggregation": {"peers"}}
+        omitted: Any = {
+            "task_datasets": True,
+            "plugins": True,
+            "peers": True,
+            "secure_aggregation": {"peers"},
+        }
         fields = self.model_dump(mode="json", by_alias=True, exclude=omitted)
         return sha256_digest(rfc8785.dumps(fields if self.tasks == "any" else fields | {"tasks": []}))
 

@@ -150,8 +150,6 @@ def test_a_plugin_is_reviewed_approved_by_its_digest_and_revoked(client: TestCli
     assert not any((home / "models" / "plugins").iterdir())
 
 
-def test_the_peer_key_is_created_once_and_lets_the_policy_permit_a_swarm(client: TestClient) -> None:
-    first, second = (client.get("/v1/peer-key").json()["key"] for _ in range(2))
-    assert first == second
-    for peers, status in (({}, 422), ({"north": first}, 200)):
+def test_a_policy_permits_a_swarm_only_with_pinned_peers(client: TestClient) -> None:
+    for peers, status in (({}, 422), ({"north": "ab" * 32}, 200)):
         assert client.patch("/v1/policy", json={"workflows": ["swarm"], "peers": peers}).status_code == status

@@ -5,10 +5,12 @@ from pathlib import Path
 import pytest
 
 from contracts.api.statistics import DatasetStatistics
+from contracts.job import PARENT
 from tests.support.kind_data import make_series, make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.local_policies import PRIVACY_LIMITS
-from tier_local.messages import PARENT, decode_refusal_rule, decode_reply, is_failure
+from tests.support.replies import decode_refusal_rule, decode_success
+from tier_local.messages import is_failure
 from tier_local.rules import Rule
 from tier_local.site.policy.egress import lock_egress_log
 
@@ -24,7 +26,7 @@ def site(tmp_path: Path) -> Site:
 
 
 def count(site: Site, task: DraftedTask) -> DatasetStatistics:
-    return decode_reply(site.request(task, "statistics")).statistics
+    return decode_success(site.request(task, "statistics")).statistics
 
 
 def test_each_task_uses_its_data_set_and_a_withdrawal_covers_all(
@@ -37,8 +39,8 @@ def test_each_task_uses_its_data_set_and_a_withdrawal_covers_all(
     assert site.hospital.read_policy().digest == digest
     listed = {each["name"]: (each["patients"], each["tasks"]) for each in site.run("datasets")["datasets"]}
     assert listed == {"glucose": (60, [series.spec.digest]), "stays": (200, [table.spec.digest])}
-    assert 160 < decode_reply(site.request(table, "train")).records < 200
-    assert sum(decode_reply(site.request(table, "evaluate")).sums[PARENT].records) >= 10
+    assert 160 < decode_success(site.request(table, "train")).records < 200
+    assert sum(decode_success(site.request(table, "evaluate")).sums[PARENT].records) >= 10
     assert not any(b"P0-" in file.read_bytes() for file in site.home.rglob("*") if file.is_file())
 
     patients = [f"P0-{number}" for number in range(10)]
@@ -100,13 +102,13 @@ def test_a_vote_has_the_tasks_mix_of_labels(
     site.join(
         task := DraftedTask(tmp_path, "tabular-classification", rows, data={"stratum_weights": weights})
     )
-    no, yes = decode_reply(site.request(task, "evaluate")).sums[PARENT].records
+    no, yes = decode_success(site.request(task, "evaluate")).sums[PARENT].records
     assert low < yes / (no + yes) < high
 
 
 def test_another_export_of_a_table_keeps_its_vote_groups(site: Site, table: DraftedTask) -> None:
     def count_voted() -> int:
-        return sum(decode_reply(site.request(table, "evaluate")).sums[PARENT].records)
+        return sum(decode_success(site.request(table, "evaluate")).sums[PARENT].records)
 
     site.join(table, rows=(rows := make_table(400)))
     before = count_voted()

@@ -10,9 +10,10 @@ from collegium.machine.errors import ConflictError
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.paths import REPOSITORY
 from tests.support.plugins import make_wheel
+from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.simulated_network import SimulatedNetwork
 from tier_local.errors import InnerRoundError
-from tier_local.messages import decode_refusal_rule, decode_reply, is_failure
+from tier_local.messages import is_failure
 from tier_local.plugins.store import install_plugin
 from tier_local.rules import Rule
 
@@ -43,7 +44,7 @@ def test_the_template_runs_only_while_its_digest_is_approved(tmp_path: Path) -> 
     site.run("plugin", "approve", wheel, "--digest", digest)
     assert site.hospital.read_policy().digest == policy_digest
     site.join(task)
-    assert decode_reply(site.request(task, "train")).adapter
+    assert decode_success(site.request(task, "train")).adapter
     (installed.code_folder / "stay_risk" / "extra.py").touch()
     assert is_failure(site.request(task, "evaluate"))
     assert site.run("plugin", "list")["plugins"][0]["problem"]
@@ -52,7 +53,9 @@ def test_the_template_runs_only_while_its_digest_is_approved(tmp_path: Path) -> 
     # With all weights zero, the Brier score is 0.5, and the cross-entropy would be 0.69.
     manifest = task.spec.manifest
     task.initial = manifest.encode({name: 0 * each for name, each in manifest.decode(task.initial).items()})
-    assert decode_reply(site.request(task, "evaluate")).sums["parent"].to_stratum_sums(2).loss_nats(1) == 0.5
+    assert (
+        decode_success(site.request(task, "evaluate")).sums["parent"].to_stratum_sums(2).loss_nats(1) == 0.5
+    )
 
     site.run("plugin", "revoke", digest)
     assert decode_refusal_rule(site.request(task, "train")) is Rule.PLUGINS

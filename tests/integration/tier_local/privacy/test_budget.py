@@ -7,13 +7,15 @@ from typing import Any
 
 import pytest
 
+from contracts.job import JobKind
 from tests.integration.collegium.machine.test_backup import back_up, restore
 from tests.support.kind_data import make_table, write_rows
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.local_policies import PRIVACY_LIMITS
+from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.task_specs import changed
 from tier_local.hospital.operations import Hospital
-from tier_local.messages import JobKind, Reply, decode_refusal_rule, decode_reply
+from tier_local.messages import UpdateReply
 from tier_local.rules import Rule
 from tier_local.site.checkpoints import delete_checkpoints
 from tier_local.site.policy.egress import EgressEvent, read_rows
@@ -59,7 +61,7 @@ def work_anew(site: Site, task: DraftedTask, kind: JobKind = "train") -> Rule | 
     delete_checkpoints(site.home / "state")
     meta = site.request(task, kind)
     if (rule := decode_refusal_rule(meta)) is None:
-        decode_reply(meta)
+        decode_success(meta)
     return rule
 
 
@@ -79,7 +81,8 @@ def test_a_hospital_stops_when_the_budget_is_spent(
 
 def test_a_retry_is_free_even_in_the_last_round_and_has_no_metrics(site: Site, task: DraftedTask) -> None:
     assert [work_anew(site, task), work_anew(site, task)] == [None, None]
-    assert decode_reply(site.request(task, "train")).model_copy(update={"adapter": None}) == Reply()
+    reply = decode_success(site.request(task, "train"))
+    assert reply == UpdateReply(adapter=reply.adapter)
     sent = [row.entry for row in read_rows(site.home / "state") if isinstance(row.entry, EgressEvent)]
     assert sent[0].payloads != sent[1].payloads == sent[2].payloads
 
@@ -153,7 +156,7 @@ def test_votes_leave_out_patients_who_were_trained_on(site: Site, task: DraftedT
 def test_statistics_count_patients_with_noise(site: Site, task: DraftedTask) -> None:
     file = site.home / "records/train.jsonl"
     file.write_text(file.read_text() * 10)
-    first, second = (decode_reply(site.request(task, "statistics")).statistics for _ in range(2))
+    first, second = (decode_success(site.request(task, "statistics")).statistics for _ in range(2))
     assert first.features != second.features
     assert first.records == first.patients < 170
 

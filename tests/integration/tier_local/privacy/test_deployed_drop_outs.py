@@ -10,13 +10,11 @@ from pathlib import Path
 import pytest
 from safetensors.numpy import load_file
 
-from contracts.task.parent import read_parent
 from tests.support.federation import Federation, provision
 from tests.support.local_world import make_world, start, write_records
 from tests.support.task_specs import changed
 from tests.support.workers import assert_close, wait_until
-from tier_local.runners.in_process import InProcessNetwork
-from tier_local.site.cache import SiteCache
+from tests.support.world_network import WorldNetwork
 
 pytestmark = [pytest.mark.slow, pytest.mark.fault, pytest.mark.usefixtures("no_memory_limit")]
 SITES = *SURVIVORS, VICTIM = tuple(f"hospital-{number}" for number in (1, 2, 3, 4))
@@ -66,9 +64,5 @@ def test_a_site_that_drops_out_after_training_is_left_out(
 
     assert job.returncode == 0, errors
     assert json.loads((out / "report.json").read_bytes())["sites_left_out"] == {VICTIM: "no reply"}
-    folders = {name: world.hospital(number) for number, name in enumerate(SURVIVORS, 1)}
-    parent = read_parent(
-        world.spec, world.spec.initial_adapter_digest, world.initial_adapter_file.read_bytes()
-    )
-    expected = InProcessNetwork(world.spec, folders, world.model_cache, 1, SiteCache()).train(parent, 1)
-    assert_close(load_file(out / "adapter.safetensors"), expected, parent.adapter)
+    survivors = WorldNetwork(world, world.spec, len(SURVIVORS))
+    assert_close(load_file(out / "adapter.safetensors"), survivors.train(1), survivors.parent.adapter)

@@ -10,9 +10,9 @@ from tests.support.kind_data import write_rows
 from tests.support.kind_tasks import DraftedTask, Site, run
 from tests.support.local_world import draft, make_world
 from tests.support.one_hospital import CHAT
+from tests.support.replies import decode_refusal_rule, decode_success
 from tier_local.data.records import Message, Record
 from tier_local.evaluation.leakage_audit import LeakageAudit
-from tier_local.messages import decode_refusal_rule, decode_reply
 from tier_local.rules import Rule
 from tier_local.runners.commands import read_spec
 from tier_local.site.checkpoints import delete_checkpoints
@@ -69,7 +69,7 @@ def test_a_policy_limits_the_epochs_of_all_rounds(site: Site, overfitting: Draft
     work = site.hospital.read_policy().work.model_dump() | {"max_epochs_per_task": 30}
     site.hospital.change_policy({"work": work}, None)
     for _attempt in range(2):
-        decode_reply(site.request(overfitting, "train"))
+        decode_success(site.request(overfitting, "train"))
     delete_checkpoints(site.home / "state")
     assert decode_refusal_rule(site.request(overfitting, "train")) is Rule.EPOCHS_PER_TASK
 

@@ -8,17 +8,17 @@ from typing import Any
 import numpy as np
 import pytest
 
-from contracts.task.parent import read_parent
+from contracts.job import PARENT
 from tests.support.kind_data import make_table
 from tests.support.local_policies import policy_fields, with_privacy
 from tests.support.local_world import make_world, write_records
 from tests.support.simulated_network import TABLE, SimulatedNetwork
 from tests.support.task_specs import changed
 from tests.support.workers import assert_close
+from tests.support.world_network import WorldNetwork
 from tier_local.data.records import read_records_by_line
 from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalError
 from tier_local.messages import (
-    PARENT,
     Evaluate,
     Mask,
     Meta,
@@ -30,11 +30,10 @@ from tier_local.messages import (
     encode_failure,
     encode_request,
 )
-from tier_local.privacy.masking import Identity
+from tier_local.privacy.keys import Identity
 from tier_local.rules import Rule
 from tier_local.runners import in_process
-from tier_local.server import workflow
-from tier_local.site.cache import SiteCache
+from tier_local.server.sums import MaskedSum
 from tier_local.site.handlers import handle_request
 from tier_local.site.policy import consent
 from tier_local.site.policy.egress import UnmaskingEvent, read_rows
@@ -98,17 +97,14 @@ def test_weighted_updates_and_votes_match_plain_ones(tmp_path: Path, training: d
 def test_the_refit_matches_the_plain_one(tmp_path: Path) -> None:
     world, results = make_world(tmp_path), []
     write_records(world.hospital(3) / "train.jsonl", 60, random.Random(1))
-    folders = {name: world.hospital(number) for number, name in enumerate(SITES[:3], 1)}
     for is_masked in (True, False):
         spec = changed(
             world.spec,
             training=world.spec.training.model_dump() | {"secure_aggregation": is_masked, "inner_rounds": 2},
         )
-        parent = read_parent(spec, spec.initial_adapter_digest, world.initial_adapter_file.read_bytes())
-        results.append(
-            in_process.InProcessNetwork(spec, folders, world.model_cache, 1, SiteCache()).train(parent, 1)
-        )
-    assert_close(*results, parent.adapter)
+        network = WorldNetwork(world, spec, hospitals=3)
+        results.append(network.train(1))
+    assert_close(*results, network.parent.adapter)
 
 
 @pytest.mark.parametrize("step", [Train | Evaluate, Mask], ids=["working", "masking"])
@@ -181,13 +177,13 @@ def test_a_stored_result_is_charged_even_if_it_equals_an_earlier_one(
     # A step rounds away in such weights, so independent results have the same bytes.
     parent = {each.name: np.full(each.shape, 2.0**30, np.float32) for each in network.spec.manifest.tensors}
     network.initial.write_bytes(network.spec.manifest.encode(parent))
-    request_work = workflow._SecureSums
+    request_work = MaskedSum._request_work
 
-    def request_twice(*arguments: Any) -> workflow._SecureSums:
+    def request_twice(*arguments: Any) -> Any:
         request_work(*arguments)
         return request_work(*arguments)
 
-    monkeypatch.setattr(workflow, "_SecureSums", request_twice)
+    monkeypatch.setattr(MaskedSum, "_request_work", request_twice)
     for round_number in (2, 2, 3):
         network.train(round_number)
     sent = network.list_egress(VICTIM, "adapter")
@@ -218,9 +214,8 @@ def test_a_private_round_logs_its_key_and_may_use_the_last_permitted_steps(tmp_p
 
 
 def test_a_result_is_summed_only_once(network: SimulatedNetwork, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(
-        workflow._SecureSums, "average", lambda sums, *_: [sums.collect("update") for _ in "12"]
-    )
+    collect = MaskedSum._sum
+    monkeypatch.setattr(MaskedSum, "_sum", lambda *arguments: [collect(*arguments) for _ in "12"])
     assert_refused(network, earlier_sums=1)
 
 

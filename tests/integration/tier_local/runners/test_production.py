@@ -57,7 +57,6 @@ from tier_local.provisioning.provision import (
 from tier_local.runners.network_status import get_network_status
 from tier_local.runners.participant import LOG_FILE, AlreadyRunningError, get_running_pid, serve
 from tier_local.site.policy.egress import EgressEvent, read_rows, verify_log
-from tier_local.site.policy.peers import format_public_key, load_peer_key
 from tier_local.site.policy.schema import read_policy
 from tier_local.training.learner import Learner
 
@@ -201,9 +200,7 @@ def test_deployed_workflows_and_scripts_match_the_simulator(
         plugin=plugin if trainer == "own" else None,
     )
     (file := tmp_path / "task.json").write_bytes(spec.canonical_bytes())
-    peers = {
-        site: format_public_key(load_peer_key(federation.site_file(site).state_folder)) for site in SITES
-    }
+    peers = {site: federation.kits[site].certificate().key_fingerprint for site in SITES}
     permit(workflows=[workflow], peers=peers, plugins=[plugin])
     for job in (
         arguments(federation, tmp_path / "deployed", workflow),

@@ -9,11 +9,13 @@ from typing import Any
 import numpy as np
 import pytest
 
-from tests.integration.tier_local.server.test_inner_rounds import build_network, record_calls, with_training
+from tests.integration.tier_local.server.test_inner_rounds import record_calls, with_training
 from tests.support.local_world import LocalWorld, make_world, write_records
+from tests.support.replies import decode_refusal_rule
 from tests.support.training_site import TrainingSite
+from tests.support.world_network import WorldNetwork
 from tier_local.kinds.language.encoding import Example
-from tier_local.messages import decode_refusal_rule, is_failure
+from tier_local.messages import is_failure
 from tier_local.rules import Rule
 from tier_local.site.policy import budgets, consent
 from tier_local.site.policy.egress import EgressEvent, read_rows
@@ -43,17 +45,19 @@ def test_result_matches_central_training_on_the_joined_batches(
     spec = with_training(
         world, gradient_averaging=True, weight_decay=0.1, max_grad_norm=0.5, schedule=schedule
     )
-    network, parent = build_network(world, spec)
-    federated = network.train(parent, 2)
+    network = WorldNetwork(world, spec)
+    federated = network.train(2)
 
     # The first hospital has twice the examples, so its batch counts twice.
     joined = [[*large, *large, *small] for large, small in zip(batches[::2], batches[1::2], strict=True)]
     monkeypatch.setattr(learner, "infinite_batches", lambda *_: iter(joined))
-    assert network.cache.learner is not None
+    assert network.runner._cache.learner is not None
     examples = list(dict.fromkeys(example for batch in joined for example in batch))
-    central = network.cache.learner.train(parent.adapter, examples, "", 2, lambda *_: None).tensors
+    central = network.runner._cache.learner.train(
+        network.parent.adapter, examples, "", 2, lambda *_: None
+    ).tensors
     for name, expected in central.items():
-        moved = np.linalg.norm(expected - parent.adapter[name])
+        moved = np.linalg.norm(expected - network.parent.adapter[name])
         assert np.linalg.norm(federated[name] - expected) < 1e-3 * moved
 
 
@@ -62,8 +66,8 @@ def test_epochs_count_passes_over_the_whole_network(
 ) -> None:
     write_records(world.hospital(1) / "train.jsonl", 60, random.Random(1))
     spec = with_training(world, gradient_averaging=True, steps=100, epochs=1, min_inner_steps=1)
-    network, parent = build_network(world, spec)
-    network.train(parent, 1)
+    network = WorldNetwork(world, spec)
+    network.train(1)
     # The other hospital reports its 24 records as 20.
     assert sum(map(len, batches)) == 60 + 20
 

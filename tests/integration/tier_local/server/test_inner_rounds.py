@@ -10,17 +10,16 @@ import pytest
 from contracts.aggregation import Contribution
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.task import TaskSpec
-from contracts.task.parent import Parent, next_parent, read_parent
+from contracts.task.parent import next_parent
 from contracts.task.proposal import decode_proposal, encode_proposal
 from contracts.task.recipe import Recipe
 from contracts.traffic import Traffic
 from tests.support.local_world import LocalWorld, make_world, run, write_records
 from tests.support.task_specs import changed
 from tests.support.training_site import TrainingSite
+from tests.support.world_network import WorldNetwork
 from tier_local.kinds.language.encoding import Encoder
 from tier_local.messages import is_failure
-from tier_local.runners.in_process import InProcessNetwork
-from tier_local.site.cache import SiteCache
 from tier_local.training.learner import Learner
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
@@ -33,12 +32,6 @@ def world(tmp_path: Path) -> LocalWorld:
 
 def with_training(world: LocalWorld, **changes: object) -> TaskSpec:
     return changed(world.spec, training=world.spec.training.model_dump(mode="json") | changes)
-
-
-def build_network(world: LocalWorld, spec: TaskSpec, hospitals: int = 2) -> tuple[InProcessNetwork, Parent]:
-    folders = {f"hospital-{number}": world.hospital(number) for number in range(1, hospitals + 1)}
-    parent = read_parent(spec, spec.initial_adapter_digest, world.initial_adapter_file.read_bytes())
-    return InProcessNetwork(spec, folders, world.model_cache, 1, SiteCache()), parent
 
 
 def record_calls(monkeypatch: pytest.MonkeyPatch, owner: type, method: str) -> list[Any]:
@@ -59,8 +52,8 @@ def test_a_train_job_and_a_simulation_give_the_same_bytes(world: LocalWorld, tmp
     world.spec_file.write_bytes(spec.canonical_bytes())
     done = run(*world.job("train", tmp_path / "out"))
     assert done.returncode == 0, done.stderr
-    network, parent = build_network(world, spec)
-    expected = spec.manifest.encode(network.train(parent, 1))
+    network = WorldNetwork(world, spec)
+    expected = spec.manifest.encode(network.train(1))
     assert (tmp_path / "out/adapter.safetensors").read_bytes() == expected
     # One epoch, with one target token per record.
     assert json.loads((tmp_path / "out/report.json").read_bytes())["trained_tokens"] == 80 + 24
@@ -73,8 +66,8 @@ def test_an_epoch_uses_each_example_once_across_inner_rounds(
     (world.hospital(1) / "train.jsonl").write_text("\n".join(lines))
     batches = record_calls(monkeypatch, Learner, "_add_gradients")
     spec = with_training(world, steps=100, epochs=1, inner_rounds=3, min_inner_steps=1)
-    network, parent = build_network(world, spec, hospitals=1)
-    network.train(parent, 1)
+    network = WorldNetwork(world, spec, hospitals=1)
+    network.train(1)
     seen = [example.input_ids.tobytes() for batch in batches for example in batch]
     assert len(seen) == len(set(seen)) == 200
 
@@ -84,10 +77,8 @@ def test_five_contrary_records_do_not_undo_a_large_site(world: LocalWorld) -> No
     (world.hospital(2) / "train.jsonl").write_text((json.dumps({"text": "mnopmx", "label": "b"}) + "\n") * 5)
 
     def gain_nats(hospitals: int, site_weights: str) -> float:
-        network, parent = build_network(
-            world, with_training(world, steps=30, site_weights=site_weights), hospitals
-        )
-        losses: Any = network.evaluate(parent, {"trained": network.train(parent, 1)})
+        network = WorldNetwork(world, with_training(world, steps=30, site_weights=site_weights), hospitals)
+        losses: Any = network.evaluate({"trained": network.train(1)})
         return float(losses["parent"] - losses["trained"])
 
     assert gain_nats(2, "examples") > 0.9 * gain_nats(1, "examples") > gain_nats(2, "equal")
@@ -100,10 +91,10 @@ def test_model_and_tokens_are_reused_until_the_records_change(
         record_calls(monkeypatch, Learner, "__init__"),
         record_calls(monkeypatch, Encoder, "encode"),
     )
-    network, parent = build_network(world, with_training(world, inner_rounds=3), hospitals=1)
-    network.train(parent, 1)
+    network = WorldNetwork(world, with_training(world, inner_rounds=3), hospitals=1)
+    network.train(1)
     write_records(world.hospital(1) / "train.jsonl", 23, random.Random(5))
-    network.train(parent, 2)
+    network.train(2)
     assert (len(loads), [len(records) for records in encoded]) == (1, [24, 23])
 
 
@@ -123,19 +114,21 @@ def test_site_accepts_only_the_next_inner_round_with_true_digests(world: LocalWo
 
 def test_vote_from_proposals_gives_the_losses_of_whole_adapters(world: LocalWorld) -> None:
     spec = changed(world.spec, compression={"method": "quantized_delta"})
-    network, parent = build_network(world, spec)
-    files = [encode_proposal(spec, parent.adapter, network.train(parent, number)) for number in (1, 2)]
+    network = WorldNetwork(world, spec)
+    files = [encode_proposal(spec, network.parent.adapter, network.train(number)) for number in (1, 2)]
     proposals = {sha256_digest(data): data for data in files}
     contributions = [
-        Contribution(digest, digest, decode_proposal(spec, parent.adapter, data))
+        Contribution(digest, digest, decode_proposal(spec, network.parent.adapter, data))
         for digest, data in proposals.items()
     ]
 
-    losses = network.evaluate(parent, {"all": Recipe.from_contributions(contributions)}, proposals)
+    losses = network.evaluate({"all": Recipe.from_contributions(contributions)}, files)
 
     # Each of the two sites downloads the parent once, and uploads an update in each round.
     assert network.traffic == {
-        "train": Traffic(sent_bytes=2 * len(parent.data), received_bytes=4 * len(parent.data)),
+        "train": Traffic(
+            sent_bytes=2 * len(network.parent.data), received_bytes=4 * len(network.parent.data)
+        ),
         "evaluate": Traffic(sent_bytes=2 * sum(map(len, files))),
     }
-    assert losses == network.evaluate(parent, {"all": next_parent(spec, parent, contributions).adapter})
+    assert losses == network.evaluate({"all": next_parent(spec, network.parent, contributions).adapter})

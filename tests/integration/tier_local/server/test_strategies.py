@@ -11,24 +11,31 @@ import pytest
 from tests.support.kind_data import make_table
 from tests.support.local_policies import PRIVACY_LIMITS, with_privacy
 from tests.support.simulated_network import TABLE, SimulatedNetwork
+from tier_local.aggregation.swarm import Keyring
 from tier_local.errors import InnerRoundError, SiteRefusalError
-from tier_local.messages import InnerRound
+from tier_local.messages import InnerRound, Train
+from tier_local.privacy.keys import Identity, SessionKey
 from tier_local.rules import Rule
 from tier_local.runners.in_process import _LocalSites
-from tier_local.server.workflow import SiteRequest
-from tier_local.site.policy.peers import Keyring, format_public_key, load_peer_key
+from tier_local.server.participants import Delivery
+from tier_local.site.policy.egress import TrainingEvent, read_rows
+from tier_local.site.policy.schema import read_policy
 
 ROWS = [make_table(count, seed=count) for count in (40, 60, 90)]
+PEERS = {
+    name: Identity.for_simulation(name).fingerprint for name in ("hospital-1", "hospital-2", "hospital-3")
+}
 
 
-def create(folder: Path, workflow: str, draft: dict[str, Any] = TABLE, **policy: Any) -> SimulatedNetwork:
-    network = SimulatedNetwork(folder, ROWS, draft, workflow=workflow, inner_rounds=2)
-    peers = {name: format_public_key(load_peer_key(each.state)) for name, each in network.hospitals.items()}
-    network.permit(workflows=["cyclic", "swarm"], peers=peers, **policy)
+def create(
+    folder: Path, workflow: str, draft: dict[str, Any] = TABLE, inner_rounds: int = 2, **policy: Any
+) -> SimulatedNetwork:
+    network = SimulatedNetwork(folder, ROWS, draft, workflow=workflow, inner_rounds=inner_rounds)
+    network.permit(workflows=["cyclic", "swarm"], peers=PEERS, **policy)
     return network
 
 
-def intercept(monkeypatch: pytest.MonkeyPatch, change: Callable[[SiteRequest], SiteRequest | None]) -> None:
+def intercept(monkeypatch: pytest.MonkeyPatch, change: Callable[[Delivery], Delivery | None]) -> None:
     """Let a malicious server see or change what it relays to an aggregator."""
     send = _LocalSites._send
     monkeypatch.setattr(
@@ -105,9 +112,9 @@ def test_a_swarm_works_with_noise_and_with_default_policies(tmp_path: Path) -> N
 def test_the_aggregator_refuses_what_a_malicious_server_relays(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, attack: str
 ) -> None:
-    network, seen = create(tmp_path, "swarm"), []
+    network, seen = create(tmp_path, "swarm", inner_rounds=4), []
 
-    def tamper(request: SiteRequest) -> SiteRequest | None:
+    def tamper(request: Delivery) -> Delivery | None:
         seen.append(request)
         if len(seen) < 4:
             return None
@@ -122,18 +129,17 @@ def test_the_aggregator_refuses_what_a_malicious_server_relays(
         if attack == "redirect":
             return replace(request, sites=["hospital-2"])
         if attack == "other start":
-            message = request.message.model_copy(
-                update={"inner_round": InnerRound(number=2, start_digest=network.spec.initial_adapter_digest)}
+            message = request.request.model_copy(
+                update={"inner_round": InnerRound(number=4, start_digest=network.spec.initial_adapter_digest)}
             )
-            return replace(request, message=message, adapters=seen[0].adapters)
+            return replace(request, request=message, adapters=seen[0].adapters)
         return replace(
             request, updates=others if attack == "drop" else others | {"hospital-2": forged[attack]}
         )
 
     intercept(monkeypatch, tamper)
-    network.train(1)
     with pytest.raises(SiteRefusalError) as refusal:
-        network.train(2)
+        network.train()
     assert (refusal.value.rule, len(seen)) == (Rule.PEERS, 4)
 
 
@@ -144,24 +150,63 @@ def test_a_site_trains_only_with_its_pinned_peers(tmp_path: Path, fault: str) ->
         network.configure(["hospital-1", "hospital-2"])
     else:
         network.configure(min_sites=2, reply_timeout_seconds=600)
-        (network.hospitals["hospital-3"].state / "peer.key").unlink()
+        network.permit("hospital-3", workflows=["swarm"], peers=PEERS | {"hospital-3": "00" * 32})
     with pytest.raises(SiteRefusalError) as refusal:
         network.train()
     assert refusal.value.rule is Rule.PEERS
     assert not network.list_egress("hospital-1", "adapter")
 
 
-def test_a_peer_cannot_be_impersonated_without_its_key(tmp_path: Path) -> None:
-    sender, recipient, third = (Keyring.for_simulation(name, "abc") for name in "abc")
+@pytest.mark.parametrize("attack", ["swapped", "unpinned", "other job", "missing", "own"])
+def test_a_site_does_not_train_with_a_forged_key(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, attack: str
+) -> None:
+    network, send = create(tmp_path, "swarm"), _LocalSites._send
+
+    def forge(request: Train) -> Train:
+        keys, context = dict(request.keys), request.job.model_dump_json()
+        genuine, peer = keys.pop("hospital-2"), Identity.for_simulation("hospital-2")
+        forged = {
+            "swapped": {peer.site: genuine.model_copy(update={"public_key": "09" * 32})},
+            "unpinned": {
+                peer.site: SessionKey(
+                    replace(peer, key=Identity.for_simulation("server").key), context
+                ).signed
+            },
+            "other job": {peer.site: SessionKey(peer, "other").signed},
+            "missing": {},
+            "own": request.keys
+            | {"hospital-1": SessionKey(Identity.for_simulation("hospital-1"), context).signed},
+        }
+        return request.model_copy(update={"keys": keys | forged[attack]})
+
+    def relay(sites: _LocalSites, each: Delivery) -> Any:
+        return send(sites, replace(each, request=forge(each.request)) if each.adapters else each)
+
+    monkeypatch.setattr(_LocalSites, "_send", relay)
+    with pytest.raises(SiteRefusalError) as refusal:
+        network.train()
+    assert (refusal.value.site, refusal.value.rule) == ("hospital-1", Rule.PEERS)
+    assert not any(
+        isinstance(row.entry, TrainingEvent) for row in read_rows(network.hospitals["hospital-1"].state)
+    )
+
+
+def test_a_renewed_certificate_needs_no_new_approval(tmp_path: Path) -> None:
+    policy = read_policy(create(tmp_path, "swarm").hospitals["hospital-1"].policy_file)
+    assert policy.model_copy(update={"peers": PEERS | {"hospital-2": "00" * 32}}).digest == policy.digest
+
+
+def test_even_a_stolen_certificate_key_neither_reads_nor_forges_a_jobs_updates(tmp_path: Path) -> None:
+    keys = [SessionKey(Identity.for_simulation(name), "job") for name in "abab"]
+    sender, recipient, false_sender, false_recipient = (
+        Keyring(each, {"a": keys[0].signed, "b": keys[1].signed}) for each in keys
+    )
     genuine, forged = (
-        memoryview(b"".join(replace(sender, private_key=each.private_key).encrypt("b", "", [b"update"])))
-        for each in (sender, third)
+        memoryview(b"".join(each.encrypt("b", "", [b"update"]))) for each in (sender, false_sender)
     )
     assert recipient.decrypt("a", "", genuine, tmp_path) == b"update"
-    for reader, message in (
-        (recipient, forged),
-        (replace(recipient, private_key=third.private_key), genuine),
-    ):
+    for reader, message in ((recipient, forged), (false_recipient, genuine)):
         with pytest.raises(InnerRoundError):
             reader.decrypt("a", "", message, tmp_path)
 

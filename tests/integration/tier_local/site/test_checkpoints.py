@@ -13,11 +13,13 @@ from typing import Any
 import pytest
 
 from contracts.digests import sha256_digest
-from tests.integration.tier_local.server.test_inner_rounds import build_network, with_training
+from tests.integration.tier_local.server.test_inner_rounds import with_training
 from tests.support.local_world import LocalWorld, draft, make_world, start, write_records
+from tests.support.replies import decode_refusal_rule
 from tests.support.training_site import TrainingSite
 from tests.support.waiting import until
-from tier_local.messages import decode_refusal_rule, is_failure
+from tests.support.world_network import WorldNetwork
+from tier_local.messages import is_failure
 from tier_local.network import Network
 from tier_local.rules import Rule
 from tier_local.runners import commands
@@ -128,8 +130,8 @@ def test_killed_command_resumes_in_its_output_folder(world: LocalWorld, steps: S
     commands.train(Network.read(world.network_file), *job, out)
     assert steps.count < 2 * 60
     assert not list(out.rglob("*.checkpoint"))
-    network, parent = build_network(world, world.spec)
-    assert (out / "adapter.safetensors").read_bytes() == world.spec.manifest.encode(network.train(parent, 1))
+    network = WorldNetwork(world, world.spec)
+    assert (out / "adapter.safetensors").read_bytes() == world.spec.manifest.encode(network.train(1))
 
 
 def test_free_retries_are_limited(site: TrainingSite) -> None:

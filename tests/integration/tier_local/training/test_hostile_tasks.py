@@ -11,8 +11,8 @@ from collegium.system.sandbox import Sandbox
 from contracts.adapter.manifest import Manifest
 from contracts.task import TaskSpec
 from tests.support.one_hospital import WORD, make_site, make_task, run_request
+from tests.support.replies import decode_failure
 from tests.support.task_specs import changed
-from tier_local.messages import decode_failure
 from tier_local.provisioning.kit import Kit, Role
 from tier_local.runners.sandbox_profiles import make_workspace, scratch_folder
 from tier_local.site.settings import SiteFile

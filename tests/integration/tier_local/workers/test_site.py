@@ -10,9 +10,9 @@ import pytest
 
 from tests.support.devices import run_doctor
 from tests.support.one_hospital import make_task, run_request
+from tests.support.replies import decode_refusal_rule
 from tests.support.task_specs import changed
 from tests.support.workers import find_workers, make_hospital_with_workers, wait_until
-from tier_local.messages import decode_refusal_rule
 from tier_local.rules import Rule
 from tier_local.workers.launcher import LAUNCHER_VARIABLE, serve_launches
 

@@ -13,10 +13,10 @@ from tests.support.devices import run_doctor
 from tests.support.federation import provision
 from tests.support.local_world import make_world, run
 from tests.support.one_hospital import make_task, run_request
+from tests.support.replies import decode_success
 from tests.support.slurm import list_jobs, run_slurm, slurm_cluster, unavailable_reason
 from tests.support.workers import find_workers, ignore, make_hospital_with_workers, wait_until
 from tier_local.errors import PolicyRefusalError
-from tier_local.messages import decode_reply
 from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.rules import Rule
 from tier_local.runners.sandbox_profiles import build_site_profile
@@ -112,11 +112,13 @@ def test_job_is_reused_replaced_after_preemption_and_released_when_idle(
 ) -> None:
     spec, site = make_task(tmp_path, "builtin"), make_hospital().site_file()
     parent = (tmp_path / "task/adapter.safetensors").read_bytes()
-    expected = decode_reply(run_request(site.model_copy(update={"workers": None}), spec, "evaluate", parent))
+    expected = decode_success(
+        run_request(site.model_copy(update={"workers": None}), spec, "evaluate", parent)
+    )
     with closing(SiteCache()) as cache:
-        assert decode_reply(run_request(site, spec, "train", parent, cache=cache)).device == "cpu"
+        assert decode_success(run_request(site, spec, "train", parent, cache=cache)).device == "cpu"
         (job,) = list_jobs("%i")
-        assert decode_reply(run_request(site, spec, "evaluate", parent, cache=cache)) == expected
+        assert decode_success(run_request(site, spec, "evaluate", parent, cache=cache)) == expected
         assert list_jobs("%i") == [job]
         run_slurm("srun", "--partition=urgent", "--nodes=2", "--cpus-per-task=2", "true")
         assert run_slurm("squeue", "--noheader", "--states=all", f"--jobs={job}", "--format=%T") == [
@@ -124,7 +126,7 @@ def test_job_is_reused_replaced_after_preemption_and_released_when_idle(
         ]
         wait_until(lambda: not find_workers(tmp_path))
         impatient = site.model_copy(update={"idle_timeout_seconds": 1})
-        assert decode_reply(run_request(impatient, spec, "evaluate", parent, cache=cache)) == expected
+        assert decode_success(run_request(impatient, spec, "evaluate", parent, cache=cache)) == expected
         wait_until(lambda: not list_jobs())
 
 

@@ -16,22 +16,23 @@ from contracts.job import Job
 from tests.support.local_policies import make_spec
 from tier_local.errors import JobFailedError, PolicyRefusalError
 from tier_local.messages import (
+    AcceptanceReply,
+    Failure,
     InnerRound,
     JobHeader,
     Meta,
-    Outcome,
-    Reply,
+    Precheck,
     Train,
     encode_failure,
     encode_reply,
-    is_failure,
 )
 from tier_local.network import Roster
 from tier_local.nvflare.controller import InnerRoundController
 from tier_local.rules import Rule
 from tier_local.server.dispatcher import SubmittedJob
-from tier_local.server.replies import FetchedReply
-from tier_local.server.workflow import SiteRequest
+from tier_local.server.outcome import Outcome
+from tier_local.server.participants import Delivery
+from tier_local.server.replies import ReplyReader
 
 
 def make_roster(min_sites: int) -> Roster:
@@ -39,7 +40,7 @@ def make_roster(min_sites: int) -> Roster:
 
 
 REFUSES = encode_failure(PolicyRefusalError(Rule.HOURS, "it is 17:03"))
-AGREES, FAILS = encode_reply(Reply()), encode_failure(JobFailedError("no memory"))
+AGREES, FAILS = encode_reply(AcceptanceReply()), encode_failure(JobFailedError("no memory"))
 JOB = Job(kind="train", spec=make_spec(inner_rounds=4), parent_digest=ZERO_DIGEST)
 
 
@@ -55,16 +56,17 @@ class ScriptedController(InnerRoundController):
         clients = [SimpleNamespace(name=site) for site in make_roster(1).sites]
         self.engine = SimpleNamespace(get_cell=lambda: None, get_clients=lambda: clients)
 
-    def collect(self, roster: Roster, folder: Path, inner_round: int = 1) -> dict[str, FetchedReply]:
+    def collect(self, roster: Roster, folder: Path, inner_round: int = 1) -> dict[str, object]:
         message = Train(
             job=JobHeader.from_job(JOB, roster),
             inner_round=InnerRound(number=inner_round, total=4, start_digest=ZERO_DIGEST),
         )
         spare_sites = len(roster.sites) - roster.min_sites
-        request = SiteRequest(
-            message, roster.sites, (), spare_sites=spare_sites, needs_precheck=inner_round == 1
+        precheck = Precheck(job=message.job) if inner_round == 1 else None
+        delivery = Delivery(
+            message, ReplyReader.read_acceptance, roster.sites, spare_sites=spare_sites, precheck=precheck
         )
-        return self._collect_replies(JOB, roster, folder, request)
+        return self._collect_replies(JOB, roster, folder, delivery)
 
     def send_model(
         self, _name: str, task: FLModel, targets: list[str], callback: Callable[[FLModel], None]
@@ -102,7 +104,7 @@ def test_no_site_starts_before_enough_have_accepted(
     controller = ScriptedController(site_replies)
     replies = controller.collect(make_roster(2), tmp_path)
     assert controller.asked == [["one", "three", "two"], *([sorted(worked)] if worked else [])]
-    assert all(is_failure(each.meta) for each in replies.values())
+    assert all(isinstance(each, Failure) for each in replies.values())
 
 
 def test_only_the_first_inner_round_has_a_precheck(tmp_path: Path) -> None:
@@ -116,7 +118,6 @@ def test_frozen_site_leaves_time_for_the_later_inner_rounds(
 ) -> None:
     clock = count(step=10)
     monkeypatch.setattr("tier_local.nvflare.controller.time", SimpleNamespace(time=lambda: next(clock)))
-    monkeypatch.setattr("tier_local.nvflare.controller.fetch_reply", lambda meta, *_: FetchedReply(meta))
     controller = ScriptedController([[("one", AGREES), ("two", AGREES)]], keeps_waiting=True)
     roster = make_roster(2).model_copy(update={"reply_deadline_unix_s": 900})
     assert controller.collect(roster, tmp_path, inner_round=2).keys() == {"one", "two"}
@@ -141,7 +142,18 @@ def test_standing_job_ends_if_a_site_failed_or_may_still_be_working(
 ) -> None:
     controller = ScriptedController([[("one", AGREES), ("two", AGREES), *third]])
     controller.collect(make_roster(2), tmp_path, inner_round=2)
-    assert (controller._unfinished_messages == 0) == is_reusable
+    assert (controller._unfinished_requests == 0) == is_reusable
+
+
+def test_a_dry_run_asks_every_site_and_keeps_the_standing_job(tmp_path: Path) -> None:
+    controller = ScriptedController(
+        [[("one", REFUSES), ("two", FAILS), ("three", AGREES)], [("one", AGREES), ("two", AGREES)]]
+    )
+    job = JOB.model_copy(update={"is_dry_run": True})
+    outcome = controller._run_job(SubmittedJob("key", job, make_roster(3), tmp_path, 1))
+    failures = [(each.site, each.kind, each.rule) for each in outcome.dry_run_failures]
+    assert failures == [("one", "train", Rule.HOURS), ("two", "train", None), ("three", "evaluate", None)]
+    assert controller._unfinished_requests == 0
 
 
 def test_full_server_disk_ends_the_job_with_a_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -18,7 +18,8 @@ from tier_local.data.identifiers import count_identifiers, load_detector
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.privacy import attacks, votes
 from tier_local.privacy.accounting import Usage, calibrate, compose_tasks, compute_epsilon
-from tier_local.privacy.masking import Identity, MaskingSession, UnmaskedSum, dither
+from tier_local.privacy.keys import Identity
+from tier_local.privacy.masking import MaskingSession, UnmaskedSum, dither
 from tier_local.privacy.noise import sample_gaussian, sample_patients
 
 SETTINGS = DifferentialPrivacy(**PRIVACY)

@@ -14,11 +14,11 @@ from tests.support.job_commands import run_job_command
 from tests.support.memory import peak_bytes
 from tests.support.task_specs import task_spec
 from tier_local.errors import DeadlineExceededError, InvalidInputError, JobFailedError
-from tier_local.messages import RESULT_FILE, Outcome
 from tier_local.network import Network
 from tier_local.report import ADAPTER_FILE, REPORT_FILE, TrainReport
 from tier_local.runners import commands, production
 from tier_local.server.dispatcher import INPUTS_FOLDER, Dispatcher, SubmittedJob
+from tier_local.server.outcome import RESULT_FILE, Outcome
 
 
 class FakeServer:

@@ -11,7 +11,6 @@ from contracts.digests import ZERO_DIGEST
 from contracts.job import Job
 from tests.support.local_policies import make_spec
 from tier_local.errors import JobFailedError
-from tier_local.messages import RESULT_FILE, Outcome
 from tier_local.network import Roster
 from tier_local.server.dispatcher import (
     MAX_STANDING_JOBS,
@@ -20,6 +19,7 @@ from tier_local.server.dispatcher import (
     JobStatus,
     SubmittedJob,
 )
+from tier_local.server.outcome import RESULT_FILE, Outcome
 
 IDLE_TIMEOUT_S = 100
 ROSTER = Roster(sites=("one", "two"), min_sites=2, reply_deadline_unix_s=1e11)

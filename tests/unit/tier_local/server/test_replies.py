@@ -14,7 +14,7 @@ from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.mean import mean
 from contracts.aggregation.spec import Mean
 from contracts.digests import ZERO_DIGEST
-from contracts.job import Job
+from contracts.job import Job, JobKind
 from tests.support.local_policies import MANIFEST, make_spec, make_tensors
 from tests.support.lora_adapters import lora_adapter
 from tests.support.task_specs import task_spec
@@ -22,15 +22,19 @@ from tests.support.transport_double import TransportDouble
 from tier_local.aggregation.fedavg import federated_average
 from tier_local.errors import InvalidInputError
 from tier_local.messages import (
+    AcceptanceReply,
+    Failure,
     FileReference,
-    JobKind,
+    JobHeader,
     LossSums,
+    Precheck,
     Reply,
-    decode_failure,
-    encode_failure,
-    encode_reply,
+    UpdateReply,
+    VoteReply,
 )
-from tier_local.server.replies import FetchedReply, StoredAdapter, fetch_reply
+from tier_local.network import Roster
+from tier_local.server.participants import Delivery
+from tier_local.server.replies import ReplyReader, StoredAdapter
 from tier_local.training.scoring import StratumSums
 
 SPEC = make_spec()
@@ -42,8 +46,10 @@ def make_job(kind: JobKind) -> Job:
     return Job(kind=kind, spec=SPEC, parent_digest=ZERO_DIGEST, candidates=candidates)
 
 
-def fetched(reply: Reply, transport: TransportDouble, folder: Path, kind: JobKind = "train") -> FetchedReply:
-    return fetch_reply(encode_reply(reply), make_job(kind), SPEC, folder, transport)
+def fetched(reply: Reply, transport: TransportDouble, folder: Path, kind: JobKind = "train") -> Any:
+    job, read = make_job(kind), ReplyReader.read_update if kind == "train" else ReplyReader.read_vote
+    header = JobHeader.from_job(job, Roster(sites=("one",), min_sites=1, reply_deadline_unix_s=1e11))
+    return Delivery(Precheck(job=header), read, ["one"]).receive(ReplyReader(job, transport, folder), reply)
 
 
 def publish(transport: TransportDouble, data: bytes) -> FileReference:
@@ -57,22 +63,18 @@ def stored(tensors: Tensors, folder: Path, manifest: Manifest = MANIFEST) -> Sto
     return StoredAdapter(file, manifest)
 
 
-def failure_message(fetched_reply: FetchedReply) -> str:
-    failure = decode_failure(fetched_reply.meta)
-    assert failure is not None
-    assert failure[0] is ExitCode.FAILED
-    assert fetched_reply.adapter is None
-    return failure[1]
+def failure_message(failure: Failure) -> str:
+    assert failure.exit_code is ExitCode.FAILED
+    return failure.message
 
 
 def test_a_fetched_adapter_has_the_bytes_that_the_site_sent(tmp_path: Path) -> None:
     transport, tensors = TransportDouble(), make_tensors(1)
-    fetched_reply = fetched(
-        Reply(adapter=publish(transport, MANIFEST.encode(tensors)), records=7), transport, tmp_path
+    metrics, adapter = fetched(
+        UpdateReply(adapter=publish(transport, MANIFEST.encode(tensors)), records=7), transport, tmp_path
     )
-    assert fetched_reply.adapter is not None
-    assert MANIFEST.encode(fetched_reply.adapter) == MANIFEST.encode(tensors)
-    assert (fetched_reply.reply.records, len(fetched_reply.adapter)) == (7, len(tensors))
+    assert MANIFEST.encode(adapter) == MANIFEST.encode(tensors)
+    assert (metrics.records, len(adapter)) == (7, len(tensors))
     # A killed server leaves no file behind.
     assert list(tmp_path.iterdir()) == []
 
@@ -120,25 +122,25 @@ def corrupt(data: bytes, which: str) -> bytes:
 )
 def test_adapter_that_violates_the_manifest_is_a_failure(which: str, expected: str, tmp_path: Path) -> None:
     transport = TransportDouble()
-    reply = Reply(adapter=publish(transport, corrupt(MANIFEST.encode(make_tensors(1)), which)))
+    reply = UpdateReply(adapter=publish(transport, corrupt(MANIFEST.encode(make_tensors(1)), which)))
     assert expected in failure_message(fetched(reply, transport, tmp_path))
 
 
 def test_a_site_that_stops_sending_has_failed(tmp_path: Path) -> None:
-    gone = Reply(adapter=FileReference(owner_cell="one", reference="gone"))
+    gone = UpdateReply(adapter=FileReference(owner_cell="one", reference="gone"))
     assert "download failed" in failure_message(fetched(gone, TransportDouble(), tmp_path))
 
 
 @pytest.mark.parametrize(
     ("kind", "reply"),
     [
-        ("train", Reply(sums={"parent": SUMS})),
-        ("evaluate", Reply()),
-        ("evaluate", Reply(sums={"parent": SUMS})),
-        ("evaluate", Reply(sums={"parent": SUMS, "without-0": SUMS, "without-1": SUMS})),
+        ("train", VoteReply(sums={"parent": SUMS})),
+        ("evaluate", AcceptanceReply()),
+        ("evaluate", VoteReply(sums={"parent": SUMS})),
+        ("evaluate", VoteReply(sums={"parent": SUMS, "without-0": SUMS, "without-1": SUMS})),
         (
             "evaluate",
-            Reply(sums={"parent": SUMS, "without-0": LossSums.from_stratum_sums(StratumSums.zeros(1))}),
+            VoteReply(sums={"parent": SUMS, "without-0": LossSums.from_stratum_sums(StratumSums.zeros(1))}),
         ),
     ],
 )
@@ -147,33 +149,10 @@ def test_reply_to_another_request_is_a_failure(kind: JobKind, reply: Reply, tmp_
 
 
 def test_sums_for_all_adapters_are_a_valid_reply(tmp_path: Path) -> None:
-    reply = Reply(sums={"parent": SUMS, "without-0": SUMS})
-    fetched_reply = fetched(reply, TransportDouble(), tmp_path, "evaluate")
-    assert decode_failure(fetched_reply.meta) is None
-    assert fetched_reply.sums.keys() == reply.sums.keys()
+    reply = VoteReply(sums={"parent": SUMS, "without-0": SUMS})
+    assert fetched(reply, TransportDouble(), tmp_path, "evaluate").keys() == reply.sums.keys()
 
 
 def test_failure_reply_is_passed_through(tmp_path: Path) -> None:
-    meta = encode_failure(InvalidInputError("line 3"))
-    fetched_reply = fetch_reply(meta, make_job("train"), SPEC, tmp_path, TransportDouble())
-    assert decode_failure(fetched_reply.meta) == (ExitCode.BAD_INPUT, "line 3")
-
-
-@pytest.mark.parametrize(
-    "wrong",
-    [
-        {"failure": 1},
-        {"failure": {}},
-        {"failure": {"exit_code": 99, "message": "x"}},
-        {"failure": {"exit_code": 1, "message": "x", "rule": "none that is known"}},
-    ],
-)
-def test_malformed_failure_reply_is_a_failure(wrong: dict[str, Any], tmp_path: Path) -> None:
-    fetched_reply = fetch_reply(wrong, make_job("train"), SPEC, tmp_path, TransportDouble())
-    assert "version" in failure_message(fetched_reply)
-
-
-def test_message_without_a_reply_is_a_failure(tmp_path: Path) -> None:
-    assert "malformed" in failure_message(
-        fetch_reply({}, make_job("train"), SPEC, tmp_path, TransportDouble())
-    )
+    failure = Failure.from_error(InvalidInputError("line 3"))
+    assert fetched(failure, TransportDouble(), tmp_path) == failure

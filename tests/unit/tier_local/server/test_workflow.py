@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from contracts.digests import ZERO_DIGEST, sha256_digest
-from contracts.job import Job
+from contracts.job import PARENT, Job
 from tests.support.local_policies import MANIFEST, make_spec, make_tensors
 from tier_local.errors import (
     InnerRoundError,
@@ -18,11 +18,12 @@ from tier_local.errors import (
     PolicyRefusalError,
     SiteRefusalError,
 )
-from tier_local.messages import PARENT, Outcome, Reply, encode_failure
+from tier_local.messages import Failure, TrainingMetrics
 from tier_local.network import Roster
 from tier_local.rules import Rule
-from tier_local.server.replies import FetchedReply
-from tier_local.server.workflow import SiteRequest, run_workflow
+from tier_local.server.outcome import Outcome
+from tier_local.server.participants import Delivery
+from tier_local.server.workflow import run_workflow
 
 REFUSAL = PolicyRefusalError(Rule.HOURS, "it is 17:03")
 SHIFTS = {"a": 0, "b": 3, "c": 9}
@@ -36,22 +37,22 @@ class Sites:
     records: tuple[int, int, int] = (10, 10, 10)
     failures: Mapping[tuple[str, int], InnerRoundError | None] = field(default_factory=dict)
     """By site and inner round. None means no reply."""
-    requests: list[SiteRequest] = field(default_factory=list)
+    requests: list[Delivery] = field(default_factory=list)
 
-    def send(self, request: SiteRequest) -> dict[str, FetchedReply]:
-        self.requests.append(request)
-        start, number = dict(request.adapters)[PARENT], request.message.inner_round.number
+    def send(self, delivery: Delivery) -> dict[str, Any]:
+        self.requests.append(delivery)
+        start, number = dict(delivery.adapters)[PARENT], delivery.request.inner_round.number
         replies = {}
-        for site in request.sites:
+        for site in delivery.sites:
             if (site, number) not in self.failures:
                 records = self.records[list(SHIFTS).index(site)]
-                reply = Reply(
+                reply = TrainingMetrics(
                     records=records, trained_tokens=7, first_loss_nats=number, last_loss_nats=number
                 )
                 adapter: Any = {name: tensor + SHIFTS[site] for name, tensor in start.items()}
-                replies[site] = FetchedReply({}, reply, adapter)
+                replies[site] = reply, adapter
             elif (error := self.failures[site, number]) is not None:
-                replies[site] = FetchedReply(encode_failure(error))
+                replies[site] = Failure.from_error(error)
         return replies
 
     def train(
@@ -91,9 +92,9 @@ def test_each_inner_round_starts_from_the_previous_average(tmp_path: Path) -> No
     assert value == 12
     assert (outcome.records, outcome.trained_tokens) == (30, 63)
     assert outcome.losses_nats == {"first": 1, "last": 3}
-    for request in sites.requests[1:]:
-        sent = MANIFEST.encode(dict(request.adapters)[PARENT])
-        assert request.message.inner_round.start_digest == sha256_digest(sent)
+    for delivery in sites.requests[1:]:
+        sent = MANIFEST.encode(dict(delivery.adapters)[PARENT])
+        assert delivery.request.inner_round.start_digest == sha256_digest(sent)
 
 
 def test_site_that_drops_out_gets_no_further_work(tmp_path: Path) -> None:
@@ -138,7 +139,7 @@ def test_site_that_disappears_early_is_reported_as_probably_out_of_memory(
 def test_gradient_averaging_finishes_the_planned_steps_after_a_dropout(tmp_path: Path) -> None:
     sites = Sites(tmp_path, records=(8, 8, 80), failures={("c", 3): None})
     outcome, value = sites.train(2, gradient_averaging=True, steps=50, epochs=1, min_inner_steps=1)
-    assert [request.message.inner_round.total for request in sites.requests] == [50] + [8] * 7
+    assert [delivery.request.inner_round.total for delivery in sites.requests] == [50] + [8] * 7
     # The clipped gradient is constant, so each step of Adam has the length of the learning rate.
     assert value == pytest.approx(-8 * 0.1, rel=1e-3)
     assert (outcome.sites, outcome.losses_nats) == (("a", "b"), {"first": 1.5, "last": 7.5})

@@ -10,6 +10,7 @@ from contracts.adapter.manifest import Manifest
 from contracts.aggregation import Contribution
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.errors import InvalidAdapterError, NonFiniteError
+from contracts.job import PARENT
 from contracts.task.parent import Parent, next_parent, read_parent
 from contracts.task.proposal import decode_proposal, encode_proposal
 from contracts.task.recipe import Recipe, list_proposals
@@ -18,7 +19,7 @@ from tests.support.site_requests import build_request
 from tests.support.task_specs import task_spec
 from tests.support.transport_double import TransportDouble
 from tier_local.errors import InvalidInputError
-from tier_local.messages import PARENT, Evaluate, FileReference
+from tier_local.messages import Evaluate, FileReference
 from tier_local.site.adapters import MAX_CACHED_FILES, AdapterCache, AdapterLoader, SiteAdapters
 from tier_local.site.settings import SiteFile
 

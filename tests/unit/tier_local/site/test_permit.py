@@ -30,9 +30,10 @@ from tests.support.local_policies import (
     unix_s,
 )
 from tests.support.paths import REPOSITORY
+from tests.support.replies import decode_failure, decode_refusal_rule, decode_success
 from tests.support.site_requests import build_request
 from tier_local.errors import InnerRoundError, InvalidInputError, JobFailedError, PolicyRefusalError
-from tier_local.messages import Meta, decode_failure, decode_refusal_rule, decode_reply
+from tier_local.messages import Meta
 from tier_local.rules import Rule
 from tier_local.site.permit import SitePolicy
 from tier_local.site.policy import resources
@@ -102,7 +103,7 @@ def egress_rows(hospital: Hospital) -> tuple[EgressRow, ...]:
 
 
 def test_without_privacy_settings_the_adapter_is_released_unchanged_and_logged(hospital: Hospital) -> None:
-    reply = decode_reply(train(hospital))
+    reply = decode_success(train(hospital))
     assert reply.adapter is not None
     np.testing.assert_equal(
         fetch_adapter(hospital.transport, MANIFEST, reply.adapter, hospital.folder), make_tensors(2)

@@ -8,13 +8,15 @@ import pytest
 from safetensors.numpy import load_file
 
 from contracts.digests import sha256_digest
+from contracts.job import PARENT
 from contracts.task import TaskSpec
 from tests.support.local_policies import PRIVACY_LIMITS, make_private, policy_fields
 from tests.support.one_hospital import make_site, make_task
+from tests.support.replies import decode_failure, decode_success
 from tests.support.site_requests import build_request
 from tests.support.task_specs import changed
 from tests.support.transport_double import TransportDouble
-from tier_local.messages import PARENT, decode_failure, decode_reply, encode_request
+from tier_local.messages import encode_request
 from tier_local.models import model_cache
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.site.handlers import handle_request
@@ -81,7 +83,7 @@ def test_a_parent_that_overflows_on_one_token_reveals_nothing_by_equal_replies(
         )
         reply = handle_request(site, encode_request(request), transport)
         assert decode_failure(reply) is None
-        offered = decode_reply(reply).adapter
+        offered = decode_success(reply).adapter
         assert offered is not None
         return spec.manifest.encode(fetch_adapter(transport, spec.manifest, offered, tmp_path))
 

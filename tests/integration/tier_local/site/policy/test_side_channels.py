@@ -13,18 +13,20 @@ import torch
 import collegium
 from contracts.adapter.manifest import FloatArray, Tensors
 from contracts.digests import sha256_digest
+from contracts.job import PARENT
 from contracts.task import TaskSpec
 from contracts.task.base_model import FolderSource
 from deploy.demo import random_llama
 from tests.support.local_policies import policy_fields
 from tests.support.local_world import draft, write_records
+from tests.support.replies import decode_refusal_rule, decode_success
 from tests.support.site_requests import build_request
 from tests.support.task_specs import changed
 from tests.support.transport_double import TransportDouble
 from tier_local.data.records import Message, Record, read_records
 from tier_local.kinds import load_kind
 from tier_local.kinds.language.encoding import Encoder
-from tier_local.messages import PARENT, Meta, decode_refusal_rule, decode_reply, encode_request
+from tier_local.messages import Meta, encode_request
 from tier_local.models import model_cache
 from tier_local.models.language_model import load_model
 from tier_local.models.tokenizer import load_tokenizer
@@ -164,7 +166,7 @@ def test_a_record_that_does_not_fit_the_task_changes_no_reply(task: Task, tmp_pa
     for kind in ("train", "evaluate"):
         for more in ({"type": "precheck"}, {"type": "dry_run"}, {}):
             one, other = (
-                decode_reply(send_request(site, task.spec, task.initial_adapter, kind, **more))
+                decode_success(send_request(site, task.spec, task.initial_adapter, kind, **more))
                 for site in sites
             )
             assert one.model_dump(exclude={"adapter"}) == other.model_dump(exclude={"adapter"})
@@ -188,27 +190,29 @@ def test_a_task_for_one_rare_label_does_not_tell_whether_a_patient_has_it(task: 
 def test_a_single_record_with_a_rare_label_changes_no_vote(task: Task, tmp_path: Path) -> None:
     spec = changed(task.spec, data=task.spec.data.model_dump(mode="json") | {"labels": ["a", "b", "c"]})
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx", "c"))
-    one, other = (decode_reply(send_request(site, spec, task.initial_adapter, "evaluate")) for site in sites)
+    one, other = (
+        decode_success(send_request(site, spec, task.initial_adapter, "evaluate")) for site in sites
+    )
     assert one == other
 
 
 def test_withdrawals_take_whole_groups_out_of_a_vote(task: Task, tmp_path: Path) -> None:
     site = make_site(tmp_path, task)
     counts = [
-        decode_reply(send_request(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records
+        decode_success(send_request(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records
     ]
     with consent.open_ledger(tmp_path / "state") as ledger:
         first = read_records(site.data_folder / "heldout.jsonl", task.spec.data)[0]
         ledger.withdraw(ledger.hash_records([first]), 1)
     counts.append(
-        decode_reply(send_request(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records
+        decode_success(send_request(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT].records
     )
     assert counts == [(10, 10), (5, 10)]
 
 
 def test_losses_of_a_few_records_stay_at_the_hospital(task: Task, tmp_path: Path) -> None:
     spec = changed(task.spec, training={"steps": 1, "batch_size": 4, "learning_rate": 0.01, "seed": 1})
-    reply = decode_reply(
+    reply = decode_success(
         send_request(make_site(tmp_path, task, line("mnopx")), spec, task.initial_adapter, "train")
     )
     assert (reply.records, reply.trained_tokens, reply.first_loss_nats) == (20, 0, None)
@@ -218,7 +222,8 @@ def test_trained_token_count_does_not_reveal_the_exact_number_of_records(task: T
     spec = changed(task.spec, training={"steps": 1, "batch_size": 64, "learning_rate": 0.01, "seed": 1})
     sites = make_site(tmp_path / "without", task), make_site(tmp_path / "with", task, line("mnopx"))
     assert [
-        decode_reply(send_request(site, spec, task.initial_adapter, "train")).trained_tokens for site in sites
+        decode_success(send_request(site, spec, task.initial_adapter, "train")).trained_tokens
+        for site in sites
     ] == [20, 20]
 
 
@@ -228,5 +233,5 @@ def test_a_hospital_too_small_for_a_group_does_not_stop_its_networks_vote(task: 
         decode_refusal_rule(send_request(site, task.spec, task.initial_adapter, "evaluate", type="precheck"))
         is None
     )
-    sums = decode_reply(send_request(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT]
+    sums = decode_success(send_request(site, task.spec, task.initial_adapter, "evaluate")).sums[PARENT]
     assert (sums.records, sums.pooled_records, sums.loss_sums_nats) == ((0, 0), 0, (0.0, 0.0))

@@ -11,12 +11,13 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import partial_path
 from contracts.protocol.terms import MAX_ROUNDS
 from contracts.task import TaskSpec
+from tests.support.replies import decode_failure, decode_refusal_rule
 from tests.support.site_requests import build_request
 from tests.support.task_specs import task_spec
 from tests.support.transport_double import TransportDouble
 from tier_local.errors import PolicyRefusalError
 from tier_local.hospital.cli import app
-from tier_local.messages import Meta, decode_failure, decode_heartbeat, decode_refusal_rule, encode_request
+from tier_local.messages import Meta, decode_heartbeat, encode_request
 from tier_local.provisioning.hospital import HospitalSettings, render_settings
 from tier_local.rules import Rule
 from tier_local.runners.hospital_checks import hospital_checks

@@ -17,9 +17,10 @@ from tests.support.local_policies import (
     make_tensors,
 )
 from tier_local.errors import InnerRoundError, InvalidInputError, ModelNotFoundError, PolicyRefusalError
-from tier_local.messages import decode_heartbeat, encode_failure, encode_heartbeat
+from tier_local.messages import AcceptanceReply, Failure, decode_heartbeat, encode_heartbeat
 from tier_local.privacy.accounting import Usage, compute_epsilon
 from tier_local.rules import Rule
+from tier_local.server.outcome import Heartbeats, Outcome
 from tier_local.site.failures import strip_error_details
 from tier_local.site.policy.egress import EgressEvent, read_rows
 from tier_local.site.results import Update
@@ -73,7 +74,10 @@ def test_summary_counts_egress_and_is_itself_an_egress_event(tmp_path: Path) -> 
     ],
 )
 def test_failure_reply_gives_the_site_problem(error: InnerRoundError, problem: str) -> None:
-    assert decode_heartbeat("one", encode_failure(error)).problem == problem
+    heartbeats = Heartbeats()
+    for reply in (Failure.from_error(error), AcceptanceReply()):
+        heartbeats.record(SiteHeartbeat(name="one"), reply)
+        assert [each.problem for each in heartbeats.attach(Outcome()).heartbeats] == [problem]
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 
 from tests.support.local_policies import Hospital
+from tests.support.replies import decode_refusal_rule
 from tier_local.errors import InvalidInputError, JobFailedError, ModelNotFoundError, PolicyRefusalError
-from tier_local.messages import decode_refusal_rule
 from tier_local.rules import Rule
 from tier_local.site.permit import Permit
 from tier_local.site.policy.budgets import DAY_S

@@ -1,0 +1,160 @@
+"""The sites that take part in a job, and the requests that the server sends them."""
+
+import time
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Generic, Protocol, TypeVar
+
+from collegium.cli.exit_codes import ExitCode
+from contracts.adapter.manifest import Buffer, Manifest, Tensors
+from contracts.buffers import split_buffer
+from contracts.errors import ProtocolError
+from contracts.traffic import TrafficMeter
+from tier_local.errors import PROCESS_KILLED_MESSAGE, InvalidInputError, JobFailedError, SiteRefusalError
+from tier_local.messages import Failure, Precheck, Reply, Request
+from tier_local.network import Roster
+from tier_local.report import ExclusionReason
+from tier_local.rules import Rule
+from tier_local.server.replies import ReplyReader
+from tier_local.transfers import FileTransport, publish_adapter, publish_chunks
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Delivery(Generic[T]):
+    """A request with its recipients and its files, and how to read each reply.
+
+    Attributes:
+        request: The request, without the addresses of its files.
+        read: The method of `ReplyReader` for the expected reply.
+        sites: The recipients.
+        adapters: The request's adapters, by name.
+        proposals: The files that an evaluation's recipes use, by digest.
+        updates: The encrypted updates for a swarm's aggregator, by sender.
+        turn: In a cycle, this request's position among those of its inner round.
+        turns: Their number.
+        time_share: The fraction of its time that it may use. Masking needs the rest for later requests.
+        spare_sites: The number of further site failures that the job tolerates.
+        precheck: If set, enough sites must accept this before any gets the request. Otherwise a hospital
+            could spend its budget on a job that fails because another one refuses.
+        meter: Counts the bytes of the files in both directions.
+    """
+
+    request: Request
+    read: Callable[[ReplyReader, Reply], T]
+    sites: Collection[str]
+    adapters: Mapping[str, Tensors] = field(default_factory=dict)
+    proposals: Mapping[str, Buffer] = field(default_factory=dict)
+    updates: Mapping[str, Buffer] = field(default_factory=dict)
+    turn: int = 0
+    turns: int = 1
+    time_share: float = 1.0
+    spare_sites: int = 0
+    precheck: Precheck | None = None
+    meter: TrafficMeter = field(default_factory=TrafficMeter)
+
+    @property
+    def min_replies(self) -> int:
+        """The number of successful replies without which the job fails."""
+        return len(self.sites) - self.spare_sites
+
+    def publish(self, transport: FileTransport, manifest: Manifest, folder: Path) -> Request:
+        """Offer the files for download from copies in `folder`; return the request with their addresses."""
+        adapters = {
+            name: publish_adapter(transport, manifest, each, folder) for name, each in self.adapters.items()
+        }
+        proposals, updates = (
+            {name: publish_chunks(transport, split_buffer(data), folder) for name, data in each.items()}
+            for each in (self.proposals, self.updates)
+        )
+        files = {"adapters": adapters, "proposals": proposals, "updates": updates}
+        return self.request.model_copy(update={name: each for name, each in files.items() if each})
+
+    def receive(self, reader: ReplyReader, reply: Reply) -> T | Failure:
+        """Read a site's reply. An invalid one or a failed download is returned as a failure of that site.
+
+        Raises:
+            OSError: The server's disk is full.
+        """
+        try:
+            return reply if isinstance(reply, Failure) else self.read(reader, reply)
+        except (JobFailedError, ProtocolError) as error:
+            return Failure.from_error(JobFailedError(str(error)))
+
+
+class Send(Protocol):
+    """The way to the sites: NVFlare, or a call in the same process."""
+
+    def __call__(self, delivery: Delivery[T], /) -> Mapping[str, T | Failure]:
+        """Deliver a request, and return what was received in time, by site."""
+
+
+class Participants:
+    """The sites of one job. A site that fails or does not reply gets no further request.
+
+    Attributes:
+        active: The sorted sites that still take part.
+        left_out: The reason why each other site does not.
+        refusals: The policy rule of each of those that refused.
+        meter: The job's traffic.
+    """
+
+    def __init__(self, roster: Roster, send: Send) -> None:
+        self._min_sites, self._deadline_unix_s = roster.min_sites, roster.reply_deadline_unix_s
+        self._send, self._has_asked = send, False
+        self.active = sorted(roster.sites)
+        self.left_out: dict[str, ExclusionReason] = {}
+        self.refusals: dict[str, Rule] = {}
+        self.meter = TrafficMeter()
+
+    def ask(self, delivery: Delivery[T], *, min_sites: int = 0) -> dict[str, T]:
+        """Return the successful replies in order of site name, so that no result depends on timing.
+
+        Args:
+            delivery: The request. A job's first one is preceded by a precheck, unless it is one.
+            min_sites: The number of sites that must remain, if that is more than the network requires.
+
+        Raises:
+            InnerRoundError: Too few sites remain. Carries the first failed site's error, and is a
+                `SiteRefusalError` if that site's policy refused.
+        """
+        request, required = delivery.request, max(min_sites, self._min_sites)
+        if not self._has_asked and not isinstance(request, Precheck):
+            delivery = replace(delivery, precheck=Precheck(job=request.job))
+        self._has_asked = True
+        replies = self._send(replace(delivery, meter=self.meter, spare_sites=len(self.active) - required))
+        results: dict[str, T] = {}
+        for site in sorted(delivery.sites):
+            if site not in replies:
+                self.left_out[site] = "no reply"
+            elif isinstance(reply := replies[site], Failure):
+                self.left_out[site] = "failed"
+                if reply.rule is not None:
+                    self.refusals[site] = reply.rule
+            else:
+                results[site] = reply
+        self.active = [site for site in self.active if site not in self.left_out]
+        if len(self.active) < required:
+            raise self._explain_shortfall(replies, required)
+        return results
+
+    def restrict_to(self, cohort: Collection[str], *, min_sites: int) -> None:
+        """Leave out the sites that missed an earlier attempt, if all of its cohort remain and suffice."""
+        if len(set(cohort)) >= max(min_sites, self._min_sites) and set(cohort) <= set(self.active):
+            self.left_out |= {site: "no reply" for site in self.active if site not in cohort}
+            self.active = sorted(set(cohort))
+
+    def _explain_shortfall(self, replies: Mapping[str, object], required: int) -> Exception:
+        for site in sorted(replies):
+            if isinstance(failure := replies[site], Failure):
+                if failure.rule is not None:
+                    return SiteRefusalError(site, failure.rule)
+                error = InvalidInputError if failure.exit_code is ExitCode.BAD_INPUT else JobFailedError
+                return error(f"site {site}: {failure.message}")
+        why = "" if time.time() >= self._deadline_unix_s else f": {PROCESS_KILLED_MESSAGE}"
+        silent = ", ".join(site for site, reason in self.left_out.items() if reason == "no reply")
+        return JobFailedError(
+            f"{len(self.active)} sites replied, {required} are required; no reply from {silent}{why}"
+        )

@@ -1,0 +1,158 @@
+"""The two ways to sum the sites' updates and votes: in plain, or masked so that no single one is seen."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Protocol
+
+from contracts.adapter.manifest import Buffer, Tensors
+from contracts.job import PARENT, Job
+from contracts.task.training import MIN_MASKING_SITES
+from tier_local.aggregation import masked_sums
+from tier_local.aggregation.fedavg import compute_site_weights
+from tier_local.errors import InvalidInputError
+from tier_local.files import mmap_chunks
+from tier_local.messages import (
+    Evaluate,
+    Mask,
+    MaskedPart,
+    Request,
+    Train,
+    TrainingMetrics,
+    Unmask,
+)
+from tier_local.privacy.keys import SignedKey
+from tier_local.privacy.masking import UnmaskedSum
+from tier_local.server.participants import Delivery, Participants
+from tier_local.server.replies import ReplyReader, Vote
+
+_WORK_TIME_SHARE, _MASKING_TIME_SHARE = 0.8, 0.3
+
+
+@dataclass(frozen=True)
+class WeightedTerms:
+    """Adapters or gradients whose weighted mean is that of the sites', and each site's metrics."""
+
+    tensors: Sequence[Tensors]
+    weights: Sequence[int]
+    metrics: Mapping[str, TrainingMetrics]
+
+
+class Summation(Protocol):
+    """Has all remaining sites do the same work, and returns the terms that the server may see."""
+
+    def collect_updates(self, request: Train, start: Tensors) -> WeightedTerms:
+        """Have the sites train from `start`."""
+
+    def collect_votes(
+        self, request: Evaluate, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]
+    ) -> list[Vote]:
+        """Have the sites evaluate the adapters, and those that they compute from the proposals."""
+
+
+def select_summation(job: Job, sites: Participants, folder: Path) -> Summation:
+    """Return the summation that the task asks for, with temporary files in `folder`.
+
+    Raises:
+        InvalidInputError: The task uses secure aggregation, and this job cannot.
+    """
+    if not job.spec.training.secure_aggregation:
+        return PlainSum(job, sites)
+    if len(sites.active) < MIN_MASKING_SITES or job.destination == "site_report":
+        raise InvalidInputError(
+            f"secure aggregation needs at least {MIN_MASKING_SITES} sites, and allows no site report"
+        )
+    return MaskedSum(job, sites, folder)
+
+
+@dataclass(frozen=True)
+class PlainSum:
+    """`Summation` with one term for each remaining site, in order of name."""
+
+    job: Job
+    sites: Participants
+
+    def collect_updates(self, request: Train, start: Tensors) -> WeightedTerms:
+        """Return each site's adapter or gradient, weighted by the count that it reports."""
+        updates = self.sites.ask(
+            Delivery(request, ReplyReader.read_update, self.sites.active, {PARENT: start})
+        )
+        metrics = {site: each for site, (each, _) in updates.items()}
+        weights = compute_site_weights(self.job.spec.training, [each.records for each in metrics.values()])
+        return WeightedTerms([tensors for _, tensors in updates.values()], weights, metrics)
+
+    def collect_votes(
+        self, request: Evaluate, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]
+    ) -> list[Vote]:
+        """Return each site's loss sums."""
+        delivery = Delivery(request, ReplyReader.read_vote, self.sites.active, adapters, proposals)
+        return list(self.sites.ask(delivery).values())
+
+
+@dataclass(frozen=True)
+class MaskedSum:
+    """`Summation` by secure aggregation, with a single term. `site.secure_aggregation` lists the steps."""
+
+    job: Job
+    sites: Participants
+    folder: Path
+
+    def collect_updates(self, request: Train, start: Tensors) -> WeightedTerms:
+        """Return the mean of the adapters or gradients, which the sites weight themselves."""
+        keys, spec, mean = self._request_work(request, {PARENT: start}, {}), self.job.spec, start
+        for index, part in enumerate(masked_sums.list_parts(spec)):
+            # A later part builds on the earlier one's result, so it needs the same sites.
+            min_sites = len(self.sites.active) if index else MIN_MASKING_SITES
+            total = self._sum(request, keys, part, {PARENT: mean} if index else {}, min_sites)
+            slices = masked_sums.apply_update_sum(spec, part, mean, total)
+            mean = spec.manifest.decode(mmap_chunks(spec.manifest.encode_slices(slices), self.folder))
+        return WeightedTerms(
+            [mean], [1], {site: TrainingMetrics(records=key.records) for site, key in keys.items()}
+        )
+
+    def collect_votes(
+        self, request: Evaluate, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]
+    ) -> list[Vote]:
+        """Return the network's loss sums."""
+        keys = self._request_work(request, adapters, proposals)
+        total = self._sum(request, keys, "vote", {}, MIN_MASKING_SITES)
+        return [masked_sums.read_vote_sums(self.job.spec, self.job.evaluated_adapters, total)]
+
+    def _request_work(
+        self, request: Request, adapters: Mapping[str, Tensors], proposals: Mapping[str, Buffer]
+    ) -> dict[str, SignedKey]:
+        """Have the sites do the work and hold back their results; return their keys."""
+        sites, read = self.sites, ReplyReader.read_masking_key
+        delivery = Delivery(request, read, sites.active, adapters, proposals, time_share=_WORK_TIME_SHARE)
+        replies = sites.ask(delivery, min_sites=MIN_MASKING_SITES)
+        earlier = {site: each.earlier_cohort for site, each in replies.items()}
+        for cohort in earlier.values():
+            if all(earlier.get(site) in ((), cohort) for site in cohort):
+                sites.restrict_to(cohort, min_sites=MIN_MASKING_SITES)
+        return {site: each.key for site, each in replies.items()}
+
+    def _sum(
+        self,
+        work: Request,
+        keys: Mapping[str, SignedKey],
+        part: MaskedPart,
+        adapters: Mapping[str, Tensors],
+        min_sites: int,
+    ) -> UnmaskedSum:
+        """Have the sites mask their results, again after every drop-out, and unmask the sum."""
+        sites, read = self.sites, partial(ReplyReader.read_masked_values, part=part)
+        while True:
+            cohort = {site: keys[site] for site in sites.active}
+            mask = Mask(job=work.job, inner_round=work.inner_round, part=part, keys=cohort)
+            uploads = sites.ask(
+                Delivery(mask, read, sites.active, adapters, time_share=_MASKING_TIME_SHARE),
+                min_sites=min_sites,
+            )
+            if uploads.keys() == cohort.keys():
+                break
+        signatures = {site: signature for site, (signature, _) in uploads.items()}
+        unmask = Unmask(job=work.job, inner_round=work.inner_round, signatures=signatures)
+        delivery = Delivery(unmask, ReplyReader.read_mask_seed, sites.active, time_share=_MASKING_TIME_SHARE)
+        seeds = sites.ask(delivery, min_sites=len(cohort))
+        return UnmaskedSum([values for _, values in uploads.values()], seeds.values())
