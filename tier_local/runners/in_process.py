@@ -1,12 +1,10 @@
 """Running inner jobs in the calling process, one site after the other, without NVFlare.
 
-`run_in_process` serves a network's `simulator` environment, and `InProcessNetwork` serves `collegium
-simulate`. The server's and the sites' code is the same as in a deployed network, so the results are the same.
+The server's and the sites' code is the same as in a deployed network, so the results are the same.
 """
 
 import logging
 import shutil
-import tempfile
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -14,18 +12,13 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Literal, TypeVar
 
-from contracts.adapter.manifest import Buffer, Tensors
-from contracts.digests import sha256_digest
+from contracts.adapter.manifest import Buffer
 from contracts.errors import ProtocolError
 from contracts.job import Job, JobKind
-from contracts.task import TaskSpec
-from contracts.task.parent import Parent
-from contracts.task.recipe import Recipe
 from contracts.traffic import Traffic
 from tier_local.errors import DeadlineExceededError, InnerRoundError, check_deadline
-from tier_local.files import mmap_chunks, mmap_copy
+from tier_local.files import mmap_copy
 from tier_local.messages import (
-    JOB_KIND_LABELS,
     Failure,
     FileReference,
     Precheck,
@@ -36,7 +29,7 @@ from tier_local.messages import (
     encode_request,
 )
 from tier_local.network import Network, Roster, Site
-from tier_local.report import PROGRESS_FILE, Loss, Progress, Stage
+from tier_local.report import PROGRESS_FILE, Progress, Stage
 from tier_local.server.outcome import RESULT_FILE, Heartbeats, Outcome
 from tier_local.server.participants import Delivery
 from tier_local.server.replies import ReplyReader
@@ -107,101 +100,6 @@ def run_in_process(
 ) -> tuple[Outcome, memoryview | None]:
     """Run a single job with an `InProcessRunner` of its own."""
     return InProcessRunner()(network, job, inputs, out)
-
-
-@dataclass(frozen=True)
-class InProcessNetwork:
-    """A network whose sites run in this process, under the default policy.
-
-    Its methods raise `InnerRoundError` if a site fails, for example on an invalid record.
-
-    Attributes:
-        spec: The task.
-        data_folders: Each site's folder with `train.jsonl` and `heldout.jsonl`, by site name.
-        model_cache: The folder of cached base models.
-        threads: CPU threads for PyTorch.
-        cache: Holds the loaded model. Networks can share one.
-        progress: Called with the kind of job, and the numbers of finished and of all steps or records.
-        traffic: The bytes between the server and its sites in all jobs so far, by kind of job.
-    """
-
-    spec: TaskSpec
-    data_folders: Mapping[str, Path]
-    model_cache: Path
-    threads: int
-    cache: SiteCache
-    progress: Callable[[JobKind, int, int], None] = lambda *_: None
-    traffic: dict[JobKind, Traffic] = field(default_factory=lambda: dict.fromkeys(JOB_KIND_LABELS, Traffic()))
-
-    def train(self, parent: Parent, round_number: int) -> Tensors:
-        """Train from the `parent` adapter at the simulated hospitals for one round; return their average."""
-        with tempfile.TemporaryDirectory() as folder:
-            self._run("train", parent, {}, {}, round_number, Path(folder))
-            return self.spec.manifest.decode(mmap_copy(Path(folder, RESULT_FILE)))
-
-    def evaluate(
-        self,
-        parent: Parent,
-        candidates: Mapping[str, Tensors | Recipe],
-        proposals: Mapping[str, Buffer] | None = None,
-    ) -> Mapping[str, Loss]:
-        """Evaluate the parent and the candidate adapters on the simulated hospitals' held-out records.
-
-        Args:
-            parent: The adapter that the round started from.
-            candidates: By name, adapters or recipes from which the hospitals compute adapters.
-            proposals: The proposal files that the recipes use, by digest.
-
-        Returns:
-            The loss in nats, under "parent" and under each candidate's name.
-        """
-        recipes = {name: each for name, each in candidates.items() if isinstance(each, Recipe)}
-        files = dict(proposals or {})
-        for name, each in candidates.items():
-            if not isinstance(each, Recipe):
-                files[name] = mmap_chunks(self.spec.manifest.iter_chunks(each))
-        with tempfile.TemporaryDirectory() as folder:
-            return self._run("evaluate", parent, files, recipes, 1, Path(folder)).losses_nats
-
-    def _run(
-        self,
-        kind: JobKind,
-        parent: Parent,
-        inputs: Mapping[str, Buffer],
-        recipes: dict[str, Recipe],
-        round_number: int,
-        work: Path,
-    ) -> Outcome:
-        digests = {name: sha256_digest(data) for name, data in inputs.items()}
-        adapters = {parent.digest: parent.data, **{digests[name]: data for name, data in inputs.items()}}
-        named = {name: digest for name, digest in digests.items() if name != digest}
-        job = Job(
-            kind=kind,
-            spec=self.spec,
-            parent_digest=parent.digest,
-            round_number=round_number,
-            candidates={**named, **recipes},
-        )
-        roster = Roster(
-            sites=tuple(self.data_folders), min_sites=len(self.data_folders), reply_deadline_unix_s=1e11
-        )
-        sites = tuple(Site(name=name, data_folder=folder) for name, folder in self.data_folders.items())
-        network = Network(
-            name="simulation", sites=sites, model_cache=self.model_cache, threads_per_site=self.threads
-        )
-        files = {
-            site.name: _build_site_file(network, _add_default_policy(network, site, job, work), work)
-            for site in sites
-        }
-        total = _TotalProgress(len(files))
-
-        def on_progress(site: str, progress: Progress) -> None:
-            now = total.add(site, progress)
-            self.progress(kind, now.done, now.total)
-
-        outcome = _LocalSites(job, roster, files, work, self.cache, on_progress).run(adapters)
-        self.traffic[kind] += outcome.traffic
-        return outcome
 
 
 def _add_default_policy(network: Network, site: Site, job: Job, out: Path) -> Site:
@@ -288,21 +186,6 @@ class _LocalSites:
         return reply
 
 
-class _TotalProgress:
-    """Sum of the progress of sites that take turns."""
-
-    def __init__(self, sites: int) -> None:
-        self._sites = sites
-        self._latest: dict[str, Progress] = {}
-
-    def add(self, site: str, progress: Progress) -> Progress:
-        """Record a site's progress and return the job's. A site that has not begun counts as average."""
-        self._latest[site] = progress
-        known = self._latest.values()
-        total = sum(each.total for each in known) * self._sites // len(known)
-        return progress.model_copy(update={"done": sum(each.done for each in known), "total": total})
-
-
 class _Cancelled(BaseException):
     """The job's deadline passed. Not an `Exception`, which a site would turn into a reply and charge for."""
 
@@ -313,7 +196,8 @@ class _JobMonitor:
     def __init__(
         self, job: Job, sites: int, out: Path, on_progress: Callable[[JobKind, int, int], None]
     ) -> None:
-        self._job, self._total, self._out, self._on_progress = job, _TotalProgress(sites), out, on_progress
+        self._job, self._sites, self._out, self._on_progress = job, sites, out, on_progress
+        self._latest: dict[str, Progress] = {}
         unit: Literal["steps", "records"] = "steps" if job.kind == "train" else "records"
         self._write(Progress(stage=Stage.LOADING, done=0, total=1, unit=unit))
 
@@ -322,7 +206,11 @@ class _JobMonitor:
             check_deadline(self._job.deadline_unix_s)
         except DeadlineExceededError as error:
             raise _Cancelled(str(error)) from None
-        self._write(self._total.add(site, progress))
+        self._latest[site] = progress
+        known = self._latest.values()
+        # The sites take turns. One that has not begun counts as average.
+        total = sum(each.total for each in known) * self._sites // len(known)
+        self._write(progress.model_copy(update={"done": sum(each.done for each in known), "total": total}))
 
     def finish(self) -> None:
         self._write(self._last.model_copy(update={"stage": Stage.DONE, "done": self._last.total}))
