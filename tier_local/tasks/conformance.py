@@ -205,6 +205,9 @@ def _check_training(trial: _Trial) -> str | None:
 
 def _check_metrics(trial: _Trial) -> str | None:
     result = trial.kind.infer(trial.learner.model, trial.trained, trial.dataset, 2, _ignore)
+    if not len(result.indices):
+        # The loss is the only metric.
+        return None
     metrics = trial.kind.metrics(result.outputs, result.targets)
     if not all(isinstance(value, Real) for value in metrics.values()):
         return "`metrics` must return numbers; convert a tensor with `float`"

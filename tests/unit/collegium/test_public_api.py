@@ -12,8 +12,8 @@ import pytest
 
 import collegium
 from tests.support.orchestrator_rig import DEPLOYMENT
+from tests.support.paths import REPOSITORY
 
-ROOT = Path(__file__).parents[3]
 WITHOUT_EXTRAS = (
     *("Client", "HubError", "HubRejectedError", "HubUnavailableError", "TaskSpec"),
     *("verify_task", "Verdict", "Deployment", "VerificationError", "ChainError"),
@@ -29,7 +29,7 @@ def loaded_packages(code: str) -> set[str]:
 
 @pytest.mark.parametrize("module", [collegium, collegium.plugin, collegium.testing])
 def test_every_export_resolves_and_is_in_the_reference(module: ModuleType) -> None:
-    page = (ROOT / "docs/reference/python-api.md").read_text()
+    page = (REPOSITORY / "docs/reference/python-api.md").read_text()
     exported = {name for name in module.__all__ if not inspect.ismodule(getattr(module, name))}
     assert exported == set(re.findall(rf"^::: {module.__name__}\.(\w+)$", page, re.MULTILINE))
     assert exported <= set(dir(module))

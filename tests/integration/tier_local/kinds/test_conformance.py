@@ -16,10 +16,11 @@ from contracts.task.tags import BUILTIN_TAGS
 from deploy.demo import random_llama
 from tests.support import kind_data
 from tests.support.kind_data import save_tiny_encoder
+from tests.support.paths import REPOSITORY
 from tests.support.plugins import make_wheel
 from tier_local.plugins.authoring import create_project
 
-POISSON = Path(__file__).parents[4] / "examples/poisson-kind/collegium_poisson.py"
+POISSON = REPOSITORY / "examples/poisson-kind/collegium_poisson.py"
 VISITS = [{"risk": n / 50, "target": n // 20} for n in range(100)]
 SENTENCES = kind_data.make_sentences(60)
 SAMPLES: dict[str, tuple[kind_data.Rows, Callable[[Path], object] | None]] = {

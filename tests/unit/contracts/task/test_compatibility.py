@@ -3,7 +3,6 @@
 import json
 from collections.abc import Iterable
 from copy import deepcopy
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,6 +11,7 @@ from contracts.digests import ZERO_DIGEST
 from contracts.errors import InvalidTaskSpecError
 from contracts.task import TaskSpec
 from contracts.task.compatibility import CONFLICTS, Conflict, Feature, render_reference
+from tests.support.paths import REPOSITORY
 from tests.support.task_specs import document
 
 DIGEST = "0x" + "ab" * 32
@@ -96,5 +96,5 @@ def test_every_feature_of_a_task_is_allowed_alone() -> None:
 
 
 def test_reference_page_is_current() -> None:
-    page = Path(__file__).parents[4] / "docs/reference/incompatible-settings.md"
+    page = REPOSITORY / "docs/reference/incompatible-settings.md"
     assert page.read_text() == render_reference()

@@ -1,0 +1,72 @@
+"""Rules about the source that import-linter cannot express."""
+
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from contracts.task.tags import BUILTIN_TAGS
+from tests.support.paths import REPOSITORY
+
+PACKAGES = ("contracts", "collegium", "tier_local", "tier_global", "orchestrator", "deploy")
+KIND_FOLDERS = ("contracts/task/", "tier_local/kinds/")
+
+_CLASS = r"\b((Chat|Choices|Text|Language|Module)Data|CausalLm\w*|Module(Kind|Model)|Classifier)\b"
+_NAME = f"[\"']({'|'.join(BUILTIN_TAGS)})[\"']"
+KIND_TEST = re.compile(
+    rf"(\b(isinstance|issubclass)\(\s*[^\n]*|\bcase ){_CLASS}"
+    rf"|kind\W{{0,2}} (==|!=|in|not in) [(\[{{]?{_NAME}"
+    r"|\brecord_format (==|!=|in|not in) "
+    r"|\b(LANGUAGE_KINDS|require_language_data)\b"
+    r"|\btier_local\.kinds\.(language|encoders|forecasting|images|tabular)\b"
+)
+INTERNAL_IMPORT = re.compile(
+    r"""(?:^|["';]) *(from|import) """
+    r"((contracts|tier_local|tier_global|orchestrator|deploy|tests)\b|collegium\.(?!(plugin|testing)\b))",
+    re.MULTILINE,
+)
+
+
+def find_matches(
+    pattern: re.Pattern[str], folders: tuple[str, ...], suffixes: tuple[str, ...]
+) -> Iterator[str]:
+    for top in folders:
+        for folder, children, names in os.walk(REPOSITORY / top):
+            children[:] = set(children) - {"node_modules", "build", "adr", "contributing"}
+            for file in (Path(folder, name) for name in names if name.endswith(suffixes)):
+                yield from (
+                    f"{file.relative_to(REPOSITORY)}: {each[0]}"
+                    for each in pattern.finditer(file.read_text())
+                )
+
+
+def test_only_the_kinds_test_which_kind_a_task_has() -> None:
+    found = [
+        each
+        for each in find_matches(KIND_TEST, PACKAGES, (".py", ".html"))
+        if not each.startswith(KIND_FOLDERS)
+    ]
+    assert not found, "use a tag, or a method of TaskKind or of the data section"
+
+
+def test_examples_templates_and_user_docs_import_only_the_public_api() -> None:
+    folders = ("examples", "docs", "tier_local/plugins/template")
+    assert not list(find_matches(INTERNAL_IMPORT, folders, (".py", ".md", ".ipynb", ".sh", ".template")))
+    assert not INTERNAL_IMPORT.search((REPOSITORY / "README.md").read_text())
+
+
+@pytest.mark.parametrize(
+    ("pattern", "source"),
+    [
+        (KIND_TEST, "isinstance(spec.data, int | ModuleData)"),
+        (KIND_TEST, "case ChatData():"),
+        (KIND_TEST, 'data["kind"] not in ("chat", "text")'),
+        (KIND_TEST, '{% if card.kind == "forecasting" %}'),
+        (INTERNAL_IMPORT, '    "from tier_local.run import Run\\n",'),
+        (INTERNAL_IMPORT, "import collegium.chain"),
+    ],
+)
+def test_pattern_finds_a_violation(pattern: re.Pattern[str], source: str) -> None:
+    assert pattern.search(source)
