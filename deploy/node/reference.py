@@ -7,7 +7,7 @@ from collegium.system.settings_file import render_reference
 from tier_global.node.config import NodeConfig
 from tier_local.network import Network
 from tier_local.provisioning.hospital import HospitalSettings
-from tier_local.workers.settings import SlurmSettings, WorkerSettings
+from tier_local.site.workers.settings import SlurmSettings, WorkerSettings
 
 
 def render_page() -> str:

@@ -16,8 +16,8 @@ from tests.support.workers import CASES, Comparison, make_hospital_with_workers,
 from tier_local.site.cache import SiteCache
 from tier_local.site.idle import return_freed_memory
 from tier_local.site.policy.defaults import write_policy
-from tier_local.workers.group import WorkerGroup
-from tier_local.workers.settings import Strategy
+from tier_local.site.workers.group import WorkerGroup
+from tier_local.site.workers.settings import Strategy
 
 needs_two_gpus = pytest.mark.skipif(torch.cuda.device_count() < 2, reason="NCCL needs one GPU per rank")
 both_strategies = pytest.mark.parametrize("strategy", ["ddp", "fsdp"])

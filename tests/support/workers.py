@@ -21,12 +21,12 @@ from tier_local.kinds import load_kind
 from tier_local.kinds.language.encoding import Example
 from tier_local.models.language_model import load_model
 from tier_local.provisioning.hospital import HospitalSettings
+from tier_local.site.workers.agent import WorkerPlan
+from tier_local.site.workers.group import WorkerGroup
+from tier_local.site.workers.remote_learner import RemoteLearner
+from tier_local.site.workers.settings import Strategy, WorkerSettings
 from tier_local.training.adapters import create_initial_adapter
 from tier_local.training.learner import Learner
-from tier_local.workers.agent import WorkerPlan
-from tier_local.workers.group import WorkerGroup
-from tier_local.workers.remote_learner import RemoteLearner
-from tier_local.workers.settings import Strategy, WorkerSettings
 
 LORA = {"method": "lora", **ADAPTERS["lora"]}
 CASES: dict[str, dict[str, Any]] = {
@@ -70,7 +70,7 @@ def find_workers(folder: Path) -> list[psutil.Process]:
     for process in psutil.process_iter():
         with suppress(psutil.Error):
             command = " ".join(process.cmdline())
-            if "tier_local.workers." in command and f"{folder}{os.sep}" in command:
+            if "tier_local.site.workers." in command and f"{folder}{os.sep}" in command:
                 found.append(process)
     return sorted(found, key=psutil.Process.create_time)
 

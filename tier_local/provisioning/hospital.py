@@ -25,7 +25,7 @@ from tier_local.provisioning.kit import Kit, Role
 from tier_local.site.policy.approval import DEFAULT_DATASET
 from tier_local.site.policy.defaults import build_default_policy, write_policy
 from tier_local.site.settings import SiteFile
-from tier_local.workers.settings import WorkerSettings
+from tier_local.site.workers.settings import WorkerSettings
 
 SETTINGS_FILE = "hospital.toml"
 _SETTINGS_HEADER = """\

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import tier_local
 from tier_local.site.settings import SITE_FILES_VARIABLE
+from tier_local.site.workers.agent import LAUNCH_CREDENTIALS
 from tier_local.transfers import CHUNK_BYTES
-from tier_local.workers.agent import LAUNCH_CREDENTIALS
 
 _COMMON_ENVIRONMENT = {
     # Never contact the Hugging Face Hub, and use no threads beyond the site's limit.

@@ -25,7 +25,7 @@ from tier_local.site.policy.description import ANY_TASK_WARNING
 from tier_local.site.policy.egress import lock_egress_log
 from tier_local.site.policy.schema import read_policy, require_kill_switch_off
 from tier_local.site.scope import CLOCK_TOLERANCE_S
-from tier_local.workers.launcher import serve_launches
+from tier_local.site.workers.launcher import serve_launches
 
 _DEVICE_TIMEOUT_S = 600
 _TRIAL_TIMEOUT_S = 6 * 3600

@@ -29,7 +29,7 @@ from tier_local.provisioning.members import MEMBERS_VARIABLE, find_members_folde
 from tier_local.runners.environment import SERVER_ENVIRONMENT, SITE_ENVIRONMENT, build_federation_environment
 from tier_local.runners.sandbox_profiles import build_kit_profile, make_workspace, scratch_folder
 from tier_local.site.settings import SiteFile
-from tier_local.workers.launcher import serve_launches
+from tier_local.site.workers.launcher import serve_launches
 
 LOG_FILE = "collegium.log"
 MAX_LOG_BYTES = 64 << 20

@@ -19,10 +19,10 @@ from tier_local.site.policy.schema import ResourceLimits
 from tier_local.site.records import Dataset, RecordCache
 from tier_local.site.secure_aggregation import PendingResult
 from tier_local.site.settings import SiteFile
-from tier_local.workers.group import WorkerGroup
+from tier_local.site.workers.group import WorkerGroup
 
 if TYPE_CHECKING:
-    from tier_local.workers.remote_learner import AnyLearner
+    from tier_local.site.workers.remote_learner import AnyLearner
 
 _MID_ROUND_GRACE_SECONDS = 60.0
 """Delay before a model may be evicted within a round, or two tasks would reload theirs at every turn."""

@@ -31,7 +31,7 @@ from tier_local.site.permit import rehearse
 from tier_local.site.policy.resources import limit_to_free_memory, select_permitted_device, to_memory_refusal
 from tier_local.site.policy.schema import read_policy
 from tier_local.site.settings import SiteFile
-from tier_local.workers.group import WorkerGroup
+from tier_local.site.workers.group import WorkerGroup
 
 if TYPE_CHECKING:
     import torch
@@ -128,8 +128,8 @@ def _run_trial_round(
     train_examples: "Sequence[AnyExample]",
     heldout_examples: "Sequence[AnyExample]",
 ) -> str:
+    from tier_local.site.workers.remote_learner import RemoteLearner
     from tier_local.training.learner import Learner
-    from tier_local.workers.remote_learner import RemoteLearner
 
     training = spec.training
     batch_size = min(training.micro_batch_size or training.batch_size, training.batch_size)

@@ -36,7 +36,7 @@ from tier_local.training.scoring import MAX_LOSS_NATS, StratumSums, average_grou
 from tier_local.training.task_model import ProgressCallback
 
 if TYPE_CHECKING:
-    from tier_local.workers.remote_learner import AnyLearner
+    from tier_local.site.workers.remote_learner import AnyLearner
 
 
 @dataclass(frozen=True)

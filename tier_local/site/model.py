@@ -20,14 +20,14 @@ from tier_local.site.idle import evict_idle_models, return_freed_memory
 from tier_local.site.permit import Permit
 from tier_local.site.policy.resources import has_lost_gpus, limit_to_free_memory, select_permitted_device
 from tier_local.site.settings import SiteFile
-from tier_local.workers.agent import WorkerPlan
-from tier_local.workers.group import WorkerGroup
-from tier_local.workers.settings import WorkerSettings
+from tier_local.site.workers.agent import WorkerPlan
+from tier_local.site.workers.group import WorkerGroup
+from tier_local.site.workers.settings import WorkerSettings
 
 if TYPE_CHECKING:
     import torch
 
-    from tier_local.workers.remote_learner import AnyLearner
+    from tier_local.site.workers.remote_learner import AnyLearner
 
 _SECONDS_BETWEEN_PROGRESS = 0.5
 
@@ -103,8 +103,8 @@ def load_model(permit: Permit, cache: SiteCache, start: Tensors, progress: Progr
         return_freed_memory()
     limit_to_free_memory()
     if needs_learner and cache.learner is None:
+        from tier_local.site.workers.remote_learner import RemoteLearner
         from tier_local.training.learner import Learner
-        from tier_local.workers.remote_learner import RemoteLearner
 
         attention, wait = site.attn_implementation, progress.report_waiting
         if plan is None:

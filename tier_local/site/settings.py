@@ -14,8 +14,8 @@ from tier_local.network import SiteName
 from tier_local.privacy.keys import Identity
 from tier_local.rules import Rule
 from tier_local.site.policy.schema import read_policy
-from tier_local.workers.agent import WorkerPlan
-from tier_local.workers.settings import WorkerSettings
+from tier_local.site.workers.agent import WorkerPlan
+from tier_local.site.workers.settings import WorkerSettings
 
 SITE_LOG_FILE = "site.log"
 SITE_FILES_VARIABLE = "COLLEGIUM_SITE_FILES"

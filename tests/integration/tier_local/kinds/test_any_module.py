@@ -18,12 +18,12 @@ from tests.support.workers import assert_close, ignore
 from tier_local.data.records import Record
 from tier_local.kinds import load_kind
 from tier_local.kinds.module import Classifier, Fields
+from tier_local.site.workers.agent import WorkerPlan
+from tier_local.site.workers.group import WorkerGroup
+from tier_local.site.workers.remote_learner import RemoteLearner
+from tier_local.site.workers.settings import WorkerSettings
 from tier_local.tasks.check import load_records
 from tier_local.training.learner import Learner
-from tier_local.workers.agent import WorkerPlan
-from tier_local.workers.group import WorkerGroup
-from tier_local.workers.remote_learner import RemoteLearner
-from tier_local.workers.settings import WorkerSettings
 
 
 class Recurrent(nn.Module):

@@ -21,9 +21,9 @@ from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.rules import Rule
 from tier_local.runners.sandbox_profiles import build_site_profile
 from tier_local.site.cache import SiteCache
-from tier_local.workers.group import WorkerGroup
-from tier_local.workers.launcher import LAUNCHER_VARIABLE, serve_launches
-from tier_local.workers.settings import SlurmSettings, WorkerSettings
+from tier_local.site.workers.group import WorkerGroup
+from tier_local.site.workers.launcher import LAUNCHER_VARIABLE, serve_launches
+from tier_local.site.workers.settings import SlurmSettings, WorkerSettings
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_memory_limit")]
 MakeHospital = Callable[..., HospitalSettings]

@@ -22,7 +22,7 @@ from contextlib import contextmanager, suppress
 
 from collegium.system.processes import ProcessTree
 from tier_local.devices import requires_gpu
-from tier_local.workers.agent import MAX_TICKET_BYTES, WorkerPlan
+from tier_local.site.workers.agent import MAX_TICKET_BYTES, WorkerPlan
 
 LAUNCHER_VARIABLE = "COLLEGIUM_WORKER_LAUNCHER"
 """Environment variable with the loopback port and the token of `serve_launches`, as `PORT:TOKEN`."""

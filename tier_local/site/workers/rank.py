@@ -31,11 +31,11 @@ from tier_local.models import model_cache
 from tier_local.plugins.store import find_kind_plugin
 from tier_local.site.policy import resources
 from tier_local.site.policy.schema import ResourceLimits
+from tier_local.site.workers import wire
+from tier_local.site.workers.agent import WorkerPlan
+from tier_local.site.workers.settings import Strategy
 from tier_local.training.task_model import AnyExample
 from tier_local.training.training_state import TrainingState
-from tier_local.workers import wire
-from tier_local.workers.agent import WorkerPlan
-from tier_local.workers.settings import Strategy
 
 if TYPE_CHECKING:
     from torch.distributed import TCPStore  # type: ignore[attr-defined] # public, but not in __all__

@@ -9,12 +9,12 @@ from contracts.task import TaskSpec
 from contracts.task.training import StepRange
 from tier_local.devices import AttnImplementation
 from tier_local.privacy.noise import Patients
+from tier_local.site.workers.group import WorkerGroup
+from tier_local.site.workers.settings import Strategy
 from tier_local.training.learner import Learner, TrainedAdapter
 from tier_local.training.scoring import StratumSums
 from tier_local.training.task_model import AnyExample, PerExampleMetrics, ProgressCallback
 from tier_local.training.training_state import SaveCallback, TrainingState
-from tier_local.workers.group import WorkerGroup
-from tier_local.workers.settings import Strategy
 
 
 class RemoteLearner:

@@ -14,13 +14,13 @@ from tests.support.replies import decode_refusal_rule
 from tests.support.task_specs import changed
 from tests.support.workers import find_workers, make_hospital_with_workers, wait_until
 from tier_local.rules import Rule
-from tier_local.workers.launcher import LAUNCHER_VARIABLE, serve_launches
+from tier_local.site.workers.launcher import LAUNCHER_VARIABLE, serve_launches
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_memory_limit")]
 
 START_WORKERS = """
 import time
-from tier_local.workers import agent, group
+from tier_local.site.workers import agent, group
 workers = group.WorkerGroup(agent.WorkerPlan.model_validate_json(input()), None, lambda: None)
 time.sleep(600)
 """

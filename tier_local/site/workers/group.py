@@ -15,9 +15,9 @@ from tier_local.errors import InvalidInputError, PolicyRefusalError, WorkerError
 from tier_local.rules import Rule
 from tier_local.site.policy.resources import require_gpu_permission
 from tier_local.site.policy.schema import ResourceLimits
-from tier_local.workers import wire
-from tier_local.workers.agent import WorkerPlan
-from tier_local.workers.launcher import launch
+from tier_local.site.workers import wire
+from tier_local.site.workers.agent import WorkerPlan
+from tier_local.site.workers.launcher import launch
 
 _POLL_SECONDS = 0.5
 _HANDSHAKE_SECONDS = 10.0

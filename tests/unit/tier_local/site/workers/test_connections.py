@@ -12,10 +12,10 @@ import numpy as np
 import pytest
 
 from tier_local.runners.environment import build_federation_environment
-from tier_local.workers import wire
-from tier_local.workers.agent import WorkerPlan
-from tier_local.workers.launcher import LAUNCHER_VARIABLE, launch, serve_launches
-from tier_local.workers.settings import WorkerSettings
+from tier_local.site.workers import wire
+from tier_local.site.workers.agent import WorkerPlan
+from tier_local.site.workers.launcher import LAUNCHER_VARIABLE, launch, serve_launches
+from tier_local.site.workers.settings import WorkerSettings
 
 CREDENTIAL = wire.create_credential()
 

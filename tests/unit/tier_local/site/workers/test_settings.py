@@ -12,7 +12,7 @@ from tier_local.errors import PolicyRefusalError
 from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.rules import Rule
 from tier_local.runners.sandbox_profiles import build_site_profile
-from tier_local.workers.settings import WorkerSettings
+from tier_local.site.workers.settings import WorkerSettings
 
 REQUIRED = {"name": "hospital-1", "network": "aurora", "ca_fingerprint": "00" * 32, "data_folder": "records"}
 FSDP = {"strategy": "fsdp", "per_machine": 2}

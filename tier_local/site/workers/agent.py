@@ -1,4 +1,4 @@
-"""Starts a site's workers on one machine, inside a sandbox: `python -m tier_local.workers.agent PLAN`.
+"""Starts a site's workers on one machine, inside a sandbox: `python -m tier_local.site.workers.agent PLAN`.
 
 Under SSH or Slurm this process is not sandboxed itself. It therefore acts only on its argument, which comes
 from the hospital's settings. The first line of its input comes from the site, and is passed on unparsed. When
@@ -19,7 +19,7 @@ from pydantic import BaseModel
 from collegium.system.processes import ProcessTree
 from collegium.system.sandbox import Sandbox
 from tier_local.devices import DeviceSetting, may_use_gpu, requires_gpu
-from tier_local.workers.settings import WorkerSettings
+from tier_local.site.workers.settings import WorkerSettings
 
 MAX_TICKET_BYTES = 4096
 """Size limit of the ticket: the line that tells workers the site's port and their credential."""
@@ -47,7 +47,7 @@ class WorkerPlan(BaseModel, frozen=True):
 
     def build_command(self, module: str) -> list[str]:
         """Return the command line that runs the module `agent` or `rank` with these settings."""
-        return [sys.executable, "-P", "-m", f"tier_local.workers.{module}", self.model_dump_json()]
+        return [sys.executable, "-P", "-m", f"tier_local.site.workers.{module}", self.model_dump_json()]
 
 
 def _main(plan: WorkerPlan) -> int:
