@@ -33,8 +33,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(devices, "_DEVICE_FOLDER", folder)
     monkeypatch.setattr(devices, "_DRIVER_FOLDER", folder)
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0")
-    for module in ("site.model", "runners.commands"):
-        monkeypatch.setattr(f"tier_local.{module}.limit_to_free_memory", lambda: None)
+    monkeypatch.setattr("tier_local.site.model.limit_to_free_memory", lambda: None)
     return folder
 
 
