@@ -133,11 +133,11 @@ def _count_masking_bytes(seed: int) -> float:
         terms = masked_sums.iter_update_terms(task.spec, part, adapter, adapter, adapter)
         size_bytes += sum(map(len, own.mask(terms, masked_sums.UPDATE_RESOLUTION)))
         messages += [
-            Mask(part=part, keys=keys),
+            Mask.model_construct(part=part, keys=keys),
             MaskedValuesReply(
                 values=FileReference(owner_cell="", reference=""), cohort_signature=signatures["hospital-0"]
             ),
-            Unmask(signatures=signatures),
+            Unmask.model_construct(signatures=signatures),
             MaskSeedReply(seed=own.reveal(signatures)),
         ]
     return (

@@ -164,7 +164,7 @@ def evaluate(
     purpose: PurposeOption = None,
 ) -> None:
     """Evaluate adapters on the hospitals' held-out records, as a voter does; write report.json."""
-    from tier_local.messages import PARENT
+    from contracts.job import PARENT
     from tier_local.runners import commands
 
     candidates = parse_named_files(candidate, "--candidate", reserved=[PARENT])
@@ -195,7 +195,7 @@ def cross_evaluate(
     from rich.console import Console
     from rich.table import Table
 
-    from tier_local.messages import PARENT
+    from contracts.job import PARENT
     from tier_local.network import Network
     from tier_local.runners import commands
 
