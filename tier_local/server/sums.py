@@ -8,6 +8,7 @@ from typing import Protocol
 
 from contracts.adapter.manifest import Buffer, Tensors
 from contracts.job import PARENT, Job
+from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.training import MIN_MASKING_SITES
 from tier_local.aggregation import masked_sums
 from tier_local.aggregation.fedavg import compute_site_weights
@@ -59,10 +60,12 @@ def select_summation(job: Job, sites: Participants, folder: Path) -> Summation:
     """
     if not job.spec.training.secure_aggregation:
         return PlainSum(job, sites)
-    if len(sites.active) < MIN_MASKING_SITES or job.destination == "site_report":
-        raise InvalidInputError(
-            f"secure aggregation needs at least {MIN_MASKING_SITES} sites, and allows no site report"
-        )
+    own = {
+        Feature.FEW_SITES: len(sites.active) < MIN_MASKING_SITES,
+        Feature.SITE_REPORT: job.destination == "site_report",
+    }
+    if conflict := find_conflict(job.spec.features | own):
+        raise InvalidInputError(str(conflict))
     return MaskedSum(job, sites, folder)
 
 
