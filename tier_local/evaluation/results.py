@@ -161,7 +161,7 @@ class Evaluation(_Result):
     __repr__ = __str__
 
     def _repr_html_(self) -> str:
-        rows = []
+        rows: list[str] = []
         for row in self._list_rows():
             tag = "td" if rows and row[1] != self.reference else "th"
             cells = (f'<{tag} style="text-align:left">{escape(cell)}</{tag}>' for cell in row)

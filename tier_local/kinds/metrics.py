@@ -43,7 +43,7 @@ def decode_logits(logits_C: Tensor, labels: Sequence[str]) -> dict[str, str | fl
     """Return the most likely label as `prediction`, and a `probability_LABEL` for each label."""
     probabilities = zip(labels, logits_C.double().softmax(dim=0).tolist(), strict=True)
     return {
-        "prediction": labels[logits_C.argmax()],
+        "prediction": labels[int(logits_C.argmax())],
         **{f"probability_{name}": p for name, p in probabilities},
     }
 
@@ -100,7 +100,7 @@ def compute_text_metrics(
 def _compute_chrf(completion: str, reference: str) -> float:
     from sacrebleu.metrics.chrf import CHRF
 
-    return CHRF().sentence_score(completion, [reference]).score
+    return float(CHRF().sentence_score(completion, [reference]).score)
 
 
 def _compute_set_f1(completion: str, reference: str) -> float:

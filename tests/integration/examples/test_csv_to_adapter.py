@@ -31,7 +31,7 @@ def test_script_exports_a_trained_adapter(tmp_path: Path) -> None:
     )
 
     assert result.returncode == 0, result.stdout + result.stderr
-    spec = json.loads((tmp_path / "out/task/task.json").read_bytes())
+    spec = json.loads((tmp_path / "out/run/task.json").read_bytes())
     assert spec["data"]["labels"] == ["cardiology", "dermatology", "orthopaedics"]
     config = json.loads((tmp_path / "out/adapter/adapter_config.json").read_bytes())
     assert Path(config["base_model_name_or_path"]).samefile(tmp_path / "tiny-llama")

@@ -1,4 +1,4 @@
-"""Runs the commands of the tutorial for `examples/risk-model`."""
+"""Runs the tutorials and the notebook of `examples/risk-model`."""
 
 import os
 import re
@@ -7,11 +7,16 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
+import nbformat
 import numpy as np
 import onnxruntime
 import pytest
+from nbclient import NotebookClient
+from scipy.special import softmax
 
+from collegium import Run
 from tests.support.kind_tasks import run
 from tests.support.paths import REPOSITORY
 
@@ -27,6 +32,35 @@ def test_the_exported_model_has_learnt_the_risk(tmp_path: Path) -> None:
     inputs = np.array([[90, 2, 0], [40, np.nan, 2]], dtype=np.float32)
     (logits,) = onnxruntime.InferenceSession(tmp_path / "model/model.onnx").run(None, {"inputs": inputs})
     assert logits.argmax(axis=1).tolist() == [1, 0]
+    predicted = Run.load(tmp_path / "run").predict([{"age": 40, "creatinine": None, "ward": "surgery"}])
+    assert predicted[0]["probability_yes"] == pytest.approx(softmax(logits[1])[1], abs=1e-5)
+
+
+class RecordingClient(NotebookClient):
+    """Counts the progress bars, which are gone when their cell ends."""
+
+    bars = 0
+
+    def process_message(self, msg: dict[str, Any], cell: Any, cell_index: int) -> Any:
+        self.bars += "<progress" in msg["content"].get("data", {}).get("text/html", "")
+        return super().process_message(msg, cell, cell_index)
+
+
+@pytest.mark.slow
+def test_the_notebook_shows_progress_tables_and_plots(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("IPYTHONDIR", str(tmp_path / "ipython"))
+    shutil.copy(REPOSITORY / "examples/risk-model/make_data.py", tmp_path)
+    notebook = nbformat.read(REPOSITORY / "examples/risk-model/tutorial.ipynb", as_version=4)
+    notebook.cells.append(nbformat.v4.new_code_cell('assert results.models["federated"]["auroc"].low > 0.7'))
+    client = RecordingClient(notebook, timeout=600, resources={"metadata": {"path": tmp_path}})
+    client.execute()
+    shown = [output.get("data", {}) for cell in notebook.cells for output in cell.get("outputs", ())]
+    assert client.bars > 1
+    assert sum("image/png" in each for each in shown) == 2
+    assert any("rural alone" in each.get("text/html", "") for each in shown)
+    assert (tmp_path / "model/model.onnx").is_file()
 
 
 @pytest.mark.slow
@@ -37,4 +71,4 @@ def test_the_private_tutorial_learns(tmp_path: Path, monkeypatch: pytest.MonkeyP
     page = (REPOSITORY / "docs/tutorials/private-model.md").read_text().replace("\\\n", "")
     *_, audit, _, report = (run(*line.split()) for line in re.findall(r"(?m)^collegium (.*)", page))
     assert audit["auc"] < 0.62
-    assert report["models"]["private"]["auroc"]["value"] > 0.65
+    assert report["models"]["federated"]["auroc"]["value"] > 0.65

@@ -17,9 +17,9 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 DOCUMENT = REPOSITORY / "docs/tutorials/train.md"
 
 
-def write_records(file: Path, columns: str, encoding: str) -> None:
-    lines = [f"How much for patient {number}?;{'one tablet ' * (number % 9 + 1)}" for number in range(60)]
-    file.write_text("\r\n".join([columns, *lines]), encoding=encoding)
+def write_records(file: Path, columns: str, encoding: str, patients: range) -> None:
+    lines = [f"P{n};How much for patient {n}?;{'one tablet ' * (n % 3 + 1)}at {n}" for n in patients]
+    file.write_text("\r\n".join([f"mrn;{columns}", *lines]), encoding=encoding)
 
 
 def test_every_command_of_the_document_works(tmp_path: Path) -> None:
@@ -30,8 +30,9 @@ def test_every_command_of_the_document_works(tmp_path: Path) -> None:
     (tmp_path / "my-model" / "config.json").write_text(json.dumps(config))
     exam = {"question": "Which is a metal?", "options": ["iron", "wood", "milk", "rain"], "answer": "A"}
     (tmp_path / "medqa.jsonl").write_text(json.dumps(exam))
-    write_records(tmp_path / "notes.csv", "Question;Answer", "utf-8-sig")
-    write_records(tmp_path / "letters.csv", "Frage;Antwort", "cp1252")
+    write_records(tmp_path / "notes.csv", "Question;Answer", "utf-8-sig", range(200))
+    write_records(tmp_path / "test.csv", "Question;Answer", "utf-8", range(200, 212))
+    write_records(tmp_path / "letters.csv", "Frage;Antwort", "cp1252", range(60))
     blocks = re.findall(r"^```sh\n(.*?)^```$", DOCUMENT.read_text(), flags=re.MULTILINE | re.DOTALL)
     done = subprocess.run(
         ["bash", "-euo", "pipefail", "-c", "\n".join(blocks)],
@@ -47,9 +48,16 @@ def test_every_command_of_the_document_works(tmp_path: Path) -> None:
     assert "60 of 60" in done.stdout
     assert "⟦one tablet" in done.stdout
     assert (tmp_path / "hospital" / "heldout.jsonl").is_file()
-    assert (tmp_path / "task" / "task.json").is_file()
-    assert list((tmp_path / "curves").rglob("events.out.tfevents.*"))
-    assert "vs. base: " in done.stdout
+    assert (
+        len(
+            re.findall(
+                r"(?m)^chrf +base .*\n.* alone .*\n.* alone .*\n +federated .*\n +central ", done.stdout
+            )
+        )
+        == 1
+    )
+    assert (tmp_path / "results.png").is_file()
+    assert (tmp_path / "predictions.csv").read_bytes().startswith(b"patient,prediction\nP200,")
     assert "majority baseline: accuracy 1.000" in done.stdout
     assert (tmp_path / "my-trained-model" / "model.safetensors").is_file()
     assert (tmp_path / "my-adapter" / "adapter_model.safetensors").is_file()
