@@ -83,7 +83,8 @@ class RecordStore:
 
     def read_version(self) -> str:
         """Return a text that changes with the job's file, the policy and the withdrawals of consent."""
-        version = self.hash_permissions()
+        # The policy's digest omits the peers. Updates replayed in a smaller swarm would expose who left.
+        version = " ".join([self.hash_permissions(), *sorted(self._scope.require_policy().peers)])
         # Reading the records reports a missing file.
         with suppress(OSError):
             status = self._get_file(self._scope.use).stat()

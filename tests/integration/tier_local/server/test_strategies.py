@@ -192,6 +192,19 @@ def test_a_site_does_not_train_with_a_forged_key(
     )
 
 
+def test_a_noisy_update_is_not_replayed_in_a_smaller_swarm(tmp_path: Path) -> None:
+    network = create(tmp_path, "swarm", with_privacy(TABLE), inner_rounds=1, privacy=PRIVACY_LIMITS)
+    network.train()
+    network.train()
+    remaining = {name: PEERS[name] for name in ("hospital-1", "hospital-2")}
+    for name in remaining:
+        network.permit(name, workflows=["cyclic", "swarm"], peers=remaining, privacy=PRIVACY_LIMITS)
+    network.configure(list(remaining))
+    network.train()
+    first, retry, smaller = (each.payloads[0].digest for each in network.list_egress("hospital-1", "adapter"))
+    assert first == retry != smaller
+
+
 def test_a_renewed_certificate_needs_no_new_approval(tmp_path: Path) -> None:
     policy = read_policy(create(tmp_path, "swarm").hospitals["hospital-1"].policy_file)
     assert policy.model_copy(update={"peers": PEERS | {"hospital-2": "00" * 32}}).digest == policy.digest
