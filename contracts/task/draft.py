@@ -13,7 +13,7 @@ from typing import Annotated, Any, Self
 
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError, field_validator
 
-from contracts.digests import ZERO_DIGEST
+from contracts.digests import ZERO_DIGEST, Digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.protocol.terms import (
     DEFAULT_ROUNDS,
@@ -85,6 +85,7 @@ class Draft(BaseModel):
         hospital_size: Records, or protected patients, at a typical hospital. With it, a key that the draft
             omits gets its recommended value. Without it, only the spec's own defaults apply.
         public_texts: A file to which LoRA's A matrices are fitted.
+        public_texts_digest: Its SHA-256. It keeps a draft from publishing a file that its author never had.
         columns: The author's column names by role. They are not part of the spec.
         terms: On-chain terms that differ from the defaults.
     """
@@ -95,6 +96,7 @@ class Draft(BaseModel):
     rounds: Annotated[int, Field(ge=1)] | None = None
     hospital_size: Annotated[int, Field(ge=1, le=10**9)] | None = None
     public_texts: str | None = None
+    public_texts_digest: Digest | None = None
     columns: dict[str, str] = {}
     terms: dict[str, int | str] = {}
 

@@ -4,7 +4,7 @@ import json
 import tempfile
 import tomllib
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Self
@@ -15,7 +15,7 @@ from collegium.system.privileges import UnsafePathError, require_root_only
 from collegium.task_folder import ADAPTER_FILE, SPEC_FILE, TERMS_FILE, BuiltTask
 from contracts.adapter.manifest import Manifest
 from contracts.api.council import GovernanceActionResponse
-from contracts.digests import sha256_digest
+from contracts.digests import file_digest, sha256_digest
 from contracts.errors import ProtocolError
 from contracts.protocol.terms import Terms
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
@@ -71,18 +71,29 @@ class Task:
             raise InvalidInputError(f"{path}: not {'TOML' if is_toml else 'JSON'}: {error}") from error
         except InvalidInputError as error:
             raise InvalidInputError(f"{path}: {error}") from error
-        texts = task._draft.public_texts
-        return task.update(public_texts=str(path.absolute().parent / texts)) if texts else task
+        if not (texts := task._draft.public_texts):
+            return task
+        if (digest := task._draft.public_texts_digest) is None:
+            raise InvalidInputError(
+                f"{path}: the initial adapter would publish {texts!r}. If that file is public, "
+                'add its SHA-256 as public_texts_digest = "0x…"'
+            )
+        return task.update(public_texts=str(path.absolute().parent / texts), public_texts_digest=digest)
 
     def save(self, path: str | Path) -> None:
         """Write the draft as commented TOML, replacing any file at `path`."""
         if (path := Path(path)).suffix != ".toml":
             raise InvalidInputError(f"{path}: the name of a draft must end in .toml")
+        draft = self._draft
+        if draft.public_texts and draft.public_texts_digest is None:
+            draft = draft.update({"public_texts_digest": _hash_texts(path.parent / draft.public_texts)})
         make_output_folder(path.parent)
-        atomic_write(path, self._draft.to_toml().encode())
+        atomic_write(path, draft.to_toml().encode())
 
     def update(self, **changes: Any) -> Self:
         """Return a copy with some settings changed. Tables are merged, and None removes a key."""
+        if "public_texts" in changes:
+            changes.setdefault("public_texts_digest", None)
         with _translate_errors():
             return type(self)(self._draft.update(changes).settings, self.model_cache)
 
@@ -150,13 +161,15 @@ class Task:
         terms = self.terms.model_dump_json(indent=2, exclude={"spec_digest", "initial_adapter_digest"})
         if draft.privacy is not None and (problem := find_epsilon_violation(draft.privacy)):
             raise InvalidInputError(problem)
+        texts = self._draft.public_texts
+        if texts and self._draft.public_texts_digest not in (None, _hash_texts(Path(texts))):
+            raise InvalidInputError(f"public_texts_digest: {texts!r} is not the file that the author had")
         find_plugin(draft, self.model_cache)
         kind = self.load_kind()
         make_output_folder(folder)
         tensors = kind.create_initial_adapter(draft)
         with _translate_errors():
-            if texts := self._draft.public_texts:
-                require_root_only(Path(texts))
+            if texts:
                 tensors = kind.initialize_from_texts(draft, tensors, Path(texts))
             manifest = Manifest.from_tensors(tensors)
             adapter = mmap_chunks(manifest.iter_chunks(tensors), folder)
@@ -195,6 +208,15 @@ class Task:
         # Validate again as every reader will, now that the number and sizes of the tensors are known.
         spec = merge_settings(json.loads(self.spec.canonical_bytes()), computed)
         return TaskSpec.parse(json.dumps(spec, separators=(",", ":")).encode())
+
+
+def _hash_texts(file: Path) -> str:
+    with _translate_errors():
+        require_root_only(file)
+    with suppress(OSError):
+        if file.is_file():
+            return file_digest(file)
+    raise InvalidInputError(f"public_texts: {str(file)!r} is not a readable file")
 
 
 @contextmanager

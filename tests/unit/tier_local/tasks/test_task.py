@@ -127,3 +127,22 @@ def test_too_little_noise_is_refused(tmp_path: Path) -> None:
 def test_a_mistaken_argument_is_named(options: dict[str, Any]) -> None:
     with pytest.raises(InvalidInputError, match=next(iter(options))):
         collegium.draft(POOLED, kind=TABLE, **options)
+
+
+def test_a_draft_cannot_publish_a_file_that_its_author_never_had(tmp_path: Path) -> None:
+    rows = [{"text": f"{n}?", "label": "ab"[n % 2]} for n in range(40)]
+    random_llama.write(model := tmp_path / "model")
+    file, cache, texts = tmp_path / "task.toml", tmp_path / "cache", tmp_path / "notes.txt"
+    texts.write_text("\n".join(f"public text {n}" for n in range(40)))
+    collegium.draft(rows, model=model, model_cache=cache, public_texts=texts).save(file)
+    Task.load(file, cache).build(tmp_path / "own")
+
+    texts.write_text("\n".join(f"private note {n}" for n in range(40)))
+    Task.load(file, cache).update(rounds=2).save(file)
+    with pytest.raises(InvalidInputError, match="not the file that the author had"):
+        Task.load(file, cache).build(tmp_path / "other")
+    Task.load(file, cache).update(public_texts=str(texts)).build(tmp_path / "chosen")
+
+    file.write_text(re.sub("public_texts_digest.*", "", file.read_text()))
+    with pytest.raises(InvalidInputError, match="would publish"):
+        Task.load(file, cache)
