@@ -166,6 +166,7 @@ def test_work_under_an_unapproved_policy_is_refused(
 ) -> None:
     network = network_file(hospital, policy_file="policy.json", state_folder="state")
     out = hospital.folder / "out"
+    (hospital.folder / "parent").touch()
     arguments = ["train", "--spec", str(hospital.folder / "task.json"), "--network", str(network)]
     arguments += ["--parent", str(hospital.folder / "parent"), "--out", str(out)]
     assert run_job_command([*arguments, "--policy-digest", PARENT_DIGEST]) == 3
