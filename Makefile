@@ -75,13 +75,18 @@ demo: setup ## run a whole consortium on this machine; DATA=file, MODEL=folder-o
 	  $(if $(PROXY),--proxy) $(if $(PRIVATE),--private) \
 	  $(if $(POISON),--poison) $(if $(MONEY),--money) $(if $(BASELINES),--baselines) $(if $(KEEP),--keep)
 
+RUN_SUITES = $(if $(DEEP),COLLEGIUM_DEEP=1 FOUNDRY_PROFILE=deep PYTEST_TIMEOUT=14400) \
+  $(BIN)/python -m tests.suites $(SUITE) $(PYTEST_ARGS)
+
 .PHONY: test
 test: setup ## run the checks and the core tests; SUITE=name,… or SUITE=all runs others (see CONTRIBUTING.md); DEEP=1 takes hours; PYTEST_ARGS=…
 ifneq ($(filter core all,$(subst $(comma), ,$(SUITE))),)
-	cd $(EVM) && $(if $(DEEP),FOUNDRY_PROFILE=deep) $(FORGE) test --offline & forge=$$!; \
-	  $(MAKE) check; checked=$$?; wait $$forge && exit $$checked
+	@# In parallel, because mypy uses only one core.
+	mkdir -p var; $(MAKE) check > var/check.log 2>&1 & checks=$$!; $(RUN_SUITES); tested=$$?; \
+	  wait $$checks; checked=$$?; cat var/check.log; exit $$((tested || checked))
+else
+	$(RUN_SUITES)
 endif
-	$(if $(DEEP),COLLEGIUM_DEEP=1 PYTEST_TIMEOUT=14400) $(BIN)/python -m tests.suites $(SUITE) $(PYTEST_ARGS)
 
 .PHONY: check
 check: setup ## check formatting, lint, types and import rules; DEEP=1 adds Slither's analysis of the contracts

@@ -45,22 +45,42 @@ class Suite:
         )
 
 
+_CORE_PATHS = (
+    "e2e/test_tabular_task.py",
+    "integration/tier_local/privacy/test_secure_aggregation.py",
+    "integration/tier_local/privacy/test_guarantee.py",
+    "integration/tier_local/server/test_strategies.py",
+    "integration/tier_local/test_combinations.py",
+    "integration/orchestrator/test_api.py",
+    "integration/collegium/system/test_sandbox.py",
+    "unit",
+)
 SUITES = {
-    "core": Suite(
-        ("e2e/test_tabular_task.py", "integration", "chain", "property", "unit"),
-        excluded_markers=("slow", "fault", "system"),
-        processes=3,
-    ),
+    "core": Suite(_CORE_PATHS, excluded_markers=("slow", "fault", "system")),
+    "contracts": Suite(("chain/test_forge.py", "chain/test_evm_artifacts.py")),
     "hostile": Suite(("hostile",), processes=1),
-    "privacy": Suite(("e2e/test_private_task.py", "integration/tier_local/privacy")),
     # Deadlines pass in real time here, so nothing may run beside these.
     "deadlines": Suite(("e2e/test_misbehaving_networks.py", "faults/test_busy_machine.py"), processes=1),
     "tier-faults": Suite(("e2e", "integration"), marker="fault"),
     "hub-faults": Suite(("faults",), processes=3),
-    "hub": Suite(
-        ("integration/orchestrator", "integration/collegium", "integration/deploy/hub", "chain"), processes=3
+    "privacy": Suite(
+        ("e2e/test_private_task.py", "integration/tier_local/privacy", "unit/tier_local/privacy")
     ),
-    "tiers": Suite(("e2e", "integration", "property", "unit")),
+    "guides": Suite(
+        (
+            "e2e/test_operator_guide.py",
+            "integration/tier_local/test_train_document.py",
+            "integration/examples",
+        )
+    ),
+    "hub": Suite(
+        ("integration/orchestrator", "integration/collegium", "integration/deploy/hub"), processes=3
+    ),
+    "federation": Suite(
+        ("e2e", "integration/tier_local/runners", "integration/tier_global", "integration/deploy")
+    ),
+    "training": Suite(("integration/tier_local", "unit/tier_local")),
+    "protocol": Suite(("chain", "property", "unit")),
     "dashboard": Suite(("browser",)),
     "examples": Suite(("examples",), shares_fixtures=False),
     "bench": Suite(("bench",), shares_fixtures=False),
@@ -74,15 +94,18 @@ SUITES = {
 }
 
 ROTATION = (
-    ("tiers",),
-    ("hub", "dashboard"),
-    ("tier-faults", "deadlines"),
-    ("examples", "bench", "compatibility"),
+    ("federation",),
     ("hub-faults",),
+    ("training",),
     ("deploy", "network"),
+    ("hub", "dashboard"),
+    ("tier-faults",),
+    ("guides", "examples"),
     ("containers",),
+    ("protocol", "bench"),
+    ("compatibility", "deadlines"),
 )
-"""The suites that `rotation` stands for, from Monday to Sunday (UTC)."""
+"""The suites that `rotation` stands for: one row per day (UTC), in turn."""
 
 
 def find_suite(file: PurePath, markers: Set[str]) -> str | None:
@@ -94,7 +117,7 @@ def parse_suites(text: str) -> list[str]:
     """Expand a comma-separated list of suites, `all` (every suite but `gpu`) and `rotation`."""
     choices: dict[str, Sequence[str]] = {name: [name] for name in SUITES}
     choices["all"] = [name for name in SUITES if name != "gpu"]
-    choices["rotation"] = ROTATION[datetime.now(UTC).weekday()]
+    choices["rotation"] = ROTATION[datetime.now(UTC).toordinal() % len(ROTATION)]
     try:
         return list(dict.fromkeys(name for choice in text.split(",") for name in choices[choice]))
     except KeyError as error:

@@ -23,7 +23,7 @@ def test_committed_artifacts_are_what_the_sources_compile_to(tmp_path: Path) -> 
         cwd=PROJECT,
         capture_output=True,
         text=True,
-        timeout=280,
+        timeout=800,
         check=False,
     )
     assert done.returncode == 0, done.stderr

@@ -24,9 +24,8 @@ def test_the_suites_name_existing_paths() -> None:
     assert [path for suite in SUITES.values() for path in suite.paths if not (TESTS / path).exists()] == []
 
 
-def test_ci_runs_every_suite_within_a_week() -> None:
+def test_ci_runs_every_suite_in_turn() -> None:
     (named,) = re.findall(r"^make test SUITE=(\S+),rotation$", (REPOSITORY / ".ci/run").read_text(), re.M)
-    assert len(ROTATION) == 7
     assert {"core", *parse_suites(named), *chain(*ROTATION)} == set(parse_suites("all"))
 
 

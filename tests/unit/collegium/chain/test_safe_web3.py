@@ -18,6 +18,7 @@ PROCESSES = (
 
 
 @pytest.mark.parametrize("module", PROCESSES)
+@pytest.mark.slow
 def test_no_process_has_a_raised_recursion_limit(module: str) -> None:
     script = f"import {module}, sys; print(sys.getrecursionlimit())"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)

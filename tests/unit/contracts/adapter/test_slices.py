@@ -80,6 +80,7 @@ print(peak_kib() - before_kib)
 """
 
 
+@pytest.mark.slow
 def test_a_round_needs_less_memory_than_its_largest_tensor(tmp_path: Path) -> None:
     tensors = {"embedding": np.ones((32, SLICE_VALUES), np.float32)}
     spec = task_spec(Manifest.from_tensors(tensors), compression={"method": "quantized_delta"})

@@ -136,6 +136,7 @@ def test_this_process_gets_the_committed_digests() -> None:
     ("disabled", "threads"),
     [("all", "1"), ("all but the first", "2"), ("none", "7")],
 )
+@pytest.mark.slow
 def test_simd_extensions_and_threads_do_not_change_the_digests(disabled: str, threads: str) -> None:
     dispatch = available_simd_extensions()
     features = {"all": dispatch, "all but the first": dispatch.partition(" ")[2], "none": ""}[disabled]

@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.unit.tier_local.provisioning.test_kit import make_kit
 from tier_local.provisioning.kit import Role
 from tier_local.runners.environment import SERVER_ENVIRONMENT, SITE_ENVIRONMENT
@@ -40,6 +42,7 @@ def peak_uncollected_messages(often: str) -> int:
     return int(json.loads(done.stdout))
 
 
+@pytest.mark.slow
 def test_messages_with_reference_cycles_are_collected_promptly() -> None:
     """A hundred are in flight at any time, so they survive the youngest generation's collection."""
     assert peak_uncollected_messages("tune_garbage_collector()") < 400 < 1_000 < peak_uncollected_messages("")

@@ -46,6 +46,7 @@ def test_epsilon_is_a_tight_upper_bound_for_the_gaussian_mechanism() -> None:
 
 
 @pytest.mark.parametrize("epsilon", [0.5, 8])
+@pytest.mark.slow
 def test_calibration_spends_the_target_on_training_and_on_votes(epsilon: float) -> None:
     settings = calibrate(SETTINGS.model_copy(update={"epsilon": epsilon}))
     for usage in (Usage(30, 0, 2), Usage(0, 3, 2), None):

@@ -1,4 +1,4 @@
-"""The forge wrapper forwards forge's exit code, unlike npm's launcher, which always exits with 0."""
+"""The Solidity tests, and the wrapper that forwards Forge's exit code, which npm's launcher drops."""
 
 import subprocess
 from pathlib import Path
@@ -8,6 +8,10 @@ import pytest
 from tests.support.paths import REPOSITORY
 
 EVM = REPOSITORY / "contracts" / "evm"
+
+
+def test_the_solidity_tests_pass() -> None:
+    subprocess.run(["node", "script/forge.mjs", "test", "--offline"], cwd=EVM, check=True)
 
 
 @pytest.mark.parametrize(("source", "is_formatted"), [("contract A {}\n", True), ("contract  A{ }", False)])
