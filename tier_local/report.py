@@ -156,7 +156,6 @@ class FailureReport(BaseModel):
 class Stage(StrEnum):
     """The stages of a job, in order."""
 
-    PREPARING = "preparing"
     STARTING = "starting"
     LOADING = "loading"
     TRAINING = "training"

@@ -17,30 +17,6 @@ def merkle_root(leaves: Sequence[bytes]) -> bytes:
     return layer[0]
 
 
-def merkle_proof(leaves: Sequence[bytes], index: int) -> tuple[bytes, ...]:
-    """Return the sibling hashes on the path from the leaf at ``index`` up to the root."""
-    layer, proof = list(leaves), []
-    while len(layer) > 1:
-        partner = index ^ 1
-        if partner < len(layer):
-            proof.append(layer[partner])
-        layer, index = _layer_above(layer), index // 2
-    return tuple(proof)
-
-
-def verify_proof(proof: Sequence[bytes], root: bytes, leaf: bytes) -> bool:
-    """Return whether a leaf belongs to a tree, like ``MerkleProof.verify``.
-
-    Args:
-        proof: Sibling hashes from ``merkle_proof``.
-        root: The tree's root.
-        leaf: The leaf hash.
-    """
-    for partner in proof:
-        leaf = _pair(leaf, partner)
-    return leaf == root
-
-
 def _layer_above(layer: list[bytes]) -> list[bytes]:
     above = [_pair(layer[at], layer[at + 1]) for at in range(0, len(layer) - 1, 2)]
     return above + layer[2 * len(above) :]

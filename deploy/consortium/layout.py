@@ -120,11 +120,6 @@ class RunLayout:
         return self.task / "task.json"
 
     @property
-    def initial_adapter(self) -> Path:
-        """The safetensors file of the adapter that the first round starts from."""
-        return self.task / "adapter.safetensors"
-
-    @property
     def evaluations(self) -> Path:
         """The folder of the adapters that were downloaded for evaluation."""
         return self.folder / "evaluations"

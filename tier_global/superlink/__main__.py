@@ -10,7 +10,6 @@ Neither can read the relayer's or the council's keys.
 """
 
 import argparse
-import logging
 import os
 import secrets
 import signal
@@ -31,8 +30,6 @@ from tier_global.logs import configure_logging
 from tier_global.superlink import server_app
 
 _OWN_VARIABLES = "COLLEGIUM_"
-
-log = logging.getLogger("collegium.coordinator")
 
 
 @dataclass(frozen=True)

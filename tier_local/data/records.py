@@ -227,15 +227,6 @@ def read_records(
     return tuple(_read(path, RecordReader(data).record, on_unusable).values())
 
 
-def read_lines(path: Path) -> list[bytes]:
-    """Return the non-empty lines of a file without parsing them, each ending in a newline.
-
-    Raises:
-        InvalidInputError: The file cannot be read or is empty.
-    """
-    return list(_read(path, lambda line: line.rstrip() + b"\n").values())
-
-
 def count_lines(path: Path) -> int:
     """Count the non-empty lines of a file without parsing them.
 

@@ -70,7 +70,6 @@ _NON_LATIN_RUN = re.compile(b"[\x80-\xff]{3,}")
 """Matches words in non-Latin scripts. In Latin scripts, non-ASCII bytes mostly occur singly."""
 _MIN_CONFIDENCE = 0.08
 """Minimum chardet confidence. Whole sentences score higher; a single word or symbol is ambiguous."""
-_DAMAGED = (EOFError, zlib.error, lzma.LZMAError, UnicodeError, gzip.BadGzipFile, zipfile.BadZipFile)
 _BETWEEN = re.compile(r"[\s,]*")
 _LINE_ENDS = ("\n", "\r")
 _SEPARATORS = "\t;,|"

@@ -11,11 +11,9 @@ from collegium.system.warm_process import WarmProcess
 from deploy.consortium.deployed.hosts import THIS_MACHINE, Host
 from deploy.consortium.deployed.supervisor import ConsortiumError, ConsortiumTimeoutError, tail
 
-_PYTHON_MODULE = (sys.executable, "-P", "-m")
 _ENTRY_POINTS = {
     (str(Path(sys.executable).with_name("collegium")),): "collegium.cli.main:main",
-    (*_PYTHON_MODULE, "tier_local"): "tier_local.cli.jobs:app",
-    (*_PYTHON_MODULE, "deploy.demo.evaluate_command"): "deploy.demo.evaluate_command:main",
+    (sys.executable, "-P", "-m", "deploy.demo.evaluate_command"): "deploy.demo.evaluate_command:main",
 }
 """The function behind each program that a ``WarmCommandRunner`` can call."""
 

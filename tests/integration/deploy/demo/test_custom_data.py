@@ -50,7 +50,8 @@ def test_conversations_are_partitioned_evaluated_and_shown(tmp_path: Path) -> No
     summary = prepare(layout, tmp_path / "questions.json")
     assert "150 records" in summary
     assert "questions.json" in summary
-    spec = Task.load(layout.folder / "draft.json", layout.folder / "models").build(layout.task).spec
+    built = Task.load(layout.folder / "draft.json", layout.folder / "models").build(layout.task)
+    spec = built.spec
     files = sorted(layout.data.rglob("*.jsonl"))
     assert len(files) == 17
     # A hospital with fewer records than a batch must not repeat them ten times.
@@ -60,7 +61,7 @@ def test_conversations_are_partitioned_evaluated_and_shown(tmp_path: Path) -> No
     with closing(WarmCommandRunner(layout.logs, common_environment())) as commands:
         evaluator = evaluation.Evaluator(commands, layout, layout.folder / "models")
         base = evaluator.evaluate_base().result()
-        result = evaluator.evaluate("first", layout.initial_adapter, samples=2).result()
+        result = evaluator.evaluate("first", built.adapter_file, samples=2).result()
         evaluator.close()
     assert result.loss_nats.value == pytest.approx(base.loss_nats.value)
     assert (result.metric, result.accuracy) == ("loss_nats", None)

@@ -7,7 +7,7 @@ import pytest
 from eth_utils.crypto import keccak
 
 from contracts.audit.log import AuditEntry, AuditRow, InvalidAuditRowError, epoch_root
-from contracts.audit.merkle import merkle_proof, merkle_root, verify_proof
+from contracts.audit.merkle import merkle_root
 from contracts.digests import ZERO_DIGEST
 
 ENTRY = AuditEntry(
@@ -59,22 +59,28 @@ def test_fields_out_of_range_are_refused(change: dict[str, object]) -> None:
         AuditRow.parse(json.dumps(fields | change))
 
 
+def hash_recursively(leaves: list[bytes]) -> bytes:
+    """The documented tree, built from the top: its left subtree is the largest perfect one."""
+    if len(leaves) == 1:
+        return leaves[0]
+    left = 1 << ((len(leaves) - 1).bit_length() - 1)
+    return keccak(b"".join(sorted([hash_recursively(leaves[:left]), hash_recursively(leaves[left:])])))
+
+
 @pytest.mark.parametrize("count", [1, 2, 3, 4, 5, 7, 8, 13])
-def test_merkle_proofs_verify_only_for_their_own_leaf(count: int) -> None:
+def test_merkle_root_hashes_sorted_pairs_and_depends_on_every_leaf(count: int) -> None:
     leaves = [keccak(keccak(bytes([number]))) for number in range(count)]
     root = merkle_root(leaves)
-    for index, leaf in enumerate(leaves):
-        proof = merkle_proof(leaves, index)
-        assert verify_proof(proof, root, leaf)
-        assert not verify_proof(proof, root, keccak(leaf))
-    assert merkle_root([*leaves[:-1], keccak(b"")]) != root
+    assert root == hash_recursively(leaves)
+    for index in range(count):
+        assert merkle_root([*leaves[:index], keccak(b""), *leaves[index + 1 :]]) != root
 
 
 def test_inner_node_cannot_pass_as_a_leaf() -> None:
     log = rows(4)
     inner = keccak(min(log[0].leaf(), log[1].leaf()) + max(log[0].leaf(), log[1].leaf()))
-    upper = merkle_proof([row.leaf() for row in log], 0)[1:]
-    assert verify_proof(upper, bytes.fromhex(epoch_root(log)[2:]), inner)
+    sibling = merkle_root([row.leaf() for row in log[2:]])
+    assert merkle_root([inner, sibling]) == bytes.fromhex(epoch_root(log)[2:])
     assert all(inner != row.leaf() for row in log)
     # A leaf's preimage has 32 bytes and an inner node's has 64, so they cannot be confused.
     assert log[0].leaf() == keccak(keccak((1).to_bytes(32, "big") + bytes.fromhex(log[0].hash[2:])))
