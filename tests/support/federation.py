@@ -7,7 +7,7 @@ import signal
 import socket
 import subprocess
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,7 +22,13 @@ from tests.support.local_world import COMMAND, REPOSITORY, LocalWorld
 from tier_local.nvflare.admin_session import admin_session
 from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.provisioning.kit import Kit
-from tier_local.provisioning.provision import issue_kit, provision_locally, read_ca_fingerprint
+from tier_local.provisioning.provision import (
+    build_admin_name,
+    create_ca,
+    issue_kit,
+    read_ca_fingerprint,
+    shared_nvflare_process,
+)
 from tier_local.report import Progress
 from tier_local.runners.participant import LOG_FILE
 from tier_local.site.settings import SiteFile
@@ -189,6 +195,15 @@ def write_policy(world: LocalWorld, site: str, **changes: Any) -> Path:
     file.write_text(json.dumps(policy_fields(folder, site=site, datasets=[records]) | changes))
     file.chmod(0o600)
     return file
+
+
+@shared_nvflare_process()
+def provision_locally(folder: Path, network: str, host: str, port: int, sites: Sequence[str]) -> None:
+    """Create a CA and the kits of the server, the sites and the node, each in a subfolder."""
+    ca = create_ca(folder / "ca", network, host, port)
+    subfolders = {host: "server", **{site: site for site in sites}, build_admin_name(network): "admin"}
+    for name, subfolder in subfolders.items():
+        issue_kit(ca.folder, network, name, folder / subfolder)
 
 
 def provision(

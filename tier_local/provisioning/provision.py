@@ -20,7 +20,7 @@ import subprocess
 import sys
 import tempfile
 import zipfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -322,14 +322,6 @@ def issue_kit(
     return install_kit(requested, signed, read_ca_fingerprint(ca_folder), kit_folder)
 
 
-@dataclass(frozen=True)
-class LocalFederation:
-    """A federation provisioned on one machine: its CA, and its kits by participant name."""
-
-    ca: CertificateAuthority
-    kits: dict[str, Kit]
-
-
 @contextmanager
 def shared_nvflare_process() -> Iterator[None]:
     """Run this thread's `nvflare` commands in one process, which saves about a second for each.
@@ -342,35 +334,6 @@ def shared_nvflare_process() -> Iterator[None]:
             yield
         finally:
             _shared_process.reset(token)
-
-
-@shared_nvflare_process()
-def provision_locally(
-    folder: Path, network: str, host: str, port: int, sites: Sequence[str]
-) -> LocalFederation:
-    """Create a CA and the kits of the server, the sites and the node, all on this machine.
-
-    Args:
-        folder: Receives the CA and one subfolder per kit.
-        network: The network's name.
-        host: The server's host name.
-        port: The server's port.
-        sites: The sites' names.
-
-    Raises:
-        InvalidInputError: The folder already has a CA, or NVFlare rejects a name or the address.
-    """
-    ca = create_ca(folder / "ca", network, host, port)
-    folder_names = {
-        host: Role.SERVER,
-        **{site: site for site in sites},
-        build_admin_name(network): Role.ADMIN,
-    }
-    kits = {
-        name: issue_kit(ca.folder, network, name, folder / folder_name)
-        for name, folder_name in folder_names.items()
-    }
-    return LocalFederation(ca, kits)
 
 
 def build_admin_name(network: str) -> str:

@@ -18,10 +18,10 @@ from deploy.demo import toy_data
 from deploy.demo.profile import TINY
 from deploy.node.setup import CA_FOLDER, SERVER_KIT
 from tests.support.consortium import create_consortium
+from tests.support.federation import provision_locally
 from tests.support.local_world import COMMAND
 from tests.support.node_settings import set_settings
 from tests.unit.tier_global.node.test_node_files import CONFIG
-from tier_local.provisioning.provision import provision_locally
 
 pytestmark = pytest.mark.slow
 

@@ -30,6 +30,7 @@ from tests.support.federation import (
     another_kit,
     own_listener,
     provision,
+    provision_locally,
     with_code,
 )
 from tests.support.hostile_participant import ATTACKS, FORGED
@@ -49,7 +50,6 @@ from tier_local.provisioning.kit_checks import check_server
 from tier_local.provisioning.provision import (
     create_request,
     install_kit,
-    provision_locally,
     read_ca_fingerprint,
     read_request,
     sign_request,
