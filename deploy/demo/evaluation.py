@@ -1,52 +1,23 @@
 """Background evaluation of adapters on the test set. The results of rounds are also recorded at the hub."""
 
 import sys
-from collections.abc import Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Literal
 
 from collegium.client.api import Client
 from contracts.api.rounds import RoundResponse
 from contracts.digests import sha256_digest
 from deploy.consortium.deployed.commands import CommandRunner
 from deploy.consortium.layout import RunLayout
-from tier_local.evaluation.results import Interval
+from tier_local.evaluation.results import BASE, LOSS, Evaluation
 
 TIMEOUT_S = 1_800.0
 TEST_SET_NAME = "test"
-BASE, TRAINED = "base", "trained"
-"""The names of the two models in an evaluation: without and with the adapter."""
+TRAINED = "trained"
+"""The adapter's name in an evaluation, which also has the base model's results."""
 
 
-Metric = Literal["accuracy", "loss_nats"]
-
-
-@dataclass(frozen=True)
-class Evaluation:
-    """One model's results on the test set. ``accuracy`` is None for tasks without a fixed set of labels."""
-
-    records: int
-    loss_nats: Interval
-    accuracy: Interval | None
-    samples: tuple[Mapping[str, Any], ...]
-    """Prompts with their references and the models' completions (``collegium evaluate --num-samples``)."""
-    strata: tuple[Mapping[str, Any], ...] = ()
-    """The name, record count and number of correct predictions of each stratum."""
-
-    @property
-    def metric(self) -> Metric:
-        """The name of the metric to report: "accuracy" if the task has one, otherwise "loss_nats"."""
-        return "loss_nats" if self.accuracy is None else "accuracy"
-
-    @property
-    def score(self) -> Interval:
-        """The test accuracy if the task has one, otherwise the loss in nats, with its confidence interval."""
-        return self.accuracy or self.loss_nats
-
-
-class Evaluator:
+class BackgroundEvaluator:
     """Evaluates adapters on the test set in a background thread, one at a time, in submission order.
 
     Args:
@@ -61,23 +32,19 @@ class Evaluator:
         self._model_cache = model_cache
         self._executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="test-set")
 
-    def evaluate_base(self) -> "Future[Evaluation]":
-        """Queue the evaluation of the base model on the test set, and return a future of its results."""
-        return self._executor.submit(lambda: self._evaluate(BASE, None, 0)[BASE])
-
-    def evaluate(self, name: str, adapter: Path, samples: int = 0) -> "Future[Evaluation]":
+    def evaluate(self, name: str, adapter: Path | None, samples: int = 0) -> "Future[Evaluation]":
         """Queue the evaluation of an adapter on the test set, and return a future of its loss and accuracy.
 
         Args:
             name: Names the log file.
-            adapter: The adapter's safetensors file.
+            adapter: The adapter's safetensors file; None evaluates only the base model.
             samples: The number of sample completions to generate, with and without the adapter.
         """
-        return self._executor.submit(lambda: self._evaluate(name, adapter, samples)[TRAINED])
+        return self._executor.submit(self._evaluate, name, adapter, samples)
 
     def evaluate_round(
         self, hub: Client, resource: RoundResponse, *, is_first: bool, samples: int = 0
-    ) -> "Future[Mapping[str, Evaluation]]":
+    ) -> "Future[Evaluation]":
         """Queue the evaluation of a closed round's resulting adapter, and record the result at the hub.
 
         Args:
@@ -86,9 +53,6 @@ class Evaluator:
             is_first: Whether to also record the base model's result as round 0. The initial adapter does not
                 change the base model, so both have the same metrics.
             samples: The number of sample completions to generate.
-
-        Returns:
-            A future of the evaluations, under the keys ``BASE`` and ``TRAINED``.
         """
         return self._executor.submit(self._evaluate_round, hub, resource, is_first, samples)
 
@@ -98,18 +62,21 @@ class Evaluator:
 
     def _evaluate_round(
         self, hub: Client, resource: RoundResponse, is_first: bool, samples: int
-    ) -> Mapping[str, Evaluation]:
+    ) -> Evaluation:
         task, round_number, parent = resource.task, resource.round, resource.parent_digest
         digest = resource.aggregate_digest or parent
         adapter = self._layout.round_adapter(round_number)
         hub.download(digest, adapter)
-        evaluations = self._evaluate(f"round-{round_number}", adapter, samples)
+        evaluation = self._evaluate(f"round-{round_number}", adapter, samples)
         if is_first:
-            self._record(hub, task, 0, parent, evaluations[BASE])
-        self._record(hub, task, round_number, digest, evaluations[TRAINED])
-        return evaluations
+            self._record(hub, task, 0, parent, evaluation, BASE)
+        self._record(hub, task, round_number, digest, evaluation, TRAINED)
+        return evaluation
 
-    def _record(self, hub: Client, task: int, round_number: int, digest: str, result: Evaluation) -> None:
+    def _record(
+        self, hub: Client, task: int, round_number: int, digest: str, result: Evaluation, model: str
+    ) -> None:
+        accuracy = result.models[model].get("accuracy")
         hub.post(
             f"/v1/tasks/{task}/rounds/{round_number}/evaluations",
             {
@@ -117,14 +84,14 @@ class Evaluator:
                 "digest": digest,
                 "test_set_digest": sha256_digest(self._layout.test_records.read_bytes()),
                 "records": result.records,
-                "correct": round(result.accuracy.value * result.records) if result.accuracy else None,
-                "loss_nats": result.loss_nats.value,
-                "strata": result.strata,
+                "correct": round(accuracy.value * result.records) if accuracy else None,
+                "loss_nats": result.models[model][LOSS].value,
+                "strata": [each.model_dump() for each in result.strata.get(model, ())],
             },
         )
 
-    def _evaluate(self, name: str, adapter: Path | None, samples: int) -> Mapping[str, Evaluation]:
-        report = self._commands.run_json(
+    def _evaluate(self, name: str, adapter: Path | None, samples: int) -> Evaluation:
+        report = self._commands.run(
             f"evaluate-{name}",
             [
                 # Not niced: on a busy machine it would starve, and the end of the run waits for it.
@@ -137,17 +104,4 @@ class Evaluator:
             # Samples contain the user's records, which must not be logged.
             secret_output=samples > 0,
         )
-        evaluations = {}
-        for model, metrics in report["models"].items():
-            intervals = {
-                metric: Interval(value=found["value"], low=found["low"], high=found["high"])
-                for metric, found in metrics.items()
-            }
-            evaluations[model] = Evaluation(
-                records=report["records"],
-                loss_nats=intervals["loss_nats"],
-                accuracy=intervals.get("accuracy"),
-                samples=tuple(report["samples"]),
-                strata=tuple(report["strata"].get(model, ())),
-            )
-        return evaluations
+        return Evaluation.model_validate_json(report)

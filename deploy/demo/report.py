@@ -4,7 +4,7 @@ import json
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 from rich.console import Console
@@ -15,9 +15,11 @@ from contracts.api.ledger import FaultName
 from contracts.api.rounds import RoundResponse, StandingName
 from contracts.sanitize import sanitize_excerpt
 from deploy.consortium.deployed.treasury import TOKEN, MoneyReport
-from deploy.demo.evaluation import TRAINED, Evaluation, Metric
+from deploy.demo.evaluation import TRAINED
+from tier_local.evaluation.results import BASE, Evaluation, Sample
 
 PHASES = ("requested", "training", "opening", "committing", "revealing", "attesting")
+Metric = Literal["accuracy", "loss_nats"]
 
 
 class _Model(BaseModel):
@@ -163,23 +165,25 @@ def _read_round_journal(
 
 
 def build_test_set_report(
-    base: Evaluation, rounds: Mapping[int, Evaluation], baselines: Mapping[str, Evaluation] | None
+    base: Evaluation, rounds: Mapping[int, Evaluation], baselines: Mapping[str, Evaluation]
 ) -> TestSetReport:
     """Summarise the test accuracy (or else loss) of the base model, each round's model and any baselines.
 
     Args:
         base: The base model's evaluation.
         rounds: The evaluation after each round, by round number.
-        baselines: The evaluation of each baseline, or None.
+        baselines: The evaluation of each baseline, if any were trained.
     """
-    evaluations = {"base": base} | {str(number): each for number, each in rounds.items()}
+    metric: Metric = "accuracy" if "accuracy" in base.metrics else "loss_nats"
+    before = base.models[BASE][metric]
+    after = {str(number): each.models[TRAINED][metric] for number, each in rounds.items()}
     return TestSetReport(
-        metric=base.metric,
-        base=base.score.value,
-        rounds=tuple(each.score.value for each in rounds.values()),
-        intervals={name: (each.score.low, each.score.high) for name, each in evaluations.items()},
+        metric=metric,
+        base=before.value,
+        rounds=tuple(each.value for each in after.values()),
+        intervals={name: (each.low, each.high) for name, each in ({BASE: before} | after).items()},
         test_records=base.records,
-        baselines=None if baselines is None else {name: each.score.value for name, each in baselines.items()},
+        baselines={name: each.models[TRAINED][metric].value for name, each in baselines.items()} or None,
     )
 
 
@@ -192,14 +196,14 @@ def print_report(report: RunReport, console: Console) -> None:
         console.print("\n  ".join(["Relaxed rules:", *report.relaxed_rules]), markup=False)
 
 
-def print_samples(samples: Sequence[Mapping[str, Any]], console: Console) -> None:
+def print_samples(samples: Sequence[Sample], console: Console) -> None:
     """Print test prompts with the completions of the base model and the final model. They are not saved."""
     table = Table(title="Sample completions", show_lines=True)
     columns = ("prompt", "reference", "base model", "final model")
     for column in columns:
         table.add_column(column, ratio=1)
     for each in samples:
-        texts = (each["prompt"], each["reference"], each["completions"]["base"], each["completions"][TRAINED])
+        texts = (each.prompt, each.reference, each.completions[BASE], each.completions[TRAINED])
         table.add_row(*(Text(sanitize_excerpt(text)) for text in texts))
     console.print(table)
 

@@ -9,7 +9,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from itertools import product, starmap
 from pathlib import Path
-from typing import Any
 
 from rich.console import Console
 
@@ -36,7 +35,7 @@ from deploy.consortium.partition import find_hospitals
 from deploy.consortium.poison import POISONING_BACKEND
 from deploy.demo import icd10, random_llama, toy_data
 from deploy.demo.custom_data import DEMO_MODEL
-from deploy.demo.evaluation import TRAINED, Evaluation, Evaluator
+from deploy.demo.evaluation import BackgroundEvaluator
 from deploy.demo.learning_curve import plot_learning_curve
 from deploy.demo.profile import Profile
 from deploy.demo.report import (
@@ -48,6 +47,7 @@ from deploy.demo.report import (
 )
 from deploy.hub.proxy import find_nginx
 from tier_local.data.records import HELDOUT_FILE, count_lines
+from tier_local.evaluation.results import BASE, Evaluation, Sample
 from tier_local.hospital.operations import Hospital
 from tier_local.models.model_cache import model_path
 from tier_local.tasks.task import Task
@@ -113,14 +113,14 @@ class DemoRun:
         self._console = console
         self._hosts = hosts or Hosts()
         self.hub = LocalHub(layout, HubAddresses.allocate(self._hosts.hub, proxy=options.proxy))
-        self.samples: Sequence[Mapping[str, Any]] = ()
+        self.samples: Sequence[Sample] = ()
         """Sample completions of the final model, after a run on custom data."""
         self._commands = CommandRunner(layout.logs, common_environment())
         self._model_commands = WarmCommandRunner(layout.logs, common_environment())
         """Runs the commands that need PyTorch, alongside the hub's."""
         self._background = ThreadPoolExecutor(max_workers=1, thread_name_prefix="initial-adapter")
         self._supervisor = self.hub.supervisor
-        self._evaluator = Evaluator(self._model_commands, layout, options.model_cache)
+        self._evaluator = BackgroundEvaluator(self._model_commands, layout, options.model_cache)
         self._seconds: dict[str, float] = {}
 
     def run(self) -> RunReport:
@@ -136,13 +136,14 @@ class DemoRun:
         start_s = time.monotonic()
         running = self.start()
         # Queued now, because the CPU is free while the task waits for the council and the chain.
-        base = self._evaluator.evaluate_base()
+        base = self._evaluator.evaluate(BASE, None)
         self._console.print(self.hub.sign_in_instructions(), markup=False, soft_wrap=True)
         with self._timed("task"):
             task = running.create_task()
         with self._timed("rounds"):
             evaluations = self._evaluate_rounds(running, task)
-        baselines, money = None, None
+        baselines: Mapping[str, Evaluation] = {}
+        money = None
         if self._options.baselines:
             with self._timed("baselines"):
                 baselines = self._train_baselines(running.consortium)
@@ -158,12 +159,8 @@ class DemoRun:
         if self._profile.is_private and self._options.inner is InnerMode.DEPLOYED:
             self._print_privacy_spent()
         self._model_commands.close()
-        test_set = build_test_set_report(
-            base.result(),
-            {number: each[TRAINED] for number, each in results.items()},
-            baselines,
-        )
-        self.samples = results[max(results)][TRAINED].samples
+        test_set = build_test_set_report(base.result(), results, baselines)
+        self.samples = results[max(results)].samples
         # Fetch the rounds last: the hub may see a round close before it has counted all of its gas.
         rounds = list(self.hub.client.rounds(task))
         seconds = time.monotonic() - start_s
@@ -180,7 +177,7 @@ class DemoRun:
         if self._options.proxy:
             find_nginx()  # Fail now, not after minutes of work.
         with self._step("prepare", "Preparing the hospitals' data and the base model"):
-            consortium = self._background.submit(self._create_consortium, self._prepare())
+            consortium = self._background.submit(self._create_consortium, self._prepare_data_and_model())
         options = self._options
         with self._step("hub", "Starting the chain, the hub and the council"):
             self.hub.start(money=options.money)
@@ -212,7 +209,7 @@ class DemoRun:
         with self._timed(name), show_step(self._console, description):
             yield
 
-    def _prepare(self) -> Path:
+    def _prepare_data_and_model(self) -> Path:
         """Write the hospitals' data, fetch the base model, and return the task's draft."""
         draft, hospitals = self._profile.draft, self._profile.hospitals_per_network
         if self._options.custom_data is not None:
@@ -293,9 +290,7 @@ class DemoRun:
                 f"of {most.max_epsilon:g} per {most.unit}. Their servers saw only sums."
             )
 
-    def _evaluate_rounds(
-        self, running: DeployedConsortium, task: int
-    ) -> dict[int, "Future[Mapping[str, Evaluation]]"]:
+    def _evaluate_rounds(self, running: DeployedConsortium, task: int) -> dict[int, "Future[Evaluation]"]:
         """Wait for all rounds, and queue the evaluation of each as it closes."""
         evaluations = {}
         for played, closed in enumerate(running.follow_rounds(task), 1):

@@ -1,11 +1,9 @@
 """Running short-lived commands with a timeout and a log file."""
 
-import json
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
 
 from collegium.system.warm_process import WarmProcess
 from deploy.consortium.deployed.hosts import THIS_MACHINE, Host
@@ -69,40 +67,6 @@ class CommandRunner:
                 f"{name} failed with exit code {exit_code}; last lines of {log_file}:\n" + tail(log_file)
             )
         return stdout.decode()
-
-    def run_json(
-        self,
-        name: str,
-        command: Sequence[str | Path],
-        *,
-        timeout_s: float,
-        environment: Mapping[str, str] | None = None,
-        host: Host = THIS_MACHINE,
-        secret_output: bool = False,
-    ) -> Any:
-        """Run a command to completion, append its output to ``NAME.log``, and parse its stdout as JSON.
-
-        Args:
-            name: Names the log file, and the command in error messages.
-            command: The command line.
-            timeout_s: The command is killed after this time.
-            environment: Variables to add to the base environment.
-            host: Where to run it.
-            secret_output: Whether to keep stdout out of the log.
-
-        Raises:
-            ConsortiumError: The command timed out or failed.
-            json.JSONDecodeError: Its stdout is not JSON.
-        """
-        output = self.run(
-            name,
-            command,
-            timeout_s=timeout_s,
-            environment=environment,
-            host=host,
-            secret_output=secret_output,
-        )
-        return json.loads(output)
 
     def _execute(
         self, command: list[str], environment: dict[str, str], log_file: Path, timeout_s: float

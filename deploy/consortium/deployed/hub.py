@@ -1,5 +1,6 @@
 """A chain, a hub and a council on this machine."""
 
+import json
 import shlex
 import time
 from functools import cached_property
@@ -88,7 +89,7 @@ class LocalHub:
         Raises:
             ConsortiumError: The command failed or timed out.
         """
-        envelope = self.commands.run_json(
+        envelope = self.commands.run(
             "collegium-" + arguments[0],
             [BIN / "collegium", *arguments, "--json"],
             timeout_s=COMMAND_TIMEOUT_S,
@@ -96,7 +97,7 @@ class LocalHub:
             host=self.addresses.host,
             secret_output=secret_output,
         )
-        return envelope["data"]
+        return json.loads(envelope)["data"]
 
     def verify_arguments(self, task: int) -> list[str]:
         """Return the arguments of the ``collegium`` command that verifies a task."""

@@ -85,10 +85,10 @@ def test_command_is_killed_at_its_timeout(tmp_path: Path) -> None:
 def test_command_gets_its_environment_and_returns_its_output(tmp_path: Path) -> None:
     commands = CommandRunner(tmp_path, {"COLOUR": "red", "SIZE": "1"})
     code = "import json, os; print(json.dumps([os.environ['COLOUR'], os.environ['SIZE']]))"
-    output = commands.run_json(
+    output = commands.run(
         "printer", [sys.executable, "-c", code], timeout_s=10, environment={"COLOUR": "blue"}
     )
-    assert output == ["blue", "1"]
+    assert output == '["blue", "1"]\n'
 
 
 def test_daemons_and_commands_run_on_their_host(tmp_path: Path, supervisor: Supervisor) -> None:

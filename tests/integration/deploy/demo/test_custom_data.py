@@ -14,7 +14,7 @@ from deploy.consortium.deployed.services import common_environment
 from deploy.consortium.layout import RunLayout
 from deploy.demo import custom_data, evaluation, random_llama
 from deploy.demo.profile import NETWORK_NAMES
-from deploy.demo.report import print_samples
+from deploy.demo.report import build_test_set_report, print_samples
 from tests.e2e.test_demo import write_letters
 from tier_local.data.records import read_records
 from tier_local.errors import InvalidInputError
@@ -59,12 +59,14 @@ def test_conversations_are_partitioned_evaluated_and_shown(tmp_path: Path) -> No
     assert sum(len(read_records(file, spec.data)) for file in files) == 150
 
     with closing(WarmCommandRunner(layout.logs, common_environment())) as commands:
-        evaluator = evaluation.Evaluator(commands, layout, layout.folder / "models")
-        base = evaluator.evaluate_base().result()
+        evaluator = evaluation.BackgroundEvaluator(commands, layout, layout.folder / "models")
+        base = evaluator.evaluate("base", None).result()
         result = evaluator.evaluate("first", built.adapter_file, samples=2).result()
         evaluator.close()
-    assert result.loss_nats.value == pytest.approx(base.loss_nats.value)
-    assert (result.metric, result.accuracy) == ("loss_nats", None)
+    report = build_test_set_report(base, {1: result}, {"central": result})
+    assert report.metric == "loss_nats"
+    assert report.rounds == pytest.approx((report.base,))
+    assert report.baselines == pytest.approx({"central": report.base})
     output = StringIO()
     print_samples(result.samples, Console(file=output, width=200))
     assert "it is" in output.getvalue()

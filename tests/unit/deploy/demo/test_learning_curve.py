@@ -6,8 +6,8 @@ import pytest
 from matplotlib.image import imread
 
 from deploy.demo import report
-from deploy.demo.evaluation import Metric
 from deploy.demo.learning_curve import plot_learning_curve
+from deploy.demo.report import Metric
 
 
 @pytest.mark.parametrize("metric", ["accuracy", "loss_nats"])

@@ -5,18 +5,28 @@ from io import StringIO
 import pytest
 from rich.console import Console
 
-from deploy.demo.evaluation import Evaluation
+from contracts.digests import ZERO_DIGEST
+from deploy.demo.evaluation import TRAINED
 from deploy.demo.report import RunReport, build_test_set_report, print_report
-from tier_local.evaluation.results import Interval
+from tier_local.evaluation.results import BASE, Evaluation, MetricResult
 
 
-def make_evaluation(loss_nats: float, accuracy: float | None) -> Evaluation:
+def make_evaluation(model: str, loss_nats: float, accuracy: float | None) -> Evaluation:
+    metrics = {
+        name: MetricResult(value=value, low=value - 0.1, high=value + 0.1, records=40, difference=None)
+        for name, value in {"loss_nats": loss_nats, "accuracy": accuracy}.items()
+        if value is not None
+    }
     return Evaluation(
+        task_digest=ZERO_DIGEST,
         records=40,
-        loss_nats=Interval(value=loss_nats, low=loss_nats - 0.1, high=loss_nats + 0.1),
-        accuracy=None
-        if accuracy is None
-        else Interval(value=accuracy, low=accuracy - 0.1, high=accuracy + 0.1),
+        patients=None,
+        too_long=0,
+        labels=(),
+        majority_baseline=None,
+        reference=model,
+        models={model: metrics},
+        strata={},
         samples=(),
     )
 
@@ -36,13 +46,13 @@ def test_test_set_metrics_are_shown(
     accuracies: tuple[float | None, float | None], title: str, metrics: tuple[str, ...]
 ) -> None:
     """Round 1 was aborted."""
-    base, after = make_evaluation(2.5, accuracies[0]), make_evaluation(1.5, accuracies[1])
+    base, after = make_evaluation(BASE, 2.5, accuracies[0]), make_evaluation(TRAINED, 1.5, accuracies[1])
     report = RunReport(
         profile="tiny",
         seed=1,
         relaxed_rules=("terms.voters = 3 (default: 4)",),
         poisoned_network=None,
-        test_set=build_test_set_report(base, {2: after}, None),
+        test_set=build_test_set_report(base, {2: after}, {}),
         rounds=(),
         points={},
         money=None,
