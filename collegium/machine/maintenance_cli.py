@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO, Protocol
 import typer
 
 from collegium.cli.output import JsonOption, print_result
+from collegium.machine.errors import ConflictError, MachineCommandError
 from collegium.machine.token_cli import ConfigOption
 
 if TYPE_CHECKING:
@@ -47,7 +48,6 @@ def build_maintenance_app(machine: "Machine", module: str) -> typer.Typer:
     ) -> None:
         """Back up the settings, keys and logs that a new machine would need. The service may keep running."""
         from collegium.machine.commands import exit_on_error
-        from collegium.machine.errors import MachineCommandError
         from collegium.system.files import atomic_writer
         from collegium.system.privileges import create_folders
         from collegium.system.settings_file import find_settings
@@ -115,7 +115,6 @@ def _restore(
     from collegium.machine.api.store import API_FOLDER, FIRST_TOKEN_FILE
     from collegium.machine.backup_archive import RESTORE_MARKER, extract_backup, verify_backup
     from collegium.machine.commands import make_folder, owner_name, run_as_owner
-    from collegium.machine.errors import ConflictError
 
     manifest, file = verify_backup(backup, machine), home / f"{machine}.toml"
     # The old machine's service user chose the backup's paths and settings, so root must not act on them.

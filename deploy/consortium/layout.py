@@ -1,11 +1,11 @@
 """The files and folders of a consortium on this machine."""
 
 import json
-import os
 from dataclasses import dataclass
 from pathlib import Path
 
 from collegium.cli.output import CommandError
+from collegium.system.files import atomic_write
 
 ANVIL = Path(__file__).parents[2] / "contracts" / "evm" / "node_modules" / ".bin" / "anvil"
 """The local chain's executable. `make setup` installs it, so it exists only in a source checkout."""
@@ -209,13 +209,4 @@ def require_anvil() -> None:
 def write_json(path: Path, value: object) -> None:
     """Write ``value`` atomically as indented JSON."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    temporary = path.with_name(path.name + ".part")
-    temporary.write_text(json.dumps(value, indent=2, ensure_ascii=False) + "\n")
-    os.replace(temporary, path)
-
-
-def write_secret(path: Path, text: str) -> None:
-    """Write a file that only its owner can read."""
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    with os.fdopen(descriptor, "w") as file:
-        file.write(text + "\n")
+    atomic_write(path, (json.dumps(value, indent=2, ensure_ascii=False) + "\n").encode())

@@ -26,6 +26,7 @@ from contracts.aggregation import Contribution
 from contracts.aggregation.spec import MAX_CONTRIBUTIONS, NoOuterOptimiser
 from contracts.api.rounds import ProposalResponse
 from contracts.errors import InvalidAdapterError
+from contracts.job import PARENT
 from contracts.protocol.messages import BROKEN_SCORE, SCORE_LIMIT_MICRONATS, UNAVAILABLE_SCORE
 from contracts.protocol.settlement import aggregation_weights
 from contracts.protocol.views import ProposalView
@@ -45,8 +46,6 @@ NAN_PENALTY_NATS = SCORE_LIMIT_MICRONATS / MICRONATS_PER_NAT
 DEGRADATION_THRESHOLD_NATS = 0.5
 """A model is degraded if its loss exceeds the parent's by this much, far above a round's noise."""
 
-PARENT = "parent"
-"""The parent's name in an evaluation."""
 
 LossByDigest = Mapping[str, float]
 """Mean loss in nats per target token by ``Candidate.digest``; NaN if the evaluation gave none."""

@@ -14,6 +14,7 @@ import typer
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import JsonOption, exit_with_checks, print_result, print_status
+from collegium.machine.errors import MachineCommandError
 from collegium.machine.maintenance_cli import build_maintenance_app
 from collegium.machine.token_cli import audit_command, build_token_app
 
@@ -214,7 +215,6 @@ def start(
     parent: Annotated[int | None, typer.Option(hidden=True, help="Exit when this process exits.")] = None,
 ) -> None:
     """Install the signed certificate if one has arrived, and run the site and its REST API until stopped."""
-    from collegium.machine.errors import MachineCommandError
     from collegium.system.processes import die_with_parent
     from tier_local.hospital.service import run_site, supervise_services
 
@@ -279,8 +279,6 @@ def approve(
 
     DIGEST is the SHA-256 of the task's spec. Without it, the newest pending task is shown.
     """
-    from collegium.machine.errors import MachineCommandError
-
     spec = read_task_option(task, as_json)
     with open_hospital(config, as_json) as hospital:
         digest = None if digest is None else _parse_digest(digest)
@@ -534,7 +532,6 @@ def revoke_plugin(
 
 
 def _confirm(action: str, option: str) -> None:
-    from collegium.machine.errors import MachineCommandError
 
     typer.echo(f"Type yes to {action}: ", nl=False, err=True)
     if sys.stdin.readline().strip().lower() != "yes":
@@ -598,8 +595,6 @@ def read_task_option(task: Path | None, as_json: bool) -> "TaskSpec | None":
 
 def _find_latest_task(hospital: "Hospital") -> "TaskSpec":
     """Return the task that the network offered last, provided that it is approved."""
-    from collegium.machine.errors import MachineCommandError
-
     if (spec := next(iter(hospital.list_offers()), None)) is None:
         raise MachineCommandError("the network has not offered a task yet: give one with --task")
     hospital.require_approved(spec)
@@ -608,7 +603,6 @@ def _find_latest_task(hospital: "Hospital") -> "TaskSpec":
 
 def _parse_digest(text: str) -> str:
     """Normalize a typed digest; `sha256sum` prints one without the 0x."""
-    from collegium.machine.errors import MachineCommandError
     from contracts.digests import is_digest
 
     if not is_digest(digest := "0x" + text.lower().removeprefix("0x")):

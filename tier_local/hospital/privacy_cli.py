@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, TextIO
 import typer
 
 from collegium.cli.output import JsonOption, print_result, print_status
+from collegium.machine.errors import MachineCommandError
 from collegium.machine.token_cli import audit_command
 from tier_local.files import DEFAULT_CACHE
 from tier_local.hospital.cli import ConfigOption, TaskOption, open_hospital, read_task_option
@@ -43,7 +44,6 @@ def audit(
     privacy budget is spent. The result is evidence, not a guarantee.
     """
     from collegium.machine.commands import exit_on_error
-    from collegium.machine.errors import MachineCommandError
     from tier_local.data.records import TRAINING_FILE, read_records
     from tier_local.evaluation.leakage_audit import LeakageAudit
     from tier_local.evaluation.leakage_report import render_report, summarize_report
@@ -100,8 +100,6 @@ def recover(
     as_json: JsonOption = False,
 ) -> None:
     """Bring the privacy budget up to date after a restore, so that private tasks can run again."""
-    from collegium.machine.errors import MachineCommandError
-
     specs = [spec for file in task or () if (spec := read_task_option(file, as_json))]
     with open_hospital(config, as_json) as hospital:
         if assume_spent == (old_state is not None) or (specs and old_state):

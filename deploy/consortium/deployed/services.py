@@ -13,10 +13,11 @@ from collegium.chain.errors import ChainError
 from collegium.chain.safe_web3 import Account
 from collegium.client.api import Client
 from collegium.client.errors import HubError
+from collegium.system.files import write_private
 from deploy.consortium.deployed.hosts import LOOPBACK_ADDRESS, THIS_MACHINE, Host, Hosts
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.consortium.deployed.supervisor import ConsortiumError, Supervisor
-from deploy.consortium.layout import ANVIL, RunLayout, write_json, write_secret
+from deploy.consortium.layout import ANVIL, RunLayout, write_json
 from tier_global.node.config import NodeConfig
 
 BIN = Path(sys.executable).parent
@@ -240,7 +241,7 @@ def create_account(key_file: Path) -> str:
     """Create an account, write its private key to ``key_file``, and return its address."""
     account = Account.create()
     key_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    write_secret(key_file, "0x" + bytes(account.key).hex())
+    write_private(key_file, "0x" + bytes(account.key).hex())
     return str(account.address)
 
 

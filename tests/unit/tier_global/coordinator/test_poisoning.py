@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from contracts.job import PARENT
 from contracts.protocol.messages import SCORE_LIMIT_MICRONATS
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import Fault, Standing
@@ -12,7 +13,7 @@ from tests.support.global_sim import INITIAL_ADAPTER, SPEC, Sim, loss_nats
 from tests.support.task_specs import changed
 from tier_global.errors import InnerJobTimeoutError
 from tier_global.node.inner import EvaluationResult
-from tier_global.rounds.scoring import PARENT, Vote, score_proposals
+from tier_global.rounds.scoring import Vote, score_proposals
 
 
 def _time_out(*_: object) -> None:
