@@ -60,7 +60,7 @@ def submit(
     if (out or rounds) and task.is_dir():
         raise bad_input(f"{task} is already built; --out and --rounds need its draft", "bad_usage")
     with handle_errors(as_json), TemporaryDirectory() as scratch:
-        built, cost = _prepare(task, model_cache, out or Path(scratch), changes)
+        built, cost = _read_or_build(task, model_cache, out or Path(scratch), changes)
         if hub is not None:
             return action_result(hub, built.submit(hub, name), wait_s)
     lines = [f"wrote the task to {out}" if out else "the task is valid", f"digest {built.spec.digest}"]
@@ -89,7 +89,7 @@ def add_template(
     """Add a base model as a template for tasks drafted in the dashboard. Needs an admin token."""
     with handle_errors(as_json), TemporaryDirectory() as scratch:
         if task and not (model or rank or max_tokens):
-            built, _ = _prepare(task, model_cache, Path(scratch), {})
+            built, _ = _read_or_build(task, model_cache, Path(scratch), {})
         elif model and not task:
             _require_hospital_extra()
             from tier_local.tasks.drafting import draft_template
@@ -105,7 +105,7 @@ def add_template(
     return CommandResult(template.model_dump(mode="json"), format_template(template))
 
 
-def _prepare(
+def _read_or_build(
     path: Path, model_cache: Path, out: Path, terms: Mapping[str, object]
 ) -> tuple["BuiltTask", Mapping[str, float]]:
     """Read a built folder, or build a draft into `out` and also estimate its cost."""

@@ -175,7 +175,7 @@ class Run:
     def adapters(self) -> dict[str, Path]:
         """The file of each trained model by name: those trained alone, `federated`, and `central`."""
         names = sorted(self._contents.adapters, key=lambda name: (name == CENTRAL, name == FEDERATED))
-        return {name: self._locate(name) for name in names}
+        return {name: self._adapter_file(name) for name in names}
 
     def add_round(self, summary: RoundSummary) -> None:
         """Record a round."""
@@ -186,8 +186,8 @@ class Run:
         """Store the contents of an adapter's file, replacing any adapter of that name."""
         if name == BASE:
             raise InvalidInputError(f"the name {BASE!r} is reserved for the untrained model")
-        make_output_folder(self._locate(name).parent)
-        atomic_write(self._locate(name), data)
+        make_output_folder(self._adapter_file(name).parent)
+        atomic_write(self._adapter_file(name), data)
         if name not in self._contents.adapters:
             self._contents.adapters.append(name)
             self._save()
@@ -231,7 +231,7 @@ class Run:
         others = {name: Path(file) for name, file in (compare or {}).items()}
         if taken := others.keys() & {BASE, FEDERATED, *self.adapters}:
             raise InvalidInputError(f"the run already has a model {min(taken)!r}; choose another name")
-        files = self.adapters | {FEDERATED: self._locate(FEDERATED)} | others
+        files = self.adapters | {FEDERATED: self._adapter_file(FEDERATED)} | others
         adapters = {name: load_adapter_tensors(self.spec, file, name) for name, file in files.items()}
         rejected: list[str] = []
         if medical_set is None:
@@ -273,7 +273,7 @@ class Run:
         results: list[dict[str, Any]] = []
         examples = []
         for file in open_tables(data):
-            layout = self._kind.detect_input_layout(file, self._name_inputs(file, columns or {}))
+            layout = self._kind.detect_input_layout(file, self._select_input_columns(file, columns or {}))
             for row in layout.read(file):
                 try:
                     example, patient = self._kind.parse_input(layout, row.require_fields())
@@ -359,7 +359,7 @@ class Run:
     def _model(self) -> TaskModel[Any]:
         return self._kind.load_model(self.spec, select_device("auto"), None)
 
-    def _name_inputs(self, file: RowFile, columns: Mapping[str, str]) -> dict[str, str]:
+    def _select_input_columns(self, file: RowFile, columns: Mapping[str, str]) -> dict[str, str]:
         """Return the columns by role. Unlike training data, new records need no patient and no site."""
         named = dict(self._contents.columns)
         if "patient" in named and not Header(file).find([named["patient"]]):
@@ -369,7 +369,7 @@ class Run:
     def _list_relaxed_rules(self) -> list[str]:
         return [f"relaxed: {rule}" for rule in self.relaxed_rules]
 
-    def _locate(self, adapter: str) -> Path:
+    def _adapter_file(self, adapter: str) -> Path:
         if adapter == FEDERATED:
             return self.folder / ADAPTER_FILE
         return self.folder / "adapters" / f"{quote(adapter, safe=' ')}.safetensors"

@@ -57,10 +57,11 @@ class InProcessConsortium:
     ) -> None:
         self._consortium, self._progress, self._misbehaving = consortium, progress, inner_backends or {}
         self._spec, self._terms = consortium.task.spec, consortium.task.terms
-        self._working = ""
-        """The network of the current job."""
+        self._current_network = ""
         self._runner = InProcessRunner(
-            lambda kind, done, total: progress(f"{self._working}: {JOB_KIND_LABELS[kind]}", done, total)
+            lambda kind, done, total: progress(
+                f"{self._current_network}: {JOB_KIND_LABELS[kind]}", done, total
+            )
         )
         self.backends: dict[str, LocalTierBackend] = {}
         for name, network in consortium.networks.items():
@@ -99,7 +100,7 @@ class InProcessConsortium:
             try:
                 return self._settle(_Round(number, parent, files, _assign_addresses(self.backends)))
             except InnerJobError as error:
-                raise self._explain(error) from error
+                raise self._add_site_log(error) from error
 
     def close(self) -> None:
         """Free the model."""
@@ -181,7 +182,7 @@ class InProcessConsortium:
     def _start_job(
         self, state: "_Round", node: str, kind: JobKind, candidates: Sequence[scoring.Candidate] = ()
     ) -> Iterator[tuple[Job, JobFiles, Path]]:
-        self._working = state.names[node]
+        self._current_network = state.names[node]
         phase_s = self._terms.training_s if kind == "train" else self._terms.committing_s
         job = Job(
             kind=kind,
@@ -190,15 +191,15 @@ class InProcessConsortium:
             candidates={each.name: each.recipe or each.digest for each in candidates},
             round_number=state.number,
             # Deployed hospitals work in parallel, so each gets the whole phase.
-            deadline_unix_s=time.time() + phase_s * len(self._consortium.data_folders[self._working]),
+            deadline_unix_s=time.time() + phase_s * len(self._consortium.data_folders[self._current_network]),
         )
         with tempfile.TemporaryDirectory() as out:
             yield job, {digest: state.files.path(digest) for digest in job.input_digests}, Path(out)
 
-    def _explain(self, error: InnerJobError) -> InnerRoundError:
+    def _add_site_log(self, error: InnerJobError) -> InnerRoundError:
         """Add the cause, which a hospital keeps from its server and writes only to its own log."""
-        message = f"{self._working}: {error.detail}"
-        logs = self._consortium.layout.network(self._working).glob(f"*/state/{SITE_LOG_FILE}")
+        message = f"{self._current_network}: {error.detail}"
+        logs = self._consortium.layout.network(self._current_network).glob(f"*/state/{SITE_LOG_FILE}")
         if latest := max(logs, key=lambda each: each.stat().st_mtime_ns, default=None):
             message += f"\n{latest} ends with: " + latest.read_text().rstrip().rpartition("\n")[2]
         return (InvalidInputError if isinstance(error.__cause__, InvalidInputError) else JobFailedError)(

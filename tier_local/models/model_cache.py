@@ -76,7 +76,7 @@ def find(wanted: BaseModelSpec, cache: Path) -> Path | None:
     return folder
 
 
-def complete(draft: BaseModelSpec, cache: Path) -> BaseModelSpec:
+def pin_digest(draft: BaseModelSpec, cache: Path) -> BaseModelSpec:
     """Return a draft's base model with its digest, fetching it if needed. Raises as `add` does."""
     if isinstance(draft.source, NoSource) or model_path(draft.digest, cache).is_dir():
         return draft
@@ -146,7 +146,7 @@ def resolve_source(text: str, cache: Path) -> Source:
     return source
 
 
-def obtain(text: str, cache: Path) -> tuple[Source, Path]:
+def fetch_for_draft(text: str, cache: Path) -> tuple[Source, Path]:
     """Return the source and the cache folder of a model for a draft, downloading a Hub model if needed."""
     source = resolve_source(text, cache)
     return source, model_path(add(source, cache), cache)

@@ -93,7 +93,7 @@ def draft(
     files, site = _separate_sites(open_tables(data), named.pop("site", None), named, warn)
     installed = _install(Path(plugin), cache, warn) if plugin else None
     kind_type = import_kind(kind or DEFAULT_KIND, installed)
-    source, folder = models.obtain(str(model), cache) if model else (None, None)
+    source, folder = models.fetch_for_draft(str(model), cache) if model else (None, None)
     chosen = {
         "model": source and str(source),
         "rounds": rounds,
@@ -131,7 +131,7 @@ def draft_template(model: str, model_cache: Path) -> Task:
 
     It has the learning rate for classification, which the hub lowers for a task on free text.
     """
-    source, folder = models.obtain(model, model_cache)
+    source, folder = models.fetch_for_draft(model, model_cache)
     settings = {"name": "template", "model": str(source), "data": {}}
     request = DraftRequest(settings, (), {}, folder, freeze_a=False, warn=logger.warning)
     return Task(merge_settings(settings, import_kind(DEFAULT_KIND, None).suggest(request)), model_cache)

@@ -54,8 +54,8 @@ class Task:
         self._kind: AnyKind | None = None
         with _translate_errors():
             self._draft = Draft.parse(settings)
-            # Unlike `spec`, this lacks the noise, which takes seconds to compute.
-            self._outline = self._draft.to_spec()
+            # Calibrating the noise takes seconds, so only `spec` does it.
+            self._spec_without_noise = self._draft.to_spec()
 
     def __repr__(self) -> str:
         return self._draft.to_toml()
@@ -130,7 +130,7 @@ class Task:
     def load_kind(self) -> AnyKind:
         """Return the task's kind, after fetching its base model if needed."""
         if self._kind is None:
-            spec, cache = self._outline, self.model_cache
+            spec, cache = self._spec_without_noise, self.model_cache
             folder = models.find(self._base_model, cache)
             kind = load_kind(spec.data, folder, find_kind_plugin(spec, cache))
             kind.require_fits(spec)
@@ -173,7 +173,7 @@ class Task:
                 tensors = kind.initialize_from_texts(draft, tensors, Path(texts))
             manifest = Manifest.from_tensors(tensors)
             adapter = mmap_chunks(manifest.iter_chunks(tensors), folder)
-            spec = self._complete(manifest, sha256_digest(adapter))
+            spec = self._complete_spec(manifest, sha256_digest(adapter))
         atomic_write(folder / ADAPTER_FILE, adapter)
         atomic_write(folder / TERMS_FILE, terms.encode())
         atomic_write(folder / SPEC_FILE, spec.canonical_bytes())
@@ -194,9 +194,9 @@ class Task:
 
     @cached_property
     def _base_model(self) -> BaseModelSpec:
-        return models.complete(self._outline.base_model, self.model_cache)
+        return models.pin_digest(self._spec_without_noise.base_model, self.model_cache)
 
-    def _complete(self, manifest: Manifest, adapter_digest: str) -> TaskSpec:
+    def _complete_spec(self, manifest: Manifest, adapter_digest: str) -> TaskSpec:
         computed = {
             "base_model": {"digest": self._base_model.digest},
             "manifest": manifest.model_dump(mode="json", exclude_unset=True),

@@ -35,7 +35,7 @@ def make_draft(folder: Path, rows: list[Any], template: str | None = None, posit
         tokenizer.chat_template = None
     source = FolderSource(kind="folder", name="model")
     with (
-        patch("tier_local.models.model_cache.obtain", return_value=(source, folder / "model")),
+        patch("tier_local.models.model_cache.fetch_for_draft", return_value=(source, folder / "model")),
         patch("tier_local.kinds.language.suggestions.load_tokenizer", return_value=tokenizer),
     ):
         collegium.draft(folder / "records", "model").save(folder / "task.toml")
