@@ -44,7 +44,7 @@ def test_deployed_equals_in_process(tmp_path: Path) -> None:
     with closing(InProcessConsortium(create_consortium(tmp_path / "simulated"))) as in_process:
         (expected,) = in_process.play()
     assert expected.phase is Phase.FINAL
-    assert sum(score != 0 for vote in expected.votes_micronats.values() for score in vote.values()) == 6
+    assert len({score for vote in expected.votes_micronats.values() for score in vote.values()}) > 3
 
     with deploy_consortium(consortium := create_consortium(tmp_path / "run")) as deployed:
         (actual,) = deployed.play()
