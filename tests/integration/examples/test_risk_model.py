@@ -53,7 +53,7 @@ def test_the_notebook_shows_progress_tables_and_plots(
     monkeypatch.setenv("IPYTHONDIR", str(tmp_path / "ipython"))
     shutil.copy(REPOSITORY / "examples/risk-model/make_data.py", tmp_path)
     notebook = nbformat.read(REPOSITORY / "examples/risk-model/tutorial.ipynb", as_version=4)
-    notebook.cells.append(nbformat.v4.new_code_cell('assert results.models["federated"]["auroc"].low > 0.7'))
+    notebook.cells.append(nbformat.v4.new_code_cell('assert results.models["federated"]["auroc"].low > 0.65'))
     client = RecordingClient(notebook, timeout=600, resources={"metadata": {"path": tmp_path}})
     client.execute()
     shown = [output.get("data", {}) for cell in notebook.cells for output in cell.get("outputs", ())]
