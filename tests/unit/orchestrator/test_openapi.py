@@ -63,12 +63,16 @@ def test_every_error_is_declared_as_a_problem(method: str, path: str, operation:
     assert (statuses >= {408, 409, 413}) >= (method in ("post", "put", "delete"))
     for status, response in operation["responses"].items():
         if int(status) >= 400:
-            declared = DESCRIPTION["components"]["responses"][status]
             assert response == {"$ref": f"#/components/responses/{status}"}
-            assert list(declared["content"]) == ["application/problem+json"]
-            assert declared["description"]
-            example = declared["content"]["application/problem+json"]["example"]
-            assert valid(DESCRIPTION["components"]["schemas"]["Problem"], example)
-            assert example["status"] == int(status)
+            assert status in DESCRIPTION["components"]["responses"]
     names = {parameter["name"] for parameter in operation.get("parameters", ())}
     assert ("Idempotency-Key" in names) == (method == "post")
+
+
+def test_every_problem_has_a_description_and_a_valid_example() -> None:
+    for status, declared in DESCRIPTION["components"]["responses"].items():
+        assert list(declared["content"]) == ["application/problem+json"]
+        assert declared["description"]
+        example = declared["content"]["application/problem+json"]["example"]
+        assert valid(DESCRIPTION["components"]["schemas"]["Problem"], example)
+        assert example["status"] == int(status)
