@@ -70,10 +70,10 @@ endif
 
 .PHONY: demo
 demo: setup ## run a whole consortium on this machine; DATA=file, MODEL=folder-or-name, PRIVATE=1, POISON=1, MONEY=1, BASELINES=1, PROXY=1, KEEP=1, SEED=n, FOLDER=dir
-	$(BIN)/collegium demo --folder $(FOLDER) --seed $(SEED) \
+	$(BIN)/collegium demo --out $(FOLDER) --seed $(SEED) \
 	  $(if $(DATA),--data '$(DATA)') $(if $(MODEL),--model '$(MODEL)') $(foreach column,$(COLUMN),--column '$(column)') \
 	  $(if $(PROXY),--proxy) $(if $(PRIVATE),--private) \
-	  $(if $(POISON),--poison) $(if $(MONEY),--money) $(if $(BASELINES),--baselines) $(if $(KEEP),--keep)
+	  $(if $(POISON),--malicious) $(if $(MONEY),--money) $(if $(BASELINES),--baselines) $(if $(KEEP),--keep)
 
 RUN_SUITES = $(if $(DEEP),COLLEGIUM_DEEP=1 FOUNDRY_PROFILE=deep PYTEST_TIMEOUT=14400) \
   $(BIN)/python -m tests.suites $(SUITE) $(PYTEST_ARGS)

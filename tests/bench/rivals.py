@@ -70,7 +70,7 @@ def _wall() -> Iterator[Row]:
 
 def _run_demo(task: Task) -> RunReport:
     layout = RunLayout(make_scratch_folder() / "demo")
-    options = [f"--profile={PROFILE.name}", f"--folder={layout.folder}", f"--model-cache={task.model_cache}"]
+    options = [f"--profile={PROFILE.name}", f"--out={layout.folder}", f"--model-cache={task.model_cache}"]
     run_process([str(BIN / "collegium"), "demo", *options])
     return RunReport.model_validate_json(layout.report.read_bytes())
 

@@ -24,7 +24,7 @@ def test_demo_runs_behind_a_quirky_provider_with_s3(tmp_path: Path, s3: S3Server
     done = subprocess.run(
         [
             *(sys.executable, "-m", "tests.compatibility.demo_behind_provider"),
-            *("--profile", "tiny", "--folder", run, "--model-cache", tmp_path / "models"),
+            *("--profile", "tiny", "--out", run, "--model-cache", tmp_path / "models"),
         ],
         cwd=REPOSITORY,
         env=environment | dict.fromkeys(("HTTP_PROXY", "HTTPS_PROXY", "all_proxy"), DEAD_PROXY),

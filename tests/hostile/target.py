@@ -121,7 +121,7 @@ class Target:
 def running_demo(folder: Path, *options: str) -> Iterator["subprocess.Popen[bytes]"]:
     """Run the demo's tiny profile in ``folder / "run"``, with stderr merged into stdout."""
     command = [str(Path(sys.executable).with_name("collegium")), "demo", "--profile", "tiny", *options]
-    command += ["--folder", str(folder / "run"), "--model-cache", str(folder / "models")]
+    command += ["--out", str(folder / "run"), "--model-cache", str(folder / "models")]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
         try:
             yield process

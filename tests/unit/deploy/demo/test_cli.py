@@ -62,7 +62,7 @@ def test_a_folder_without_a_finished_run_is_not_reopened_or_emptied(tmp_path: Pa
     with new_run_folder(tmp_path / "run") as layout:
         pass
     for option in (["--reopen"], ["--approve-task", "0x" + "ee" * 32]):
-        result = CliRunner().invoke(cli.app, [*option, "--folder", str(layout.folder)])
+        result = CliRunner().invoke(cli.app, [*option, "--out", str(layout.folder)])
         assert (result.exit_code, result.stdout) == (ExitCode.BAD_INPUT, "")
         assert str(layout.folder) in result.stderr
     assert layout.logs.is_dir()
@@ -70,7 +70,7 @@ def test_a_folder_without_a_finished_run_is_not_reopened_or_emptied(tmp_path: Pa
 
 def test_without_anvil_the_demo_points_to_a_checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("deploy.consortium.layout.ANVIL", tmp_path / "anvil")
-    result = CliRunner().invoke(cli.app, ["--folder", str(tmp_path / "run")])
+    result = CliRunner().invoke(cli.app, ["--out", str(tmp_path / "run")])
     assert (result.exit_code, result.stdout) == (ExitCode.FAILED, "")
     assert "make demo" in result.stderr
     assert not (tmp_path / "run").exists()
