@@ -1,6 +1,7 @@
 """A task's terms: the parameters that the council sets on chain and that every approval signs."""
 
-from collections.abc import Iterable
+import re
+from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Annotated, ClassVar, Self
 
@@ -52,9 +53,32 @@ voters keeps the cost of scoring proportional to that of training.
 
 
 def parse_term_assignments(pairs: Iterable[str]) -> dict[str, object]:
-    """Parse ``NAME=VALUE`` strings into a dict, converting integers. ``Terms.parse`` validates it."""
+    """Parse ``NAME=VALUE`` strings into a dict, converting numbers. ``Terms.parse`` validates it."""
     parts = (pair.partition("=") for pair in pairs)
-    return {name: int(value) if value.isdecimal() else value for name, _, value in parts}
+    return {name: _parse_number(value) for name, _, value in parts}
+
+
+def _parse_number(text: str) -> int | float | str:
+    if text.isdecimal():
+        return int(text)
+    return float(text) if re.fullmatch(r"\d*\.?\d+(e-?\d+)?", text) else text
+
+
+def convert_tolerance(terms: Mapping[str, object]) -> dict[str, object]:
+    """Return terms with any ``tolerance``, in nats, replaced by the chain's ``tolerance_micronats``.
+
+    Raises:
+        InvalidTermsError: The tolerance is out of range, or is given in both units.
+    """
+    converted, max_nats = {**terms}, MAX_TOLERANCE_MICRONATS / 1e6
+    if "tolerance" not in terms:
+        return converted
+    if "tolerance_micronats" in terms:
+        raise InvalidTermsError("terms.tolerance_micronats: remove this key, because terms.tolerance sets it")
+    nats = converted.pop("tolerance")
+    if isinstance(nats, bool) or not isinstance(nats, int | float) or not 0 <= nats <= max_nats:
+        raise InvalidTermsError(f"terms.tolerance: expected nats from 0 to {max_nats:g}, such as 0.05")
+    return converted | {"tolerance_micronats": round(nats * 1e6)}
 
 
 class InvalidTermsError(ProtocolError):

@@ -39,6 +39,7 @@ COMPUTED_KEYS = ("base_model.digest", "manifest", "initial_adapter_digest")
 
 _DECIMALS = {
     "tolerance": "tolerance_micronats",
+    "terms.tolerance": "terms.tolerance_micronats",
     "early_stopping.min_improvement": "early_stopping.min_improvement_micronats",
     "aggregation.ridge": "aggregation.ridge_millionths",
     "aggregation.max_norm": "aggregation.max_norm_millionths",
@@ -98,7 +99,7 @@ class Draft(BaseModel):
     public_texts: str | None = None
     public_texts_digest: Digest | None = None
     columns: dict[str, str] = {}
-    terms: dict[str, int | str] = {}
+    terms: dict[str, int | float | str] = {}
 
     @field_validator("model")
     @classmethod

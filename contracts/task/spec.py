@@ -18,7 +18,7 @@ from contracts.aggregation.spec import AggregationRule, NoOuterOptimiser, OuterO
 from contracts.digests import Digest, sha256_digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.protocol.early_stopping import EarlyStopping
-from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS, InvalidTermsError, Terms
+from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS, InvalidTermsError, Terms, convert_tolerance
 from contracts.sanitize import sanitize_excerpt
 from contracts.spec_model import SpecModel
 from contracts.task.adapter import Adapter, FullFineTuning, Lora, PrefixTuning
@@ -167,7 +167,7 @@ class TaskSpec(SpecModel):
             InvalidTermsError: A term is unknown or invalid, or the privacy budget does not cover the rounds.
         """
         digests = {"spec_digest": self.digest, "initial_adapter_digest": self.initial_adapter_digest}
-        terms = Terms.parse(self.default_terms | overrides | digests)
+        terms = Terms.parse(self.default_terms | convert_tolerance(overrides) | digests)
         if self.max_rounds is not None and terms.rounds > self.max_rounds:
             raise InvalidTermsError(f"the task's privacy budget covers only {self.max_rounds} rounds")
         return terms

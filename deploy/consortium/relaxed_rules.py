@@ -20,7 +20,9 @@ _NOT_RULES = frozenset({"rounds", "gate", "tasks", "plugins", "peers"})
 def list_relaxed_terms(spec: TaskSpec, terms: Terms, networks: int) -> list[str]:
     """Describe the terms that are weaker than the task's defaults, in a consortium of this many networks."""
     default, actual = (
-        dict(each) | {"proposers": min(each.proposers, networks), "voters": min(each.voters, networks)}
+        each.model_dump(exclude={"tolerance_micronats"})
+        | {"proposers": min(each.proposers, networks), "voters": min(each.voters, networks)}
+        | {"tolerance": each.tolerance_micronats / 1e6}
         for each in (spec.build_terms(), terms)
     )
     return list(_compare("terms", default, actual))
@@ -48,4 +50,4 @@ def _is_stricter(name: str, default: Any, value: Any) -> bool:
         return True
     if name.startswith("min_") or name == "voters":
         return bool(value > default)
-    return name.startswith(("max_", "tolerance_")) and value is not None and bool(value < default)
+    return name.startswith(("max_", "tolerance")) and value is not None and bool(value < default)

@@ -72,7 +72,7 @@ def simulate(
         rounds: Replaces the task's number of rounds.
         seed: Replaces the task's seed, which also seeds the partition.
         baselines: Also train centrally, and each network alone; or only the networks with these names.
-        terms: Changes to the task's terms, such as `{"proposers": 2}`.
+        terms: Changes to the task's terms, such as `{"proposers": 2, "tolerance": 0.5}`.
         policy: Changes to every hospital's policy, such as `{"min_group_records": 1}`.
         malicious: The networks that reverse and boost their updates, and vote against all others.
         deployed: Start NVFlare, Flower, the hub and a chain, and verify the rounds. Needs a source checkout.

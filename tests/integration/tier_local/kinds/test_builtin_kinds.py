@@ -59,7 +59,7 @@ def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     sizes = (
         "--networks=2",
         "--rounds=2",
-        "--term=tolerance_micronats=2000000",
+        "--term=tolerance=2",
         "--threads=1",
     )
     run("simulate", task.draft, task.rows, *sizes, task.cache, "--out", trained.parent)

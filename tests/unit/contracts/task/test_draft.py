@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from contracts.errors import ProtocolError
+from contracts.protocol.terms import InvalidTermsError, parse_term_assignments
 from contracts.task.draft import Draft
 from contracts.task.privacy import DifferentialPrivacy
 
@@ -63,6 +64,22 @@ def test_a_specs_default_terms_play_its_whole_schedule() -> None:
 def test_decimals_become_the_specs_integers() -> None:
     spec = MOMENTUM.update({"tolerance": 0.035}).to_spec()
     assert (spec.tolerance_micronats, spec.outer_optimiser.momentum_millionths) == (35_000, 900_000)
+
+
+@pytest.mark.parametrize("term", ["tolerance=0.5", "tolerance=5e-1", "tolerance_micronats=500000"])
+def test_the_tolerance_term_is_a_decimal_and_leaves_the_spec_alone(term: str) -> None:
+    draft = CHAT.update({"terms": {"tolerance": 1}}).update({"terms": parse_term_assignments([term])})
+    assert draft.terms == {"tolerance": 0.5}
+    assert draft.to_spec() == CHAT.to_spec()
+    assert draft.to_terms(draft.to_spec()).tolerance_micronats == 500_000
+
+
+@pytest.mark.parametrize(
+    "terms", ["tolerance=500000", "tolerance=nan", "tolerance=1 tolerance_micronats=1", "voters=3.5"]
+)
+def test_an_invalid_term_is_named(terms: str) -> None:
+    with pytest.raises(InvalidTermsError, match=terms.partition("=")[0]):
+        CHAT.to_spec().build_terms(**parse_term_assignments(terms.split()))
 
 
 @pytest.mark.parametrize(

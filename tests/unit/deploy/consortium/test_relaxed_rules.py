@@ -15,9 +15,9 @@ from tier_local.site.policy.defaults import write_policy
     ("networks", "changes", "relaxed"),
     [
         ("abc", {}, []),
-        ("abc", {"rounds": 1, "voters": 3, "tolerance_micronats": 1, "policy": {"min_group_records": 9}}, []),
+        ("abc", {"rounds": 1, "voters": 3, "tolerance": 0.01, "policy": {"min_group_records": 9}}, []),
         ("ab", {}, ["terms.min_seats"]),
-        ("abcd", {"voters": 3, "tolerance_micronats": 10**6}, ["terms.voters", "terms.tolerance_micronats"]),
+        ("abcd", {"voters": 3, "tolerance": 1}, ["terms.voters", "terms.tolerance"]),
         ("abc", {"policy": {"min_group_records": 1}}, ["policy.min_group_records"]),
         ("abc", {"policy": {"workflows": ["cyclic"]}}, ["policy.workflows"]),
     ],

@@ -82,6 +82,7 @@ def test_a_built_folder_keeps_the_spec_and_the_terms(table: Task, tmp_path: Path
     built = table.update(terms={"voters": 5}).build(tmp_path)
     assert (built.terms.rounds, built.terms.voters, built.terms.spec_digest) == (3, 5, built.spec.digest)
     assert BuiltTask.read(tmp_path) == built
+    assert BuiltTask.read(tmp_path, tolerance=0.5).terms.tolerance_micronats == 500_000
     again = Task.load(tmp_path / "task.json")
     for same in (again, table.expand()):
         assert same.build(tmp_path / "again").spec.digest == built.spec.digest
