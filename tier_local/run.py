@@ -305,12 +305,14 @@ class Run:
         """Write the federated model and its card for PEFT, Transformers or ONNX, and return the folder.
 
         Args:
-            out: The output folder.
+            out: A new or empty folder.
             merged: Merge the adapter into the base model. A task that trains all weights always does.
             base: Where users of the adapter find the base model: a Hugging Face `NAME` or `NAME@REVISION`,
                 or a folder. Default: the task's base model, if it is from Hugging Face.
             rounds: The number of rounds that the card states. Default: the run's, if known.
         """
+        if any(Path(out).glob("*")):
+            raise InvalidInputError(f"{out} is not empty: choose a new folder for the export")
         is_whole = merged or self.spec.adapter.method == "full"
         if is_whole and base is not None:
             raise InvalidInputError("this export is a complete model, which needs no base; omit --base")

@@ -194,7 +194,10 @@ class TaskSpec(SpecModel):
         try:
             return cls.model_validate_json(data)
         except ValidationError as error:
-            first = error.errors()[0]
+            first, *others = error.errors()
+            if others and any(str(part).startswith("literal[") for part in first["loc"]):
+                # The field is a keyword or a list, and the list's error says more.
+                first = max(first, others[0], key=lambda each: len(each["loc"]))
             where = PurePosixPath(*(str(part) for part in first["loc"])) if first["loc"] else "the spec"
             raise InvalidTaskSpecError(sanitize_excerpt(f"{where}: {first['msg']}")) from error
 

@@ -106,7 +106,13 @@ def simulate(
         "rounds": [each.model_dump(mode="json") for each in run.rounds],
         "relaxed_rules": run.relaxed_rules,
     }
-    print_result(report, f"{run}\nA proposal has {report['proposal_bytes']:,} bytes.", as_json)
+    cache = "" if model_cache == DEFAULT_CACHE else f" --model-cache {model_cache}"
+    lines = [
+        *(f"relaxed: {rule}" for rule in run.relaxed_rules),
+        f"a proposal has {report['proposal_bytes']:,} bytes",
+        f"wrote {run.folder}; to compare its models, run: collegium evaluate {run.folder} TEST_DATA{cache}",
+    ]
+    print_result(report, "\n".join(lines), as_json)
 
 
 def _parse_policy_change(assignment: str) -> tuple[str, object]:

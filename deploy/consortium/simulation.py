@@ -121,11 +121,12 @@ def simulate(
 def _apply_overrides(
     task: Task, rounds: int | None, seed: int | None, terms: Mapping[str, object] | None
 ) -> Task:
-    if rounds is not None:
-        task = task.update(rounds=rounds)
     if seed is not None:
         task = task.update(training={"seed": seed})
-    return task.update(terms=dict(terms)) if terms else task
+    # One update, which rejects rounds that are given both ways.
+    given: dict[str, object] = {"rounds": rounds, "terms": dict(terms or {})}
+    changes = {key: value for key, value in given.items() if value not in (None, {})}
+    return task.update(**changes) if changes else task
 
 
 def _create_folder(out: str | Path | None) -> Path:
@@ -152,6 +153,14 @@ def _place_records(
         return find_hospitals(Path(data))
     if not (site_column or is_random):
         site_column = task.columns.get("site")
+    elif not (site_column or network_column) and (ignored := task.columns.get("site")):
+        print_status(f"dividing the patients at random, not by the site column {ignored!r}")
+    if task.spec.training.secure_aggregation and site_column and not network_column:
+        raise InvalidInputError(
+            f"secure aggregation needs {MIN_MASKING_SITES} hospitals per network, but each value of "
+            f"{site_column!r} would be a network: group them with --network-column, or pass --networks "
+            "to divide the patients at random"
+        )
     if task.spec.training.secure_aggregation and not (site_column or partitioner.hospitals):
         partitioner = replace(partitioner, hospitals=MIN_MASKING_SITES)
     columns = [each for each in (site_column, network_column) if each]

@@ -152,7 +152,7 @@ def chat(
 @export_app.command()
 def export(
     run: RunArgument,
-    out: Annotated[Path, typer.Argument(help="Output folder.")],
+    out: Annotated[Path, typer.Argument(help="A new or empty folder.")],
     merged: Annotated[
         bool, typer.Option(help="Merge the adapter into the base model and write the full model.")
     ] = False,

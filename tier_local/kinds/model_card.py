@@ -59,11 +59,8 @@ def _render_summary(spec: TaskSpec, rounds: int | None, rows: dict[str, str]) ->
     if spec.training.gradient_averaging:
         rows["gradient averaging"] = "each network's server saw the gradient of every batch"
     table = "\n".join(f"| {name} | {sanitize_line(value)} |" for name, value in rows.items())
-    duration = "" if rounds is None else f" in {rounds} rounds"
-    return (
-        f"# {spec.name}\n\nTrained by networks of hospitals with Collegium{duration}; no record left a "
-        f"hospital.\n\n| | |\n|---|---|\n{table}\n"
-    )
+    duration = "" if rounds is None else f" in {rounds} round{'' if rounds == 1 else 's'}"
+    return f"# {spec.name}\n\nTrained with Collegium{duration}.\n\n| | |\n|---|---|\n{table}\n"
 
 
 @dataclass(frozen=True)

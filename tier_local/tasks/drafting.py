@@ -155,7 +155,8 @@ def _separate_sites(
         taken = {header.find([name.strip()]) for names in named.values() for name in names.split(",")}
         if site := header.find(name for name in _SITE_COLUMNS if header.find([name]) not in taken):
             warn(
-                f'{site!r} is taken for the site column, so the model does not read it; to undo, set site=""'
+                f"{site!r} is taken for the site column, so the model does not read it; "
+                'to undo, pass --column site= (in Python, site="")'
             )
     elif site and not header.find([site]):
         raise InvalidInputError(f"{files[0].path} has no site column {site!r}")

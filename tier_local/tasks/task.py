@@ -68,7 +68,8 @@ class Task:
         try:
             task = cls(tomllib.loads(text) if is_toml else json.loads(text), model_cache)
         except (ValueError, RecursionError) as error:
-            raise InvalidInputError(f"{path}: not {'TOML' if is_toml else 'JSON'}: {error}") from error
+            problem = "not TOML" if is_toml else "expected a task, but this is not JSON or a .toml file"
+            raise InvalidInputError(f"{path}: {problem}: {error}") from error
         except InvalidInputError as error:
             raise InvalidInputError(f"{path}: {error}") from error
         if not (texts := task._draft.public_texts):

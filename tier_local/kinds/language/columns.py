@@ -118,7 +118,7 @@ def detect_columns(
         raise InvalidInputError(
             f"{file.path} has no recognized prompt and completion columns{where}; name them with --column "
             "prompt=NAME --column completion=NAME (for a nested field: OUTER.NAME), "
-            "or learn raw text with --column note=NAME"
+            "or learn raw text with --column note=NAME. For a table of features, draft with --kind"
         )
     taken = [name for names in columns.values() for name in names]
     used = {"", *taken, *(name.partition(".")[0] for name in taken)}

@@ -101,6 +101,14 @@ def test_a_malicious_network_is_refused(task: collegium.Task) -> None:
     assert [name for name, standing in played.proposals.items() if standing != "accepted"] == ["network-2"]
 
 
+def test_contradicting_arguments_are_refused(task: collegium.Task) -> None:
+    with pytest.raises(collegium.InvalidInputError, match="rounds"):
+        collegium.simulate(task, ROWS, rounds=1, terms={"rounds": 2})
+    masked = task.update(training={"secure_aggregation": True}, columns={"site": "hospital"})
+    with pytest.raises(collegium.InvalidInputError, match="--network-column"):
+        collegium.simulate(masked, pd.DataFrame(ROWS).assign(hospital=["North", "South"] * 300))
+
+
 def test_task_stops_early(task: collegium.Task) -> None:
     task = task.update(early_stopping={"rounds": 2, "min_improvement": 2.0})
     assert len(collegium.simulate(task, ROWS, networks=2, rounds=5).rounds) == 2

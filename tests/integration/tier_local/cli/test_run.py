@@ -224,6 +224,13 @@ def test_a_merged_model_needs_no_base(trained_task: TrainedTask, tmp_path: Path)
     assert run_model_card_example(tmp_path / "export") == f"{COMPLETION}\n"
 
 
+def test_export_overwrites_nothing(trained_task: TrainedTask, tmp_path: Path) -> None:
+    (tmp_path / "README.md").write_text("mine")
+    arguments = [str(trained_task.run), str(tmp_path), "--merged", f"--model-cache={trained_task.cache}"]
+    assert CliRunner().invoke(cli.export_app, arguments).exit_code == 2
+    assert [file.read_text() for file in tmp_path.iterdir()] == ["mine"]
+
+
 def test_classification_model_needs_no_end_token(tmp_path: Path) -> None:
     random_llama.write(tmp_path / "made")
     for file, name in (("config.json", "eos_token_id"), ("tokenizer_config.json", "eos_token")):

@@ -120,6 +120,7 @@ def test_missing_noise_is_computed_once_and_widens_the_tolerance() -> None:
         ({"training": {"learning_rate": 0.1, "batch_size": 0}}, "batch_size"),
         ({"training": 1}, "training"),
         ({"adapter": "lora"}, "adapter"),
+        ({"adapter": {"layers_to_transform": [-1]}}, "layers_to_transform.*equal to 0"),
         ({"data": []}, "data"),
         ({"privacy": 8}, "privacy"),
     ],
