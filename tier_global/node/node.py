@@ -24,7 +24,7 @@ from collegium.system.clock import Clock
 from contracts.aggregation.spec import get_weighting
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapterError, ProtocolError
-from contracts.job import Job, JobFiles, JobKind
+from contracts.job import PARENT, Job, JobFiles, JobKind
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import UNAVAILABLE_SCORE, Attestation, Opening, Reveal
 from contracts.protocol.settlement import is_majority
@@ -61,7 +61,6 @@ from tier_global.rounds.exchange import (
 )
 from tier_global.rounds.files import RoundFiles, Store
 from tier_global.rounds.scoring import (
-    PARENT,
     Candidate,
     Vote,
     describe_next_parent,
