@@ -42,10 +42,7 @@ CASES = {
 }
 
 
-@pytest.mark.parametrize(
-    "case",
-    [name if name in ("series", "tags") else pytest.param(name, marks=pytest.mark.slow) for name in CASES],
-)
+@pytest.mark.parametrize("case", CASES)
 def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(intervals, "RESAMPLES", 40)
     name, make_rows, model_type, changes, metric = CASES[case]
@@ -58,7 +55,6 @@ def test_whole_path(case: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     assert run("check", task.file, task.rows, task.cache, "--out", records)["usable"] == 200
     sizes = (
         "--networks=2",
-        "--rounds=2",
         "--term=tolerance=2",
         "--threads=1",
     )
