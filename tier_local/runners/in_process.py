@@ -139,6 +139,7 @@ def _build_site_file(network: Network, site: Site, work: Path) -> SiteFile:
         progress_file=work / PROGRESS_FILE,
         recipient=f"the server of {network.name}",
         is_simulated=True,
+        log_trainer_output=site.log_trainer_output,
         policy_file=site.policy_file,
         state_folder=site.state_folder,
     )

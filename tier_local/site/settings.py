@@ -43,9 +43,9 @@ class SiteFile(BaseModel):
     recipient: str = "the network's server"
     """Who receives the replies, as written to the egress log."""
     is_simulated: bool = False
-    """Whether the whole network runs on this machine. The site's key then follows from its name, and its
-    local log shows the output of a plugin that fails.
-    """
+    """Whether the whole network runs on this machine. The site's key then follows from its name."""
+    log_trainer_output: bool = False
+    """Whether the site's log gets the last output of a plugin's failed trainer, which may quote records."""
     policy_file: Path
     state_folder: Path
     """Holds the egress log, the consent ledger, the checkpoints and the local log."""

@@ -72,4 +72,10 @@ def create_simulated_hospital(
     state_folder.mkdir(mode=0o700, exist_ok=True)
     if not (key_file := state_folder / consent.KEY_FILE).exists():
         atomic_write(key_file, hashlib.sha256(name.encode()).digest(), is_private=True)
-    return Site(name=name, data_folder=data_folder, policy_file=policy_file, state_folder=state_folder)
+    return Site(
+        name=name,
+        data_folder=data_folder,
+        policy_file=policy_file,
+        state_folder=state_folder,
+        log_trainer_output=True,
+    )

@@ -141,7 +141,7 @@ class Trainer:
             context,
             lambda done: self._progress(steps.start + done, steps.total),
             gpu_memory_fraction=self._permit.read_policy().resources.gpu_memory_fraction,
-            show_output=site.is_simulated,
+            show_output=site.log_trainer_output,
         )
 
     def _finish(self, adapter: Tensors, trained: "TrainedAdapter | None") -> Update:
