@@ -395,7 +395,7 @@ def test_finished_job_whose_files_are_lost_is_run_again(federation: Federation, 
 
 def test_deployed_site_enforces_its_own_policy(federation: Federation, tmp_path: Path) -> None:
     """Refused by a rule, refused without a policy, and permitted again under the approved policy."""
-    federation.change_policy("hospital-2", min_records=25)
+    federation.change_policy("hospital-2", min_records=26)
     refused = run(*arguments(federation, tmp_path / "refused", "round-4"))
     assert refused.returncode == 3, refused.stderr
     failure = json.loads((tmp_path / "refused" / "failure.json").read_bytes())

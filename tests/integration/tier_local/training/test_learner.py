@@ -50,7 +50,7 @@ def cache(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def digest(cache: Path) -> str:
-    return model_cache.resolve_digest(SOURCE, cache)
+    return model_cache.add(SOURCE, cache)
 
 
 @pytest.fixture(scope="module")

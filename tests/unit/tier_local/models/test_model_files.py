@@ -54,7 +54,7 @@ def test_nothing_can_be_added_to_a_cached_model(source: Path, name: str) -> None
         model_cache.find(wanted, folder.parent)
     # Drafts identify a model by its source.
     with pytest.raises(InvalidInputError):
-        model_cache.resolve_digest(SOURCE, folder.parent)
+        model_cache.add(SOURCE, folder.parent)
     with pytest.raises(InvalidInputError):
         model_cache.add(FolderSource(kind="folder", name="again"), folder.parent, source)
 
