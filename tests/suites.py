@@ -98,12 +98,12 @@ ROTATION = (
     ("hub-faults",),
     ("training",),
     ("deploy", "network"),
-    ("hub", "dashboard"),
+    ("compatibility", "deadlines"),
     ("tier-faults",),
     ("guides", "examples"),
     ("containers",),
     ("protocol", "bench"),
-    ("compatibility", "deadlines"),
+    ("hub", "dashboard"),
 )
 """The suites that `rotation` stands for: one row per day (UTC), in turn."""
 
