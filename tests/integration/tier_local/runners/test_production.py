@@ -411,8 +411,9 @@ def test_deployed_site_enforces_its_own_policy(federation: Federation, tmp_path:
         without = run(*arguments(federation, tmp_path / "without", "round-4"))
     finally:
         site.write(folder / "hospital-2.json")
-    assert without.returncode == 3
-    assert re.match("error: .*hospital-2.*rule policy_file:", without.stderr)
+    assert without.returncode == 2, "a site's settings are invalid without a policy"
+    assert "hospital-2" in without.stderr
+    assert not (tmp_path / "without" / "adapter.safetensors").exists()
 
     federation.change_policy("hospital-2")
     digests = {name: read_policy(federation.policy_file(name)).digest for name in SITES}
