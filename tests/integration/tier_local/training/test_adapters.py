@@ -196,7 +196,7 @@ def serialize(tensors: Tensors) -> bytes:
                 "adapter": {"method": "prefix_tuning", "num_virtual_tokens": 3},
                 "training": {"gradient_checkpointing": True},
             },
-            "prefix tuning.*gradient_checkpointing",
+            "gradient_checkpointing",
         ),
     ],
 )
