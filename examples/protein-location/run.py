@@ -55,7 +55,9 @@ def run(options: Options) -> Iterator[Result]:
     train, test = (
         read_deeploc(options.data) if options.data else split(map(generate_protein, range(200)), 0.2)
     )
-    trained = options.simulate(options.load_task(HERE / "task.toml"), train, networks=3, alpha=ALPHA)
+    # With skewed labels, one round of the small form lowers the loss but does not yet raise the accuracy.
+    task, rounds = options.load_task(HERE / "task.toml"), options.rounds or (3 if options.small else None)
+    trained = options.simulate(task, train, networks=3, alpha=ALPHA, rounds=rounds)
     yield Comparison("Accuracy", trained.evaluate(test), "accuracy")
 
 
