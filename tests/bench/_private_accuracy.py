@@ -58,7 +58,7 @@ def _split_codes() -> dict[str, list[icd10.Code]]:
     codes = [code for pool in pools for code in generator.sample(pool, len(pool))[: icd10.CODES_PER_LETTER]]
     generator.shuffle(codes)
     remaining = iter(codes)
-    return {name: [next(remaining) for _ in range(14 if TINY else size)] for name, size in _SIZES.items()}
+    return {name: [next(remaining) for _ in range(42 if TINY else size)] for name, size in _SIZES.items()}
 
 
 @cache

@@ -219,6 +219,7 @@ def build_medquad_task(source: Path, seed: int) -> Task:
         "batch_size": 2,
         "learning_rate": 1e-3,
         "schedule": schedule,
+        "seed": seed,
     }
     task = initialize_task(draft, seed, {"rounds": rounds})
     kind = CausalLm(task.spec.data, task.model)
