@@ -427,7 +427,7 @@ def test_every_path_option_is_checked_or_opened_as_the_services_user() -> None:
         " profile",  # checked by `apply_profile`
         *(f"node {name}" for name in ("config", "folder", "spec_file", "new_key_file")),
         *(f"hospital {name}" for name in ("config", "folder", "data_folder", "model_cache", "path")),
-        *("local file", "local folder", "projection scratch", "privacy config", "privacy old_state"),
+        *("hospital file", "hospital old_state", "hub scratch"),
     }
 
 
