@@ -21,7 +21,7 @@ OtherDestination = Literal["flock", "site_report"]
 """`flock` is a FLock task's other participants. A `site_report` shows each hospital's losses by name."""
 Destination = Literal["consortium", OtherDestination]
 JobFiles = Mapping[str, Path]
-"""Where each of a job's `input_digests` is stored on this machine."""
+"""The local path of each of a job's `input_digests`."""
 
 PARENT = "parent"
 """The parent's name among a job's adapters."""

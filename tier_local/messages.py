@@ -60,7 +60,7 @@ class FileReference(_StrictModel):
 
 
 class JobHeader(_StrictModel):
-    """What a site is told about a job. All requests of the job carry the same header."""
+    """The part of a job that a site receives. All requests of the job carry the same header."""
 
     kind: JobKind
     spec: str

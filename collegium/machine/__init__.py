@@ -1,1 +1,1 @@
-"""What the machines of a hospital and of a node share: setup, backups, systemd units and the REST API."""
+"""Code shared by hospital and node machines: setup, backups, systemd units and the REST API."""

@@ -9,7 +9,7 @@ RecordFormat = Literal["conversation", "labelled-text", "note", "columns"]
 
 @dataclass(frozen=True)
 class Tags:
-    """What a kind of task does. The defaults describe a plugin's kind.
+    """The capabilities of a task kind. The defaults describe a plugin's kind.
 
     Attributes:
         record_format: The form in which a site stores its records.

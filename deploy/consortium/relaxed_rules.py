@@ -14,7 +14,7 @@ from tier_local.site.policy.defaults import build_default_policy
 from tier_local.site.policy.schema import Policy, parse_policy
 
 _NOT_RULES = frozenset({"rounds", "gate", "tasks", "plugins", "peers"})
-"""What every consortium chooses for itself: a task's length and treasury, and its approvals and keys."""
+"""Settings that every consortium chooses: a task's length and treasury, and its approvals and keys."""
 
 
 def list_relaxed_terms(spec: TaskSpec, terms: Terms, networks: int) -> list[str]:

@@ -1,1 +1,1 @@
-"""What the published experiments share: their command line, and readers of public data sets."""
+"""Code shared by the experiments: their command line, and readers of public data sets."""

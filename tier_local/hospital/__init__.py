@@ -1,1 +1,1 @@
-"""What a hospital's staff use: ``collegium hospital``, the REST API, and the operations behind both."""
+"""Tools for hospital staff: ``collegium hospital``, the REST API, and the operations behind both."""

@@ -61,7 +61,7 @@ class Exchange:
 
 @dataclass(frozen=True, eq=False)
 class Inference:
-    """What one model computes on a test set.
+    """The outputs of one model on a test set.
 
     Attributes:
         losses_nats: The loss of every example.
