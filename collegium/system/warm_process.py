@@ -76,10 +76,11 @@ class WarmProcess:
             self._discard_process()
 
     def _discard_process(self) -> None:
-        if self._process is not None:
-            self._process.kill()
-            self._process.communicate()
-            self._process = None
+        # Forget it first: after Ctrl-C inside `communicate`, calling that again can raise or hang.
+        process, self._process = self._process, None
+        if process is not None:
+            process.kill()
+            process.communicate()
 
 
 def _serve() -> None:

@@ -5,7 +5,7 @@ import shutil
 import signal
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from enum import StrEnum
 from pathlib import Path
 from types import FrameType
@@ -17,6 +17,7 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import CommandError, bad_input, exit_on_error, print_status
 from collegium.client.errors import HubError
 from collegium.system.files import try_lock
+from collegium.system.supervisor import SignalWaiter
 from deploy.consortium.layout import RunLayout, require_anvil
 from deploy.demo.profile import PROFILES, Profile
 
@@ -281,9 +282,10 @@ def _print_summary(report: "RunReport", layout: RunLayout) -> None:
 def _serve_until_interrupted(hub: "LocalHub") -> None:
     typer.echo(f"To verify the task yourself: {_format_command(*hub.verify_arguments(1))}")
     typer.echo(hub.sign_in_instructions())
-    with suppress(_Interrupted):
-        print_status("The chain and the hub are running. Press Ctrl-C to stop.")
-        hub.wait_forever()
+    # From here on a signal only sets a flag, so that it cannot interrupt the shutdown.
+    signals = SignalWaiter()
+    print_status("The chain and the hub are running. Press Ctrl-C to stop.")
+    hub.serve(signals)
 
 
 def _format_command(*arguments: str) -> str:

@@ -42,7 +42,7 @@ def test_round_completes_under_attack(
         sys.stdout.write("\n".join(("", *log.lines(), str(cost), "")))
     output = read_until(demo.stdout, "Ctrl-C")
     demo.send_signal(signal.SIGINT)
-    assert demo.wait(timeout=60) == 0, output
+    assert demo.wait(timeout=60) == 0, output + demo.stdout.read().decode()
     report = json.loads((tmp_path / "run" / "report.json").read_text())
     assert [entry["phase"] for entry in report["rounds"]] == ["final"]
     assert all(

@@ -2,11 +2,11 @@
 
 import json
 import shlex
-import time
 from functools import cached_property
 from typing import Any
 
 from collegium.client.api import Client
+from collegium.system.supervisor import SignalWaiter
 from deploy.consortium.deployed.commands import WarmCommandRunner
 from deploy.consortium.deployed.council import THRESHOLD, create_council, start_council
 from deploy.consortium.deployed.services import (
@@ -120,12 +120,12 @@ class LocalHub:
             f"  To sign in again: {self.addresses.hub_url} with the token in {shlex.quote(token_file)}"
         )
 
-    def wait_forever(self) -> None:
-        """Block until a signal handler raises, or raise ``DaemonExitedError`` if a daemon exits."""
+    def serve(self, signals: SignalWaiter) -> None:
+        """Block until a stop signal arrives, or raise ``DaemonExitedError`` if a daemon exits."""
         self.commands.close()
-        while True:
+        while not signals.should_stop:
             self.supervisor.check()
-            time.sleep(1.0)
+            signals.wait()
 
     def close(self) -> None:
         """Stop every daemon, and any running command."""
