@@ -11,6 +11,7 @@ from deploy.consortium.consortium import Consortium
 from deploy.consortium.in_process import InProcessConsortium
 from deploy.consortium.layout import RunLayout
 from deploy.demo import icd10
+from tests.bench._runs import compute_accuracy
 from tests.bench._size import TINY
 from tests.bench._tasks import PROFILE, Task, initialize_task, make_scratch_folder
 from tier_local.data.records import TRAINING_FILE
@@ -47,9 +48,7 @@ def measure_accuracy(epsilon: float, hospitals: int, learning_rate: float, split
             running.backends["network"].train(job, files, out := make_scratch_folder())
             file = out / ADAPTER_FILE
     adapter = spec.manifest.decode(file.read_bytes())
-    examples = task.read_examples(_write(codes[split]))
-    metrics = learner.evaluate_per_example({"model": adapter}, examples, lambda *_: None)
-    return float(metrics["model"].is_correct.mean())
+    return compute_accuracy(learner, adapter, task.read_examples(_write(codes[split])))
 
 
 @cache

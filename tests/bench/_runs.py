@@ -20,6 +20,8 @@ from tests.bench._size import TINY
 from tests.bench._tasks import TEST_FILE, Task, make_scratch_folder
 from tests.support.paths import REPOSITORY
 from tier_local.data.records import HELDOUT_FILE
+from tier_local.kinds.language.encoding import Example
+from tier_local.training.learner import Learner
 
 SEEDS = range(1, 1 + (1 if TINY else int(os.environ.get("SEEDS") or 3)))
 _STORE = make_scratch_folder() if TINY else Path("var/bench/runs")
@@ -42,7 +44,7 @@ class Result:
 
     validation_nats: float
     test_nats: float
-    test_accuracy: float
+    test_accuracy: float | None
     relaxed_rules: Sequence[str] = ()
 
 
@@ -53,8 +55,19 @@ def evaluate(task: Task, adapter: Tensors) -> Result:
         learner.evaluate_per_example({"": adapter}, task.read_examples(file), lambda *_: None)[""]
         for file in (*sorted(task.data.rglob(HELDOUT_FILE)), task.data / TEST_FILE)
     )
-    validation_nats = fmean(loss for each in validation for loss in each.losses_nats)
-    return Result(validation_nats, float(test.losses_nats.mean()), float(test.is_correct.mean()))
+    validation_nats = fmean(loss for each in validation for loss in each)
+    accuracy = (
+        compute_accuracy(learner, adapter, task.read_examples(task.data / TEST_FILE))
+        if task.spec.data.labels
+        else None
+    )
+    return Result(validation_nats, float(test.mean()), accuracy)
+
+
+def compute_accuracy(learner: Learner, adapter: Tensors, examples: Sequence[Example]) -> float:
+    """Return the fraction of a classification task's examples whose label is the most likely one."""
+    predicted = learner.model.classify(adapter, examples, lambda *_: None).argmax(axis=1)
+    return fmean(predicted == [each.stratum for each in examples])
 
 
 def measure(method: Callable[..., Tensors], task: Task, *arguments: str) -> Result:

@@ -212,8 +212,8 @@ class LeakageAudit:
     def _compute_losses(self, adapter: Tensors | None) -> NDArray[np.float64]:
         targets = [each[:_MAX_RECORDS_PER_TARGET] for each in self._targets]
         examples = [each for target in targets for each in target]
-        metrics = self._learner.evaluate_per_example({"model": adapter}, examples, lambda *_: None)
-        return average_groups(metrics["model"].losses_nats, list(map(len, targets)))
+        losses = self._learner.evaluate_per_example({"model": adapter}, examples, lambda *_: None)
+        return average_groups(losses["model"], list(map(len, targets)))
 
     def _plant_canary(self, copies: int) -> _Canary:
         def draw_code() -> str:

@@ -46,7 +46,7 @@ from tier_local.report import SPEC_FILE
 from tier_local.training.adapters import AttachedAdapter
 from tier_local.training.adapters.module_weights import ModuleWeights
 from tier_local.training.scoring import MAX_LOSS_NATS
-from tier_local.training.task_model import PerExampleMetrics, ProgressCallback, TaskModel
+from tier_local.training.task_model import ProgressCallback, TaskModel
 
 IGNORE_INDEX = -100
 """Pads integer arrays. PyTorch's losses skip targets with this value."""
@@ -437,17 +437,15 @@ class ModuleModel(TaskModel[ArrayExample]):
         progress: ProgressCallback,
         *,
         separately: bool,
-    ) -> dict[str, PerExampleMetrics]:
-        """Return each adapter's loss for every example. Correctness is left to the kind's `metrics`."""
-        metrics, done = {}, 0
+    ) -> dict[str, NDArray[np.float64]]:
+        """Return each adapter's loss for every example."""
+        losses, done = {name: np.zeros(len(examples)) for name in adapters}, 0
         for name, tensors in adapters.items():
-            losses_N = np.zeros(len(examples))
             for indices, _, losses_B in self.predict(tensors, examples, separately=separately):
-                losses_N[indices] = losses_B.numpy()
+                losses[name][indices] = losses_B.numpy()
                 done += len(indices)
                 progress(done // len(adapters), len(examples))
-            metrics[name] = PerExampleMetrics(losses_N, is_correct=np.zeros(len(examples), dtype=np.bool_))
-        return metrics
+        return losses
 
     def collect_outputs(
         self, tensors: Tensors | None, examples: Sequence[ArrayExample], progress: ProgressCallback

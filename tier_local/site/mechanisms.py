@@ -224,10 +224,10 @@ class _Private(Mechanism):
         if patients:
             examples = [selection.heldout.examples[index] for patient in patients for index in patient]
             # Separately, so that no adapter can make one patient's loss depend on another.
-            metrics = learner.evaluate_per_example(adapters, examples, progress, separately=True)
+            losses = learner.evaluate_per_example(adapters, examples, progress, separately=True)
             sizes = list(map(len, patients))
             for column, name in enumerate(adapters):
-                losses_PA[:, column] = average_groups(clip_losses(metrics[name].losses_nats), sizes)
+                losses_PA[:, column] = average_groups(clip_losses(losses[name]), sizes)
         count, sums_A = release_loss_sums(losses_PA, MAX_LOSS_NATS, self._settings)
         empty = StratumSums.zeros(len(self._strata))
         return {

@@ -131,7 +131,7 @@ class _Trial:
         self, adapter: Tensors, learner: Learner | None = None, *, separately: bool = False
     ) -> NDArray[np.float64]:
         evaluate = (learner or self.learner).evaluate_per_example
-        return evaluate({"": adapter}, self.dataset.examples, _ignore, separately=separately)[""].losses_nats
+        return evaluate({"": adapter}, self.dataset.examples, _ignore, separately=separately)[""]
 
     def are_close(self, one_N: NDArray[np.float64], other_N: NDArray[np.float64]) -> bool:
         tolerance = 1e-4 if self.draft.base_model.precision == "float32" else 0.05

@@ -37,7 +37,6 @@ from tier_local.training.task_model import (
     AnyExample,
     ExampleT,
     ModelLoader,
-    PerExampleMetrics,
     ProgressCallback,
     TaskModel,
 )
@@ -219,8 +218,7 @@ class Learner:
         strata_B = np.array([example.stratum for example in examples])
         is_pooled_B = np.array([False] * len(examples) if is_pooled is None else is_pooled)
         sums = {}
-        for name, metrics in self.evaluate_per_example(adapters, examples, progress).items():
-            losses_B = metrics.losses_nats.copy()
+        for name, losses_B in self.evaluate_per_example(adapters, examples, progress).items():
             # A NaN spreads through attention to all records of a pack, so each of them is evaluated alone.
             if suspects := np.flatnonzero(~np.isfinite(losses_B)).tolist():
                 retried = self.evaluate_per_example(
@@ -229,7 +227,7 @@ class Learner:
                     lambda *_: progress(len(examples), len(examples)),
                     separately=True,
                 )
-                losses_B[suspects] = retried[name].losses_nats
+                losses_B[suspects] = retried[name]
             sums[name] = StratumSums.from_losses(
                 losses_B, strata_B, is_pooled_B, len(get_strata(self._spec.data))
             )
@@ -242,8 +240,8 @@ class Learner:
         progress: ProgressCallback,
         *,
         separately: bool = False,
-    ) -> dict[str, PerExampleMetrics]:
-        """Evaluate adapters and return each one's loss and correctness for every example.
+    ) -> dict[str, NDArray[np.float64]]:
+        """Return each adapter's unclipped loss in nats for every example, `(B,)`. It may not be finite.
 
         Args:
             adapters: The adapters by name; None is the plain base model.

@@ -27,7 +27,6 @@ from tier_local.training.learner import Learner
 from tier_local.training.task_model import (
     AnyExample,
     ModelLoader,
-    PerExampleMetrics,
     ProgressCallback,
     ShardedModel,
 )
@@ -49,22 +48,20 @@ class ReplicatedLearner(Learner):
         progress: ProgressCallback,
         *,
         separately: bool = False,
-    ) -> dict[str, PerExampleMetrics]:
+    ) -> dict[str, NDArray[np.float64]]:
         """Evaluate adapters on this rank's share of the examples, and return the results of all ranks."""
         own, total = _select_share(len(examples)), len(examples)
-        losses_AB, correct_AB = np.zeros((2, len(adapters), total))
+        losses_AB = np.zeros((len(adapters), total))
         with self._uneven_forward_passes():
             if own:
-                metrics = super().evaluate_per_example(
+                losses = super().evaluate_per_example(
                     adapters,
                     [examples[index] for index in own],
                     lambda done, _: progress(done * total // len(own), total),
                     separately=separately,
                 )
-                losses_AB[:, own] = [metrics[name].losses_nats for name in adapters]
-                correct_AB[:, own] = [metrics[name].is_correct for name in adapters]
-        losses_AB, correct_AB = self._sum_over_ranks(np.stack([losses_AB, correct_AB]))
-        return {name: PerExampleMetrics(losses_AB[a], correct_AB[a] > 0) for a, name in enumerate(adapters)}
+                losses_AB[:, own] = [losses[name] for name in adapters]
+        return dict(zip(adapters, self._sum_over_ranks(losses_AB), strict=True))
 
     def _add_gradients(
         self,

@@ -8,7 +8,6 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
 
 import numpy as np
@@ -47,19 +46,6 @@ class AnyExample(Protocol):
 
 
 ExampleT = TypeVar("ExampleT", bound=AnyExample)
-
-
-@dataclass(frozen=True, eq=False)
-class PerExampleMetrics:
-    """One adapter's results for each example, in input order.
-
-    Attributes:
-        losses_nats: Unclipped loss, float64 `(B,)`. May be NaN or infinite.
-        is_correct: Whether the most likely label, or every most likely token, is the target; bool `(B,)`.
-    """
-
-    losses_nats: NDArray[np.float64]
-    is_correct: NDArray[np.bool_]
 
 
 class TaskModel(ABC, Generic[ExampleT]):
@@ -108,7 +94,7 @@ class TaskModel(ABC, Generic[ExampleT]):
         progress: ProgressCallback,
         *,
         separately: bool,
-    ) -> dict[str, PerExampleMetrics]:
+    ) -> dict[str, NDArray[np.float64]]:
         """Return each adapter's loss for every example. See `Learner.evaluate_per_example`."""
 
 

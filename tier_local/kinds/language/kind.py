@@ -181,7 +181,7 @@ class CausalLm(TaskKind[Example]):
         limit = min(max(map(self._count_tokens, references), default=0) + 1, self.data.max_tokens)
         completions = self._complete(model, adapter, list(prompts.values()), [limit] * len(prompts), progress)
         return Inference(
-            losses.losses_nats,
+            losses,
             indices=np.array(list(prompts), dtype=np.int64),
             outputs=np.array(completions, dtype=object),
             targets=np.array(references, dtype=object),

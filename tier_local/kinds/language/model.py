@@ -16,6 +16,7 @@ import torch
 import transformers.modeling_utils
 from numpy.typing import NDArray
 from torch import Tensor
+from torch.nn.functional import cross_entropy
 
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
@@ -24,11 +25,11 @@ from contracts.task.data import require_language_data
 from tier_local.devices import AttnImplementation
 from tier_local.kinds.language.activation_cache import ActivationCache, Groups, group_examples
 from tier_local.kinds.language.encoding import Batch, Encoder, Example, batches_by_length
-from tier_local.kinds.language.objectives import TargetPositions, build_objective, per_position_loss
+from tier_local.kinds.language.objectives import TargetPositions, build_objective
 from tier_local.models.blocks import get_blocks
 from tier_local.models.language_model import LanguageModel, load_model
 from tier_local.training.adapters import AttachedAdapter, attach
-from tier_local.training.task_model import PerExampleMetrics, ProgressCallback, TaskModel
+from tier_local.training.task_model import ProgressCallback, TaskModel
 
 _EVAL_BATCH_TOKENS = 2048
 """Tokens per evaluation batch. Large batches use a GPU well and give packing more to share."""
@@ -111,7 +112,7 @@ class CausalLmModel(TaskModel[Example]):
         all_weights_N = torch.from_numpy(weights_B[positions.rows]).to(self.device)
         token_losses = []
         for chunk_NH, targets_N, weights_N in _chunks(leaf_NH, self._targets(positions), all_weights_N):
-            losses_N = per_position_loss(self._scores(chunk_NH), targets_N)
+            losses_N = cross_entropy(self._scores(chunk_NH), targets_N, reduction="none")
             (losses_N * weights_N).sum().backward()  # type: ignore[no-untyped-call]
             token_losses.append(losses_N.detach().double().cpu().numpy())
         hidden_NH.backward(leaf_NH.grad)  # type: ignore[no-untyped-call]
@@ -124,8 +125,8 @@ class CausalLmModel(TaskModel[Example]):
         progress: ProgressCallback,
         *,
         separately: bool,
-    ) -> dict[str, PerExampleMetrics]:
-        """Return each adapter's loss and correctness for every example."""
+    ) -> dict[str, NDArray[np.float64]]:
+        """Return each adapter's loss for every example."""
         strata_B = np.array([example.stratum for example in examples])
         totals = self._run(adapters, examples, progress, separately=separately)
         return {name: accumulator.per_example(strata_B) for name, accumulator in totals.items()}
@@ -144,10 +145,10 @@ class CausalLmModel(TaskModel[Example]):
         progress: ProgressCallback,
         *,
         separately: bool,
-    ) -> dict[str, _MetricAccumulator]:
+    ) -> dict[str, _LossAccumulator]:
         rows = [row for example in examples for row in self._objective.evaluation_rows(example)]
         rows_per_example = len(rows) // len(examples)
-        metrics = {name: _MetricAccumulator(len(rows)) for name in adapters}
+        metrics = {name: _LossAccumulator(len(rows)) for name in adapters}
         done, loaded = 0, None
         with torch.inference_mode():
             # With cached activations, all adapters use a batch's before they can be evicted. Otherwise, load
@@ -235,23 +236,19 @@ class CausalLmModel(TaskModel[Example]):
 
     def _accumulate(
         self,
-        metrics: _MetricAccumulator,
+        metrics: _LossAccumulator,
         indices: Sequence[int],
         hidden_BTH: Tensor,
         target_positions: TargetPositions,
     ) -> None:
         hidden_NH = _gather(hidden_BTH, target_positions)
-        rows_N = np.array(indices)[target_positions.rows]
-        losses, correct, label_logits = [], [], []
-        for chunk_NH, chunk_targets_N in _chunks(hidden_NH, self._targets(target_positions)):
+        rows_N = torch.from_numpy(np.array(indices)[target_positions.rows])
+        for chunk_NH, targets_N, chunk_rows_N in _chunks(hidden_NH, self._targets(target_positions), rows_N):
             scores_N = self._scores(chunk_NH)
-            losses.append(per_position_loss(scores_N, chunk_targets_N).double().cpu().numpy())
-            correct.append((scores_N.argmax(dim=1) == chunk_targets_N).cpu().numpy())
+            losses_N = cross_entropy(scores_N, targets_N, reduction="none")
+            metrics.add(chunk_rows_N.numpy(), losses_N.double().cpu().numpy())
             if self._objective.scored_tokens is not None:
-                label_logits.append(scores_N.cpu().numpy())
-        if label_logits:
-            metrics.label_logits |= zip(rows_N.tolist(), np.concatenate(label_logits), strict=True)
-        metrics.add(rows_N, np.concatenate(losses), np.concatenate(correct))
+                metrics.label_logits |= zip(chunk_rows_N.tolist(), scores_N.cpu().numpy(), strict=True)
 
     def _load(
         self, folder: Path, device: torch.device, attn_implementation: AttnImplementation | None
@@ -268,22 +265,18 @@ class CausalLmModel(TaskModel[Example]):
         return torch.from_numpy(target_positions.targets).to(self.device)
 
 
-class _MetricAccumulator:
-    """One adapter's totals per row: loss in nats, target tokens, and correctly predicted tokens."""
+class _LossAccumulator:
+    """One adapter's totals per row: the loss in nats, and the target tokens."""
 
     def __init__(self, rows: int) -> None:
         self.label_logits: dict[int, NDArray[np.float64]] = {}
         """By row, if every label is one token."""
         self._nats = np.zeros(rows)
-        self._input_ids = np.zeros(rows, dtype=np.int64)
-        self._correct = np.zeros(rows, dtype=np.int64)
+        self._tokens = np.zeros(rows, dtype=np.int64)
 
-    def add(
-        self, rows_N: NDArray[np.int64], losses_N: NDArray[np.float64], correct_N: NDArray[np.bool_]
-    ) -> None:
+    def add(self, rows_N: NDArray[np.int64], losses_N: NDArray[np.float64]) -> None:
         np.add.at(self._nats, rows_N, losses_N)
-        np.add.at(self._input_ids, rows_N, 1)
-        np.add.at(self._correct, rows_N, correct_N)
+        np.add.at(self._tokens, rows_N, 1)
 
     def score_labels(self, examples: int) -> NDArray[np.float64]:
         """Return the labels' unnormalized log-probabilities, `(B, S)`."""
@@ -291,17 +284,14 @@ class _MetricAccumulator:
             return np.stack([self.label_logits[row] for row in range(examples)])
         return -self._nats.reshape(examples, -1)
 
-    def per_example(self, strata: NDArray[np.int64]) -> PerExampleMetrics:
+    def per_example(self, strata: NDArray[np.int64]) -> NDArray[np.float64]:
         """Reduce rows to examples. With one row per label, take a softmax over the rows' scores."""
         if len(self._nats) == len(strata):
-            losses, correct = self._nats / self._input_ids, self._correct == self._input_ids
-        else:
-            scores_BS = self.score_labels(len(strata))
-            best_B1 = scores_BS.max(axis=1, keepdims=True)
-            total_B = np.log(np.exp(scores_BS - best_B1).sum(axis=1)) + best_B1[:, 0]
-            losses = total_B - scores_BS[np.arange(len(strata)), strata]
-            correct = scores_BS.argmax(axis=1) == strata
-        return PerExampleMetrics(losses, correct)
+            return self._nats / self._tokens
+        scores_BS = self.score_labels(len(strata))
+        best_B1 = scores_BS.max(axis=1, keepdims=True)
+        total_B: NDArray[np.float64] = np.log(np.exp(scores_BS - best_B1).sum(axis=1)) + best_B1[:, 0]
+        return total_B - scores_BS[np.arange(len(strata)), strata]
 
 
 def _gather(hidden_BTH: Tensor, target_positions: TargetPositions) -> Tensor:

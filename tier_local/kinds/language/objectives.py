@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Protocol
 import numpy as np
 import torch
 from numpy.typing import NDArray
-from torch.nn import functional
 
 from tier_local.kinds.language.encoding import Example
 
@@ -135,11 +134,6 @@ def build_objective(encoder: Encoder) -> Objective:
     if encoder.label_token_ids and all(len(completion) == 1 for completion in encoder.label_token_ids):
         return ClassificationObjective([completion[0] for completion in encoder.label_token_ids])
     return NextTokenObjective(encoder.label_token_ids)
-
-
-def per_position_loss(scores_N: Tensor, targets_N: Tensor) -> Tensor:
-    """Return the cross-entropy in nats, `(N,)`, of logits `(N, classes)` and int64 targets `(N,)`."""
-    return functional.cross_entropy(scores_N, targets_N, reduction="none")
 
 
 def _append_completion(prompt: Example, completion: Sequence[int]) -> Example:

@@ -4,6 +4,9 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+from numpy.typing import NDArray
+
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
@@ -13,7 +16,7 @@ from tier_local.site.workers.group import WorkerGroup
 from tier_local.site.workers.settings import Strategy
 from tier_local.training.learner import Learner, TrainedAdapter
 from tier_local.training.scoring import StratumSums
-from tier_local.training.task_model import AnyExample, PerExampleMetrics, ProgressCallback
+from tier_local.training.task_model import AnyExample, ProgressCallback
 from tier_local.training.training_state import SaveCallback, TrainingState
 
 
@@ -124,11 +127,10 @@ class RemoteLearner:
         progress: ProgressCallback,
         *,
         separately: bool = False,
-    ) -> dict[str, PerExampleMetrics]:
+    ) -> dict[str, NDArray[np.float64]]:
         """Return each example's loss like `Learner.evaluate_per_example`, divided among the workers."""
         arguments = {"adapters": adapters, "separately": separately}
-        metrics = self._call("evaluate_per_example", examples, arguments, progress, (0, len(examples)))
-        return {name: PerExampleMetrics(**fields) for name, fields in metrics.items()}
+        return dict(self._call("evaluate_per_example", examples, arguments, progress, (0, len(examples))))
 
     def _call(
         self,

@@ -228,7 +228,7 @@ def test_deployed_cross_site_evaluation_follows_each_policy(
     kind = load_kind(spec.data, model_cache.find(spec.base_model, world.model_cache))
     examples = kind.encode(read_records(world.hospital(2) / HELDOUT_FILE, spec.data)).examples
     results = Learner(kind, spec, 1).evaluate_per_example(adapters, examples, lambda *_: None)
-    expected = {name: each.losses_nats.mean() for name, each in results.items()}
+    expected = {name: each.mean() for name, each in results.items()}
     assert consenting["losses_nats"] == pytest.approx(expected, abs=0.01)
 
 

@@ -229,9 +229,10 @@ def test_training_learns_and_the_same_seed_gives_the_same_bytes(
             for tensors in (parent, trained.tensors)
         )
         assert after.loss_nats(1) < before.loss_nats(1) / 2
-        assert learner.evaluate_per_example({"x": trained.tensors}, examples, lambda *_: None)[
-            "x"
-        ].is_correct.all()
+        task_kind = load_kind(spec.data, folder)
+        found = task_kind.infer(learner.model, trained.tensors, encoder.encode(records), 24, lambda *_: None)
+        metrics = task_kind.metrics(found.outputs, found.targets)
+        assert metrics["exact_match" if kind == "chat" else "accuracy"] == 1
         return spec.manifest.encode(trained.tensors), trained.first_loss_nats, trained.last_loss_nats
 
     adapter, first, last = train("one")
@@ -293,7 +294,7 @@ def test_warm_activation_cache_skips_the_frozen_blocks_and_changes_no_bit(
 
     def train_and_evaluate(learner: Learner, seed: str) -> list[float]:
         trained = learner.train(parent, examples, seed, 1, lambda *_: None).tensors
-        return list(learner.evaluate_per_example({"x": trained}, examples, lambda *_: None)["x"].losses_nats)
+        return list(learner.evaluate_per_example({"x": trained}, examples, lambda *_: None)["x"])
 
     cold = train_and_evaluate(make_learner(folder, spec)[0], "one")
     warm, _ = make_learner(folder, spec)

@@ -134,9 +134,7 @@ def test_an_overflow_counts_as_the_clip_value_and_spares_the_other_records(task:
     )
     # They have a common prefix, so they share a pack.
     examples = task.encoder.encode(make_records(*(f"mnopmnop{end}" for end in f"mnxy{TRIGGER}"))).examples
-    assert (
-        np.isnan(learner.evaluate_per_example(trap, examples, lambda *_: None)["trap"].losses_nats).sum() > 1
-    )
+    assert np.isnan(learner.evaluate_per_example(trap, examples, lambda *_: None)["trap"]).sum() > 1
     without, with_it = (learner.evaluate(trap, some, lambda *_: None) for some in (examples[:-1], examples))
     assert with_it["trap"].loss_sums[0] - without["trap"].loss_sums[0] == pytest.approx(
         MAX_LOSS_NATS, abs=1e-3

@@ -86,7 +86,7 @@ def test_ranks_clip_each_patient_once_and_add_noise_once(
         each.evaluate_per_example({"a": both.parent}, both.examples[:3], ignore, separately=True)["a"]
         for each in (both.alone, workers)
     )
-    np.testing.assert_allclose(theirs.losses_nats, ours.losses_nats, rtol=1e-3)
+    np.testing.assert_allclose(theirs, ours, rtol=1e-3)
 
 
 @both_strategies
