@@ -231,6 +231,8 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
             is_table = isinstance(value, dict) and isinstance(options.get(key), dict)
             options[key] = options[key] | value if is_table else value
         kind = cls(parse_data(section | {"options": options}), folder)
+        # An instance can adapt them to its base model.
+        defaults = kind.defaults
         settings = {
             "hospital_size": sample.records,
             "columns": others,

@@ -13,6 +13,7 @@ import torch
 import transformers
 from PIL import Image
 
+import collegium
 from tests.support import kind_data
 from tests.support.kind_data import make_images, make_sentences, make_series, make_stays, make_table
 from tests.support.kind_tasks import DraftedTask, run
@@ -40,6 +41,12 @@ CASES = {
     "resnet": ("image-classification", make_images, "resnet", FAST, "auroc"),
     "vit": ("image-classification", make_images, "vit", FAST | LORA, "auroc"),
 }
+
+
+def test_a_pretrained_image_model_is_drafted_with_gentler_training(tmp_path: Path) -> None:
+    base = kind_data.save_tiny_image_model(tmp_path / "base", "resnet")
+    task = collegium.draft(make_images(40), base, kind="image-classification", model_cache=tmp_path)
+    assert (task.spec.training.learning_rate, task.spec.training.epochs) == (1e-4, 1)
 
 
 @pytest.mark.parametrize("case", CASES)
