@@ -23,17 +23,13 @@ Weights = Literal["equal", "improvement"]
 Space = Literal["factors", "updates"]
 """What is averaged and compared: the stored tensors, or the LoRA updates B · A."""
 
+COORDINATE_WISE_RULES = ("coordinate_median", "trimmed_mean")
+"""These sort the stored values, so a task cannot use them in the space ``updates``."""
+
 Millionths = Annotated[int, Field(ge=1, le=1_000 * MILLION)]
 
 
 class _Rule(SpecModel):
-    @property
-    def min_contributions(self) -> int:
-        """The number of contributions needed for the rule's robustness guarantee."""
-        return 1
-
-
-class _AnySpaceRule(_Rule):
     space: Space = "factors"
     ridge_millionths: Annotated[int, Field(ge=0, le=MILLION)] = _DEFAULT_RIDGE_MILLIONTHS
     """In the ``updates`` space, how strongly the refitted A is pulled towards the parent's; see ``refit``."""
@@ -44,33 +40,32 @@ class _AnySpaceRule(_Rule):
             raise ValueError('ridge_millionths applies only to the space "updates"')
         return self
 
+    @property
+    def min_contributions(self) -> int:
+        """The number of contributions needed for the rule's robustness guarantee."""
+        return 1
 
-class _CoordinateWiseRule(_Rule):
-    """A rule that sorts coordinates. It needs ``factors``, because updates are never materialized."""
 
-    space: Literal["factors"] = "factors"
-
-
-class Mean(_AnySpaceRule):
+class Mean(_Rule):
     """The unweighted mean."""
 
     rule: Literal["mean"]
 
 
-class WeightedMean(_AnySpaceRule):
+class WeightedMean(_Rule):
     """The weighted mean. With ``weights="equal"`` it is the same as ``mean``."""
 
     rule: Literal["weighted_mean"]
     weights: Weights = "improvement"
 
 
-class CoordinateMedian(_CoordinateWiseRule):
+class CoordinateMedian(_Rule):
     """The median of each coordinate."""
 
     rule: Literal["coordinate_median"]
 
 
-class TrimmedMean(_CoordinateWiseRule):
+class TrimmedMean(_Rule):
     """The mean of each coordinate without its ``trim`` smallest and ``trim`` largest values."""
 
     rule: Literal["trimmed_mean"]
@@ -82,7 +77,7 @@ class TrimmedMean(_CoordinateWiseRule):
         return 2 * self.trim + 1
 
 
-class NormClippedMean(_AnySpaceRule):
+class NormClippedMean(_Rule):
     """The mean of the changes from the parent, each clipped to a maximum L2 norm."""
 
     rule: Literal["norm_clipped_mean"]
@@ -90,7 +85,7 @@ class NormClippedMean(_AnySpaceRule):
     weights: Weights = "equal"
 
 
-class Krum(_AnySpaceRule):
+class Krum(_Rule):
     """Selects the one contribution that is closest to its neighbours."""
 
     rule: Literal["krum"]
@@ -103,7 +98,7 @@ class Krum(_AnySpaceRule):
         return 2 * self.byzantine + 3
 
 
-class MultiKrum(_AnySpaceRule):
+class MultiKrum(_Rule):
     """The mean of the ``keep`` contributions that Krum ranks best."""
 
     rule: Literal["multi_krum"]
@@ -125,7 +120,7 @@ class MultiKrum(_AnySpaceRule):
         return max(2 * self.byzantine + 3, self.keep + self.byzantine)
 
 
-class GeometricMedian(_AnySpaceRule):
+class GeometricMedian(_Rule):
     """The point that minimizes the weighted sum of L2 distances, by a fixed number of Weiszfeld steps."""
 
     rule: Literal["geometric_median"]

@@ -53,8 +53,10 @@ class Feature(Enum):
     TINY_CLIP_NORM = f"a clip norm below {MIN_PRIVATE_CLIP_NORM:f}", "training.max_grad_norm"
     PRIVACY = "differential privacy", "privacy"
     UPDATE_SPACE = 'the aggregation space "updates"', "aggregation.space"
+    COORDINATE_WISE = "coordinate_median or trimmed_mean", "aggregation.rule"
     OUTER_OPTIMISER = "an outer optimiser", "outer_optimiser"
     # Of a model.
+    FLOAT32 = "a causal language model in float32", ""
     BATCH_NORM = "batch normalization", ""
     # Of a hospital.
     SHARED_GRADIENTS = "share_gradients in a policy", "share_gradients"
@@ -116,12 +118,14 @@ CONFLICTS = (
     Conflict((_F.UPDATE_SPACE, _F.TRAINED_TOKENS), 'use "factors"'),
     Conflict((_F.UPDATE_SPACE, _F.NO_LORA_PRODUCT), 'use "factors"'),
     Conflict((_F.UPDATE_SPACE, _F.OUTER_OPTIMISER), 'it refits the factors every round; use "factors"'),
-    # A hospital's workers
+    Conflict((_F.UPDATE_SPACE, _F.COORDINATE_WISE), 'they sort the stored values; use "factors"'),
+    # A hospital's workers and devices
     Conflict((_F.WORKERS, _F.PLUGIN_TRAINER), "remove [workers]"),
     Conflict((_F.FSDP, _F.OTHER_MODEL), 'set workers.strategy = "ddp"'),
     Conflict((_F.FSDP, _F.FULL), 'set workers.strategy = "ddp"'),
     Conflict((_F.FSDP, _F.NF4), 'set workers.strategy = "ddp"'),
     Conflict((_F.FLASH_ATTENTION, _F.FSDP), "use sdpa"),
+    Conflict((_F.FLASH_ATTENTION, _F.FLOAT32), "use sdpa"),
 )
 
 

@@ -7,9 +7,11 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
+from contracts.aggregation.spec import COORDINATE_WISE_RULES
 from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.task.data import LANGUAGE_KINDS
 from contracts.task.privacy import DEFAULT_DELTA, DifferentialPrivacy
+from contracts.task.tags import get_tags
 
 Settings = Mapping[str, Any]
 """The keys of a draft, as parsed TOML."""
@@ -97,7 +99,7 @@ def estimate_score_margin(privacy: DifferentialPrivacy, hospital_size: int) -> f
 def limit_learning_rate(given: Settings, rate: float) -> float:
     """Lower a learning rate if LoRA would learn free text with it, without differential privacy."""
     memorizes = (
-        get_setting(given, "data.kind") in ("chat", "text")
+        get_tags(str(get_setting(given, "data.kind"))).learns_free_text
         and get_setting(given, "adapter.method", "lora") in _LORA_METHODS
         and not given.get("privacy")
     )
@@ -120,7 +122,7 @@ def can_average_updates(given: Settings) -> bool:
         and not get_setting(given, "adapter.freeze_a")
         and not get_setting(given, "adapter.trainable_token_indices")
         and get_setting(given, "outer_optimiser.name", "none") == "none"
-        and get_setting(given, "aggregation.rule") not in ("coordinate_median", "trimmed_mean")
+        and get_setting(given, "aggregation.rule") not in COORDINATE_WISE_RULES
     )
 
 

@@ -14,7 +14,12 @@ from pydantic_core import PydanticCustomError
 
 from contracts.adapter.manifest import MOMENTUM_PREFIX, Manifest
 from contracts.aggregation.factors import validate_lora_shapes
-from contracts.aggregation.spec import AggregationRule, NoOuterOptimiser, OuterOptimiser
+from contracts.aggregation.spec import (
+    COORDINATE_WISE_RULES,
+    AggregationRule,
+    NoOuterOptimiser,
+    OuterOptimiser,
+)
 from contracts.digests import Digest, sha256_digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.protocol.early_stopping import EarlyStopping
@@ -144,6 +149,7 @@ class TaskSpec(SpecModel):
             Feature.TINY_CLIP_NORM: training.max_grad_norm < MIN_PRIVATE_CLIP_NORM,
             Feature.PRIVACY: self.privacy is not None,
             Feature.UPDATE_SPACE: self.aggregation.space == "updates",
+            Feature.COORDINATE_WISE: self.aggregation.rule in COORDINATE_WISE_RULES,
             Feature.OUTER_OPTIMISER: not isinstance(self.outer_optimiser, NoOuterOptimiser),
         }
 

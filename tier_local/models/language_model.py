@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 import torch
 
 from contracts.task.base_model import Precision
+from contracts.task.compatibility import Feature, find_conflict
 from tier_local.devices import AttnImplementation, require_attention
 from tier_local.errors import InvalidInputError, JobFailedError
 from tier_local.models import packing
@@ -59,10 +60,11 @@ def load_model(
         JobFailedError: A weight is missing from the checkpoint or has the wrong shape.
     """
     require_attention(attn_implementation, device)
-    if attn_implementation == "flash_attention_2" and precision == "float32":
-        raise InvalidInputError(
-            "flash_attention_2 does not support float32; choose another attn_implementation"
-        )
+    uses_flash = attn_implementation == "flash_attention_2"
+    if conflict := find_conflict(
+        {Feature.FLASH_ATTENTION: uses_flash, Feature.FLOAT32: precision == "float32"}
+    ):
+        raise InvalidInputError(str(conflict))
     options: dict[str, Any] = {"quantization_config": _nf4_config()} if precision == "nf4" else {}
     config = load_config(folder)
     disable_dropout(config)

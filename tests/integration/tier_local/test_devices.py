@@ -128,6 +128,12 @@ def test_unsupported_attention_implementation_is_rejected(tmp_path: Path) -> Non
         load_model(tmp_path, "bfloat16", torch.device("cpu"), "flash_attention_2")
 
 
+def test_flash_attention_is_refused_in_float32(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tier_local.devices.find_spec", lambda _: True)
+    with pytest.raises(InvalidInputError, match="float32"):
+        load_model(tmp_path, "float32", torch.device("cuda"), "flash_attention_2")
+
+
 def test_doctor_gives_up_on_a_device_that_does_not_respond(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -61,6 +61,7 @@ SETTINGS: dict[Feature, dict[str, Any]] = {
     Feature.TINY_CLIP_NORM: {"training.max_grad_norm": 9e-7},
     Feature.PRIVACY: {"privacy": PRIVACY},
     Feature.UPDATE_SPACE: {"aggregation.space": "updates"},
+    Feature.COORDINATE_WISE: {"aggregation.rule": "coordinate_median"},
     Feature.OUTER_OPTIMISER: {
         "outer_optimiser": {"name": "momentum", "momentum_millionths": 1, "learning_rate_millionths": 1}
     },

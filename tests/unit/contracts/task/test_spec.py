@@ -91,8 +91,7 @@ def test_defaults_are_frozen() -> None:
         if not field.is_required()
     }
     spaces = {f"{rule.__name__}.space": "factors" for rule in RULES}
-    refitting = ("Mean", "WeightedMean", "NormClippedMean", "Krum", "MultiKrum", "GeometricMedian")
-    ridges = {f"{name}.ridge_millionths": 50_000 for name in refitting}
+    ridges = {f"{rule.__name__}.ridge_millionths": 50_000 for rule in RULES}
     assert defaults == spaces | ridges | {
         "BaseModelSpec.precision": "float32",
         "ChatData.max_vote_examples": None,
