@@ -1,4 +1,4 @@
-"""A Collegium trainer plugin that fine-tunes `chat` tasks with TRL's `SFTTrainer`.
+"""A Collegium trainer plugin that fine-tunes a language model on free text with TRL's `SFTTrainer`.
 
 Collegium calls `train` at each hospital in every inner round. `pyproject.toml` registers it as `trl`.
 """
@@ -33,12 +33,12 @@ def train(context: TrainingContext) -> Tensors:
         The trained adapter: float32 arrays with the same names and shapes as `context.parent`.
 
     Raises:
-        TrainerError: The task is not a `chat` task, or weights its strata.
+        TrainerError: The task does not learn free text, or weights its strata.
     """
     spec = context.spec
-    if spec.data.kind != "chat":
-        raise TrainerError(f"the trl trainer supports only chat tasks, not {spec.data.kind}")
-    if spec.data.strata and spec.data.stratum_weights == "equal":
+    if not spec.data.tags.learns_free_text:
+        raise TrainerError(f"the trl trainer supports only tasks on free text, not {spec.data.kind}")
+    if getattr(spec.data, "strata", None) and spec.data.stratum_weights == "equal":
         raise TrainerError('the trl trainer cannot weight strata: set data.stratum_weights to "examples"')
 
     model = load_model(
