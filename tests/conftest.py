@@ -3,6 +3,7 @@
 import gc
 import os
 import ssl
+import tempfile
 from collections.abc import Collection, Generator, Iterator
 from functools import cache
 from pathlib import Path
@@ -33,8 +34,16 @@ _SYSTEM_FIXTURES = ("postgresql", "s3", "namespaces")
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 os.environ.setdefault("OMP_WAIT_POLICY", "passive")
 
+# Keep models and plugins out of the developer's home folder. The product reads this when it is imported.
+_MODEL_CACHE = tempfile.TemporaryDirectory(prefix="collegium-models-")
+os.environ["COLLEGIUM_MODEL_CACHE"] = _MODEL_CACHE.name
+
 # Objects created during collection live until the end; scanning them took a quarter of the collection time.
 gc.disable()
+
+
+def pytest_unconfigure() -> None:
+    _MODEL_CACHE.cleanup()
 
 
 def pytest_collection_finish() -> None:

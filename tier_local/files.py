@@ -1,5 +1,6 @@
 """File helpers of the local tier: reading inputs, memory mapping, locking and retention."""
 
+import os
 import tempfile
 from collections.abc import Iterable
 from pathlib import Path
@@ -9,8 +10,14 @@ from collegium.system.text_file import MAX_BYTES, read_text
 from contracts.buffers import map_file
 from tier_local.errors import InvalidInputError
 
-DEFAULT_CACHE = Path("models")
-"""The default folder of base models and plugins."""
+USER_CACHE = "~/.cache/collegium"
+# The leading slash keeps the path absolute for a user without a home folder.
+DEFAULT_CACHE = Path(os.environ.get("COLLEGIUM_MODEL_CACHE") or Path("/", os.path.expanduser(USER_CACHE)))
+"""The default folder of base models and plugins.
+
+Plugins in it are trusted, so it is not in the working directory, which may have come from someone else.
+"""
+
 _CHUNK_BYTES = 1 << 20
 
 

@@ -57,6 +57,8 @@ def _render_parameter(parameter: click.Parameter) -> str:
         notes.append(f"One of {', '.join(f'`{choice}`' for choice in parameter.type.choices)}.")
     if parameter.required:
         notes.append("Required.")
+    elif isinstance(shown := getattr(parameter, "show_default", None), str):
+        notes.append(f"Default: `{shown}`.")
     elif parameter.default and not callable(parameter.default):
         notes.append(f"Default: `{parameter.default}`.")
     if parameter.envvar:

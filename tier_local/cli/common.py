@@ -10,6 +10,7 @@ import typer
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import fail
 from tier_local.errors import InnerRoundError, is_out_of_memory
+from tier_local.files import USER_CACHE
 from tier_local.rules import REDUCE_MEMORY_HINT
 
 TaskArgument = Annotated[Path, typer.Argument(help="A draft, such as task.toml, or a built task.json.")]
@@ -25,7 +26,12 @@ ColumnOption = Annotated[
         "ROLE can also be one of the task's columns, or in a draft, inputs=A,B. Repeatable.",
     ),
 ]
-CacheOption = Annotated[Path, typer.Option(help="Folder of cached base models.")]
+CacheOption = Annotated[
+    Path,
+    typer.Option(
+        help="Folder of base models and plugins.", show_default=f"$COLLEGIUM_MODEL_CACHE or {USER_CACHE}"
+    ),
+]
 
 
 @contextmanager

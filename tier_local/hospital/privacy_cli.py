@@ -11,7 +11,7 @@ import typer
 from collegium.cli.output import JsonOption, print_result, print_status
 from collegium.machine.errors import MachineCommandError
 from collegium.machine.token_cli import audit_command
-from tier_local.files import DEFAULT_CACHE
+from tier_local.files import DEFAULT_CACHE, USER_CACHE
 from tier_local.hospital.cli import ConfigOption, TaskOption, open_hospital, read_task_option
 
 if TYPE_CHECKING:
@@ -33,7 +33,9 @@ def audit(
     data: Annotated[
         Path | None, typer.Option(help="Without a site: a folder from `collegium check --out`.")
     ] = None,
-    model_cache: Annotated[Path, typer.Option(help="Folder of base models, for --data.")] = DEFAULT_CACHE,
+    model_cache: Annotated[
+        Path, typer.Option(help="Folder of base models, for --data.", show_default=USER_CACHE)
+    ] = DEFAULT_CACHE,
     threads: Annotated[int | None, typer.Option(min=1, help="CPU threads, for --data. Default: all.")] = None,
     config: ConfigOption = None,
     as_json: JsonOption = False,

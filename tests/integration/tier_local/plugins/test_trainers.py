@@ -76,7 +76,9 @@ def test_a_trainer_reaches_only_the_permitted_columns(
 def test_dependencies_can_be_downloaded_inside_the_apis_sandbox(tmp_path: Path) -> None:
     (wheel := tmp_path / "own.whl").write_bytes(make_wheel(requires=["six==1.16.0"]))
     sandbox = Sandbox(read=tuple(list_pip_paths()), write=(tmp_path,))
-    command = sandbox.command([str(BIN / "collegium"), "plugin", "install", str(wheel)])
+    command = sandbox.command(
+        [str(BIN / "collegium"), "plugin", "install", str(wheel), "--model-cache=models"]
+    )
     subprocess.run(command, cwd=tmp_path, env=os.environ | {"HOME": str(tmp_path)}, check=True)
     assert any(tmp_path.glob("models/plugins/*/environment/lib/*/site-packages/six.py"))
 

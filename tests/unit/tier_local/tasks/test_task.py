@@ -2,6 +2,8 @@
 
 import json
 import re
+import subprocess
+import sys
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -147,3 +149,11 @@ def test_a_draft_cannot_publish_a_file_that_its_author_never_had(tmp_path: Path)
     file.write_text(re.sub("public_texts_digest.*", "", file.read_text()))
     with pytest.raises(InvalidInputError, match="would publish"):
         Task.load(file, cache)
+
+
+@pytest.mark.parametrize("chosen", ["", "/data/models"])
+def test_the_working_directory_cannot_supply_the_default_cache(chosen: str, tmp_path: Path) -> None:
+    code = "from tier_local.files import DEFAULT_CACHE; print(DEFAULT_CACHE.absolute(), end='')"
+    environment = {"HOME": "/home/ada", "COLLEGIUM_MODEL_CACHE": chosen}
+    found = subprocess.check_output([sys.executable, "-c", code], cwd=tmp_path, env=environment, text=True)
+    assert found == (chosen or "/home/ada/.cache/collegium")
