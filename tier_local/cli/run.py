@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 from pydantic_core import to_json
 
-from collegium.cli.output import JsonOption, print_result
+from collegium.cli.output import JsonOption, print_result, print_status
 from collegium.system.files import atomic_writer
 from contracts.sanitize import sanitize_text
 from tier_local.cli.common import CacheOption, ColumnOption, DataArgument, handle_errors
@@ -53,7 +53,9 @@ ThreadsOption = Annotated[
 def evaluate(
     run: RunArgument,
     data: Annotated[Path, typer.Argument(help="Records of patients who were not in the training data.")],
-    plot: Annotated[Path | None, typer.Option(help="Also save a plot, as .png, .svg or .pdf.")] = None,
+    plot: Annotated[
+        Path | None, typer.Option(help="A .png, .svg or .pdf file. Default: RUN/evaluation.png.")
+    ] = None,
     compare: Annotated[
         list[str] | None,
         typer.Option(metavar="NAME=FILE", help="Another adapter of the same task. Repeatable."),
@@ -81,9 +83,10 @@ def evaluate(
     from tier_local.data.layout import parse_assignments
 
     with handle_errors(as_json):
-        if plot is not None and not (plot.suffix in (".png", ".svg", ".pdf") and plot.parent.is_dir()):
-            raise InvalidInputError(f"--plot {plot}: name a .png, .svg or .pdf file in an existing folder")
-        evaluation = _load_run(run, model_cache, threads).evaluate(
+        loaded, plot = _load_run(run, model_cache, threads), plot or run / "evaluation.png"
+        if plot.suffix not in (".png", ".svg", ".pdf") or not os.access(plot.parent, os.W_OK):
+            raise InvalidInputError(f"--plot {plot}: name a .png, .svg or .pdf file in a writable folder")
+        evaluation = loaded.evaluate(
             data,
             columns=parse_assignments(column or (), "--column"),
             compare=parse_named_files(compare or (), "--compare", reserved=()),
@@ -92,8 +95,8 @@ def evaluate(
             num_generated=num_generated,
             num_samples=num_samples,
         )
-        if plot is not None:
-            evaluation.plot(plot)
+        evaluation.plot(plot)
+    print_status(f"wrote the plot {plot}")
     # Round-trip through JSON text, which turns NaN and infinity into null.
     print_result(json.loads(evaluation.model_dump_json()), str(evaluation), as_json)
 

@@ -8,6 +8,7 @@ from typing import Self
 
 from matplotlib.figure import Figure
 
+from collegium.system.files import atomic_write
 from tier_local.errors import InvalidInputError
 
 _LINE_INCHES, _CHARACTERS_PER_INCH = 0.15, 15
@@ -33,11 +34,15 @@ class ResultFigure(Figure):
         """Save the figure if `file` is given, and return it. Raises `InvalidInputError`."""
         if file is not None:
             try:
-                self.savefig(file)
+                # Unlike `savefig`, this does not follow a link in someone else's run folder.
+                atomic_write(Path(file), self.render(Path(file).suffix.removeprefix(".")))
             except (OSError, ValueError) as error:
                 raise InvalidInputError(f"cannot save the plot {file}: {error}") from error
         return self
 
-    def _repr_png_(self) -> bytes:
-        self.savefig(image := io.BytesIO(), format="png")
+    def render(self, image_format: str = "png") -> bytes:
+        """Return the contents of an image file."""
+        self.savefig(image := io.BytesIO(), format=image_format)
         return image.getvalue()
+
+    _repr_png_ = render

@@ -1,6 +1,7 @@
 """The result of an evaluation, as data, text, Markdown, HTML and a plot."""
 
 import math
+from base64 import b64encode
 from collections.abc import Iterator
 from html import escape
 from pathlib import Path
@@ -14,7 +15,8 @@ from tier_local.errors import InvalidInputError
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
-    from matplotlib.figure import Figure
+
+    from tier_local.evaluation.figures import ResultFigure
 
 BASE, FEDERATED, CENTRAL = "base", "federated", "central"
 """The names of the untrained model, the consortium's model, and the one trained on all records pooled."""
@@ -71,7 +73,7 @@ class StratumCount(_Result):
 
 
 class Evaluation(_Result):
-    """Several models' metrics on one test set. It prints as a table, also in a notebook.
+    """Several models' metrics on one test set. It prints as a table; a notebook also shows its plot.
 
     Attributes:
         task_digest: The digest of the task's spec.
@@ -120,7 +122,7 @@ class Evaluation(_Result):
         header, *rows = ("| " + " | ".join(row) + " |" for row in self._list_rows())
         return "\n".join([header, "|---" * 4 + "|", *rows, "", *(f"* {note}" for note in self._list_notes())])
 
-    def plot(self, file: str | Path | None = None) -> "Figure":
+    def plot(self, file: str | Path | None = None) -> "ResultFigure":
         """Return a Matplotlib figure with one panel per metric, and save it if `file` is given."""
         from tier_local.evaluation.figures import ResultFigure
 
@@ -167,7 +169,11 @@ class Evaluation(_Result):
             cells = (f'<{tag} style="text-align:left">{escape(cell)}</{tag}>' for cell in row)
             rows.append(f"<tr>{''.join(cells)}</tr>")
         notes = "<br>".join(map(escape, [*self._list_notes(), *self._list_samples()]))
-        return f"<table><thead>{rows[0]}</thead><tbody>{''.join(rows[1:])}</tbody></table><p>{notes}</p>"
+        image = b64encode(self.plot().render()).decode()
+        plot = f'<img alt="Plot of the table" src="data:image/png;base64,{image}">'
+        return (
+            f"<table><thead>{rows[0]}</thead><tbody>{''.join(rows[1:])}</tbody></table><p>{notes}</p>{plot}"
+        )
 
     def _list_rows(self) -> Iterator[tuple[str, str, str, str]]:
         yield "metric", "model", "value", f"minus {self.reference}"

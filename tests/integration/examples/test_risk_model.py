@@ -54,13 +54,15 @@ def test_the_notebook_shows_progress_tables_and_plots(
     shutil.copy(REPOSITORY / "examples/risk-model/make_data.py", tmp_path)
     notebook = nbformat.read(REPOSITORY / "examples/risk-model/tutorial.ipynb", as_version=4)
     notebook.cells.append(nbformat.v4.new_code_cell('assert results.models["federated"]["auroc"].low > 0.65'))
+    (export,) = (cell.source for cell in notebook.cells if "run.export" in cell.source)
+    notebook.cells.append(nbformat.v4.new_code_cell(export))
     client = RecordingClient(notebook, timeout=600, resources={"metadata": {"path": tmp_path}})
     client.execute()
     shown = [output.get("data", {}) for cell in notebook.cells for output in cell.get("outputs", ())]
     assert client.bars > 1
-    assert sum("image/png" in each for each in shown) == 2
-    assert any("rural alone" in each.get("text/html", "") for each in shown)
-    assert (tmp_path / "model/model.onnx").is_file()
+    assert sum("image/png" in each for each in shown) == 1
+    assert any(re.search("rural alone.*<img", each.get("text/html", "")) for each in shown)
+    assert (tmp_path / "run/model/model.onnx").is_file()
 
 
 @pytest.mark.slow

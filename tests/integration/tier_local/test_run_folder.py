@@ -13,7 +13,7 @@ from typer.testing import CliRunner
 import collegium
 from collegium import InvalidInputError, Run
 from deploy.demo import random_llama
-from tier_local.cli.run import predict_app
+from tier_local.cli.run import evaluate_app, predict_app
 from tier_local.evaluation import intervals
 from tier_local.run import RoundSummary
 from tier_local.tasks.check import load_records
@@ -104,8 +104,19 @@ def test_every_form_of_the_results_has_the_models_and_the_relaxed_rules(run: Run
     for text in (str(found), found.to_markdown(), figure.get_supxlabel()):
         assert RULE in text
         assert found.rejected[0][:30] in text
-    assert "min_group_records = 1 &lt;b&gt;" in found._repr_html_()
+    html = found._repr_html_()
+    assert "min_group_records = 1 &lt;b&gt;" in html
+    assert "data:image/png;base64,iVBOR" in html
     assert RULE in str(run)
+
+
+@pytest.mark.usefixtures("no_memory_limit")
+def test_the_command_writes_its_plot_without_following_a_link(run: Run, tmp_path: Path) -> None:
+    (data := tmp_path / "test.json").write_text(rows := json.dumps(make_rows("table")))
+    (plot := run.folder / "evaluation.png").symlink_to(data)
+    assert "auroc" in CliRunner().invoke(evaluate_app, [str(run.folder), str(data)]).stdout
+    assert plot.read_bytes().startswith(b"\x89PNG")
+    assert data.read_text() == rows
 
 
 def test_rounds_survive_loading_and_are_plotted(run: Run) -> None:
