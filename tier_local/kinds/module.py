@@ -39,7 +39,7 @@ from tier_local.kinds.base import DraftRequest, EncodedDataset, ExportOptions, I
 from tier_local.kinds.features import round_to_two_digits
 from tier_local.kinds.fields import TARGET_ROLES, FieldLayout
 from tier_local.kinds.metrics import compute_classification_metrics, decode_logits
-from tier_local.kinds.model_card import CARD_FILE, render_module_card
+from tier_local.kinds.model_card import write_model_card
 from tier_local.kinds.sample import Sample, parse_data, select_columns, select_labels
 from tier_local.models.model_files import WEIGHTS_FILE, copy_licences
 from tier_local.report import SPEC_FILE
@@ -321,7 +321,11 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         if self.model_folder is not None:
             copy_licences(self.model_folder.iterdir(), folder)
         atomic_write(folder / SPEC_FILE, spec.canonical_bytes())
-        atomic_write(folder / CARD_FILE, render_module_card(spec, options.rounds, library, usage).encode())
+        data = self.data
+        facts = {"kind": data.kind, "inputs": ", ".join(data.inputs) or data.target, "target": data.target}
+        if data.labels:
+            facts["labels, in the order of the outputs"] = ", ".join(data.labels)
+        write_model_card(spec, options, facts, library, usage, folder)
 
     def infer(
         self,

@@ -17,16 +17,21 @@ from collegium.system.files import atomic_write
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.adapter import FullFineTuning, PrefixTuning, PromptTuning, PTuning
-from contracts.task.data import LanguageData, TextData, require_language_data, uses_reasoning
-from contracts.task.peft_config import PEFT_CONFIG_FILE, PEFT_WEIGHTS_FILE, encode_virtual_tokens
+from contracts.task.data import ChoicesData, LanguageData, TextData, require_language_data, uses_reasoning
+from contracts.task.peft_config import (
+    PEFT_CONFIG_FILE,
+    PEFT_WEIGHTS_FILE,
+    build_peft_config,
+    encode_virtual_tokens,
+)
 from tier_local.data.records import Message
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
 from tier_local.kinds.language.chat_templates import get_chat_template
 from tier_local.kinds.language.encoding import Encoder
 from tier_local.kinds.language.generation import get_stop_token_ids
-from tier_local.kinds.model_card import CARD_FILE, ModelCard
-from tier_local.models.auto_class import resolve_auto_class
+from tier_local.kinds.model_card import escape_markdown, write_model_card
+from tier_local.models.auto_class import AutoClassName, resolve_auto_class
 from tier_local.models.language_model import load_model_as_stored, load_model_for_merging
 from tier_local.models.model_files import copy_licences
 from tier_local.models.tokenizer import load_tokenizer
@@ -38,88 +43,70 @@ if TYPE_CHECKING:
 _PROBE = "x"
 
 
-def export_adapter(
-    spec: TaskSpec,
-    tensors: Tensors,
-    model_folder: Path,
-    options: ExportOptions,
-    folder: Path,
+def export_model(
+    spec: TaskSpec, tensors: Tensors, model_folder: Path, options: ExportOptions, folder: Path
 ) -> None:
-    """Write a folder that `AutoPeftModelForCausalLM.from_pretrained(folder)` loads.
+    """Write a folder for `AutoPeftModelForCausalLM`, or without `options.base` for `AutoModelForCausalLM`.
 
     Args:
         spec: The task that the adapter was trained for.
         tensors: The adapter's float32 tensors.
         model_folder: Local folder of the base model.
-        options: Names the base model for other machines.
+        options: Names the base model for other machines, unless the adapter is to be merged into it.
         folder: Existing output folder.
 
     Raises:
-        InvalidInputError: The task uses full fine-tuning, which has no PEFT adapter.
+        InvalidInputError: The task's method cannot be exported in this form.
     """
-    if isinstance(spec.adapter, FullFineTuning):
+    data, is_merged = require_language_data(spec.data), options.base is None
+    model = _merge(spec, tensors, model_folder) if is_merged else load_model_as_stored(model_folder)
+    tokenizer, model.generation_config = _build_inference_config(data, model_folder, model.generation_config)
+    if is_merged:
+        model.save_pretrained(folder)
+    else:
+        _write_adapter(spec, tensors, options, folder)
+        model.generation_config.save_pretrained(folder)
+    tokenizer.save_pretrained(folder)
+    copy_licences(model_folder.iterdir(), folder)
+    facts = {
+        "training precision": spec.base_model.precision,
+        "adapter": spec.adapter.method + (", merged into the model" if is_merged else ""),
+    }
+    usage = _format_usage(data, resolve_auto_class(model.config), is_merged, _supports_system_role(tokenizer))
+    write_model_card(spec, options, facts, "transformers" if is_merged else "peft", usage, folder)
+
+
+def _write_adapter(spec: TaskSpec, tensors: Tensors, options: ExportOptions, folder: Path) -> None:
+    if (config := build_peft_config(spec)) is None:
         raise InvalidInputError("full fine-tuning has no separate adapter to export; use --merged")
-    model = load_model_as_stored(model_folder)
-    tokenizer, generation = _build_inference_config(spec, model_folder, model.generation_config)
-    wrapped: Any = attach(model, spec.adapter).module
-    config = wrapped.peft_config["default"].to_dict()
-    config |= {"base_model_name_or_path": options.base, "revision": options.revision, "inference_mode": True}
-    plain = {key: sorted(value) if isinstance(value, set) else value for key, value in config.items()}
-    atomic_write(folder / PEFT_CONFIG_FILE, (json.dumps(plain, indent=2, sort_keys=True) + "\n").encode())
+    config |= {"base_model_name_or_path": options.base, "revision": options.revision}
+    atomic_write(folder / PEFT_CONFIG_FILE, f"{json.dumps(config, indent=2)}\n".encode())
     is_encoder = isinstance(spec.adapter, PTuning)
     weights = encode_virtual_tokens(tensors) if is_encoder else spec.manifest.encode(tensors)
     atomic_write(folder / PEFT_WEIGHTS_FILE, weights)
-    generation.save_pretrained(folder)
-    copy_licences(model_folder.iterdir(), folder)
-    card = ModelCard(
-        spec, str(options.base), options.rounds, is_merged=False, loader=resolve_auto_class(model.config)
-    )
-    _write_tokenizer_and_card(tokenizer, card, folder)
 
 
-def export_merged(
-    spec: TaskSpec, tensors: Tensors, model_folder: Path, rounds: int | None, folder: Path
-) -> None:
-    """Merge the adapter into the base model, and save it for `AutoModelForCausalLM.from_pretrained`.
+def _merge(spec: TaskSpec, tensors: Tensors, model_folder: Path) -> Any:
+    """Return the base model with the adapter merged in, in the dtype in which it was published.
 
-    The merged weights keep the dtype in which the base model was published. A quantized base model is
-    dequantized and stays so, because rounding to 4 bits again would erase much of the adapter's change.
-
-    Args:
-        spec: The task that the adapter was trained for.
-        tensors: The adapter's float32 tensors.
-        model_folder: Local folder of the base model.
-        rounds: Number of training rounds, for the model card; None to omit it.
-        folder: Existing output folder.
-
-    Raises:
-        InvalidInputError: The task trains virtual tokens, which cannot be merged.
+    A quantized base model is dequantized and stays so, because rounding to 4 bits again would erase much of
+    the adapter's change.
     """
     if isinstance(spec.adapter, PromptTuning | PTuning | PrefixTuning):
         raise InvalidInputError(
             f"{spec.adapter.method} cannot be merged into the model's weights; omit --merged"
         )
-    model = load_model_for_merging(model_folder, spec.base_model.precision)
-    tokenizer, generation = _build_inference_config(spec, model_folder, model.generation_config)
-    attached = attach(model, spec.adapter)
+    attached = attach(load_model_for_merging(model_folder, spec.base_model.precision), spec.adapter)
     attached.load(tensors)
-    merged: Any = attached.module
-    if not isinstance(spec.adapter, FullFineTuning):
-        merged = merged.merge_and_unload()
-    merged.generation_config = generation
-    merged.save_pretrained(folder)
-    copy_licences(model_folder.iterdir(), folder)
-    card = ModelCard(
-        spec, str(spec.base_model.source), rounds, is_merged=True, loader=resolve_auto_class(model.config)
-    )
-    _write_tokenizer_and_card(tokenizer, card, folder)
+    module: Any = attached.module
+    return module if isinstance(spec.adapter, FullFineTuning) else module.merge_and_unload()
 
 
 def _build_inference_config(
-    spec: TaskSpec, model_folder: Path, published: GenerationConfig
+    data: LanguageData, model_folder: Path, published: GenerationConfig
 ) -> tuple[PreTrainedTokenizerFast, GenerationConfig]:
     """Return a tokenizer and a generation config that reproduce the prompting used in training."""
-    tokenizer, data = load_tokenizer(model_folder), require_language_data(spec.data)
+    tokenizer = load_tokenizer(model_folder)
     encoder = Encoder(tokenizer, data)
     tokenizer.chat_template = _build_chat_template(tokenizer, encoder, data)
     generation = copy.deepcopy(published)
@@ -139,11 +126,6 @@ def _build_inference_config(
         # refuses to save.
         generation.do_sample = True
     return tokenizer, generation
-
-
-def _write_tokenizer_and_card(tokenizer: PreTrainedTokenizerFast, card: ModelCard, folder: Path) -> None:
-    tokenizer.save_pretrained(folder)
-    atomic_write(folder / CARD_FILE, card.text(_supports_system_role(tokenizer)).encode())
 
 
 def _build_chat_template(tokenizer: PreTrainedTokenizerFast, encoder: Encoder, data: LanguageData) -> str:
@@ -174,3 +156,65 @@ def _supports_system_role(tokenizer: PreTrainedTokenizerFast) -> bool:
     except Exception:  # Templates are third-party code and can raise anything.
         return False
     return True
+
+
+def _format_loading_code(loader: AutoClassName, is_merged: bool) -> tuple[str, str]:
+    """Return the example's import lines and the lines that load the model."""
+    imports = f"from transformers import {loader}, AutoTokenizer, GenerationConfig"
+    if is_merged:
+        return imports, f"model = {loader}.from_pretrained(folder)"
+    if loader == "AutoModelForCausalLM":
+        return (
+            "from peft import AutoPeftModelForCausalLM\n"
+            "from transformers import AutoTokenizer, GenerationConfig",
+            "model = AutoPeftModelForCausalLM.from_pretrained(folder)",
+        )
+    return (
+        f"from peft import PeftConfig, PeftModel\n{imports}",
+        "peft = PeftConfig.from_pretrained(folder)\n"
+        f"base = {loader}.from_pretrained(peft.base_model_name_or_path, revision=peft.revision)\n"
+        "model = PeftModel.from_pretrained(base, folder)",
+    )
+
+
+def _format_usage(
+    data: LanguageData, loader: AutoClassName, is_merged: bool, supports_system_role: bool
+) -> str:
+    imports, loads = _format_loading_code(loader, is_merged)
+    note, messages = _format_messages(data, supports_system_role)
+    return f"""```python
+{imports}
+
+folder = "."  # where this file is
+{loads}
+tokenizer = AutoTokenizer.from_pretrained(folder)
+
+text = "Your prompt"
+messages = {messages}
+inputs = tokenizer.apply_chat_template(
+    messages, add_generation_prompt=True, return_dict=True, return_tensors="pt"
+)
+config = GenerationConfig.from_pretrained(folder)
+output = model.generate(**inputs, generation_config=config)
+print(tokenizer.decode(output[0, inputs["input_ids"].shape[1] :], skip_special_tokens=True))
+```
+
+{note}Always pass the generation config to your inference tool: it defines the stop tokens."""
+
+
+def _format_messages(data: LanguageData, supports_system_role: bool) -> tuple[str, str]:
+    """Return a note on the labels, if any, and Python source for the example's `messages`."""
+    sentence, content = "", "text"
+    if isinstance(data, TextData):
+        sentence = "The model continues a text. Its chat template passes the message through unchanged. "
+    if isinstance(data, ChoicesData):
+        # The task's author chose the labels: keep them from injecting lines.
+        sentence = f"The model's possible responses are: {escape_markdown(', '.join(data.completions))}. "
+        if data.prompt != "{text}":
+            content = f"{data.prompt!r}.replace('{{text}}', text)"
+    if data.system is None:
+        return sentence, f'[{{"role": "user", "content": {content}}}]'
+    if supports_system_role:
+        system = f'{{"role": "system", "content": {data.system!r}}}'
+        return sentence, f'[{system}, {{"role": "user", "content": {content}}}]'
+    return sentence, f'[{{"role": "user", "content": {data.system + chr(10) * 2!r} + {content}}}]'

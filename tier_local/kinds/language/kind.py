@@ -32,7 +32,7 @@ from tier_local.kinds.features import TOKEN_BINS
 from tier_local.kinds.language import generation, public_init
 from tier_local.kinds.language.columns import detect_columns, resolve_roles
 from tier_local.kinds.language.encoding import Encoder, Example
-from tier_local.kinds.language.export import export_adapter, export_merged
+from tier_local.kinds.language.export import export_model
 from tier_local.kinds.language.inspection import RecordInspector
 from tier_local.kinds.language.layouts import ConversationLayout
 from tier_local.kinds.language.model import CausalLmModel
@@ -145,10 +145,7 @@ class CausalLm(TaskKind[Example]):
 
     def export(self, spec: TaskSpec, tensors: Tensors, options: ExportOptions, folder: Path) -> None:
         """Write a PEFT adapter or a merged Transformers model, with the chat template used in training."""
-        if options.base is None:
-            export_merged(spec, tensors, self.model_folder, options.rounds, folder)
-        else:
-            export_adapter(spec, tensors, self.model_folder, options, folder)
+        export_model(spec, tensors, self.model_folder, options, folder)
 
     def list_bins(self) -> Mapping[str, Sequence[str]]:
         """Return the bins of the examples' lengths."""

@@ -21,7 +21,7 @@ from tests.support.task_specs import changed, task_spec
 from tier_global.cli.hub_link import export_for_peft
 from tier_local.errors import InvalidInputError
 from tier_local.kinds.base import ExportOptions
-from tier_local.kinds.language.export import export_adapter, export_merged
+from tier_local.kinds.language.export import export_model
 from tier_local.models import model_cache
 from tier_local.models.language_model import load_model, load_model_as_stored
 from tier_local.models.model_size import count_parameters
@@ -81,7 +81,7 @@ def logits(model: torch.nn.Module) -> torch.Tensor:
 @pytest.mark.parametrize("method", [*WEIGHTS, *BEFORE_RECORDS], ids=lambda method: method.method)
 def test_exported_adapter_matches_the_trained_model(method: Adapter, model: Path, tmp_path: Path) -> None:
     trained = Trained(method, model)
-    export_adapter(trained.spec, trained.tensors, model, ExportOptions(str(model)), tmp_path)
+    export_model(trained.spec, trained.tensors, model, ExportOptions(str(model)), tmp_path)
     loaded = peft.AutoPeftModelForCausalLM.from_pretrained(tmp_path)
     torch.testing.assert_close(logits(loaded), trained.logits)
     assert (tmp_path / "LICENSE.md").read_text() == "Only for research."
@@ -101,7 +101,7 @@ def test_nodes_export_without_torch_matches_the_trained_model(
 @pytest.mark.parametrize("method", [*WEIGHTS, FULL], ids=lambda method: method.method)
 def test_merged_export_matches_the_trained_model(method: Adapter, model: Path, tmp_path: Path) -> None:
     trained = Trained(method, model)
-    export_merged(trained.spec, trained.tensors, model, None, tmp_path)
+    export_model(trained.spec, trained.tensors, model, ExportOptions(), tmp_path)
     loaded = AutoModelForCausalLM.from_pretrained(tmp_path)
     torch.testing.assert_close(logits(loaded), trained.logits, atol=1e-4, rtol=1e-4)
     assert (tmp_path / "LICENSE.md").read_text() == "Only for research."
@@ -131,7 +131,7 @@ def test_merge_into_a_4_bit_base_matches_the_trained_model(
     attached.load(trained.tensors)
     expected = logits(attached.module)
 
-    export_merged(spec, trained.tensors, base, None, tmp_path / "merged")
+    export_model(spec, trained.tensors, base, ExportOptions(), tmp_path / "merged")
 
     merged = AutoModelForCausalLM.from_pretrained(tmp_path / "merged")
     assert not hasattr(merged.config, "quantization_config")
@@ -152,8 +152,8 @@ def test_vision_language_model_is_accepted_and_loads_as_its_card_says(
     trained = Trained(WEIGHTS[0], base)
     assert all(".language_model." in name for name in trained.tensors)
     adapter.mkdir()
-    export_adapter(trained.spec, trained.tensors, base, ExportOptions(str(base)), adapter)
-    export_merged(trained.spec, trained.tensors, base, None, merged)
+    export_model(trained.spec, trained.tensors, base, ExportOptions(str(base)), adapter)
+    export_model(trained.spec, trained.tensors, base, ExportOptions(), merged)
     for folder in (adapter, merged):
         monkeypatch.chdir(folder)
         (code,) = re.findall(r"```python\n(.*?)```", (folder / "README.md").read_text(), flags=re.DOTALL)
@@ -165,7 +165,7 @@ def test_vision_language_model_is_accepted_and_loads_as_its_card_says(
 def test_unsupported_export_error_names_the_alternative(model: Path, tmp_path: Path) -> None:
     full = Trained(FULL, model)
     with pytest.raises(InvalidInputError, match="use --merged"):
-        export_adapter(full.spec, full.tensors, model, ExportOptions("x"), tmp_path)
+        export_model(full.spec, full.tensors, model, ExportOptions("x"), tmp_path)
     prompt = Trained(BEFORE_RECORDS[0], model)
     with pytest.raises(InvalidInputError, match="omit --merged"):
-        export_merged(prompt.spec, prompt.tensors, model, None, tmp_path)
+        export_model(prompt.spec, prompt.tensors, model, ExportOptions(), tmp_path)
