@@ -259,17 +259,11 @@ class LanguageModel:
         return packed.unpack(self._run_decoder(**packed.inputs(self._model.dtype)))
 
     def _run_decoder(self, **inputs: Tensor) -> Tensor:
-        hook = self._decoder.register_forward_hook(_stop)
-        try:
-            self._module(**inputs, use_cache=False)
-        except _DecoderFinished as end:
-            self._output_type = type(end.output)
-            hidden_BTH: Tensor = end.output.last_hidden_state
-            # Drop the virtual tokens that prompt tuning prepends.
-            return hidden_BTH[:, -inputs["input_ids"].shape[1] :]
-        finally:
-            hook.remove()
-        raise RuntimeError("the forward pass did not call the decoder")
+        output = run_until(self._decoder, lambda: self._module(**inputs, use_cache=False))
+        self._output_type = type(output)
+        hidden_BTH: Tensor = output.last_hidden_state
+        # Drop the virtual tokens that prompt tuning prepends.
+        return hidden_BTH[:, -inputs["input_ids"].shape[1] :]
 
     def logits(self, hidden_NH: Tensor, token_ids_S: Tensor | None = None) -> Tensor:
         """Run the LM head on `(N, H)` hidden states and return `(N, V)` logits.
@@ -313,16 +307,26 @@ def _project_onto(head: nn.Linear, token_ids_S: Tensor, hidden: Tensor) -> Tenso
     return logits.new_zeros(*hidden.shape[:-1], head.out_features).index_copy(-1, token_ids_S, logits)
 
 
-class _DecoderFinished(Exception):  # noqa: N818 (control flow, not an error)
-    """Control flow, not an error: leaves the forward pass before the LM head runs."""
+def run_until(module: nn.Module, forward: Callable[[], object]) -> Any:
+    """Start a forward pass, leave it once `module` has run, and return that module's output."""
+    try:
+        with module.register_forward_hook(_stop):
+            forward()
+    except _ModuleFinished as end:
+        finished, output = end.args
+        if finished is not module:
+            # An enclosing call is waiting for that one.
+            raise
+        return output
+    raise RuntimeError(f"the forward pass did not call {type(module).__name__}")
 
-    def __init__(self, output: Any) -> None:
-        super().__init__()
-        self.output = output
+
+class _ModuleFinished(Exception):  # noqa: N818 (control flow, not an error)
+    """Leaves a forward pass with a module and its output."""
 
 
-def _stop(_decoder: nn.Module, _args: tuple[Any, ...], output: object) -> None:
-    raise _DecoderFinished(output)
+def _stop(module: nn.Module, _args: tuple[Any, ...], output: object) -> None:
+    raise _ModuleFinished(module, output)
 
 
 def _nf4_config() -> object:

@@ -16,14 +16,14 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import numpy as np
 import torch
 from torch.nn.utils.rnn import pad_sequence
 
 from tier_local.kinds.language.encoding import Batch, Example, batches_by_length
-from tier_local.models.language_model import LanguageModel, patch_forward
+from tier_local.models.language_model import LanguageModel, patch_forward, run_until
 
 if TYPE_CHECKING:
     from torch import Tensor, nn
@@ -119,14 +119,9 @@ class ActivationCache:
     def _run_lower(self, rows: Sequence[Example]) -> list[Tensor]:
         """Return each row's `(T, H)` output of the frozen blocks."""
         input_ids_BT = self._input_ids(rows)
-        try:
-            with self._blocks[-1].register_forward_hook(_stop):
-                self._model.hidden_states(input_ids_BT)
-        except _BlockFinished as end:
-            self._returns_tuples = isinstance(end.output, tuple)
-            hidden = end.output[0] if self._returns_tuples else end.output
-        else:
-            raise RuntimeError("the forward pass did not call the last frozen block")
+        output = run_until(self._blocks[-1], lambda: self._model.hidden_states(input_ids_BT))
+        self._returns_tuples = isinstance(output, tuple)
+        hidden = output[0] if self._returns_tuples else output
         packed = self._model.pack(input_ids_BT)
         hidden_BTH = (hidden if packed is None else packed.unpack(hidden)).cpu()
         return [each[: len(row.input_ids)].clone() for each, row in zip(hidden_BTH, rows, strict=True)]
@@ -144,15 +139,3 @@ class ActivationCache:
 
     def _input_ids(self, rows: Sequence[Example]) -> Tensor:
         return torch.from_numpy(Batch.collate(rows).input_ids).to(self._device)
-
-
-class _BlockFinished(Exception):  # noqa: N818 (control flow, not an error)
-    """Control flow, not an error: leaves the forward pass before the first adapted block runs."""
-
-    def __init__(self, output: Any) -> None:
-        super().__init__()
-        self.output = output
-
-
-def _stop(_block: nn.Module, _args: tuple[Any, ...], output: object) -> None:
-    raise _BlockFinished(output)

@@ -13,11 +13,12 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 import torch
 from numpy.typing import NDArray
+from torch.nn.utils.rnn import pad_sequence
+
+from tier_local.kinds.language.encoding import PAD, Encoder
 
 if TYPE_CHECKING:
     from transformers import GenerationConfig, PreTrainedTokenizerFast, TextStreamer
-
-    from tier_local.kinds.language.encoding import Encoder
 
 _BATCH_TOKENS = 16_384
 """Prompt and completion tokens per batch. Their KV cache takes about 4 GB with a 7B model."""
@@ -93,11 +94,12 @@ def generate_completions(
     completions: list[list[int]] = [[] for _ in prompts]
     done = 0
     for indices in _batch_indices(prompts, config.max_new_tokens):
-        input_ids_BT, mask_BT = _left_pad([prompts[index] for index in indices])
+        rows = [torch.tensor(prompts[index], dtype=torch.long, device=model.device) for index in indices]
+        input_ids_BT = pad_sequence(rows, batch_first=True, padding_value=PAD, padding_side="left")
         with torch.inference_mode():
             output_ids = model.generate(
-                input_ids=input_ids_BT.to(model.device),
-                attention_mask=mask_BT.to(model.device),
+                input_ids=input_ids_BT.clamp(min=0),
+                attention_mask=(input_ids_BT != PAD).long(),
                 generation_config=config,
                 streamer=streamer,
             )
@@ -121,13 +123,3 @@ def _batch_indices(prompts: Sequence[NDArray[np.int32]], max_new_tokens: int) ->
         indices.append(index)
     if indices:
         yield indices
-
-
-def _left_pad(prompts: Sequence[NDArray[np.int32]]) -> tuple[torch.Tensor, torch.Tensor]:
-    """Return `input_ids` and `attention_mask`, both int64 `(B, T)`."""
-    shape = (len(prompts), max(map(len, prompts)))
-    input_ids_BT, mask_BT = np.zeros(shape, dtype=np.int64), np.zeros(shape, dtype=np.int64)
-    for row, prompt in enumerate(prompts):
-        input_ids_BT[row, -len(prompt) :] = prompt
-        mask_BT[row, -len(prompt) :] = 1
-    return torch.from_numpy(input_ids_BT), torch.from_numpy(mask_BT)

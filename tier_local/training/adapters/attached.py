@@ -47,13 +47,19 @@ class AttachedAdapter(ABC):
             InvalidInputError: The names or shapes differ from the adapter's.
         """
 
-    @abstractmethod
     def extract(self) -> dict[str, FloatArray]:
         """Return a copy of the adapter's weights as float32 arrays, which may be read-only."""
+        return {name: to_numpy(parameter) for name, parameter in self.parameters.items()}
 
     def list_trainable(self) -> list[nn.Parameter]:
         """Return the parameters that get a gradient: neither frozen matrices nor running statistics."""
         return [each for each in self.parameters.values() if each.requires_grad]
+
+    def _assign(self, tensors: Tensors) -> None:
+        self._require_matching_shapes(tensors)
+        with torch.no_grad():
+            for name, parameter in self.parameters.items():
+                parameter.copy_(torch.tensor(tensors[name]))
 
     def _require_matching_shapes(self, tensors: Tensors) -> None:
         """Check the tensors against the model itself, because a task's manifest is untrusted."""
@@ -127,14 +133,7 @@ class PeftAdapter(AttachedAdapter):
         if tensors is None:
             self._disabled.enter_context(self._wrapped.disable_adapter())
             return
-        self._require_matching_shapes(tensors)
-        with torch.no_grad():
-            for name, parameter in self.parameters.items():
-                parameter.copy_(torch.tensor(tensors[name]))
-
-    def extract(self) -> dict[str, FloatArray]:
-        """Return a float32 copy of the adapter's parameters."""
-        return {name: to_numpy(parameter) for name, parameter in self.parameters.items()}
+        self._assign(tensors)
 
 
 def to_numpy(tensor: Tensor) -> FloatArray:

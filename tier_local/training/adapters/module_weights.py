@@ -1,12 +1,11 @@
 """The trainable state of any PyTorch module, presented as an adapter."""
 
 import numpy as np
-import torch
 from torch import nn
 
 from contracts.adapter.manifest import FloatArray, Tensors
 from tier_local.errors import InvalidInputError
-from tier_local.training.adapters.attached import AttachedAdapter, to_numpy
+from tier_local.training.adapters.attached import AttachedAdapter
 
 _STATISTICS = ("running_mean", "running_var")
 
@@ -44,18 +43,14 @@ class ModuleWeights(AttachedAdapter):
         Raises:
             InvalidInputError: The tensors' names or shapes differ from the module's.
         """
-        tensors = self._untrained if tensors is None else tensors
-        self._require_matching_shapes(tensors)
-        with torch.no_grad():
-            for name, parameter in self.parameters.items():
-                parameter.copy_(torch.tensor(tensors[name]))
-            for layer in self.batch_norms:
-                # Noise or quantization can make a variance negative.
-                layer.get_buffer("running_var").abs_()
+        self._assign(self._untrained if tensors is None else tensors)
+        for layer in self.batch_norms:
+            # Noise or quantization can make a variance negative.
+            layer.get_buffer("running_var").abs_()
 
     def extract(self) -> dict[str, FloatArray]:
         """Return a float32 copy of the weights."""
-        tensors = {name: to_numpy(parameter) for name, parameter in self.parameters.items()}
+        tensors = super().extract()
         for name, values in tensors.items():
             if name.endswith(_STATISTICS):
                 # A diverging example must not fail the job, which would reveal that it exists.
