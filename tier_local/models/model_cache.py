@@ -11,7 +11,7 @@ import os
 import re
 import secrets
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -110,7 +110,7 @@ def add(source: Source, cache: Path, folder: Path | None = None) -> str:
         known, cached_digest = read_known_sources(cache), _cached_digest(source, cache)
         if folder is None and cached_digest is not None:
             return cached_digest
-        digest = _add_atomically(lambda target: fetch(source, folder, target), cache)
+        digest = _add_atomically(source, folder, cache)
         # The folder may already have existed, added from another source.
         _require_unchanged(source, digest, cache)
         if cached_digest not in (None, digest):
@@ -208,11 +208,11 @@ def _require_unchanged(source: Source, digest: str, cache: Path) -> None:
     )
 
 
-def _add_atomically(populate: Callable[[Path], None], cache: Path) -> str:
+def _add_atomically(source: Source, folder: Path | None, cache: Path) -> str:
     staging = cache / f".{secrets.token_hex(4)}"
     staging.mkdir()
     try:
-        populate(staging)
+        fetch(source, folder, staging)
         digest = compute_model_digest(staging)
         if not model_path(digest, cache).is_dir():
             require_usable(staging)

@@ -13,14 +13,14 @@ import json
 import re
 import shutil
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 
-import numpy as np
 import rfc8785
-from pydantic import BaseModel, ConfigDict, ValidationError
+from pydantic import BaseModel, ConfigDict, TypeAdapter, ValidationError
 
 from collegium.system.files import PARTIAL_PREFIX
-from contracts.digests import Digest, sha256_digest
+from contracts.digests import Digest, file_digest, sha256_digest
 from contracts.sanitize import sanitize_excerpt
 from tier_local.errors import InvalidInputError
 from tier_local.files import atomic_write_unsynced
@@ -92,7 +92,6 @@ def compute_model_digest(folder: Path) -> str:
     """
     _require_self_contained(folder, list_model_files(folder))
     cached = _load_hash_cache(folder)
-    digests: dict[str, str] = {}
     checked: dict[str, _CachedHash] = {}
     for path in sorted(folder.iterdir()):
         if _BOOKKEEPING.fullmatch(name := path.name):
@@ -107,14 +106,15 @@ def compute_model_digest(folder: Path) -> str:
             # ctime, not mtime: whoever edits a file can reset its mtime.
             state = {"size_bytes": stat.st_size, "inode": stat.st_ino, "changed_unix_ns": stat.st_ctime_ns}
             if before is None or before.model_dump(exclude={"digest"}) != state:
-                before = _CachedHash(digest=_sha256(path), **state)
+                before = _CachedHash(digest=file_digest(path), **state)
         except OSError as error:
             raise InvalidInputError(f"cannot read {path} of the base model: {error.strerror}") from error
         checked[name] = before
-        digests[name] = before.digest
     if checked != cached:
-        _save_hash_cache(folder, checked)
-    return sha256_digest(rfc8785.dumps(dict(digests)))
+        # If the folder is read-only, the next call hashes the files again.
+        with suppress(OSError):
+            atomic_write_unsynced(folder / _HASH_CACHE_FILE, _HASH_CACHE.dump_json(checked))
+    return sha256_digest(rfc8785.dumps({name: each.digest for name, each in checked.items()}))
 
 
 def copy_model(source: Path, target: Path, put: Callable[[Path, Path], object] = shutil.copyfile) -> None:
@@ -169,6 +169,9 @@ class _CachedHash(BaseModel):
     size_bytes: int
     inode: int
     changed_unix_ns: int
+
+
+_HASH_CACHE = TypeAdapter(dict[str, _CachedHash])
 
 
 def _require_self_contained(folder: Path, names: Collection[str]) -> None:
@@ -243,24 +246,8 @@ def read_shard_names(index: Path) -> set[str]:
     return names
 
 
-def _sha256(path: Path) -> str:
-    if path.stat().st_size == 0:
-        return sha256_digest(b"")
-    return sha256_digest(np.memmap(path, dtype=np.uint8, mode="r").data)
-
-
 def _load_hash_cache(folder: Path) -> Mapping[str, _CachedHash]:
     try:
-        found = json.loads((folder / _HASH_CACHE_FILE).read_bytes())
-        return {name: _CachedHash.model_validate(entry) for name, entry in found.items()}
-    except (OSError, ValueError, ValidationError, AttributeError):
+        return _HASH_CACHE.validate_json((folder / _HASH_CACHE_FILE).read_bytes())
+    except (OSError, ValidationError):
         return {}
-
-
-def _save_hash_cache(folder: Path, checked: Mapping[str, _CachedHash]) -> None:
-    data = json.dumps({name: entry.model_dump() for name, entry in checked.items()}).encode()
-    try:
-        atomic_write_unsynced(folder / _HASH_CACHE_FILE, data)
-    except OSError:
-        # The folder is read-only; the next call hashes the files again.
-        return

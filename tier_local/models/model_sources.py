@@ -41,7 +41,7 @@ def fetch(source: Source, folder: Path | None, target: Path) -> None:
 
     Args:
         source: Where the model comes from.
-        folder: Local path of the model, for a `FolderSource`.
+        folder: Local path of the model, which a `FolderSource` needs.
         target: An empty folder.
 
     Raises:
@@ -49,10 +49,7 @@ def fetch(source: Source, folder: Path | None, target: Path) -> None:
     """
     match source:
         case FolderSource():
-            if folder is None:
-                raise InvalidInputError(
-                    f"the path of {source} on this machine is unknown; pass it with --path FOLDER"
-                )
+            assert folder is not None
             copy_model(folder, target)
         case HubSource():
             _from_hub(source, target)

@@ -21,14 +21,12 @@ def match_letter(answer: str, options: Sequence[str]) -> int | None:
     letter = re.fullmatch(r"\(?([A-Za-z])[).:]?", answer)
     if letter is not None:
         return _index_if_valid(ascii_uppercase.index(letter[1].upper()), options)
-    return _find_option(
-        answer, [f"{a}. {option}" for a, option in zip(ascii_uppercase, options, strict=False)]
-    )
+    return match_text(answer, [f"{a}. {option}" for a, option in zip(ascii_uppercase, options, strict=False)])
 
 
 def match_text(answer: str, options: Sequence[str]) -> int | None:
     """Return the index of the option whose text equals the answer, or None."""
-    return _find_option(answer, options)
+    return options.index(answer) if answer in options else None
 
 
 def match_zero_based(answer: str, options: Sequence[str]) -> int | None:
@@ -71,7 +69,3 @@ def format_question(question: str, options: Sequence[str]) -> str:
 
 def _index_if_valid(index: int, options: Sequence[str]) -> int | None:
     return index if 0 <= index < len(options) else None
-
-
-def _find_option(answer: str, options: Sequence[str]) -> int | None:
-    return options.index(answer) if answer in options else None
