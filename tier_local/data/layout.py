@@ -49,7 +49,7 @@ class Header:
         for name in candidates:
             if name in self.names or any(get_nested(row, name) is not None for row in self.rows):
                 return name
-            if alike := [each for each in self.names if _simplify(each) == _simplify(name)]:
+            if alike := [each for each in self.names if simplify_name(each) == simplify_name(name)]:
                 return alike[0]
         return None
 
@@ -88,5 +88,6 @@ def get_nested(fields: Mapping[str, Any], name: str) -> Any:
     return get_nested(within, inner) if isinstance(within, Mapping) else None
 
 
-def _simplify(name: str) -> str:
-    return re.sub("[ _]", "", name).casefold()
+def simplify_name(name: str) -> str:
+    """Return the form in which column names are compared: without case, spaces and underscores."""
+    return re.sub(r"[\s_]", "", name).casefold()

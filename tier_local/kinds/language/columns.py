@@ -1,7 +1,7 @@
 """Detection of column roles (prompt, completion, …) from `--column` options and common column names.
 
 Recognized formats: `messages`, prompt/completion, Alpaca, ShareGPT, text/label, and question/answer with or
-without options. Names are case-insensitive, and `outer.0.inner` selects a nested field.
+without options. Names match as in `Header.find`, and `outer.0.inner` selects a nested field.
 
 Users often concatenate datasets of different formats. The prompt, completion and messages roles can therefore
 have several columns each, as long as no row fills more than one of them.
@@ -14,7 +14,7 @@ from string import ascii_lowercase
 from typing import Any
 
 from tier_local.data.cells import has_value
-from tier_local.data.layout import PATIENT_COLUMNS, Columns, Header
+from tier_local.data.layout import PATIENT_COLUMNS, Columns, Header, simplify_name
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 
@@ -131,7 +131,7 @@ def _refine_by_values(found: Columns, named: Columns, rows: Sequence[Mapping[str
     def has_type(role: str, kind: type) -> bool:
         return any(isinstance(row.get(name), kind) for name in found.get(role, ()) for row in rows)
 
-    columns, names = dict(found), {role: each[0].strip().casefold() for role, each in found.items()}
+    columns, names = dict(found), {role: simplify_name(each[0]) for role, each in found.items()}
     # FHIR's `context` is an encounter.
     if "context" not in named and has_type("context", Mapping) and "resourceType" in rows[0]:
         del columns["context"]
@@ -152,7 +152,7 @@ def describe_format(columns: Columns) -> str:
     main = [columns[role] for role in _MAIN_ROLES if role in columns]
     if any(len(names) > 1 for names in main) or len(main) == len(_MAIN_ROLES):
         return "mixed formats"
-    return _DATASET_FORMATS.get(tuple(names[0].strip().casefold() for names in main), "named columns")
+    return _DATASET_FORMATS.get(tuple(simplify_name(names[0]) for names in main), "named columns")
 
 
 class _ColumnFinder:
@@ -167,7 +167,7 @@ class _ColumnFinder:
         self._together = together
         self._present: dict[str, list[str]] = {}
         for name in dict.fromkeys([*names, *sorted(frozenset().union(*together))]):
-            self._present.setdefault(name.strip().casefold(), []).append(name)
+            self._present.setdefault(simplify_name(name), []).append(name)
         self.columns: dict[str, tuple[str, ...]] = {}
 
     def use_named(self, path: Path, named: Columns, optional: Collection[str]) -> None:
@@ -231,16 +231,16 @@ class _ColumnFinder:
         return bool(rows) and all(row.isdisjoint(others) for row in rows)
 
     def _matching(self, name: str) -> list[str]:
-        """Return the columns that match `name` case-insensitively, an exact match first."""
-        return sorted(self._present.get(name.strip().casefold(), ()), key=lambda column: column != name)
+        """Return the columns that match `name`, an exact match first."""
+        return sorted(self._present.get(simplify_name(name), ()), key=lambda column: column != name)
 
     def _taken(self) -> set[str]:
-        return {name.strip().casefold() for names in self.columns.values() for name in names}
+        return {simplify_name(name) for names in self.columns.values() for name in names}
 
 
 def _main_names(fields: Mapping[str, Any]) -> Iterator[str]:
     for name, value in fields.items():
-        if name.strip().casefold() in _MAIN_NAMES and has_value(value):
+        if simplify_name(name) in _MAIN_NAMES and has_value(value):
             yield name
 
 

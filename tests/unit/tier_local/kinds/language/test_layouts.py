@@ -288,3 +288,9 @@ def test_unknown_columns_need_an_explicit_mapping(tmp_path: Path) -> None:
     for option in ("prompt", "diagnosis=a", "prompt="):
         with pytest.raises(InvalidInputError, match=r"ROLE=NAME|NAME=VALUE"):
             convert_row(tmp_path, row, CHAT, option)
+
+
+@pytest.mark.parametrize("column", ["patient_id", "Patient ID", "PatientID"])
+def test_the_patient_column_is_found_in_any_spelling(tmp_path: Path, column: str) -> None:
+    (file := tmp_path / "notes.csv").write_text(f"{column},question,answer\n7,Why?,So.\n")
+    assert ConversationLayout.detect(RowFile.detect(file), {}).columns["patient"] == (column,)
