@@ -7,10 +7,12 @@ from pydantic import BaseModel, ConfigDict, Field
 from contracts.api.base import AddressText, ResponseModel, StrictInteger
 from contracts.digests import Digest
 from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
-from contracts.protocol.terms import DEFAULT_TERMS, Terms
+from contracts.protocol.terms import DEFAULT_TERMS, MAX_TOLERANCE_MICRONATS, Terms
 
 SimpleRule = Literal["mean", "coordinate_median", "trimmed_mean"]
 """Aggregation rules that need no parameters. The trimmed mean drops one value at each end."""
+
+_Nats = Annotated[float, Field(strict=True, allow_inf_nan=False, le=MAX_TOLERANCE_MICRONATS / 1e6)]
 
 DraftProblemCode = Literal[
     "missing",
@@ -36,8 +38,8 @@ class TaskTemplateResponse(ResponseModel):
     """
 
     task_template: Digest
-    name: str = "template"
-    kind: str = "chat"
+    name: str
+    kind: str
     base_model: str
     base_model_digest: Digest
     precision: str
@@ -55,7 +57,7 @@ class TaskTemplateResponse(ResponseModel):
     batch_size: int
     learning_rate: float
     rule: str
-    min_improvement_micronats: int = DRAFT_EARLY_STOPPING.min_improvement_micronats
+    min_improvement: float
 
 
 def _default(term: str) -> Any:
@@ -72,7 +74,7 @@ class TaskDraft(BaseModel):
     (all, if empty); the list is not stored on chain.
 
     The kind `template` keeps the template's whole data section. Any model other than a causal language model
-    needs it. `tolerance_micronats` and `min_improvement_micronats` default to the template's, if it has them.
+    needs it. `tolerance` and `min_improvement` are in nats, and default to the template's, if it has them.
     An `early_stopping_rounds` of 0 turns early stopping off.
 
     LoRA on free text without differential privacy defaults to a `learning_rate` of at most 0.0002,
@@ -107,11 +109,11 @@ class TaskDraft(BaseModel):
 
     rounds: StrictInteger = _default("rounds")
     early_stopping_rounds: StrictInteger = DRAFT_EARLY_STOPPING.rounds
-    min_improvement_micronats: StrictInteger | None = None
+    min_improvement: Annotated[_Nats, Field(ge=1e-6)] | None = None
     proposers: StrictInteger = _default("proposers")
     voters: StrictInteger = _default("voters")
     min_seats: StrictInteger = _default("min_seats")
-    tolerance_micronats: StrictInteger | None = None
+    tolerance: Annotated[_Nats, Field(ge=0)] | None = None
     training_s: StrictInteger = _default("training_s")
     committing_s: StrictInteger = _default("committing_s")
     revealing_s: StrictInteger = _default("revealing_s")

@@ -35,7 +35,7 @@ STEPS = {
     ),
     "rounds": (
         *("rounds", "proposers", "voters", "min_seats", "with_money"),
-        *("early_stopping_rounds", "min_improvement_micronats"),
+        *("early_stopping_rounds", "min_improvement"),
         *("training_s", "committing_s", "revealing_s", "attesting_s", "appeal_s", "notice_s"),
     ),
     "networks": ("requested_nodes",),
@@ -49,6 +49,8 @@ _KIND_FIELDS = {
     "choices": _LANGUAGE_FIELDS | {"prompt", "labels", "label_words"},
 }
 _VALUES = TypeAdapter(dict[str, Any])
+_DECIMALS = ("epochs", "learning_rate", "min_improvement")
+"""These fields also accept a decimal comma."""
 _LISTS = ("labels", "strata", "requested_nodes")
 
 
@@ -129,7 +131,7 @@ def _merge_step(ctx: PageContext, step: str) -> dict[str, Any]:
         raise UnprocessableError("the submitted task draft is malformed; reload the page and start again")
     if step == "model" and values.get("task_template") != ctx.form.get("task_template"):
         # These were calibrated for the other template's loss.
-        values |= {"tolerance_micronats": None, "min_improvement_micronats": None}
+        values |= {"tolerance": None, "min_improvement": None}
     if step == "records" and values.get("kind") != ctx.form.get("kind"):
         # A rate for classification would memorize free text.
         values["learning_rate"] = None
@@ -142,7 +144,7 @@ def _merge_step(ctx: PageContext, step: str) -> dict[str, Any]:
             "with_money": bool(text),
             "gradient_averaging": bool(text),
         }
-        values[name] = special.get(name, text.replace(",", ".") if name == "learning_rate" else text)
+        values[name] = special.get(name, text.replace(",", ".") if name in _DECIMALS else text)
     return values
 
 

@@ -18,7 +18,14 @@ from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.early_stopping import DRAFT_EARLY_STOPPING
 from contracts.protocol.messages import ZERO_ADDRESS
-from contracts.protocol.terms import DEFAULT_TERMS, MAX_ROUNDS, MAX_START_DELAY_S, TIMED_TERMS, Terms
+from contracts.protocol.terms import (
+    DEFAULT_TERMS,
+    MAX_ROUNDS,
+    MAX_START_DELAY_S,
+    TIMED_TERMS,
+    Terms,
+    convert_tolerance,
+)
 from contracts.sanitize import sanitize_excerpt
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.adapter import Lora
@@ -27,11 +34,10 @@ from contracts.task.defaults import can_average_updates, fit_inner_rounds, limit
 from contracts.task.draft import Draft
 
 _FIELDS = tuple(TaskDraft.model_fields)
-_FORM_KINDS = set(get_args(TaskDraft.model_fields["kind"].annotation)) - {"template"}
-"""The kinds whose data section the form can write."""
 _DATA_FIELDS = {"kind", "system", "prompt", "labels", "label_words", "strata", "max_tokens", "too_long"}
+_INHERITED_DATA_KEYS = {"template", "max_tokens", "min_stratum_records", "max_vote_examples"}
 _TRAINING_FIELDS = {"steps", "epochs", "inner_rounds", "gradient_averaging", "batch_size", "learning_rate"}
-_TERMS_FIELDS = DEFAULT_TERMS.keys() - {"gate"}
+_TERMS_FIELDS = (DEFAULT_TERMS.keys() & _FIELDS) | {"tolerance"}
 _FIELD_AT = {"text": "example_text", "completion": "example_completion", "gate": "notice_s"}
 """Maps spec and terms keys to the draft fields that have a different name."""
 _CODES: dict[str, DraftProblemCode] = {
@@ -99,7 +105,7 @@ def describe_template(template: TaskSpec) -> TaskTemplateResponse:
         adapter_bytes=template.manifest.file_bytes,
         initial_adapter_digest=template.initial_adapter_digest,
         max_tokens=template.data.max_tokens,
-        min_improvement_micronats=(template.early_stopping or DRAFT_EARLY_STOPPING).min_improvement_micronats,
+        min_improvement=_get_min_improvement(template),
         rule=template.aggregation.rule,
     )
 
@@ -153,9 +159,10 @@ def build_terms(draft: TaskDraft, spec: TaskSpec, deployment: Deployment, now_un
         InvalidDraftError: The contracts would reject the terms, or the aggregation rule could not work.
     """
     errors = list(_find_terms_problems(draft, spec, deployment, now_unix_s))
+    given = convert_tolerance(_given(draft, _TERMS_FIELDS))
     gate = (deployment.treasury if draft.with_money else None) or ZERO_ADDRESS
     try:
-        terms = Terms.model_validate(spec.default_terms | _given(draft, _TERMS_FIELDS) | {"gate": gate})
+        terms = Terms.model_validate(spec.default_terms | given | {"gate": gate})
     except ValidationError as error:
         raise _first([*_translate_errors(error), *errors]) from error
     if errors:
@@ -192,27 +199,35 @@ def build_draft(spec: TaskSpec, terms: Terms, taken: Collection[str]) -> TaskDra
         terms: Its terms.
         taken: Task names that are already in use.
     """
-    data = spec.data.model_dump()
-    is_editable = spec.data.kind in _FORM_KINDS and not (data.get("reasoning") or data.get("multi_label"))
     stem, _, number = spec.name.rpartition("-")
     stem, last = (stem, int(number)) if stem and number.isdecimal() and len(number) < 7 else (spec.name, 1)
     names = (f"{stem[:_NAME_STEM_CHARACTERS]}-{number}" for number in count(last + 1))
     rule = spec.aggregation.rule
-    return TaskDraft.model_validate(
-        (spec.data.model_dump(include=_DATA_FIELDS) if is_editable else {"kind": "template"})
-        | spec.training.model_dump(include=_TRAINING_FIELDS)
+    fields = (
+        spec.training.model_dump(include=_TRAINING_FIELDS)
         | terms.model_dump(include=_TERMS_FIELDS - {"not_before_unix_s"})
         | {f"example_{name}": text for name, text in spec.example or ()}
-        | (spec.early_stopping.model_dump(exclude={"rounds"}) if spec.early_stopping else {})
         | {
             "name": next(name for name in names if name not in taken),
             "purpose": spec.purpose,
             "task_template": spec.digest,
             "rule": rule if rule in get_args(SimpleRule) else None,
             "early_stopping_rounds": spec.early_stopping.rounds if spec.early_stopping else 0,
+            "min_improvement": _get_min_improvement(spec),
+            "tolerance": terms.tolerance_micronats / 1e6,
             "with_money": terms.has_money,
         }
     )
+    data = spec.data.model_dump(exclude={*_INHERITED_DATA_KEYS, "stratum_weights"}, exclude_defaults=True)
+    try:
+        return TaskDraft.model_validate(fields | data | spec.data.model_dump(include=_DATA_FIELDS))
+    except ValidationError:
+        # The form cannot express this data section, so the draft keeps it as a whole.
+        return TaskDraft.model_validate(fields | {"kind": "template"})
+
+
+def _get_min_improvement(spec: TaskSpec) -> float:
+    return (spec.early_stopping or DRAFT_EARLY_STOPPING).min_improvement_micronats / 1e6
 
 
 def _revise(template: TaskSpec, form: TaskDraft) -> dict[str, Any]:
@@ -222,8 +237,7 @@ def _revise(template: TaskSpec, form: TaskDraft) -> dict[str, Any]:
     # Clamp here: `build_terms` reports an invalid number of rounds.
     settings |= _given(form, {"name", "purpose"}) | {"rounds": min(max(form.rounds, 1), MAX_ROUNDS)}
     if form.kind != "template" and template.data.tags.generates_text:
-        inherited = {"template", "max_tokens", "min_stratum_records", "max_vote_examples"}
-        settings["data"] = template.data.model_dump(include=inherited, exclude_none=True)
+        settings["data"] = template.data.model_dump(include=_INHERITED_DATA_KEYS, exclude_none=True)
         settings["data"] |= _given(form, _DATA_FIELDS)
         # The weights were chosen for the template's strata.
         if (form.labels or form.strata) == get_strata(template.data) or template.privacy is not None:
@@ -239,14 +253,13 @@ def _revise(template: TaskSpec, form: TaskDraft) -> dict[str, Any]:
         settings["aggregation"] = {"rule": form.rule, **({"trim": 1} if form.rule == "trimmed_mean" else {})}
         if can_average_updates(settings):
             settings["aggregation"]["space"] = "updates"
-    spec = Draft.parse(settings).expand()
     if form.early_stopping_rounds != 0:
-        spec["early_stopping"] = (
-            (template.early_stopping or DRAFT_EARLY_STOPPING).model_dump()
-            | _given(form, {"min_improvement_micronats"})
-            | {"rounds": form.early_stopping_rounds}
-        )
-    return spec
+        min_improvement = form.min_improvement or _get_min_improvement(template)
+        settings["early_stopping"] = {
+            "rounds": form.early_stopping_rounds,
+            "min_improvement": min_improvement,
+        }
+    return Draft.parse(settings).expand()
 
 
 def _given(draft: TaskDraft, fields: set[str]) -> dict[str, Any]:

@@ -137,7 +137,8 @@ def test_form_strings_are_parsed() -> None:
         ({"rounds": 10**6}, ("rounds", "too_large", 1_000)),
         ({"rule": "trimmed_mean", "proposers": 2, "voters": 0}, ("proposers", "too_small", 3)),
         ({"early_stopping_rounds": -1}, ("early_stopping_rounds", "too_small", 1)),
-        ({"min_improvement_micronats": 0}, ("min_improvement_micronats", "too_small", 1)),
+        ({"min_improvement": 0}, ("min_improvement", "too_small", 1e-6)),
+        ({"tolerance": "50000"}, ("tolerance", "too_large", 2)),
         ({"training_s": 59}, ("training_s", "too_small", 60)),
         ({"with_money": True}, ("with_money", "no_treasury", None)),
         ({"requested_nodes": ["0x" + "11" * 20]}, ("requested_nodes", "unknown", None)),
@@ -145,7 +146,7 @@ def test_form_strings_are_parsed() -> None:
         ({"min_seats": 4}, ("requested_nodes", "too_few_groups", 4)),
     ],
 )
-def test_first_error_names_its_field(fields: dict[str, Any], problem: tuple[str, str, int | None]) -> None:
+def test_first_error_names_its_field(fields: dict[str, Any], problem: tuple[str, str, float | None]) -> None:
     with pytest.raises(InvalidDraftError, match=f"^{problem[0]}: ") as raised:
         build_task(make_draft(**fields))
     assert (raised.value.problem.field, raised.value.problem.code, raised.value.problem.limit) == problem
@@ -168,13 +169,31 @@ def test_redrafted_task_differs_only_in_its_name() -> None:
         "example_completion": "no",
         "purpose": "Sorts.",
         "early_stopping_rounds": 3,
-        "min_improvement_micronats": 77,
+        "min_improvement": "0.000077",
+        "tolerance": "0.123457",
     }
     spec, terms = build_task(make_draft(**CHOICES, **more, rule="trimmed_mean", rounds=4, too_long="skip"))
     again, its_terms = build_task(build_draft(spec, terms, taken={"wards", "wards-2"}), spec)
+    assert terms.tolerance_micronats == 123_457
     assert again.model_dump() == spec.model_dump() | {"name": "wards-3"}
     assert its_terms == terms.model_copy(update={"spec_digest": again.digest})
     assert build_draft(again, terms, taken=()).name == "wards-4"
+
+
+@pytest.mark.parametrize(
+    ("data", "kind"),
+    [
+        ({"kind": "chat", "template": "plain", "strata": ["a", "b"], "stratum_weights": "examples"}, "chat"),
+        (CHOICES, "choices"),
+        ({"kind": "chat", "reasoning": True}, "template"),
+        ({"kind": "text"}, "template"),
+    ],
+)
+def test_redraft_keeps_data_that_the_form_cannot_express(data: dict[str, Any], kind: str) -> None:
+    spec = changed(build_task(make_draft())[0], data=data | {"max_tokens": 8})
+    draft = build_draft(spec, spec.build_terms(), taken=())
+    assert draft.kind == kind
+    assert build_task(draft, spec)[0].data.model_dump() == spec.data.model_dump()
 
 
 def test_purpose_is_shown_without_control_characters() -> None:
@@ -183,7 +202,7 @@ def test_purpose_is_shown_without_control_characters() -> None:
 
 
 def test_early_stopping_is_shown_before_approval() -> None:
-    spec, terms = build_task(make_draft(min_improvement_micronats=4_321))
+    spec, terms = build_task(make_draft(min_improvement=0.004321))
     assert "4,321" in TaskReview(1, spec.name, terms, None, spec).describe()
 
 
