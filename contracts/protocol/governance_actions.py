@@ -21,6 +21,7 @@ from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import Address, Domain, RoundNumber, TaskNumber, UnixSeconds
 from contracts.protocol.signatures import (
     StructMember,
+    bind_members,
     derive_address,
     is_canonical,
     recover_signer,
@@ -399,12 +400,8 @@ class GovernanceAction(_Frozen):
         )
 
     def _members(self) -> list[StructMember]:
-        parameters = f"{self.call.PARAMETERS},address target,bytes32 salt,uint64 expiry".split(",")
         values = [*self.call.signed_values(), self.target, self.salt, self.expiry_unix_s]
-        return [
-            (kind, name, value)
-            for (kind, name), value in zip(map(str.split, parameters), values, strict=True)
-        ]
+        return bind_members(f"{self.call.PARAMETERS},address target,bytes32 salt,uint64 expiry", values)
 
 
 def _find_target(call: GovernanceCall, deployment: Deployment) -> str:

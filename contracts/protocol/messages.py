@@ -5,7 +5,7 @@ Unix seconds. Scores are micronats (millionths of a nat) per target token.
 """
 
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Annotated, ClassVar, Literal, Self
 
 from eth_utils.address import is_address, to_checksum_address
@@ -25,8 +25,7 @@ from contracts.errors import InvalidMessageError
 from contracts.protocol.codec import abi_encode
 from contracts.protocol.signatures import (
     StructMember,
-    domain_members,
-    domain_separator,
+    bind_members,
     recover_signer,
     sign,
     struct_hash,
@@ -89,12 +88,18 @@ class Domain:
     @property
     def members(self) -> list[StructMember]:
         """The members of the ``EIP712Domain`` struct."""
-        return domain_members(_NAME, _VERSION, self.chain_id, self.verifying_contract)
+        declaration = "string name,string version,uint256 chainId,address verifyingContract"
+        return bind_members(declaration, [_NAME, _VERSION, self.chain_id, self.verifying_contract])
 
     @property
     def separator(self) -> bytes:
         """The EIP-712 domain separator."""
-        return domain_separator(_NAME, _VERSION, self.chain_id, self.verifying_contract)
+        return _hash_domain(self)
+
+
+@cache
+def _hash_domain(domain: Domain) -> bytes:
+    return struct_hash("EIP712Domain", domain.members)
 
 
 class _Message(BaseModel):
@@ -116,14 +121,14 @@ class _Message(BaseModel):
 class _SignedMessage(_Message):
     """Base class for messages that are signed as EIP-712 typed data."""
 
-    FIELDS: ClassVar[tuple[tuple[str, str, str], ...]]
-    """(python name, Solidity type, Solidity name), in the struct's order."""
+    STRUCT: ClassVar[str]
+    """The Solidity struct's members as in its EIP-712 type, in the order of the model's fields."""
 
     node: Address
 
     def digest(self, domain: Domain) -> bytes:
         """Return the EIP-712 digest to sign."""
-        members = [(kind, solidity_name, getattr(self, name)) for name, kind, solidity_name in self.FIELDS]
+        members = bind_members(self.STRUCT, [getattr(self, name) for name in type(self).model_fields])
         return typed_digest(domain.separator, struct_hash(type(self).__name__, members))
 
     def sign(self, domain: Domain, private_key: str | bytes) -> str:
@@ -149,14 +154,7 @@ class _SignedMessage(_Message):
 class Approval(_SignedMessage):
     """A node's consent to a task's terms (including the spec) under its own policy. Sent to ``Tasks``."""
 
-    FIELDS = (
-        ("node", "address", "node"),
-        ("task", "uint64", "task"),
-        ("terms_digest", "bytes32", "termsDigest"),
-        ("policy_digest", "bytes32", "policyDigest"),
-        ("nonce", "uint256", "nonce"),
-        ("expiry_unix_s", "uint64", "expiry"),
-    )
+    STRUCT = "address node,uint64 task,bytes32 termsDigest,bytes32 policyDigest,uint256 nonce,uint64 expiry"
 
     task: TaskNumber
     terms_digest: Digest
@@ -168,12 +166,7 @@ class Approval(_SignedMessage):
 class Revocation(_SignedMessage):
     """Withdraws a node's approval of a task, from the next round on. Sent to ``Tasks``."""
 
-    FIELDS = (
-        ("node", "address", "node"),
-        ("task", "uint64", "task"),
-        ("nonce", "uint256", "nonce"),
-        ("expiry_unix_s", "uint64", "expiry"),
-    )
+    STRUCT = "address node,uint64 task,uint256 nonce,uint64 expiry"
 
     task: TaskNumber
     nonce: Nonce
@@ -183,12 +176,7 @@ class Revocation(_SignedMessage):
 class Rotation(_SignedMessage):
     """Replaces a node's signing key; signed by the node's own account (registry)."""
 
-    FIELDS = (
-        ("node", "address", "node"),
-        ("signer", "address", "signer"),
-        ("nonce", "uint256", "nonce"),
-        ("expiry_unix_s", "uint64", "expiry"),
-    )
+    STRUCT = "address node,address signer,uint256 nonce,uint64 expiry"
 
     signer: Address
     nonce: Nonce
@@ -201,14 +189,7 @@ class GroupConsent(_SignedMessage):
     Signed by the account of ``node``, the group's owner (registry).
     """
 
-    FIELDS = (
-        ("node", "address", "node"),
-        ("group", "uint64", "group"),
-        ("member", "address", "member"),
-        ("signer", "address", "signer"),
-        ("nonce", "uint256", "nonce"),
-        ("expiry_unix_s", "uint64", "expiry"),
-    )
+    STRUCT = "address node,uint64 group,address member,address signer,uint256 nonce,uint64 expiry"
 
     group: GroupNumber
     member: Address
@@ -220,13 +201,7 @@ class GroupConsent(_SignedMessage):
 class PayeeChange(_SignedMessage):
     """Directs a group's pay to ``payee``; signed by the account of ``node``, the group's owner (registry)."""
 
-    FIELDS = (
-        ("node", "address", "node"),
-        ("group", "uint64", "group"),
-        ("payee", "address", "payee"),
-        ("nonce", "uint256", "nonce"),
-        ("expiry_unix_s", "uint64", "expiry"),
-    )
+    STRUCT = "address node,uint64 group,address payee,uint256 nonce,uint64 expiry"
 
     group: GroupNumber
     payee: Address
@@ -240,13 +215,7 @@ class OwnerChange(_SignedMessage):
     Signed by the account of ``node``, the group's current owner (registry).
     """
 
-    FIELDS = (
-        ("node", "address", "node"),
-        ("group", "uint64", "group"),
-        ("owner", "address", "owner"),
-        ("nonce", "uint256", "nonce"),
-        ("expiry_unix_s", "uint64", "expiry"),
-    )
+    STRUCT = "address node,uint64 group,address owner,uint256 nonce,uint64 expiry"
 
     group: GroupNumber
     owner: Address
@@ -257,13 +226,7 @@ class OwnerChange(_SignedMessage):
 class Proposal(_SignedMessage):
     """A proposer's hash commitment (seal) to its adapter, which keeps others from copying it."""
 
-    FIELDS = (
-        ("node", "address", "node"),
-        ("task", "uint64", "task"),
-        ("round", "uint32", "round"),
-        ("context", "bytes16", "context"),
-        ("seal", "bytes32", "seal"),
-    )
+    STRUCT = "address node,uint64 task,uint32 round,bytes16 context,bytes32 seal"
 
     task: TaskNumber
     round: RoundNumber
@@ -302,13 +265,7 @@ class Opening(_Message):
 class Commit(_SignedMessage):
     """A voter's hash commitment to scores that it reveals later."""
 
-    FIELDS = (
-        ("node", "address", "node"),
-        ("task", "uint64", "task"),
-        ("round", "uint32", "round"),
-        ("context", "bytes16", "context"),
-        ("commitment", "bytes32", "commitment"),
-    )
+    STRUCT = "address node,uint64 task,uint32 round,bytes16 context,bytes32 commitment"
 
     task: TaskNumber
     round: RoundNumber
@@ -353,14 +310,7 @@ class Reveal(_Message):
 class Attestation(_SignedMessage):
     """A voter's statement of the aggregate's digest, and of loss(parent) − loss(aggregate) on its data."""
 
-    FIELDS = (
-        ("node", "address", "node"),
-        ("task", "uint64", "task"),
-        ("round", "uint32", "round"),
-        ("context", "bytes16", "context"),
-        ("aggregate_digest", "bytes32", "aggregateDigest"),
-        ("score_micronats", "int32", "score"),
-    )
+    STRUCT = "address node,uint64 task,uint32 round,bytes16 context,bytes32 aggregateDigest,int32 score"
 
     task: TaskNumber
     round: RoundNumber
@@ -377,14 +327,7 @@ class Enrolment(_SignedMessage):
     in DER format.
     """
 
-    FIELDS = (
-        ("node", "address", "node"),
-        ("signer", "address", "signer"),
-        ("network", "string", "network"),
-        ("flower_key", "string", "flowerKey"),
-        ("certificate", "bytes32", "certificate"),
-        ("invite", "bytes32", "invite"),
-    )
+    STRUCT = "address node,address signer,string network,string flowerKey,bytes32 certificate,bytes32 invite"
 
     signer: Address
     network: NetworkName

@@ -26,34 +26,10 @@ StructMember = tuple[str, str, object]
 """A struct member as (Solidity type, name, value). Byte values are ``0x`` hex strings."""
 
 
-@cache
-def domain_separator(name: str, version: str, chain_id: int, verifying_contract: str) -> bytes:
-    """Return the EIP-712 domain separator.
-
-    Args:
-        name: Name of the signing domain.
-        version: Version of the signing domain.
-        chain_id: The EIP-155 chain ID.
-        verifying_contract: Address of the contract that checks the signature.
-    """
-    return struct_hash("EIP712Domain", domain_members(name, version, chain_id, verifying_contract))
-
-
-def domain_members(name: str, version: str, chain_id: int, verifying_contract: str) -> list[StructMember]:
-    """Return the members of the ``EIP712Domain`` struct.
-
-    Args:
-        name: Name of the signing domain.
-        version: Version of the signing domain.
-        chain_id: The EIP-155 chain ID.
-        verifying_contract: Address of the contract that checks the signature.
-    """
-    return [
-        ("string", "name", name),
-        ("string", "version", version),
-        ("uint256", "chainId", chain_id),
-        ("address", "verifyingContract", verifying_contract),
-    ]
+def bind_members(declaration: str, values: Sequence[object]) -> list[StructMember]:
+    """Pair a struct's members, declared like ``address node,uint64 task``, with their values."""
+    members = map(str.split, declaration.split(","))
+    return [(kind, name, value) for (kind, name), value in zip(members, values, strict=True)]
 
 
 def struct_hash(struct: str, members: Sequence[StructMember]) -> bytes:

@@ -57,8 +57,9 @@ def test_a_message_has_the_fields_of_its_struct(
     struct, *signature = entries(contract, "function")[function]["inputs"]
     assert_same_fields(message, struct["components"])
     if signature:
-        parts = zip(message.model_fields, struct["components"], strict=True)
-        assert list(message.FIELDS) == [(name, part["type"], part["name"]) for name, part in parts]
+        assert message.STRUCT.split(",") == [
+            f"{part['type']} {part['name']}" for part in struct["components"]
+        ]
 
 
 def test_terms_are_hashed_and_signed_as_the_struct_is() -> None:

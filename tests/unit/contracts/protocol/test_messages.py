@@ -60,15 +60,15 @@ REVEAL = Reveal(
 def test_the_signed_hash_is_eip_712(name: str) -> None:
     """Computed by hand from the EIP: 0x1901 ‖ domain separator ‖ hash of the struct."""
     message = MESSAGES[name]
-    fields = ",".join(f"{kind} {field}" for _, kind, field in message.FIELDS)
+    kinds = [member.split()[0] for member in message.STRUCT.split(",")]
     values = [
         bytes.fromhex(value[2:]) if kind.startswith("bytes") else value
-        for value, (_, kind, _) in zip(message.model_dump().values(), message.FIELDS, strict=True)
+        for value, kind in zip(message.model_dump().values(), kinds, strict=True)
     ]
     struct_hash = keccak(
         encode(
-            ["bytes32", *(kind for _, kind, _ in message.FIELDS)],
-            [keccak(text=f"{name}({fields})"), *values],
+            ["bytes32", *kinds],
+            [keccak(text=f"{name}({message.STRUCT})"), *values],
         )
     )
     domain_type = "EIP712Domain(string name,string version,uint256 chainId,address verifyingContract)"

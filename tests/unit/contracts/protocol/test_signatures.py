@@ -41,6 +41,7 @@ def eip191_hash(message: SignableMessage) -> bytes:
 
 def to_typed_data(message: Any) -> SignableMessage:
     """Return a protocol message in eth_account's typed-data form."""
+    kinds = {name: kind for kind, name in map(str.split, message.STRUCT.split(","))}
     return encode_typed_data(
         domain_data={
             "name": "Collegium",
@@ -49,9 +50,9 @@ def to_typed_data(message: Any) -> SignableMessage:
             "verifyingContract": DOMAIN.verifying_contract,
         },
         message_types={
-            type(message).__name__: [{"name": name, "type": kind} for _, kind, name in message.FIELDS]
+            type(message).__name__: [{"name": name, "type": kind} for name, kind in kinds.items()]
         },
-        message_data={name: getattr(message, field) for field, _, name in message.FIELDS},
+        message_data=dict(zip(kinds, message.model_dump().values(), strict=True)),
     )
 
 
