@@ -78,7 +78,7 @@ def write_explorer_input(rpc: Rpc, deployment: Deployment, out: Path) -> None:
     index = {}
     for name, address in contracts.items():
         artifact = abi.load(name)
-        linked = {each.library for each in artifact.link_references}
+        linked = artifact.link_references
         libraries: dict[str, str] = {each: contracts[each] for each in contracts if each in linked}
         code = bytes.fromhex(artifact.link(libraries).bytecode[2:])
         if not creations[address].startswith(code):

@@ -19,7 +19,7 @@ from collegium.verify.verdict import Suspect
 from contracts.digests import sha256_digest
 from contracts.protocol import abi
 from contracts.protocol.deployment import Deployment
-from contracts.protocol.messages import Domain
+from contracts.protocol.messages import ZERO_ADDRESS, Domain
 
 _ADDRESS_BYTES = 20
 _WORD_BYTES = 32
@@ -71,11 +71,11 @@ def check_contracts(chain: ChainSource, deployment: Deployment, compare: Compari
         if expected := getattr(deployment, call.function, None):
             compare.assert_equal(str(call), expected=expected, found=found, suspect=Suspect.DEPLOYMENT)
     for name, code in codes.items():
-        for reference in abi.load(name).runtime.link_references:
+        for library, offsets_bytes in abi.load(name).runtime.link_references.items():
             compare.assert_equal(
-                f"the address of {reference.library} in the code of {name}",
-                expected=getattr(deployment, reference.library.lower()),
-                found=to_checksum_address(code[reference.offsets_bytes[0] :][:_ADDRESS_BYTES]),
+                f"the address of {library} in the code of {name}",
+                expected=getattr(deployment, library.lower()),
+                found=to_checksum_address(code[offsets_bytes[0] :][:_ADDRESS_BYTES]),
                 suspect=Suspect.DEPLOYMENT,
             )
     # A library stores its own address, to tell a delegatecall from a direct call.
@@ -92,13 +92,13 @@ def _check_code(contract: abi.ContractName, code: bytes, compare: Comparison) ->
     """Compare code with the committed artifact, and return the values of its immutables."""
     fact = f"the code of {contract}"
     runtime = abi.load(contract).runtime
-    committed = _committed(runtime)
+    committed = bytes.fromhex(runtime.link(dict.fromkeys(runtime.link_references, ZERO_ADDRESS)).bytecode[2:])
     if len(code) != len(committed):
         expected, found = f"{len(committed)} bytes", f"{len(code)} bytes"
         raise build_mismatch(fact, expected=expected, found=found, suspect=Suspect.DEPLOYMENT)
     rest = bytearray(code)
-    for reference in runtime.link_references:
-        _take(rest, reference.offsets_bytes, _ADDRESS_BYTES, fact)
+    for offsets_bytes in runtime.link_references.values():
+        _take(rest, offsets_bytes, _ADDRESS_BYTES, fact)
     fixed = [_take(rest, offsets_bytes, _WORD_BYTES, fact) for offsets_bytes in runtime.immutables_bytes]
     compare.assert_equal(
         fact, expected=sha256_digest(committed), found=sha256_digest(bytes(rest)), suspect=Suspect.DEPLOYMENT
@@ -119,16 +119,6 @@ def _take(code: bytearray, offsets_bytes: tuple[int, ...], length_bytes: int, fa
     for start in offsets_bytes:
         code[start : start + length_bytes] = bytes(length_bytes)
     return values.pop()
-
-
-def _committed(runtime: abi.RuntimeCode) -> bytes:
-    """Return the committed runtime code with zeros for its placeholders."""
-    digits = runtime.bytecode.removeprefix("0x")
-    for reference in runtime.link_references:
-        for start in reference.offsets_bytes:
-            end = start + _ADDRESS_BYTES
-            digits = digits[: 2 * start] + "00" * _ADDRESS_BYTES + digits[2 * end :]
-    return bytes.fromhex(digits)
 
 
 def _texts(values: Iterable[bytes | str | int]) -> tuple[str, ...]:

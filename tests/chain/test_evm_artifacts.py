@@ -37,19 +37,17 @@ def test_committed_artifacts_are_what_the_sources_compile_to(tmp_path: Path) -> 
 def test_every_contract_loads(name: abi.ContractName) -> None:
     artifact = abi.load(name)
     assert artifact.name == name
-    linked = artifact.link({reference.library: LIBRARY for reference in artifact.link_references})
-    assert linked.link_references == ()
+    linked = artifact.link(dict.fromkeys(artifact.link_references, LIBRARY))
+    assert linked.link_references == {}
     code = bytes.fromhex(linked.bytecode.removeprefix("0x"))
     assert 0 < len(code) < RUNTIME_LIMIT_BYTES
 
 
 def test_linking_replaces_placeholders_by_the_address_and_nothing_else() -> None:
     rounds = abi.load("Rounds")
-    (reference,) = rounds.link_references
-    assert reference.library == "Settlement"
     linked = rounds.link({"Settlement": LIBRARY.upper().replace("0X", "0x")})
     assert re.sub(r"__\$[0-9a-f]{34}\$__", LIBRARY[2:], rounds.bytecode) == linked.bytecode
-    assert linked.bytecode.count(LIBRARY[2:]) == len(reference.offsets_bytes)
+    assert linked.bytecode.count(LIBRARY[2:]) == len(rounds.link_references["Settlement"])
 
 
 @pytest.mark.parametrize("libraries", [{}, {"Other": LIBRARY}, {"Settlement": LIBRARY, "Other": LIBRARY}])

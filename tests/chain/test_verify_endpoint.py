@@ -113,17 +113,17 @@ def test_changed_contract_code_is_reported(history: ChainHistory, contract: abi.
 
 
 def test_changed_library_or_randomness_source_is_reported(history: ChainHistory) -> None:
-    (reference,) = abi.load("Rounds").runtime.link_references
+    offsets_bytes = abi.load("Rounds").runtime.link_references["Settlement"]
     rounds = history.driver.deployment.rounds
 
     def relink(code: bytearray) -> None:
-        for start in reference.offsets_bytes:
+        for start in offsets_bytes:
             code[start : start + 20] = bytes.fromhex(history.driver.deployment.anchors[2:])
 
     wrong = verify_tampered(history, code_changed(rounds, relink)).wrong
     assert wrong is not None
     assert wrong.fact == "the address of Settlement in the code of Rounds"
-    wrong = verify_tampered(history, code_changed(rounds, flip(reference.offsets_bytes[0]))).wrong
+    wrong = verify_tampered(history, code_changed(rounds, flip(offsets_bytes[0]))).wrong
     assert wrong is not None
     assert (wrong.fact, wrong.expected) == ("the code of Rounds", "one value in all places of each")
     randomness = history.driver.views.read(str, "Rounds", "randomness")
