@@ -2,9 +2,7 @@
 
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from functools import partial
-from typing import Literal
 
 from collegium.chain.client import TIMEOUT_S, Rpc
 from collegium.chain.endpoint import MAX_BATCH_REQUESTS
@@ -13,6 +11,7 @@ from collegium.chain.evm_probe import EVM_VERSION, UnsupportedEvmError, require_
 from collegium.chain.fees import fetch_gas_prices
 from collegium.chain.logs import DEFAULT_RANGE_BLOCKS, fetch_block_logs, iter_log_ranges
 from collegium.chain.values import parse_quantity
+from collegium.system.checks import Check, CheckState
 from collegium.system.clock_skew import CLOCK_SKEW_WARNING_S, MAX_CLOCK_SKEW_S, describe_clock_skew
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.events import emitter_addresses
@@ -22,25 +21,16 @@ _FEW_BLOCKS = 500
 _OLD_BLOCK_S = 600
 _NO_TASK = (1 << 64) - 1
 
-Status = Literal["ok", "warning", "failed"]
-_Outcome = tuple[Status, str]
-
-
-@dataclass(frozen=True)
-class ProviderCheck:
-    """The result of one test. A warning means it works with limitations; ``message`` includes any remedy."""
-
-    name: str
-    status: Status
-    message: str
+_Outcome = tuple[CheckState, str]
 
 
 def check_provider(
     rpc_url: str, deployment: Deployment | None, *, for_hub: bool = False, timeout_s: float = TIMEOUT_S
-) -> list[ProviderCheck]:
+) -> list[Check]:
     """Test an RPC endpoint and the local clock.
 
-    Failures are returned, not raised, and their messages never show the API key.
+    Failures are returned, not raised, and their messages never show the API key. The state ``note`` means
+    that the endpoint works with limitations.
 
     Args:
         rpc_url: The endpoint's URL.
@@ -49,16 +39,17 @@ def check_provider(
         timeout_s: The deadline of each request.
     """
     rpc = Rpc(rpc_url, deployment.chain_id if deployment else None, timeout_s=timeout_s)
-    findings: list[ProviderCheck] = []
+    findings: list[Check] = []
     for name, check in _checks(rpc, deployment, for_hub):
         try:
-            findings.append(ProviderCheck(name, *check()))
+            state, detail = check()
         except ChainError as error:
             is_fatal = isinstance(error, RpcUnavailableError) or not findings
             remedy = "" if is_fatal else "; Collegium requires this feature, so use another endpoint"
-            findings.append(ProviderCheck(name, "failed", f"{error}{remedy}"))
+            state, detail = "failed", f"{error}{remedy}"
+        findings.append(Check(name=name, state=state, detail=detail))
         # The remaining checks would fail for the same reason.
-        if findings[-1].status == "failed" and name in ("endpoint", "contracts"):
+        if state == "failed" and name in ("endpoint", "contracts"):
             break
     return findings
 
@@ -86,7 +77,7 @@ def _endpoint(rpc: Rpc) -> _Outcome:
     age_s = time.time() - rpc.clock_ahead_s() - parse_quantity(head.get("timestamp"), "time of a block")
     if age_s > _OLD_BLOCK_S:
         return (
-            "warning",
+            "note",
             f"{summary}, which is {age_s:.0f} s old; if the chain is not idle, let the endpoint catch up",
         )
     return "ok", summary
@@ -96,9 +87,7 @@ def _clock(rpc: Rpc) -> _Outcome:
     ahead_s = rpc.clock_ahead_s()
     if abs(ahead_s) <= CLOCK_SKEW_WARNING_S:
         return "ok", f"the clock is within {CLOCK_SKEW_WARNING_S} s of the chain's time"
-    return "failed" if abs(ahead_s) > MAX_CLOCK_SKEW_S else "warning", describe_clock_skew(
-        "the chain", ahead_s
-    )
+    return "failed" if abs(ahead_s) > MAX_CLOCK_SKEW_S else "note", describe_clock_skew("the chain", ahead_s)
 
 
 def _evm_version(rpc: Rpc) -> _Outcome:
@@ -113,7 +102,7 @@ def _batches(rpc: Rpc) -> _Outcome:
     rpc.headers([rpc.request_int("eth_blockNumber")] * MAX_BATCH_REQUESTS)
     max_size = rpc.endpoints.all[0].max_batch_size.value
     if max_size == 1:
-        return "warning", "no batch requests, so the hub catches up slowly; another endpoint may be faster"
+        return "note", "no batch requests, so the hub catches up slowly; another endpoint may be faster"
     return "ok", f"batches of {max_size} requests are accepted"
 
 
@@ -136,7 +125,7 @@ def _contracts(rpc: Rpc, deployment: Deployment) -> _Outcome:
         if refusal.reason == "TaskUnknown":
             return "ok", "the contracts respond, and revert reasons are reported"
     return (
-        "warning",
+        "note",
         "the endpoint does not report revert reasons; ask its operator to enable them",
     )
 
@@ -156,7 +145,7 @@ def _logs(rpc: Rpc, deployment: Deployment, for_hub: bool) -> _Outcome:
         return "failed", "the blocks' bloom filters omit the contracts' logs; use another endpoint"
     if len(part) < min(len(blocks), _FEW_BLOCKS):
         return (
-            "warning",
+            "note",
             f"log queries are limited to about {len(part)} blocks, which is slow; consider another endpoint",
         )
     return "ok", f"log queries over {len(part)} blocks are accepted"
@@ -168,6 +157,6 @@ def _pending(rpc: Rpc, deployment: Deployment) -> _Outcome:
     if rpc.endpoints.all[0].supports_pending.value:
         return "ok", "calls on the pending block are supported"
     return (
-        "warning",
+        "note",
         "no pending block: phases end one block later, and the chain must produce empty blocks",
     )

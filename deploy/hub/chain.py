@@ -27,7 +27,6 @@ from orchestrator.settings import Settings
 DEPLOYMENT_GAS = 30_000_000
 """Gas for deploying all contracts, with a safety margin."""
 _BALANCE_POLL_S = 3.0
-_CHECKS = {"ok": ok, "warning": note, "failed": failed}
 
 
 class DeploymentPlan(BaseModel):
@@ -71,8 +70,8 @@ def deploy_contracts(settings: Settings, plan: DeploymentPlan, gas_timeout_s: fl
             "the relayer cannot be a council member, because its key is stored on the hub", "bad_council"
         )
     for finding in check_provider(settings.chain_rpc_url(), None, for_hub=True):
-        if finding.status == "failed":
-            raise CommandError(f"rpc_url in hub.toml: {finding.message}", code="chain_error")
+        if finding.state == "failed":
+            raise CommandError(f"rpc_url in hub.toml: {finding.detail}", code="chain_error")
     _wait_for_gas(chain, relayer, gas_timeout_s)
     return deploy(
         settings.chain_rpc_url(),
@@ -133,8 +132,8 @@ def check_chain(settings: Settings) -> Iterator[Check]:
     deployment = settings.deployment() if settings.deployment_file.exists() else None
     for setting, url in zip(("rpc_url", "second_rpc_url"), settings.chain_rpc_urls(), strict=False):
         findings = check_provider(url, deployment, for_hub=True)
-        yield from (_CHECKS[each.status](f"{setting}, {each.name}", each.message) for each in findings)
-        if any(each.status == "failed" for each in findings):
+        yield from (each.model_copy(update={"name": f"{setting}, {each.name}"}) for each in findings)
+        if any(each.state == "failed" for each in findings):
             return
     deployment, relayer = settings.deployment(), read_relayer_address(settings)
     require_contracts(settings.chain_rpc_url(), deployment)

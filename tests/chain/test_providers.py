@@ -59,7 +59,7 @@ def test_all_parties_read_the_same_through_a_quirky_provider(played: World, quir
         assert as_read(played, provider.url) == as_read(played, played.anvil.rpc_url)
         findings = check_provider(provider.url, played.deployment, for_hub=True)
     # The tests' chain has been moved ahead in time.
-    assert [each for each in findings if each.status == "failed" and each.name != "clock"] == []
+    assert [each for each in findings if each.state == "failed" and each.name != "clock"] == []
 
 
 @pytest.mark.parametrize("form", ["geth", "besu", "nethermind", "hardhat"])
@@ -163,8 +163,8 @@ def test_api_key_in_the_url_is_never_shown(
         with pytest.raises(ChainError) as failure:
             Rpc(EndpointPool([url, url]), played.deployment.chain_id).head()
         (finding,) = check_provider(url, played.deployment)
-    assert finding.status == "failed"
-    assert KEY not in "".join([*traceback.format_exception(failure.value), finding.message, caplog.text])
+    assert finding.state == "failed"
+    assert KEY not in "".join([*traceback.format_exception(failure.value), finding.detail, caplog.text])
 
 
 def test_wrong_api_key_is_reported(played: World) -> None:
@@ -184,14 +184,14 @@ def test_provider_check_reports_missing_capabilities(played: World) -> None:
 
     def not_ok(url: str, for_hub: bool = True, **changes: object) -> dict[str, str]:
         found = check_provider(url, played.deployment.model_copy(update=changes), for_hub=for_hub)
-        return {each.name: each.status for each in found if each.status != "ok" and each.name != "clock"}
+        return {each.name: each.state for each in found if each.state != "ok" and each.name != "clock"}
 
     url = played.anvil.rpc_url
     assert not_ok(url) == {}
     assert not_ok(url, chain_id=1) == {"endpoint": "failed"}
     assert not_ok(url, lens="0x" + "12" * 20) == {"contracts": "failed"}
     with running_provider(url, QUIRKS["many at once"]) as provider:
-        assert not_ok(provider.url) == {"logs": "warning", "pending block": "warning"}
+        assert not_ok(provider.url) == {"logs": "note", "pending block": "note"}
     with running_provider(url, Quirks(logs_require_address=True)) as provider:
         assert (not_ok(provider.url), not_ok(provider.url, for_hub=False)) == ({"logs": "failed"}, {})
     for alter in (without_bloom, without_logs):

@@ -32,7 +32,7 @@ def play_a_round(snapshot: Snapshot, url: str) -> None:
     # The verifier uses the chain's node as a second endpoint, and compares the two.
     with snapshot.case("a provider", rpc_url=url) as hub:
         findings = check_provider(url, hub.deployment, for_hub=True)
-        assert [each for each in findings if each.status == "failed"] == []
+        assert [each for each in findings if each.state == "failed"] == []
         hub.start_worker()
         hub.play_to_the_end()
         snapshot.assert_consistent(hub)
@@ -58,7 +58,7 @@ def test_a_round_on_hardhats_node(tmp_path: Path) -> None:
         url = snapshot.chain.anvil.rpc_url
         play_a_round(snapshot, url)
         with snapshot.case("Hardhat") as hub:
-            assert {each.status for each in check_provider(url, hub.deployment, for_hub=True)} == {"ok"}
+            assert {each.state for each in check_provider(url, hub.deployment, for_hub=True)} == {"ok"}
 
 
 def test_exhausted_quota_is_reported_and_the_round_resumes(initial: Snapshot) -> None:

@@ -43,8 +43,8 @@ def test_node_with_clock_skew_follows_the_chains_deadlines(
         with pytest.raises(NodeRefusalError, match="has passed"):
             checks.require_in_time(replace(facts, deadline_unix_s=int(true_time()) - SLACK_S))
         (clock,) = (each for each in check_provider(url, hub.deployment) if each.name == "clock")
-    assert clock.status == ("failed" if abs(ahead_s) > 300 else "warning")
-    for output in (clock.message, caplog.text):
+    assert clock.state == ("failed" if abs(ahead_s) > 300 else "note")
+    for output in (clock.detail, caplog.text):
         assert re.search(
             rf"{re.escape(socket.gethostname())}.* s {'ahead' if ahead_s > 0 else 'behind'} .*chain", output
         )

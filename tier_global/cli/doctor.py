@@ -77,9 +77,8 @@ def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool
         running or not_ready("node", "not running: start it with `collegium node start` or its systemd unit")
     )
     is_admitted = False
-    states = {"ok": ok, "warning": note, "failed": failed}
     provider = check_provider(config.rpc_url, deployment)
-    checks += [states[each.status](f"chain's {each.name}", each.message) for each in provider]
+    checks += [each.model_copy(update={"name": f"chain's {each.name}"}) for each in provider]
     try:
         chain = JsonRpcChainView(config.rpc_url, deployment)
         checks.append(ok("council", describe_council(chain, deployment)))
