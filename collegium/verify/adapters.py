@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from collegium.verify.artifact_source import ArtifactSource
 from collegium.verify.cache import Cache
-from collegium.verify.comparison import Comparison, build_mismatch
-from collegium.verify.verdict import MISSING, Suspect
+from collegium.verify.comparison import Comparison, MismatchError, build_mismatch
+from collegium.verify.verdict import MISSING, Suspect, format_fact
 from contracts.adapter.manifest import Buffer, Tensors
 from contracts.aggregation import Contribution
 from contracts.digests import sha256_digest
@@ -30,6 +30,25 @@ class AcceptedAdapter(NamedTuple):
     node: str
     digest: str
     weight: int = 1
+
+
+class _Artifact(NamedTuple):
+    """An artifact, with its name, round and node as a verdict reports them."""
+
+    name: str
+    digest: str
+    round: int | None = None
+    node: str | None = None
+
+    def mismatch(self, expected: str, found: str, suspect: Suspect = Suspect.NODE) -> MismatchError:
+        return build_mismatch(
+            self.name,
+            expected=expected,
+            found=found,
+            round_number=self.round,
+            node=self.node,
+            suspect=suspect,
+        )
 
 
 class ArtifactChecks:
@@ -52,13 +71,12 @@ class ArtifactChecks:
         self._compare = compare
         self._cache = cache or Cache()
         self._spec_digest = spec_digest
-        data = self._read_required("the task spec", spec_digest, MAX_SPEC_BYTES)
+        artifact = _Artifact("the task spec", spec_digest)
+        data = self._read_required(artifact, MAX_SPEC_BYTES)
         try:
             self.spec = TaskSpec.parse(bytes(data))
         except InvalidTaskSpecError as error:
-            raise build_mismatch(
-                "the task spec", expected="a valid spec", found=f"broken: {error}", suspect=Suspect.NODE
-            ) from error
+            raise artifact.mismatch("a valid spec", f"broken: {error}") from error
         compare.assert_equal("the task spec's canonical form", expected=spec_digest, found=self.spec.digest)
         self._parent: Parent | None = None
         self._proposal_bytes = get_proposal_format(self.spec).file_bytes
@@ -74,7 +92,7 @@ class ArtifactChecks:
         self._compare.assert_equal(
             "the initial adapter digest", expected=self.spec.initial_adapter_digest, found=digest
         )
-        self._check_parent("the initial adapter", digest, None)
+        self._check_parent(_Artifact("the initial adapter", digest))
 
     def check_proposal(
         self, round_number: int, parent_digest: str, node: str, digest: str, *, accepted: bool
@@ -95,8 +113,8 @@ class ArtifactChecks:
             MismatchError: The stored bytes have another digest, or an accepted adapter is unusable.
         """
         if not accepted:
-            max_bytes = self._proposal_bytes + _SPARE_BYTES
-            self._check_optional("the adapter that was not accepted", digest, max_bytes, round_number, node)
+            artifact = _Artifact("the adapter that was not accepted", digest, round_number, node)
+            self._check_optional(artifact, self._proposal_bytes + _SPARE_BYTES)
         elif not self._cache.get(inputs := ("adapter", self._spec_digest, digest)):
             self._adapter(self._load_parent(parent_digest, round_number), digest, round_number, node)
             self._cache.put(inputs, digest)
@@ -114,7 +132,7 @@ class ArtifactChecks:
         Raises:
             MismatchError: The stored bytes have another digest.
         """
-        self._check_optional("the report", digest, _MAX_REPORT_BYTES, round_number, node)
+        self._check_optional(_Artifact("the report", digest, round_number, node), _MAX_REPORT_BYTES)
 
     def aggregate_digest(
         self, round_number: int, parent_digest: str, accepted: Sequence[AcceptedAdapter]
@@ -156,11 +174,11 @@ class ArtifactChecks:
         Raises:
             MismatchError: It is missing, has another digest, or violates the manifest.
         """
-        self._check_parent("the aggregate's artifact", digest, round_number)
+        self._check_parent(_Artifact("the aggregate's artifact", digest, round_number))
 
     def _load_parent(self, digest: str, round_number: int) -> Parent:
         if self._parent is None or self._parent.digest != digest:
-            self._parent = self._read_parent("the parent's artifact", digest, round_number)
+            self._parent = self._read_parent(_Artifact("the parent's artifact", digest, round_number))
         return self._parent
 
     def _adapter(self, parent: Parent, digest: str, round_number: int, node: str) -> Tensors:
@@ -169,114 +187,73 @@ class ArtifactChecks:
             self._round, self._tensors = round_number, {}
         if digest in self._tensors:
             return self._tensors[digest]
-        what = "the accepted adapter"
-        data = self._read_required(what, digest, self._proposal_bytes, round_number, node)
+        artifact = _Artifact("the accepted adapter", digest, round_number, node)
+        data = self._read_required(artifact, self._proposal_bytes)
         try:
             self._tensors[digest] = decode_proposal(self.spec, parent.adapter, data)
         except InvalidAdapterError as error:
-            raise build_mismatch(
-                what,
-                expected="an adapter by the task's manifest",
-                found=f"broken: {error}",
-                round_number=round_number,
-                node=node,
-                suspect=Suspect.NODE,
-            ) from error
+            raise artifact.mismatch("an adapter by the task's manifest", f"broken: {error}") from error
         return self._tensors[digest]
 
-    def _check_parent(self, what: str, digest: str, round_number: int | None) -> None:
-        if not self._cache.get(inputs := ("parent", self._spec_digest, digest)):
-            self._parent = self._read_parent(what, digest, round_number)
-            self._cache.put(inputs, digest)
+    def _check_parent(self, artifact: _Artifact) -> None:
+        if not self._cache.get(inputs := ("parent", self._spec_digest, artifact.digest)):
+            self._parent = self._read_parent(artifact)
+            self._cache.put(inputs, artifact.digest)
 
-    def _read_parent(self, what: str, digest: str, round_number: int | None) -> Parent:
+    def _read_parent(self, artifact: _Artifact) -> Parent:
         max_bytes = max(self.spec.manifest.file_bytes, self.spec.parent_manifest.file_bytes)
-        data = self._read_limited(what, digest, max_bytes, round_number)
+        data = self._read_limited(artifact, max_bytes)
         try:
-            parent = read_parent(self.spec, digest, data)
+            parent = read_parent(self.spec, artifact.digest, data)
         except InvalidAdapterError as error:
             # A wrong digest takes precedence: it points to the store, not to the nodes.
-            self._check_digest(what, digest, data, round_number, None)
-            raise build_mismatch(
-                what,
-                expected="a parent by the task's manifest",
-                found=f"broken: {error}",
-                round_number=round_number,
-                suspect=Suspect.NODE,
-            ) from error
+            self._check_digest(artifact, data)
+            raise artifact.mismatch("a parent by the task's manifest", f"broken: {error}") from error
         self._compare.assert_equal(
-            f"the digest of {what}", expected=digest, found=parent.digest, suspect=Suspect.STORE
+            f"the digest of {artifact.name}",
+            expected=artifact.digest,
+            found=parent.digest,
+            suspect=Suspect.STORE,
         )
         return parent
 
-    def _read_required(
-        self,
-        what: str,
-        digest: str,
-        max_bytes: int,
-        round_number: int | None = None,
-        node: str | None = None,
-    ) -> Buffer:
-        data = self._read_limited(what, digest, max_bytes, round_number, node)
-        self._check_digest(what, digest, data, round_number, node)
+    def _read_required(self, artifact: _Artifact, max_bytes: int) -> Buffer:
+        data = self._read_limited(artifact, max_bytes)
+        self._check_digest(artifact, data)
         return data
 
-    def _read_limited(
-        self,
-        what: str,
-        digest: str,
-        max_bytes: int,
-        round_number: int | None = None,
-        node: str | None = None,
-    ) -> Buffer:
-        max_hashed_bytes = max_bytes + _SPARE_BYTES
-        data = self._source.read(digest, max_bytes=max_hashed_bytes)
+    def _read_limited(self, artifact: _Artifact, max_bytes: int) -> Buffer:
+        max_hashed_bytes, expected = max_bytes + _SPARE_BYTES, f"at most {max_bytes} bytes"
+        data = self._source.read(artifact.digest, max_bytes=max_hashed_bytes)
         if data is None:
-            raise build_mismatch(
-                what,
-                expected=digest,
-                found=MISSING,
-                round_number=round_number,
-                node=node,
-                suspect=Suspect.STORE,
-            )
+            raise artifact.mismatch(artifact.digest, MISSING, Suspect.STORE)
+        if len(data) > max_hashed_bytes:
+            raise artifact.mismatch(expected, f"more than {max_hashed_bytes} bytes", Suspect.STORE_OR_NODE)
         if len(data) > max_bytes:
             # Only the digest tells whether the store changed the file, or nodes signed an oversized one.
-            is_complete = len(data) <= max_hashed_bytes
-            if is_complete:
-                self._check_digest(what, digest, data, round_number, node)
-            raise build_mismatch(
-                what,
-                expected=f"at most {max_bytes} bytes",
-                found=f"{len(data)} bytes" if is_complete else f"more than {max_hashed_bytes} bytes",
-                round_number=round_number,
-                node=node,
-                suspect=Suspect.NODE if is_complete else Suspect.STORE_OR_NODE,
-            )
+            self._check_digest(artifact, data)
+            raise artifact.mismatch(expected, f"{len(data)} bytes")
         return data
 
-    def _check_optional(self, what: str, digest: str, max_bytes: int, round_number: int, node: str) -> None:
-        if self._cache.get(inputs := ("bytes", digest)):
+    def _check_optional(self, artifact: _Artifact, max_bytes: int) -> None:
+        if self._cache.get(inputs := ("bytes", artifact.digest)):
             return
-        data = self._source.read(digest, max_bytes=max_bytes)
+        data = self._source.read(artifact.digest, max_bytes=max_bytes)
+        fact = format_fact(artifact.name, artifact.round, artifact.node)
         if data is None:
-            self._compare.note_unchecked(f"round {round_number}: {what} of {node} is not among the artifacts")
+            self._compare.note_unchecked(f"{fact} is not among the artifacts")
         elif len(data) > max_bytes:
-            self._compare.note_unchecked(
-                f"round {round_number}: {what} of {node} is larger than {max_bytes} bytes"
-            )
+            self._compare.note_unchecked(f"{fact} is larger than {max_bytes} bytes")
         else:
-            self._check_digest(what, digest, data, round_number, node)
-            self._cache.put(inputs, digest)
+            self._check_digest(artifact, data)
+            self._cache.put(inputs, artifact.digest)
 
-    def _check_digest(
-        self, what: str, digest: str, data: Buffer, round_number: int | None, node: str | None
-    ) -> None:
+    def _check_digest(self, artifact: _Artifact, data: Buffer) -> None:
         self._compare.assert_equal(
-            f"the digest of {what}",
-            expected=digest,
+            f"the digest of {artifact.name}",
+            expected=artifact.digest,
             found=sha256_digest(data),
-            round_number=round_number,
-            node=node,
+            round_number=artifact.round,
+            node=artifact.node,
             suspect=Suspect.STORE,
         )

@@ -11,6 +11,7 @@ from eth_utils.address import is_address
 from collegium.chain.key_file import read_key
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import JsonOption
+from collegium.system.text_file import read_text
 from collegium.verify import checks
 from collegium.verify.artifact_source import open_source
 from collegium.verify.command import (
@@ -19,8 +20,6 @@ from collegium.verify.command import (
     RpcUrlsOption,
     TaskOption,
     TimeoutOption,
-    read_small_file,
-    read_small_text,
     read_token,
     time_limit,
 )
@@ -104,8 +103,8 @@ def verify(
         with time_limit(timeout_s):
             token = read_token(token_file) if token_file else None
             source = open_source(artifacts, token=token) if artifacts and bundle is None else None
-            known = parse_signers(read_small_text(signers)) if signers else None
-            at = Deployment.parse(read_small_file(deployment))
+            known = parse_signers(read_text(signers)) if signers else None
+            at = Deployment.parse(read_text(deployment).encode())
         if not watch:
             _refuse_watch_options(context)
         if bundle is not None:

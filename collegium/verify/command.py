@@ -13,6 +13,7 @@ import typer
 
 from collegium.chain.key_file import ChainKeyError
 from collegium.cli.exit_codes import ExitCode
+from collegium.system.text_file import read_text
 from collegium.verify.errors import NO_VERDICT_ERRORS, InvalidInputError, VerificationTimeoutError
 from collegium.verify.rendering import print_no_verdict
 from contracts.errors import ProtocolError
@@ -31,7 +32,6 @@ TimeoutOption = Annotated[
     float, typer.Option(min=1, max=1e6, help="The time limit of one check, in seconds.")
 ]
 
-_MAX_FILE_BYTES = 1 << 20
 _ALARM_AGAIN_S = 5.0
 
 
@@ -84,26 +84,9 @@ def time_limit(seconds: float) -> Iterator[None]:
         signal.signal(signal.SIGALRM, before)
 
 
-def read_small_file(path: Path) -> bytes:
-    """Read a file of at most 1 MiB. Raises ``InvalidInputError`` or ``OSError``."""
-    with path.open("rb") as file:
-        data = file.read(_MAX_FILE_BYTES + 1)
-    if len(data) > _MAX_FILE_BYTES:
-        raise InvalidInputError(f"{path} has more than {_MAX_FILE_BYTES} bytes")
-    return data
-
-
-def read_small_text(path: Path) -> str:
-    """Read a UTF-8 text file of at most 1 MiB. Raises ``InvalidInputError`` or ``OSError``."""
-    try:
-        return read_small_file(path).decode()
-    except UnicodeDecodeError as error:
-        raise InvalidInputError(f"{path} is not a UTF-8 text file") from error
-
-
 def read_token(token_file: Path) -> str:
     """Read an API token from a file. Raises ``InvalidInputError`` or ``OSError``."""
-    token = read_small_text(token_file).strip()
+    token = read_text(token_file).strip()
     if not token or not token.isascii() or not token.isprintable():
         raise InvalidInputError(f"{token_file} holds no token: expected a single line of ASCII text")
     return token

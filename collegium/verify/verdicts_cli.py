@@ -10,13 +10,13 @@ from rich.console import Console
 
 from collegium.chain.errors import ChainError
 from collegium.cli.exit_codes import ExitCode
+from collegium.system.text_file import read_text
 from collegium.verify.command import (
     DeploymentOption,
     NoVerdictOnError,
     RpcUrlsOption,
     TaskOption,
     TimeoutOption,
-    read_small_file,
     time_limit,
 )
 from collegium.verify.comparison import Comparison, MismatchError
@@ -55,7 +55,7 @@ def verdicts(
         if not all(map(is_address, validator)):
             raise InvalidInputError("--validator takes an account: 0x and 40 hex digits")
         trusted = {str(to_checksum_address(each)) for each in validator}
-        at = Deployment.parse(read_small_file(deployment))
+        at = Deployment.parse(read_text(deployment).encode())
         closed = _closed_up_to(round_number, CrossCheckedChain(rpc_url, at), task)
         target = closed[max(closed)]
         agreeing = set()
