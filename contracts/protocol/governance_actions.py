@@ -14,7 +14,7 @@ from eth_utils.crypto import keccak
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError
 
 from contracts.digests import Digest, format_digest
-from contracts.errors import InvalidMessageError, ProtocolError
+from contracts.errors import ProtocolError
 from contracts.protocol.abi import ContractName
 from contracts.protocol.codec import DECODING_ERRORS, abi_encode, field_types, from_abi_value
 from contracts.protocol.deployment import Deployment
@@ -24,7 +24,7 @@ from contracts.protocol.signatures import (
     bind_members,
     derive_address,
     is_canonical,
-    recover_signer,
+    is_signed_by,
     sign,
     struct_hash,
     typed_digest,
@@ -462,11 +462,8 @@ class GovernanceActionFile(_Frozen):
 
     def is_signed_by_key(self, member: str) -> bool:
         """Return whether ``member`` has a valid ECDSA signature. ERC-1271 ones need an on-chain check."""
-        digest, signature = bytes.fromhex(self.action.digest[2:]), self.signatures.get(member, "")
-        try:
-            return is_canonical(signature) and recover_signer(digest, signature) == member
-        except InvalidMessageError:
-            return False
+        signature = self.signatures.get(member, "")
+        return is_canonical(signature) and is_signed_by(member, self.action.digest, signature)
 
     @property
     def calldata(self) -> bytes:

@@ -26,7 +26,6 @@ from contracts.protocol.codec import abi_encode
 from contracts.protocol.signatures import (
     StructMember,
     bind_members,
-    recover_signer,
     sign,
     struct_hash,
     typed_digest,
@@ -134,21 +133,6 @@ class _SignedMessage(_Message):
     def sign(self, domain: Domain, private_key: str | bytes) -> str:
         """Sign the message and return the 65-byte signature as ``0x`` hex."""
         return sign(self.digest(domain), private_key)
-
-    def require_signer(self, domain: Domain, signature: str, signer: str) -> None:
-        """Verify an ECDSA signature of this message.
-
-        Args:
-            domain: The EIP-712 domain that the message must be signed for.
-            signature: The signature, as ``0x`` hex.
-            signer: The expected signer's address.
-
-        Raises:
-            InvalidMessageError: The signature is malformed or from a different signer.
-        """
-        recovered = recover_signer(self.digest(domain), signature)
-        if recovered.lower() != signer.lower():
-            raise InvalidMessageError(f"the signature is not by {signer}, the signing key of {self.node}")
 
 
 class Approval(_SignedMessage):

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from urllib.parse import urlsplit
 
 from contracts.errors import InvalidMessageError
-from contracts.protocol.signatures import personal_digest, recover_signer, sign
+from contracts.protocol.signatures import personal_digest, sign
 
 MAX_CHALLENGE_S = 600
 _NONCE = re.compile(r"[A-Za-z0-9]{16,64}")
@@ -75,14 +75,6 @@ class SignIn:
     def digest(self) -> bytes:
         """The EIP-191 hash of the sign-in message, which a key signs or a contract wallet validates."""
         return personal_digest(self.text)
-
-    def recover_signer(self, signature: str) -> str:
-        """Return the address that signed this message.
-
-        Raises:
-            InvalidMessageError: The signature is malformed.
-        """
-        return recover_signer(self.digest, signature)
 
 
 def parse_domain(url: str) -> str:

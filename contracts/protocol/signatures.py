@@ -105,6 +105,14 @@ def recover_signer(digest: bytes, signature: str) -> str:
     return str(recovered.to_checksum_address())
 
 
+def is_signed_by(account: str, digest: str, signature: str) -> bool:
+    """Return whether the key of ``account`` signed a ``0x`` hex digest; False for a malformed signature."""
+    try:
+        return recover_signer(bytes.fromhex(digest[2:]), signature).lower() == account.lower()
+    except InvalidMessageError:
+        return False
+
+
 def is_canonical(signature: str) -> bool:
     """Return whether an ECDSA signature has the form that the contracts accept: low s, and v ≥ 27.
 

@@ -7,11 +7,10 @@ from collegium.web.audit_context import set_audit_caller
 from collegium.web.errors import UnauthenticatedError
 from contracts.api.identity import TokenSecretResponse
 from contracts.digests import format_digest
-from contracts.errors import InvalidMessageError
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.sign_in import SignIn
 from orchestrator.chain.projection.lookups import require_node
-from orchestrator.chain.rules import SignatureClaim, UnprovenSignatureError
+from orchestrator.chain.rules import SignatureClaim
 from orchestrator.chain.signatures import SignatureService
 from orchestrator.common.clock import Clock
 from orchestrator.common.errors import BadSignatureError
@@ -69,8 +68,10 @@ class NodeSignInService:
             signer = require_node(unit, parsed.node).signer
             require_not_dismissed(unit, parsed.node)
         sign_in = self._sign_in(parsed.node, signer, nonce, parsed.expires_unix_s)
+        claim = SignatureClaim(signer, format_digest(sign_in.digest), signature)
+        refusal = "the signature is not by the node's signing key over this challenge"
         try:
-            self.signatures.run_verified(lambda accepted: _require_signed(sign_in, signature, accepted))
+            self.signatures.run_verified(lambda accepted: claim.require(accepted, refusal))
         except BadSignatureError as error:
             raise UnauthenticatedError(str(error)) from error
         self._consume(nonce, parsed)
@@ -99,16 +100,4 @@ class NodeSignInService:
             nonce=nonce,
             issued_unix_s=expires_unix_s - CHALLENGE_S,
             expires_unix_s=expires_unix_s,
-        )
-
-
-def _require_signed(sign_in: SignIn, signature: str, accepted: SignatureClaim | None) -> None:
-    try:
-        is_by_key = sign_in.recover_signer(signature) == sign_in.signer
-    except InvalidMessageError:
-        is_by_key = False
-    claim = SignatureClaim(sign_in.signer, format_digest(sign_in.digest), signature)
-    if not is_by_key and claim != accepted:
-        raise UnprovenSignatureError(
-            "the signature is not by the node's signing key over this challenge", claim
         )

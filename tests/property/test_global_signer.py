@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from contracts.protocol.messages import Proposal
 from contracts.protocol.phase import Phase
+from contracts.protocol.signatures import recover_signer
 from contracts.protocol.views import RoundView
 from tests.support.global_sim import DOMAIN, ROUND, TASK, Sim, SimRound
 from tier_global.signer.rules import SignatureLog, ValidatingSigner
@@ -92,7 +93,7 @@ def test_only_one_proposal_of_the_round_is_ever_signed(requests: list[Any]) -> N
                 reply = handle_request(data, signer)
             if reply.signature is not None:
                 proposal = Proposal.parse(json.loads(data)["message"])
-                proposal.require_signer(DOMAIN, reply.signature, key.address)
+                assert recover_signer(proposal.digest(DOMAIN), reply.signature) == key.address
                 assert right.items() <= proposal.model_dump().items()
                 signed.add(proposal)
             else:

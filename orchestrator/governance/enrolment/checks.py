@@ -11,9 +11,9 @@ from collegium.web.errors import (
     UnprocessableError,
 )
 from contracts.api.enrolment import EnrolmentResponse
-from contracts.digests import ZERO_DIGEST
+from contracts.digests import ZERO_DIGEST, format_digest
 from contracts.protocol.messages import Domain, Enrolment
-from orchestrator.chain.rules import SignatureClaim, require_signed
+from orchestrator.chain.rules import SignatureClaim
 from orchestrator.governance.enrolment.tables import InviteRecord
 
 
@@ -69,14 +69,8 @@ def check_statement(
         raise UnprocessableError(
             f"the invite is for {invite.network}, the statement of {statement.network}", code="foreign_invite"
         )
-    require_signed(
-        statement,
-        domain,
-        signature,
-        statement.node,
-        accepted=accepted,
-        refusal=f"the account {statement.node} did not sign this statement",
-    )
+    claim = SignatureClaim(statement.node, format_digest(statement.digest(domain)), signature)
+    claim.require(accepted, f"the account {statement.node} did not sign this statement")
     for other in others:
         if (
             other.status in ("pending", "approved")

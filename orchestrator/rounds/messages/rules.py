@@ -1,7 +1,7 @@
 """Pure checks of nodes' messages. They mirror the contracts' checks, but give better error messages."""
 
 from collegium.web import errors
-from contracts.digests import ZERO_DIGEST
+from contracts.digests import ZERO_DIGEST, format_digest
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import (
     ZERO_ADDRESS,
@@ -24,7 +24,7 @@ from orchestrator.chain.ports import (
     RoundMessageCall,
 )
 from orchestrator.chain.projection.state import NodeState, RoundState, TaskState
-from orchestrator.chain.rules import SignatureClaim, require_signed
+from orchestrator.chain.rules import SignatureClaim
 
 _PHASE_OF: dict[type, Phase] = {
     Proposal: Phase.TRAINING,
@@ -85,8 +85,8 @@ def check_round_message(
         case RelayReveal():
             _check_reveal(call.message, state)
     if not isinstance(call, RelayOpening | RelayReveal):
-        refusal = f"the {kind} is not signed for {node.node}"
-        require_signed(call.message, domain, call.signature, node.signer, accepted=accepted, refusal=refusal)
+        claim = SignatureClaim(node.signer, format_digest(call.message.digest(domain)), call.signature)
+        claim.require(accepted, f"the {kind} is not signed by {node.signer}, the signing key of {node.node}")
     if node.node in state.submitters(phase):
         raise errors.ConflictError(f"the chain holds the {kind} of {node.node} already")
 
@@ -155,7 +155,7 @@ def check_node_message(
             code="wrong_nonce",
         )
     refusal = f"the {kind} must be signed by the node's {whose}, {signer}"
-    require_signed(message, domain, call.signature, signer, accepted=accepted, refusal=refusal)
+    SignatureClaim(signer, format_digest(message.digest(domain)), call.signature).require(accepted, refusal)
 
 
 def check_rotation(rotation: Rotation, node: NodeState) -> None:

@@ -23,6 +23,7 @@ from contracts.digests import sha256_digest
 from contracts.protocol.governance_actions import Dismiss
 from contracts.protocol.messages import ZERO_ADDRESS, Attestation, Opening, Proposal
 from contracts.protocol.phase import Phase
+from contracts.protocol.signatures import recover_signer
 from contracts.protocol.views import NodeView
 from tests.chain.anvil import RICH_KEYS, Anvil, running_anvil
 from tests.chain.world import Script, World, default_adapter
@@ -555,7 +556,7 @@ def test_restarted_signer_repeats_signatures_but_signs_no_conflicting_message(
 
     with running_signer(config, path) as signer:
         signature = client.sign(proposal)
-        proposal.require_signer(world.deployment.rounds_domain, signature, node)
+        assert recover_signer(proposal.digest(world.deployment.rounds_domain), signature) == node
         os.kill(signer.pid, signal.SIGKILL)
         signer.wait()
     with pytest.raises(NodeRefusalError, match="no usable response"):

@@ -7,7 +7,7 @@ from eth_abi.abi import encode
 from eth_account import Account
 from eth_utils.crypto import keccak
 
-from contracts.digests import ZERO_DIGEST
+from contracts.digests import ZERO_DIGEST, format_digest
 from contracts.errors import InvalidMessageError
 from contracts.protocol.messages import (
     BROKEN_SCORE,
@@ -26,6 +26,7 @@ from contracts.protocol.messages import (
     Revocation,
     Rotation,
 )
+from contracts.protocol.signatures import is_signed_by
 from tests.support.protocol_examples import digest
 
 KEY = "0x" + "11" * 32
@@ -91,7 +92,7 @@ def test_the_signed_hash_is_eip_712(name: str) -> None:
 def test_a_signature_binds_every_field_the_chain_and_the_contract(name: str) -> None:
     message = MESSAGES[name]
     signature = message.sign(DOMAIN, KEY)
-    message.require_signer(DOMAIN, signature, SIGNER.lower())
+    assert is_signed_by(SIGNER.lower(), format_digest(message.digest(DOMAIN)), signature)
     address = "0x00000000000000000000000000000000000000AB"
     others = dict.fromkeys(("node", "signer", "member", "payee", "owner"), address) | {
         "context": "0x" + "c1" * 16
@@ -102,19 +103,17 @@ def test_a_signature_binds_every_field_the_chain_and_the_contract(name: str) -> 
             change: Any = value + 1
         else:
             change = others.get(field, digest(99))
-        with pytest.raises(InvalidMessageError, match="not by"):
-            message.model_copy(update={field: change}).require_signer(DOMAIN, signature, SIGNER)
+        assert not is_signed_by(
+            SIGNER, format_digest(message.model_copy(update={field: change}).digest(DOMAIN)), signature
+        )
     for domain in (Domain(1, DOMAIN.verifying_contract), Domain(DOMAIN.chain_id, NODE)):
-        with pytest.raises(InvalidMessageError, match="not by"):
-            message.require_signer(domain, signature, SIGNER)
-    with pytest.raises(InvalidMessageError, match="not by"):
-        message.require_signer(DOMAIN, signature, NODE)
+        assert not is_signed_by(SIGNER, format_digest(message.digest(domain)), signature)
+    assert not is_signed_by(NODE, format_digest(message.digest(DOMAIN)), signature)
 
 
 @pytest.mark.parametrize("signature", ["", "0x", "0x1234", "0x" + "00" * 65, "0x" + "ff" * 65, "nonsense"])
 def test_malformed_signature_is_rejected(signature: str) -> None:
-    with pytest.raises(InvalidMessageError):
-        MESSAGES["Commit"].require_signer(DOMAIN, signature, SIGNER)
+    assert not is_signed_by(SIGNER, format_digest(MESSAGES["Commit"].digest(DOMAIN)), signature)
 
 
 def test_seal_matches_the_protocol_definition() -> None:

@@ -13,6 +13,7 @@ from contracts.job import Job, JobFiles
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, Opening
 from contracts.protocol.phase import Phase
 from contracts.protocol.settlement import ProposalTally, Standing
+from contracts.protocol.signatures import recover_signer
 from contracts.protocol.views import RoundView
 from tests.support import global_sim
 from tests.support.global_sim import (
@@ -156,7 +157,7 @@ def test_a_proposal_is_signed_for_what_was_trained(sim: Sim) -> None:
     for digest in (reply.opening.adapter_digest, reply.opening.report_digest):
         assert sha256_digest(sim.chain.artifacts[digest]) == digest
     assert (reply.proposal.context, reply.proposal.seal) == (sim.chain.context, reply.opening.seal(PARENT))
-    reply.proposal.require_signer(DOMAIN, reply.signature, first_proposer(sim).address)
+    assert recover_signer(reply.proposal.digest(DOMAIN), reply.signature) == first_proposer(sim).address
 
 
 def test_node_with_a_rotated_out_key_refuses_work(sim: Sim) -> None:
@@ -178,7 +179,7 @@ def test_stored_reply_is_signed_again_with_a_new_key(sim: Sim) -> None:
     assert isinstance(before, TrainReply)
     assert isinstance(after, TrainReply)
     assert after.proposal == before.proposal
-    after.proposal.require_signer(DOMAIN, after.signature, node.key.address)
+    assert recover_signer(after.proposal.digest(DOMAIN), after.signature) == node.key.address
     assert node.inner.jobs["train"] == 1
 
 
@@ -470,7 +471,7 @@ def test_attestation_reuses_the_evaluated_losses(sim: Sim) -> None:
 
     assert isinstance(reply, AttestReply)
     assert voter.inner.jobs["evaluate"] == 1
-    reply.attestation.require_signer(DOMAIN, reply.signature, voter.address)
+    assert recover_signer(reply.attestation.digest(DOMAIN), reply.signature) == voter.address
 
 
 def test_attestation_after_a_rejection_reuses_the_leave_one_out_loss(sim: Sim) -> None:

@@ -97,7 +97,7 @@ def test_a_message_of_the_round_is_signed_by_the_key(rig: SignerRig, phase: Phas
     rig.enter(phase)
     message = rig.message(phase)
 
-    message.require_signer(DOMAIN, rig.sign(message), rig.key.address)
+    assert recover_signer(message.digest(DOMAIN), rig.sign(message)) == rig.key.address
 
 
 @pytest.mark.parametrize("phase", PHASES)
@@ -239,7 +239,7 @@ def test_socket_signer_behaves_like_the_local_one(rig: SignerRig, path: Path) ->
     message = rig.message(Phase.TRAINING)
     with serving(rig, path):
         assert client.address() == rig.key.address
-        message.require_signer(DOMAIN, client.sign(message), rig.key.address)
+        assert recover_signer(message.digest(DOMAIN), client.sign(message)) == rig.key.address
         client.identify(TASK, ROUND, CHALLENGE)
         with pytest.raises(NodeRefusalError, match="proposal") as refused:
             client.sign(rig.message(Phase.TRAINING, seal="0x" + "cd" * 32))
