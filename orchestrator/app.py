@@ -21,7 +21,7 @@ from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.uploads import Uploads
 from orchestrator.audit import routes as audit
 from orchestrator.audit.middleware import AuditMiddleware
-from orchestrator.audit.service import AuditService
+from orchestrator.audit.refusals import RefusalLog
 from orchestrator.chain.outbox import routes as intents
 from orchestrator.chain.rules import ContractSigners
 from orchestrator.common.clock import Clock, SystemClock
@@ -132,9 +132,9 @@ def create_app(
     """
     outlet = outlet or WebhookConfig()
     services = build_services(database, artifacts, deployment, clock, outlet, options, contract_signers)
-    audit_log = services[AuditService]
+    refusals = services[RefusalLog]
     # The OpenAPI schema needs a token, and Swagger UI would load third-party scripts.
-    app = FastAPI(openapi_url=None, lifespan=_build_lifespan(audit_log))
+    app = FastAPI(openapi_url=None, lifespan=_build_lifespan(refusals))
     app.state.services = services
     app.state.uploads, app.state.downloads = Uploads(), Downloads()
     app.state.metrics = Metrics(HubCollector(database, artifacts, services[EventFeed], clock))
@@ -144,7 +144,7 @@ def create_app(
         # `include_router` would build every route a second time.
         app.router.routes.extend(router.routes)
     app.add_middleware(TimeoutMiddleware, streamed_prefix=artifact_router.PREFIX)
-    app.add_middleware(AuditMiddleware, audit=audit_log, streamed_prefix=artifact_router.PREFIX)
+    app.add_middleware(AuditMiddleware, refusals=refusals, streamed_prefix=artifact_router.PREFIX)
     app.add_middleware(HeaderLimitMiddleware)
     app.add_middleware(RequestMetricsMiddleware, metrics=app.state.metrics)
     # Outermost, so that error responses of the other middleware get these headers too.
@@ -175,13 +175,13 @@ def create_app_from_environment() -> FastAPI:
     return app
 
 
-def _build_lifespan(audit_log: AuditService) -> Lifespan[FastAPI]:
+def _build_lifespan(refusals: RefusalLog) -> Lifespan[FastAPI]:
     @asynccontextmanager
     async def lifespan(_: FastAPI) -> AsyncIterator[None]:
         # One thread per slot, so that requests queue only in `RequestSlots`, which is fair.
         current_default_thread_limiter().total_tokens = THREADS
         yield
-        await run_in_threadpool(audit_log.close)
+        await run_in_threadpool(refusals.flush)
 
     return lifespan
 

@@ -10,7 +10,7 @@ from orchestrator.artifacts.service import ArtifactService
 from orchestrator.artifacts.space import Space
 from orchestrator.audit.refusals import RefusalLog
 from orchestrator.audit.self_check import AuditSelfCheck
-from orchestrator.audit.service import AuditedDatabase, AuditService
+from orchestrator.audit.service import AuditedDatabase
 from orchestrator.chain.outbox.gas_allowance import GasAllowance
 from orchestrator.chain.rules import ContractSigners
 from orchestrator.chain.signatures import SignatureService
@@ -29,7 +29,6 @@ from orchestrator.identity.sessions import SessionService
 from orchestrator.identity.tokens import TokenService
 from orchestrator.identity.users import UserService
 from orchestrator.models.evaluations import EvaluationService
-from orchestrator.models.service import ModelService
 from orchestrator.options import AppOptions
 from orchestrator.reports.compliance.evidence import EvidenceService
 from orchestrator.rounds.comments.service import CommentService
@@ -89,8 +88,7 @@ def build_services(
         RequestSlots(),
         # Writes by unauthenticated clients are not audited as changes; refusals have their own rows.
         NodeSignInService(unaudited, clock, tokens, deployment, options.public_url, signatures),
-        AuditService(unaudited, clock, RefusalLog(unaudited, clock)),
-        ModelService(database, artifacts),
+        RefusalLog(unaudited, clock),
         DraftService(database, artifacts, actions),
         EvidenceService(database, artifacts, deployment),
         EventFeed(database, tokens.filter_valid),

@@ -19,7 +19,8 @@ from collegium.web.body_limits import BODY_LIMIT_BYTES
 from collegium.web.correlation import correlation_id
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.digests import is_digest, sha256_digest
-from orchestrator.audit.service import AuditService, mask_digest
+from orchestrator.audit.refusals import RefusalLog
+from orchestrator.audit.service import mask_digest
 from orchestrator.web.access.addresses import normalize_address
 from orchestrator.web.authorization import get_operation_id
 from orchestrator.web.queueing import disconnected_while_queued
@@ -37,13 +38,13 @@ class AuditMiddleware:
 
     Args:
         app: The wrapped application.
-        audit: Writes the refusals.
+        refusals: Writes the refusals.
         streamed_prefix: Path prefix of uploads, whose bodies are not buffered.
     """
 
-    def __init__(self, app: ASGIApp, audit: AuditService, streamed_prefix: str) -> None:
+    def __init__(self, app: ASGIApp, refusals: RefusalLog, streamed_prefix: str) -> None:
         self._app = app
-        self._audit = audit
+        self._refusals = refusals
         self._streamed_prefix = streamed_prefix
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -67,7 +68,7 @@ class AuditMiddleware:
         context = request.context
         if context.reason is None:
             context.reason = HTTPStatus(status).phrase.lower().replace(" ", "_")
-        await run_in_threadpool(self._audit.record_refusal, context)
+        await run_in_threadpool(self._refusals.record, context)
 
 
 class _Request:

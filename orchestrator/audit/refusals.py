@@ -7,6 +7,7 @@ second.
 
 import hashlib
 import json
+import logging
 import threading
 import time
 from collections import Counter
@@ -15,11 +16,15 @@ from dataclasses import dataclass, field, replace
 
 from sqlalchemy import select
 
+from collegium.web.audit_context import AuditContext
+from collegium.web.errors import ApiError
 from contracts.audit.log import AuditEntry
 from orchestrator.audit.queries import AuditRepository
 from orchestrator.audit.tables import RefusalCount
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
+
+logger = logging.getLogger(__name__)
 
 WINDOW_S = 3600
 """How long repeats are counted before a summary row is written."""
@@ -58,22 +63,16 @@ class RefusalLog:
     _write_again_s: float = 0.0
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
-    def record(self, entry: AuditEntry, account: str | None) -> None:
+    def record(self, context: AuditContext) -> None:
         """Record a refused request for the audit log, coalescing repeats.
 
         The first refusal of a kind (same caller, operation, reason and subject) is written at once, up to a
-        limit per account. Others are buffered and written at most once a second.
-
-        Args:
-            entry: The audit entry.
-            account: The caller's account, or None if unauthenticated. Such refusals are not distinguished by
-                task, round or node.
-
-        Raises:
-            DatabaseUnavailableError: This refusal and the buffered ones are lost.
+        limit per account. Others are buffered and written at most once a second. Refusals of unauthenticated
+        clients are not distinguished by task, round or node.
         """
-        shared = without_subject(entry) if account is None else entry
-        account = account or entry.principal
+        entry = context.entry("refused", self.clock.now_unix_s())
+        shared = without_subject(entry) if context.is_anonymous else entry
+        account = entry.principal if context.is_anonymous else context.account
         kind = hash_refusal_kind(shared)
         with self._lock:
             known = self._waiting.get(kind)
@@ -90,8 +89,8 @@ class RefusalLog:
     def flush(self) -> None:
         """Write the buffered refused requests to the database, as audit rows or as counts of repeats.
 
-        Raises:
-            DatabaseUnavailableError: The write failed, and the buffered refusals are lost.
+        If the write fails, they are lost. That is logged and not raised, so that a client still gets its
+        refusal.
         """
         with self._lock:
             due = [each for each in self._waiting.values() if each.count]
@@ -102,10 +101,15 @@ class RefusalLog:
                 self._forget_s = now_s + WINDOW_S
             self._waiting = {kind: replace(each, count=0) for kind, each in self._waiting.items()}
             self._write_again_s = now_s + _WRITE_EVERY_S
-        if due:
+        if not due:
+            return
+        try:
             with self.database.write() as unit:
                 for each in due:
                     _count(unit, each, self.clock.now_unix_s())
+        except ApiError as error:
+            operations = ", ".join(sorted({each.entry.operation for each in due}))
+            logger.error("a refusal of %s is not in the audit log: %s", operations, error)
 
 
 def write_repeat_summaries(database: Database, now_unix_s: int) -> None:

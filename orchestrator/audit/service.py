@@ -1,24 +1,19 @@
-"""Writes the audit log: a change in the transaction that made it, a refusal in a separate one."""
+"""Writes each change to the audit log in the transaction that made it, and searches the log."""
 
-import logging
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 
-from collegium.web.audit_context import AuditContext, current_audit_context
-from collegium.web.errors import ApiError
+from collegium.web.audit_context import current_audit_context
 from collegium.web.keyset import Key, Page
 from contracts.audit.hash_chain import MAX_SAFE_INTEGER
 from contracts.audit.log import AuditRow
 from contracts.digests import sha256_digest
 from orchestrator.audit.queries import AuditFilter, AuditRepository
-from orchestrator.audit.refusals import RefusalLog
 from orchestrator.audit.usage import MAX_CHANGES, UsageRepository, require_change_quota
 from orchestrator.common.clock import Clock
 from orchestrator.database import Database, UnitOfWork
 from orchestrator.web.access.permissions import REVOCATION_OPERATIONS
-
-logger = logging.getLogger(__name__)
 
 MAX_SEARCHED = 100_000
 """Maximum number of rows scanned for one page, so that a search without matches stays cheap."""
@@ -63,31 +58,6 @@ class AuditedDatabase:
         with self.database.write() as unit:
             yield unit
             record_change(unit, self.clock.now_unix_s())
-
-
-@dataclass(frozen=True)
-class AuditService:
-    """Records refused requests in the audit log."""
-
-    database: Database
-    """The unaudited database."""
-    clock: Clock
-    refusals: RefusalLog
-
-    def record_refusal(self, context: AuditContext) -> None:
-        """Record a refused request. If the audit log cannot be written, the error is only logged."""
-        entry = context.entry("refused", self.clock.now_unix_s())
-        try:
-            self.refusals.record(entry, None if context.is_anonymous else context.account)
-        except ApiError as error:
-            logger.error("a refusal of %s is not in the audit log: %s", entry.operation, error)
-
-    def close(self) -> None:
-        """Write the refused requests that are still buffered to the audit log. Failures are only logged."""
-        try:
-            self.refusals.flush()
-        except ApiError as error:
-            logger.error("the last refusals are not in the audit log: %s", error)
 
 
 def search_log(unit: UnitOfWork, after: Key | None, limit: int, filters: AuditFilter) -> Page[AuditRow]:

@@ -10,8 +10,9 @@ from contracts.api.base import ListPage
 from contracts.api.comparison import ComparisonResponse
 from contracts.api.models import ModelCardResponse, ModelResponse
 from contracts.digests import Digest
+from orchestrator.artifacts.service import ArtifactService
 from orchestrator.models.cards import render_markdown
-from orchestrator.models.service import ModelService, compare_models, list_newest_models
+from orchestrator.models.service import build_model_card, compare_models, list_newest_models
 from orchestrator.web.authorization import AuthenticatedRoute, Caller
 from orchestrator.web.services import ServicesDep
 
@@ -43,7 +44,8 @@ def get_model_comparison(a: Compared, b: Compared, services: ServicesDep, _: Cal
 @router.get("/{digest}", responses={422: {}})
 def get_model(digest: ModelInPath, services: ServicesDep, _: Caller) -> ModelCardResponse:
     """Get a model's card: base model, lineage, each network's contribution, and evaluation results."""
-    return services[ModelService].card(digest)
+    with services.database.read() as unit:
+        return build_model_card(unit, services[ArtifactService].store, digest)
 
 
 @router.get(
@@ -51,6 +53,6 @@ def get_model(digest: ModelInPath, services: ServicesDep, _: Caller) -> ModelCar
     response_class=PlainTextResponse,
     responses={200: {"content": {_MARKDOWN: {"schema": {"type": "string"}, "example": "# Model 0x9f86…"}}}},
 )
-def get_model_card(digest: ModelInPath, services: ServicesDep, _: Caller) -> PlainTextResponse:
+def get_model_card(digest: ModelInPath, services: ServicesDep, caller: Caller) -> PlainTextResponse:
     """Get a model's card as a Markdown document."""
-    return PlainTextResponse(render_markdown(services[ModelService].card(digest)), media_type=_MARKDOWN)
+    return PlainTextResponse(render_markdown(get_model(digest, services, caller)), media_type=_MARKDOWN)

@@ -2,7 +2,6 @@
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass
 
 from collegium.web.errors import NotFoundError
 from collegium.web.keyset import Key, Page
@@ -28,29 +27,11 @@ from orchestrator.chain.projection.lookups import require_task
 from orchestrator.chain.projection.names import NameRepository
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import ProposalState, RoundState
-from orchestrator.database import Database, UnitOfWork
+from orchestrator.database import UnitOfWork
 from orchestrator.governance.members.status import load_privacy_spent
 from orchestrator.models.queries import EvaluationRepository
 from orchestrator.rounds.communication.queries import load_communication
 from orchestrator.rounds.reports import read_report
-
-
-@dataclass(frozen=True)
-class ModelService:
-    """Reads models, which are identified by their adapter's digest."""
-
-    database: Database
-    artifacts: ArtifactStore
-
-    def card(self, digest: str) -> ModelCardResponse:
-        """Return a model's card: base model, lineage, each network's contribution, and evaluation results.
-
-        Raises:
-            NotFoundError: No final round produced this model.
-            UnprocessableError: The task spec is not stored.
-        """
-        with self.database.read() as unit:
-            return build_model_card(unit, self.artifacts, digest)
 
 
 def list_newest_models(

@@ -9,14 +9,13 @@ from pydantic import BaseModel, BeforeValidator, Field
 
 from contracts.protocol.messages import Address
 from contracts.protocol.terms import DAY_S
-from orchestrator.audit.export import MEDIA_TYPE
+from orchestrator.audit.export import MEDIA_TYPE, stream_log
 from orchestrator.audit.queries import AuditFilter
 from orchestrator.audit.self_check import AuditSelfCheck
 from orchestrator.audit.service import search_log
 from orchestrator.dashboard.context import PageContextDep, form_route
 from orchestrator.dashboard.html_route import HtmlRoute
 from orchestrator.dashboard.rendering import get_request_translator
-from orchestrator.reports.compliance.evidence import EvidenceService
 from orchestrator.reports.compliance.routes import stream_download
 from orchestrator.web.bodies import NoNullBytes
 
@@ -79,7 +78,7 @@ def verify_again(ctx: PageContextDep) -> Response:
 def export(ctx: PageContextDep) -> Response:
     """Download the audit log in the format that `collegium audit verify` reads."""
     return stream_download(
-        ctx.request, ctx.session, ctx.services[EvidenceService].audit_log(), "log.jsonl", MEDIA_TYPE
+        ctx.request, ctx.session, stream_log(ctx.services.database), "log.jsonl", MEDIA_TYPE
     )
 
 

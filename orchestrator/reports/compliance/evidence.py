@@ -1,4 +1,4 @@
-"""Streaming export of a task's evidence bundle and of the audit log."""
+"""Streaming export of a task's evidence bundle."""
 
 from collections.abc import Generator, Iterator
 from dataclasses import dataclass
@@ -26,10 +26,6 @@ class EvidenceService:
     database: Database
     artifacts: ArtifactStore
     deployment: Deployment
-
-    def audit_log(self) -> Generator[bytes]:
-        """Stream the complete audit log as JSON Lines."""
-        return stream_log(self.database)
 
     def bundle(self, task: int) -> Generator[bytes]:
         """Stream a zip file with a task's artifacts and the audit log.

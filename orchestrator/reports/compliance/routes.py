@@ -37,7 +37,7 @@ def export_evidence(task: TaskInPath, request: Request, services: ServicesDep, c
 def export_audit_log(request: Request, services: ServicesDep, caller: Caller) -> Response:
     """Download the audit log as JSON Lines, for `collegium audit verify`."""
     return stream_download(
-        request, caller, services[EvidenceService].audit_log(), "audit.jsonl", export.MEDIA_TYPE
+        request, caller, export.stream_log(services.database), "audit.jsonl", export.MEDIA_TYPE
     )
 
 

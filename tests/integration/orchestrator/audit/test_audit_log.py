@@ -21,7 +21,7 @@ from contracts.digests import ZERO_DIGEST, sha256_digest
 from orchestrator.audit.queries import AuditFilter, AuditRepository
 from orchestrator.audit.refusals import MAX_DISTINCT_REFUSALS, WINDOW_S, RefusalLog, write_repeat_summaries
 from orchestrator.audit.routes import _short_digest
-from orchestrator.audit.service import AuditService, mask_digest
+from orchestrator.audit.service import mask_digest
 from orchestrator.audit.tables import AuditLogRow
 from orchestrator.chain.outbox.queries import OutboxRepository
 from orchestrator.chain.projection.names import NameRepository
@@ -284,28 +284,27 @@ def read_rows(rig: Rig) -> list[tuple[str, int | None, str | None]]:
 def test_unauthenticated_clients_cannot_fill_the_disk(rig: Rig) -> None:
     now_s = [0.0]
     refusals = RefusalLog(rig.database, rig.clock, lambda: now_s[0])
-    audit = AuditService(rig.database, rig.clock, refusals)
     for number in range(1, 2_001):
-        audit.record_refusal(attempt(task=number))
+        refusals.record(attempt(task=number))
         now_s[0] += 0.01
-    audit.close()
+    refusals.flush()
     assert read_rows(rig) == [(ANONYMOUS, 1, "unauthenticated")]
     rig.clock.unix_s += WINDOW_S
     for _ in range(2):
         write_repeat_summaries(rig.database, rig.clock.unix_s)
     assert read_rows(rig)[1:] == [(ANONYMOUS, None, "unauthenticated, 1999 more times")]
     now_s[0] += 1
-    audit.record_refusal(attempt(task=7))
+    refusals.record(attempt(task=7))
     assert read_rows(rig)[2:] == [(ANONYMOUS, 7, "unauthenticated")], "a new hour"
 
 
 def test_distinct_refusals_of_a_caller_are_logged_up_to_a_limit(rig: Rig) -> None:
-    audit = AuditService(rig.database, rig.clock, RefusalLog(rig.database, rig.clock))
+    refusals = RefusalLog(rig.database, rig.clock)
     for _ in range(3):
         for task in range(1, MAX_DISTINCT_REFUSALS + 6):
-            audit.record_refusal(attempt("aurora", task, "not_found"))
-    audit.record_refusal(attempt("borealis"))
-    audit.close()
+            refusals.record(attempt("aurora", task, "not_found"))
+    refusals.record(attempt("borealis"))
+    refusals.flush()
     rows = read_rows(rig)
     assert [task for principal, task, _ in rows if principal == "aurora"] == [
         *range(1, MAX_DISTINCT_REFUSALS + 2)
@@ -339,7 +338,7 @@ def test_more_tokens_do_not_produce_more_refusal_rows(rig: Rig) -> None:
         token = {"Authorization": f"Bearer {secret}"}
         for task in range(1, MAX_DISTINCT_REFUSALS // 2 + 1):
             assert rig.anonymous.post(f"/v1/tasks/{task}/pause", headers=token).status_code == 403
-    rig.app.state.services[AuditService].close()
+    rig.app.state.services[RefusalLog].flush()
     rows = [row for row in read_rows(rig) if row[0] in names]
     assert len(rows) == MAX_DISTINCT_REFUSALS + 1
 
@@ -354,25 +353,22 @@ def test_varied_refusals_do_not_block_writers(rig: Rig) -> None:
             return rig.database.write()
 
     refusals = RefusalLog(cast(Database, CountingDatabase()), rig.clock, lambda: 0.0)
-    audit = AuditService(rig.database, rig.clock, refusals)
     for task in range(1, 5 * MAX_DISTINCT_REFUSALS):
-        audit.record_refusal(attempt("aurora", task))
+        refusals.record(attempt("aurora", task))
     assert writes <= MAX_DISTINCT_REFUSALS + 1
 
 
 def test_refusal_is_logged_at_once_after_an_old_burst(rig: Rig) -> None:
     """Regression: of two simultaneous refusals, the second was only written with the next refusal."""
     passed_s = [0.0]
-    audit = AuditService(
-        rig.database, rig.clock, RefusalLog(rig.database, rig.clock, monotonic_s=lambda: passed_s[0])
-    )
+    refusals = RefusalLog(rig.database, rig.clock, monotonic_s=lambda: passed_s[0])
     tasks = range(1, MAX_DISTINCT_REFUSALS + 3)
     for task in tasks:
         if task == MAX_DISTINCT_REFUSALS + 1:
             passed_s[0] += WINDOW_S
             rig.clock.unix_s += WINDOW_S
             write_repeat_summaries(rig.database, rig.clock.unix_s)
-        audit.record_refusal(attempt("aurora", task))
+        refusals.record(attempt("aurora", task))
     assert [task for _, task, _ in read_rows(rig)] == [*tasks]
 
 
