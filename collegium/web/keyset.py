@@ -1,6 +1,6 @@
 """Keyset pagination: a page starts after a sort key, so concurrent inserts cannot shift it."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
@@ -32,22 +32,6 @@ class Page(Generic[Item]):
         """
         items = tuple(found[:limit])
         return cls(items, key(items[-1]) if len(found) > limit and items else None)
-
-    @classmethod
-    def paginate(
-        cls, items: Iterable[Item], after: Key | None, limit: int, key: Callable[[Item], Key]
-    ) -> "Page[Item]":
-        """Sort an in-memory collection and return one page of it.
-
-        Args:
-            items: All items, in any order.
-            after: Key to start after, or None for the first page.
-            limit: Page size.
-            key: Returns an item's sort key.
-        """
-        sorted_items = sorted(items, key=key)
-        left = [item for item in sorted_items if after is None or key(item) > after]
-        return cls.from_rows(left[: limit + 1], limit, key)
 
     def map(self, convert: Callable[[Item], Mapped]) -> "Page[Mapped]":
         """Return the same page with `convert` applied to each item."""

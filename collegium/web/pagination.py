@@ -7,6 +7,7 @@ any other input.
 import base64
 import binascii
 import json
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Annotated, Any
 
@@ -81,6 +82,12 @@ class Paging:
     def number(self, listing: Listing, beginning: int = 0) -> int:
         """Decode the cursor of a list sorted by one integer. Return `beginning` if there is no cursor."""
         return beginning if self.cursor is None else int(listing.key(self.cursor)[0])
+
+    def paginate(self, listing: Listing, items: Iterable[Item], key: Callable[[Item], Key]) -> ListPage[Item]:
+        """Sort an in-memory collection by `key`, and return the requested page of it."""
+        after = self.after(listing)
+        left = [item for item in sorted(items, key=key) if after is None or key(item) > after]
+        return listing.to_response(Page.from_rows(left, self.limit, key))
 
 
 def _paging(

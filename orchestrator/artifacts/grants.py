@@ -16,7 +16,7 @@ from orchestrator.artifacts.checks import load_spec
 from orchestrator.artifacts.ports import ArtifactStore
 from orchestrator.artifacts.tables import Grant
 from orchestrator.audit.service import mask_digest
-from orchestrator.chain.projection.lookups import require_round, require_task
+from orchestrator.chain.projection.lookups import require_drawn, require_round, require_task
 from orchestrator.database import Database
 from orchestrator.identity.revocation import collect_issuers
 from orchestrator.identity.tables import TokenRecord
@@ -61,10 +61,7 @@ class Grants:
             state, terms = require_round(unit, task, round_number), require_task(unit, task).terms
         if state.phase.closed:
             raise ConflictError(f"round {round_number} of task {task} is closed", code="wrong_phase")
-        if node not in state.drawn:
-            raise NotAllowedError(
-                f"{node} is not drawn in round {round_number} of task {task}", code="not_drawn"
-            )
+        require_drawn(state, node)
         max_bytes = 0
         if node in state.proposers:
             spec = load_spec(self.artifacts, terms.spec_digest)

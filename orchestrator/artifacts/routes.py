@@ -40,7 +40,6 @@ ContentRangeHeader = Annotated[
 
 @router.put(
     "/{digest}",
-    operation_id="put_artifact",
     status_code=HTTPStatus.CREATED,
     responses={
         200: {"model": ArtifactResponse, "description": "It is stored already."},
@@ -85,7 +84,7 @@ async def put_artifact(
     return ArtifactResponse(digest=digest, complete=progress.is_complete)
 
 
-@router.head("/{digest}", operation_id="get_artifact_size", response_class=ClosingStream, responses=_BYTES)
+@router.head("/{digest}", response_class=ClosingStream, responses=_BYTES)
 def get_artifact_size(digest: DigestInPath, services: ServicesDep, principal: Caller) -> Response:
     """Get an artifact's size. The permissions are the same as for downloading it."""
     size_bytes = services[ArtifactService].size_bytes(digest, principal)
@@ -94,7 +93,6 @@ def get_artifact_size(digest: DigestInPath, services: ServicesDep, principal: Ca
 
 @router.get(
     "/{digest}",
-    operation_id="get_artifact",
     response_class=ClosingStream,
     responses={
         **_BYTES,

@@ -35,7 +35,7 @@ Order = Annotated[Literal["oldest", "newest"], Query(description="which rows com
 Outcome = Annotated[AuditOutcome | None, Query(description="filter by outcome")]
 
 
-@router.get("", operation_id="list_audit_rows")
+@router.get("")
 def list_audit_rows(
     services: ServicesDep,
     _: Caller,

@@ -53,7 +53,6 @@ LastEventId = Annotated[
 
 @router.get(
     "",
-    operation_id="follow_events",
     response_class=ClosingStream,
     responses={200: {"content": {_MEDIA_TYPE: {"schema": _ONE_EVENT, "example": _EXAMPLE}}}},
 )

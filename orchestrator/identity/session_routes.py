@@ -32,12 +32,7 @@ def end_session(session: SessionInPath, services: ServicesDep, _: Caller) -> Non
     services[SessionService].end(session)
 
 
-@router.post(
-    "/dashboard/tickets",
-    operation_id="create_ticket",
-    status_code=HTTPStatus.CREATED,
-    dependencies=[Depends(mark_no_store)],
-)
+@router.post("/dashboard/tickets", status_code=HTTPStatus.CREATED, dependencies=[Depends(mark_no_store)])
 def create_ticket(services: ServicesDep, caller: Caller) -> TicketResponse:
     """Create a single-use link that signs a browser in to the dashboard, with the caller's permissions."""
     return services[SessionService].create_link(caller)

@@ -166,7 +166,7 @@ def _labelled(name: str, text: str, label: str, values: dict[str, int]) -> Gauge
 router = APIRouter(tags=["health"], route_class=AuthenticatedRoute)
 
 
-@router.get("/metrics", operation_id="get_metrics", response_class=Response)
+@router.get("/metrics", response_class=Response)
 def get_metrics(request: Request, _: Caller) -> Response:
     """Get the hub's metrics in Prometheus' text format. Requires an API token."""
     found: Metrics = request.app.state.metrics

@@ -18,7 +18,7 @@ from orchestrator.web.services import ServicesDep
 router = APIRouter(prefix="/v1", tags=["ledger"], route_class=AuthenticatedRoute)
 
 
-@router.get("/points", operation_id="list_points")
+@router.get("/points")
 def list_points(
     services: ServicesDep,
     _: Caller,
@@ -35,7 +35,7 @@ def list_points(
     return listing.to_response(Page.from_rows(found, paging.limit, _place).map(PointsResponse.from_source))
 
 
-@router.get("/faults", operation_id="list_faults")
+@router.get("/faults")
 def list_faults(
     services: ServicesDep,
     _: Caller,

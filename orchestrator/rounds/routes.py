@@ -29,7 +29,7 @@ MAX_ROUNDS = 20
 """Maximum page size: a large round has hundreds of seats and a thousand scores."""
 
 
-@router.get("", operation_id="list_rounds")
+@router.get("")
 def list_rounds(
     task: TaskInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[RoundResponse]:
@@ -44,7 +44,7 @@ def list_rounds(
         )
 
 
-@router.get("/{round_number}", operation_id="get_round", response_model=RoundResponse)
+@router.get("/{round_number}", response_model=RoundResponse)
 def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller) -> Response:
     """Get a round."""
     with services.database.read() as unit:
@@ -52,7 +52,7 @@ def get_round(task: TaskInPath, round_number: RoundInPath, services: ServicesDep
     return json_response(response, HTTPStatus.OK)
 
 
-@router.get("/{round_number}/reports", operation_id="list_reports")
+@router.get("/{round_number}/reports")
 def list_reports(
     task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[ReportResponse]:
@@ -61,8 +61,7 @@ def list_reports(
     with services.database.read() as unit:
         state, names = require_round(unit, task, round_number), unit[NameRepository].names()
     found = load_reports(state, names, services[ArtifactService].store)
-    page = Page.paginate(found, paging.after(listing), paging.limit, lambda report: (report.node.lower(),))
-    return listing.to_response(page)
+    return paging.paginate(listing, found, lambda report: (report.node.lower(),))
 
 
 class GrantCreateRequest(Body):
@@ -71,12 +70,7 @@ class GrantCreateRequest(Body):
     node: Address
 
 
-@router.post(
-    "/{round_number}/grants",
-    operation_id="create_grant",
-    status_code=HTTPStatus.CREATED,
-    dependencies=[Depends(mark_no_store)],
-)
+@router.post("/{round_number}/grants", status_code=HTTPStatus.CREATED, dependencies=[Depends(mark_no_store)])
 def create_grant(
     task: TaskInPath,
     round_number: RoundInPath,

@@ -32,7 +32,7 @@ router = APIRouter(prefix="/v1/tasks", tags=["tasks"], route_class=Authenticated
 _TASKS = Listing("tasks", (int,))
 
 
-@router.get("", operation_id="list_tasks")
+@router.get("")
 def list_tasks(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[TaskResponse]:
     """List all tasks, by number."""
     with services.database.read() as unit:
@@ -41,7 +41,7 @@ def list_tasks(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[
     return _TASKS.to_response(Page.from_rows(views, paging.limit, lambda view: (view.task,)))
 
 
-@router.get("/{task}", operation_id="get_task")
+@router.get("/{task}")
 def get_task(task: TaskInPath, services: ServicesDep, _: Caller, response: Response) -> TaskResponse:
     """Get a task. Send its `ETag` as `If-Match` to make a change conditional."""
     with services.database.read() as unit:
@@ -50,7 +50,7 @@ def get_task(task: TaskInPath, services: ServicesDep, _: Caller, response: Respo
     return view
 
 
-@router.get("/{task}/improvements", operation_id="list_improvements")
+@router.get("/{task}/improvements")
 def list_improvements(
     task: TaskInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[ImprovementResponse]:
@@ -58,11 +58,10 @@ def list_improvements(
     listing = Listing(f"improvements of {task}", (int,))
     with services.database.read() as unit:
         found = build_improvement_responses(require_task(unit, task))
-    page = Page.paginate(found, paging.after(listing), paging.limit, lambda each: (each.round,))
-    return listing.to_response(page)
+    return paging.paginate(listing, found, lambda each: (each.round,))
 
 
-@router.get("/{task}/approvals", operation_id="list_approvals")
+@router.get("/{task}/approvals")
 def list_approvals(
     task: TaskInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[ApprovalResponse]:
@@ -78,11 +77,10 @@ def list_approvals(
         )
         for each in (newest[node] for node in state.approved)
     )
-    page = Page.paginate(views, paging.after(listing), paging.limit, lambda view: (view.node.lower(),))
-    return listing.to_response(page)
+    return paging.paginate(listing, views, lambda view: (view.node.lower(),))
 
 
-@router.post("/{task}/approvals", operation_id="approve_task", status_code=HTTPStatus.ACCEPTED)
+@router.post("/{task}/approvals", status_code=HTTPStatus.ACCEPTED)
 def approve_task(
     task: TaskInPath, call: RelayApproval, services: ServicesDep, caller: Caller
 ) -> IntentResponse:
@@ -91,7 +89,7 @@ def approve_task(
     return build_intent_response(services[MessageService].relay_approval(task, call))
 
 
-@router.post("/{task}/revocations", operation_id="revoke_task", status_code=HTTPStatus.ACCEPTED)
+@router.post("/{task}/revocations", status_code=HTTPStatus.ACCEPTED)
 def revoke_task(
     task: TaskInPath, call: RelayRevocation, services: ServicesDep, caller: Caller
 ) -> IntentResponse:

@@ -20,7 +20,7 @@ router = APIRouter(prefix="/v1/intents", tags=["ledger"], route_class=Authentica
 StatusInQuery = Annotated[IntentStatus | None, Query(description="Return only intents with this status.")]
 
 
-@router.get("", operation_id="list_intents")
+@router.get("")
 def list_intents(
     services: ServicesDep,
     _: Caller,
@@ -38,7 +38,7 @@ def list_intents(
     )
 
 
-@router.get("/{intent}", operation_id="get_intent")
+@router.get("/{intent}")
 def get_intent(
     intent: Annotated[int, Path(ge=1, lt=1 << 63, description="The intent's ID.")],
     services: ServicesDep,

@@ -1,6 +1,6 @@
-"""Projection lookups that raise NotFoundError, for use in request handlers."""
+"""Projection lookups that raise API errors, for use in request handlers."""
 
-from collegium.web.errors import NotFoundError
+from collegium.web.errors import NotAllowedError, NotFoundError
 from orchestrator.chain.projection.queries import ProjectionRepository
 from orchestrator.chain.projection.state import NodeState, RoundState, TaskState
 from orchestrator.common.clock import Clock
@@ -30,6 +30,14 @@ def require_round(unit: UnitOfWork, task: int, round_number: int) -> RoundState:
     if state is None:
         raise NotFoundError(f"task {task} has no round {round_number}")
     return state
+
+
+def require_drawn(state: RoundState, node: str) -> None:
+    """Raise `NotAllowedError` unless a node is a proposer or a voter of this round."""
+    if node not in state.drawn:
+        raise NotAllowedError(
+            f"{node} is not drawn in round {state.round} of task {state.task}", code="not_drawn"
+        )
 
 
 def require_node(unit: UnitOfWork, node: str) -> NodeState:

@@ -44,13 +44,13 @@ class DraftRequest(Body):
         return TypeAdapter[GovernanceCall](_CallByKind).validate_json(json.dumps(given), strict=True)
 
 
-@router.get("/council", operation_id="get_council")
+@router.get("/council")
 def get_council(services: ServicesDep, _: Caller) -> CouncilResponse:
     """Get the council's members and signature threshold."""
     return services[GovernanceActionService].council()
 
 
-@router.get("/governance-actions", operation_id="list_actions")
+@router.get("/governance-actions")
 def list_actions(
     services: ServicesDep, _: Caller, paging: PagingDep, status: StatusInQuery = None
 ) -> ListPage[GovernanceActionResponse]:
@@ -62,7 +62,7 @@ def list_actions(
         )
 
 
-@router.post("/governance-actions", operation_id="submit_action", status_code=HTTPStatus.ACCEPTED)
+@router.post("/governance-actions", status_code=HTTPStatus.ACCEPTED)
 def submit_action(
     file: GovernanceActionFile, services: ServicesDep, caller: Caller
 ) -> GovernanceActionResponse:
@@ -76,23 +76,19 @@ def draft_action(request: DraftRequest, services: ServicesDep, _: Caller) -> Gov
     return services[GovernanceActionService].draft_action(request.call)
 
 
-@router.get("/governance-actions/{digest}", operation_id="get_action")
+@router.get("/governance-actions/{digest}")
 def get_action(digest: ActionInPath, services: ServicesDep, _: Caller) -> GovernanceActionResponse:
     """Get a governance action with its signatures."""
     return services[GovernanceActionService].get(digest)
 
 
-@router.delete(
-    "/governance-actions/{digest}", operation_id="discard_action", status_code=HTTPStatus.NO_CONTENT
-)
+@router.delete("/governance-actions/{digest}", status_code=HTTPStatus.NO_CONTENT)
 def discard_action(digest: ActionInPath, services: ServicesDep, _: Caller) -> None:
     """Delete a governance action from the hub. Copies of its signatures stay valid until it expires."""
     services[GovernanceActionService].discard(digest)
 
 
-@router.post(
-    "/governance-actions/{digest}/signatures", operation_id="sign_action", status_code=HTTPStatus.ACCEPTED
-)
+@router.post("/governance-actions/{digest}/signatures", status_code=HTTPStatus.ACCEPTED)
 def sign_action(
     digest: ActionInPath, request: ActionSignatureRequest, services: ServicesDep, _: Caller
 ) -> GovernanceActionResponse:

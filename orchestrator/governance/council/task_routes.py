@@ -25,13 +25,13 @@ class TaskRequest(Body):
     terms: Terms
 
 
-@router.post("", operation_id="create_task", status_code=HTTPStatus.ACCEPTED)
+@router.post("", status_code=HTTPStatus.ACCEPTED)
 def create_task(request: TaskRequest, services: ServicesDep, _: Caller) -> GovernanceActionResponse:
     """Draft the governance action that creates a task. Idempotent."""
     return services[GovernanceActionService].create_task(request.name, request.terms)
 
 
-@router.post("/{task}/pause", operation_id="pause_task", status_code=HTTPStatus.ACCEPTED)
+@router.post("/{task}/pause", status_code=HTTPStatus.ACCEPTED)
 def pause_task(
     task: TaskInPath, services: ServicesDep, _: Caller, expected: ExpectedVersions
 ) -> GovernanceActionResponse:
@@ -42,7 +42,7 @@ def pause_task(
     return services[GovernanceActionService].change_task(Pause(task=task), expected)
 
 
-@router.delete("/{task}/pause", operation_id="unpause_task", status_code=HTTPStatus.ACCEPTED)
+@router.delete("/{task}/pause", status_code=HTTPStatus.ACCEPTED)
 def unpause_task(
     task: TaskInPath, services: ServicesDep, _: Caller, expected: ExpectedVersions
 ) -> GovernanceActionResponse:
@@ -50,7 +50,7 @@ def unpause_task(
     return services[GovernanceActionService].change_task(Unpause(task=task), expected)
 
 
-@router.post("/{task}/cancellation", operation_id="cancel_task", status_code=HTTPStatus.ACCEPTED)
+@router.post("/{task}/cancellation", status_code=HTTPStatus.ACCEPTED)
 def cancel_task(
     task: TaskInPath, services: ServicesDep, _: Caller, expected: ExpectedVersions
 ) -> GovernanceActionResponse:

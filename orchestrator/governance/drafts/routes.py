@@ -5,7 +5,6 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, Path
 
-from collegium.web.keyset import Page
 from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage
 from contracts.api.council import GovernanceActionResponse
@@ -32,11 +31,7 @@ def list_task_templates(
     """List the task templates that a draft can use, by digest."""
     with services.database.read() as unit:
         task_templates = unit[SpecRepository].task_templates()
-    return _TASK_TEMPLATES.to_response(
-        Page.paginate(
-            task_templates, paging.after(_TASK_TEMPLATES), paging.limit, lambda each: (each.task_template,)
-        )
-    )
+    return paging.paginate(_TASK_TEMPLATES, task_templates, lambda each: (each.task_template,))
 
 
 @router.put("/task-templates/{digest}")

@@ -56,36 +56,31 @@ class RefusalRequest(Body):
     reason: Annotated[str, Field(min_length=1, max_length=500), NoNullBytes]
 
 
-@open_router.post("", operation_id="enrol", status_code=HTTPStatus.CREATED)
+@open_router.post("", status_code=HTTPStatus.CREATED)
 def enrol(request: EnrolmentRequest, services: ServicesDep) -> EnrolmentResponse:
     """Submit the signed statement that binds a network to its keys. Idempotent."""
     return services[EnrolmentService].enrol(request.invite, request.message, request.signature)
 
 
-@router.post(
-    "/invites",
-    operation_id="invite_network",
-    status_code=HTTPStatus.CREATED,
-    dependencies=[Depends(mark_no_store)],
-)
+@router.post("/invites", status_code=HTTPStatus.CREATED, dependencies=[Depends(mark_no_store)])
 def invite_network(request: InviteRequest, services: ServicesDep, caller: Caller) -> InviteResponse:
     """Create a single-use invite for a network."""
     return services[EnrolmentService].invite(caller, request.network, request.group, request.ttl_s)
 
 
-@router.get("", operation_id="list_enrolments")
+@router.get("")
 def list_enrolments(services: ServicesDep, _: Caller, paging: PagingDep) -> ListPage[EnrolmentResponse]:
     """List all enrolments, oldest first."""
     return _ENROLMENTS.to_response(services[EnrolmentService].list(paging.after(_ENROLMENTS), paging.limit))
 
 
-@router.get("/{enrolment}", operation_id="get_enrolment")
+@router.get("/{enrolment}")
 def get_enrolment(enrolment: EnrolmentInPath, services: ServicesDep, _: Caller) -> EnrolmentResponse:
     """Get an enrolment with its original statement and signature."""
     return services[EnrolmentService].get(enrolment)
 
 
-@router.post("/{enrolment}/approval", operation_id="approve_enrolment", status_code=HTTPStatus.ACCEPTED)
+@router.post("/{enrolment}/approval", status_code=HTTPStatus.ACCEPTED)
 def approve_enrolment(
     enrolment: EnrolmentInPath, services: ServicesDep, _: Caller, request: ApprovalRequest | None = None
 ) -> EnrolmentDecisionResponse:
@@ -93,13 +88,13 @@ def approve_enrolment(
     return services[EnrolmentService].approve(enrolment, None if request is None else request.check_number)
 
 
-@router.post("/{enrolment}/end", operation_id="end_enrolment", status_code=HTTPStatus.ACCEPTED)
+@router.post("/{enrolment}/end", status_code=HTTPStatus.ACCEPTED)
 def end_enrolment(enrolment: EnrolmentInPath, services: ServicesDep, _: Caller) -> EnrolmentDecisionResponse:
     """Draft the governance action that dismisses the node. The network can rejoin with a new invite."""
     return services[EnrolmentService].end(enrolment)
 
 
-@router.post("/{enrolment}/refusal", operation_id="refuse_enrolment")
+@router.post("/{enrolment}/refusal")
 def refuse_enrolment(
     enrolment: EnrolmentInPath, request: RefusalRequest, services: ServicesDep, _: Caller
 ) -> EnrolmentResponse:

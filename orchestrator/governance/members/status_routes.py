@@ -4,7 +4,6 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, Path, Response
 
-from collegium.web.keyset import Page
 from collegium.web.pagination import Listing, PagingDep
 from collegium.web.preconditions import ExpectedVersions, entity_tag
 from contracts.api.base import ListPage, Name
@@ -61,9 +60,7 @@ def list_egress(
     with services.database.read() as unit:
         require_node(unit, node)
         found = load_egress(unit, node)
-    return listing.to_response(
-        Page.paginate(found, paging.after(listing), paging.limit, lambda each: (each.site,))
-    )
+    return paging.paginate(listing, found, lambda each: (each.site,))
 
 
 @router.put("/sites/{site}/egress")

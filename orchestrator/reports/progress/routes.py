@@ -2,7 +2,6 @@
 
 from fastapi import APIRouter
 
-from collegium.web.keyset import Page
 from collegium.web.pagination import Listing, PagingDep
 from contracts.api.base import ListPage
 from contracts.api.rounds import ProgressResponse
@@ -16,7 +15,7 @@ from orchestrator.web.services import ServicesDep
 router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_class=AuthenticatedRoute)
 
 
-@router.get("/{round_number}/progress", operation_id="list_progress")
+@router.get("/{round_number}/progress")
 def list_progress(
     task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller, paging: PagingDep
 ) -> ListPage[ProgressResponse]:
@@ -27,5 +26,4 @@ def list_progress(
         after = max(0, round_number - 1 - EARLIER_ROUNDS)
         rounds = unit[ProjectionRepository].rounds_after(task, after, round_number - after)
         found = load_progress(unit, rounds, services.clock.now_unix_s())
-    page = Page.paginate(found, paging.after(listing), paging.limit, lambda each: (each.node.lower(),))
-    return listing.to_response(page)
+    return paging.paginate(listing, found, lambda each: (each.node.lower(),))

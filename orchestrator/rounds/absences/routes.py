@@ -6,13 +6,12 @@ from fastapi import APIRouter, Path
 from pydantic import Field, field_validator
 from sqlalchemy import delete
 
-from collegium.web.errors import NotAllowedError
 from contracts.api.absences import AbsenceList, WorkingPhase
 from contracts.api.base import NonNegativeInt
 from contracts.protocol.absence import AbsenceReason
 from contracts.protocol.messages import Address
 from contracts.protocol.phase import Phase
-from orchestrator.chain.projection.lookups import require_round
+from orchestrator.chain.projection.lookups import require_drawn, require_round
 from orchestrator.chain.projection.state import RoundState
 from orchestrator.database import UnitOfWork
 from orchestrator.rounds.absences.responses import build_absences, load_absence_notes
@@ -48,7 +47,7 @@ class AbsenceNotes(Body):
         return items
 
 
-@router.get("/{round_number}/absences", operation_id="list_absences")
+@router.get("/{round_number}/absences")
 def list_absences(
     task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller
 ) -> AbsenceList:
@@ -57,7 +56,7 @@ def list_absences(
         return _absent(unit, require_round(unit, task, round_number))
 
 
-@router.put("/{round_number}/absences/{phase}", operation_id="report_absences")
+@router.put("/{round_number}/absences/{phase}")
 def report_absences(
     task: TaskInPath,
     round_number: RoundInPath,
@@ -77,10 +76,7 @@ def report_absences(
     with services.database.write() as unit:
         state = require_round(unit, task, round_number)
         for note in notes:
-            if note.node not in state.drawn:
-                raise NotAllowedError(
-                    f"{note.node} is not drawn in round {round_number} of task {task}", code="not_drawn"
-                )
+            require_drawn(state, note.node)
         known = load_absence_notes(unit, task, round_number, round_number)
         if {note.node: note for note in known if note.phase == number} != {note.node: note for note in notes}:
             unit.execute(delete(AbsenceNote).filter_by(task=task, round=round_number, phase=number))

@@ -5,7 +5,6 @@ from typing import get_args
 
 from sqlalchemy import Double, cast, func, select
 
-from collegium.web.errors import NotAllowedError
 from contracts.api.communication import (
     CommunicationResponse,
     NetworkTrafficResponse,
@@ -13,6 +12,7 @@ from contracts.api.communication import (
     TrafficResponse,
 )
 from contracts.traffic import Activity, Communication, Tier
+from orchestrator.chain.projection.lookups import require_drawn
 from orchestrator.chain.projection.state import RoundState
 from orchestrator.database import UnitOfWork
 from orchestrator.rounds.communication.tables import TrafficRecord
@@ -30,10 +30,7 @@ def save_communication(unit: UnitOfWork, state: RoundState, node: str, report: C
     Raises:
         NotAllowedError: The node was not drawn.
     """
-    if node not in state.drawn:
-        raise NotAllowedError(
-            f"{node} is not drawn in round {state.round} of task {state.task}", code="not_drawn"
-        )
+    require_drawn(state, node)
     for tier, activities in report:
         for activity, traffic in activities:
             key = (state.task, state.round, node, tier, activity)

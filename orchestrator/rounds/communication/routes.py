@@ -13,14 +13,14 @@ from orchestrator.web.services import ServicesDep
 router = APIRouter(prefix="/v1/tasks/{task}", tags=["rounds"], route_class=AuthenticatedRoute)
 
 
-@router.get("/communication", operation_id="get_task_communication")
+@router.get("/communication")
 def get_task_communication(task: TaskInPath, services: ServicesDep, _: Caller) -> CommunicationResponse:
     """Get the bytes that all rounds of a task transferred in both tiers, as reported by the networks."""
     with services.database.read() as unit:
         return load_communication(unit, task, 1, require_task(unit, task).rounds_requested)
 
 
-@router.get("/rounds/{round_number}/communication", operation_id="get_round_communication")
+@router.get("/rounds/{round_number}/communication")
 def get_round_communication(
     task: TaskInPath, round_number: RoundInPath, services: ServicesDep, _: Caller
 ) -> CommunicationResponse:
@@ -30,7 +30,7 @@ def get_round_communication(
         return load_communication(unit, task, round_number, round_number)
 
 
-@router.put("/rounds/{round_number}/communication/{node}", operation_id="report_communication")
+@router.put("/rounds/{round_number}/communication/{node}")
 def report_communication(
     task: TaskInPath,
     round_number: RoundInPath,

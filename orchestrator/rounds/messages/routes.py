@@ -26,7 +26,7 @@ router = APIRouter(prefix="/v1/tasks/{task}/rounds", tags=["rounds"], route_clas
 _post_message = partial(router.post, status_code=HTTPStatus.ACCEPTED, response_model=IntentResponse)
 
 
-@_post_message("/{round_number}/proposals", operation_id="propose")
+@_post_message("/{round_number}/proposals")
 def propose(
     task: TaskInPath, round_number: RoundInPath, call: RelayProposal, services: ServicesDep, _: Caller
 ) -> Response:
@@ -37,7 +37,7 @@ def propose(
     return _relay(services, task, round_number, call)
 
 
-@_post_message("/{round_number}/openings", operation_id="open_proposal")
+@_post_message("/{round_number}/openings")
 def open_proposal(
     task: TaskInPath, round_number: RoundInPath, call: RelayOpening, services: ServicesDep, _: Caller
 ) -> Response:
@@ -48,7 +48,7 @@ def open_proposal(
     return _relay(services, task, round_number, call)
 
 
-@_post_message("/{round_number}/commits", operation_id="commit")
+@_post_message("/{round_number}/commits")
 def commit(
     task: TaskInPath, round_number: RoundInPath, call: RelayCommit, services: ServicesDep, _: Caller
 ) -> Response:
@@ -56,7 +56,7 @@ def commit(
     return _relay(services, task, round_number, call)
 
 
-@_post_message("/{round_number}/reveals", operation_id="reveal")
+@_post_message("/{round_number}/reveals")
 def reveal(
     task: TaskInPath, round_number: RoundInPath, call: RelayReveal, services: ServicesDep, _: Caller
 ) -> Response:
@@ -64,7 +64,7 @@ def reveal(
     return _relay(services, task, round_number, call)
 
 
-@_post_message("/{round_number}/attestations", operation_id="attest")
+@_post_message("/{round_number}/attestations")
 def attest(
     task: TaskInPath, round_number: RoundInPath, call: RelayAttestation, services: ServicesDep, _: Caller
 ) -> Response:
