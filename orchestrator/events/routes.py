@@ -22,8 +22,8 @@ _EXAMPLE = """\
 id: 41
 
 id: 42
-event: round.training
-data: {"kind": "round.training", "task": 1, "round": 2, "node": null,
+event: round.drawn
+data: {"kind": "round.drawn", "task": 1, "round": 2, "node": null,
 data: "created_unix_s": 1767225600, "facts": {}}
 
 """

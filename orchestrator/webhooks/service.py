@@ -77,7 +77,7 @@ class WebhookService:
         for kind in kinds:
             if not is_kind_pattern(kind):
                 raise UnprocessableError(
-                    f"{kind[:80]!r} is not an event kind, such as round.final or round.*"
+                    f"{kind[:80]!r} is not an event kind, such as round.closed or round.*"
                 )
         self.receivers.check(url)
         salt = secrets.token_bytes(_SALT_BYTES)
