@@ -121,18 +121,20 @@ class PageContext:
             return self.render(template, status, **values, problem=problem)
         return RedirectResponse(done, 303) if isinstance(done, str) else done
 
-    def confirm(
-        self, kind: str, back: str, perform: Callable[[], Response | str], /, **values: object
-    ) -> Response:
+    def confirm(self, kind: str, back: str, perform: Callable[[], object], /, **values: object) -> Response:
         """Render a confirmation page on GET, and run the action on POST.
 
         Args:
             kind: Selects the messages `confirm-KIND`, `summary-confirm-KIND` and `confirm-KIND-submit`.
-            back: Path that the cancel button links to.
-            perform: Runs the action, and returns a response or a path to redirect to.
+            back: Path to return to, after cancelling or by default after the action.
+            perform: Runs the action. A response, or a path to redirect to, that it returns replaces `back`.
             **values: Variables of those messages.
         """
-        return self.handle_form("confirm", perform, kind=kind, back=back, values=values)
+
+        def run() -> Response | str:
+            return done if isinstance(done := perform(), Response | str) else back
+
+        return self.handle_form("confirm", run, kind=kind, back=back, values=values)
 
 
 async def _build_context(request: Request, services: ServicesDep) -> PageContext:

@@ -66,12 +66,7 @@ def show_audit(ctx: PageContextDep, search: Annotated[AuditSearch, Query()]) -> 
 @form_route(router, "/check", "verify_audit_log")
 def verify_again(ctx: PageContextDep) -> Response:
     """Make the worker check the audit log's integrity again from the first entry."""
-
-    def perform() -> str:
-        ctx.services[AuditSelfCheck].restart()
-        return "/audit"
-
-    return ctx.confirm("check", "/audit", perform)
+    return ctx.confirm("check", "/audit", ctx.services[AuditSelfCheck].restart)
 
 
 @router.get("/log.jsonl", name="export_audit_log")

@@ -148,13 +148,13 @@ def approve(enrolment: EnrolmentInPath, ctx: PageContextDep) -> Response:
 @form_route(router, "/enrolments/{enrolment}/refusal", "refuse_enrolment")
 def refuse(enrolment: EnrolmentInPath, ctx: PageContextDep) -> Response:
     """Refuse a network's request to join the consortium, with a reason."""
-    service, back = ctx.services[EnrolmentService], f"/enrolments/{enrolment}"
-
-    def perform() -> str:
-        service.refuse(enrolment, ctx.parse_form(RefusalRequest).reason)
-        return back
-
-    return ctx.confirm("refuse", back, perform, name=service.get(enrolment).statement.network)
+    service = ctx.services[EnrolmentService]
+    return ctx.confirm(
+        "refuse",
+        f"/enrolments/{enrolment}",
+        lambda: service.refuse(enrolment, ctx.parse_form(RefusalRequest).reason),
+        name=service.get(enrolment).statement.network,
+    )
 
 
 def _next_free_group(ctx: PageContext) -> int:

@@ -117,11 +117,10 @@ def _draft_action(ctx: PageContext, kind: str, call: VoidRound | Waive, **values
 def _comment(
     ctx: PageContext, kind: Literal["upheld", "explained"], subject: tuple[int, int, str]
 ) -> Response:
-    def keep() -> str:
+    def keep() -> None:
         ctx.services[CommentService].comment_on_fault(
             ctx.session, kind, subject, ctx.parse_form(CommentRequest)
         )
-        return _parent_path(ctx)
 
     return ctx.confirm(kind, _parent_path(ctx), keep, name=_name(ctx, subject[2]))
 

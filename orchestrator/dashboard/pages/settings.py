@@ -1,6 +1,5 @@
 """Settings pages: users, API tokens, webhooks, and the signed-in user's passkeys."""
 
-from collections.abc import Callable
 from typing import Annotated
 from urllib.parse import urljoin
 
@@ -70,12 +69,8 @@ def create_user_link(user: Number, ctx: PageContextDep) -> Response:
 def delete_user(user: Number, ctx: PageContextDep) -> Response:
     """Ask for confirmation on GET; on POST, remove the user and revoke their credentials."""
     users = ctx.services[UserService]
-    return _confirm_and_return(
-        ctx,
-        "remove-user",
-        _USERS,
-        lambda: users.remove(ctx.session, user),
-        name=users.get(user).name,
+    return ctx.confirm(
+        "remove-user", _USERS, lambda: users.remove(ctx.session, user), name=users.get(user).name
     )
 
 
@@ -83,9 +78,7 @@ def delete_user(user: Number, ctx: PageContextDep) -> Response:
 def remove_passkey(user: Number, passkey: Number, ctx: PageContextDep) -> Response:
     """Remove a passkey. Users may remove their own; admins may remove anyone's."""
     users, back = ctx.services[UserService], "/account" if ctx.session.user == user else _USERS
-    return _confirm_and_return(
-        ctx, "remove-passkey", back, lambda: users.remove_passkey(ctx.session, user, passkey)
-    )
+    return ctx.confirm("remove-passkey", back, lambda: users.remove_passkey(ctx.session, user, passkey))
 
 
 @router.get("/account", name="open_dashboard")
@@ -149,9 +142,7 @@ def rotate_token(token: Number, ctx: PageContextDep) -> Response:
 @form_route(router, _TOKENS + "/{token}/removal", "revoke_token")
 def revoke_token(token: Number, ctx: PageContextDep) -> Response:
     """Revoke an API token immediately."""
-    return _confirm_and_return(
-        ctx, "revoke", _TOKENS, lambda: ctx.services[TokenService].revoke(ctx.session, token)
-    )
+    return ctx.confirm("revoke", _TOKENS, lambda: ctx.services[TokenService].revoke(ctx.session, token))
 
 
 @router.get(_WEBHOOKS, name="list_webhooks")
@@ -177,19 +168,16 @@ def create_webhook(ctx: PageContextDep) -> Response:
 @form_route(router, _WEBHOOKS + "/{webhook}/test", "send_test_event")
 def send_test_event(webhook: Number, ctx: PageContextDep) -> Response:
     """Send a test event to a webhook."""
-    return _confirm_and_return(
-        ctx,
-        "test-webhook",
-        _WEBHOOKS,
-        lambda: ctx.services[WebhookService].send_test_event(ctx.session, webhook),
+    return ctx.confirm(
+        "test-webhook", _WEBHOOKS, lambda: ctx.services[WebhookService].send_test_event(ctx.session, webhook)
     )
 
 
 @form_route(router, _WEBHOOKS + "/{webhook}/removal", "delete_webhook")
 def delete_webhook(webhook: Number, ctx: PageContextDep) -> Response:
     """Remove a webhook and discard its pending deliveries."""
-    return _confirm_and_return(
-        ctx, "remove-webhook", _WEBHOOKS, lambda: ctx.services[WebhookService].remove(ctx.session, webhook)
+    return ctx.confirm(
+        "remove-webhook", _WEBHOOKS, lambda: ctx.services[WebhookService].remove(ctx.session, webhook)
     )
 
 
@@ -206,16 +194,6 @@ def _account(ctx: PageContext) -> dict[str, object]:
         "is_supported": passkeys.is_supported,
         "is_fresh": session.is_fresh(ctx.services.clock.now_unix_s()),
     }
-
-
-def _confirm_and_return(
-    ctx: PageContext, kind: str, back: str, perform: Callable[[], None], **values: object
-) -> Response:
-    def perform_and_return() -> str:
-        perform()
-        return back
-
-    return ctx.confirm(kind, back, perform_and_return, **values)
 
 
 def _role(ctx: PageContext) -> dict[str, str | None]:
