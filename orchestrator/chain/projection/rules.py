@@ -251,7 +251,7 @@ def _round_after(state: RoundState, event: events.RoundsEvent, now_unix_s: int) 
         state = replace(state, work_seconds={**state.work_seconds, label: by_node})
     match event:
         case events.PhaseChanged(_, _, phase, context, deadline_unix_s) if phase > state.phase:
-            phases = (*state.phases, PhaseStart(phase, now_unix_s))
+            phases = (*state.phases, PhaseStart(phase, now_unix_s, deadline_unix_s))
             return replace(
                 state, phase=phase, phases=phases, context=context, deadline_unix_s=deadline_unix_s
             )

@@ -144,10 +144,11 @@ class ApprovalState:
 
 @dataclass(frozen=True)
 class PhaseStart:
-    """The block time at which a phase began."""
+    """The block time at which a phase began, and its deadline if nodes submit messages in it."""
 
     phase: Phase
     started_unix_s: int
+    deadline_unix_s: int = 0
 
 
 @dataclass(frozen=True)

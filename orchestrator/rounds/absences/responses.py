@@ -117,4 +117,4 @@ def _is_over(state: RoundState, phase: Phase) -> bool:
     """Return whether the phase has ended. A phase cut short by an abort does not count."""
     if phase < state.last_open_phase:
         return True
-    return state.phase.closed and state.phases[-1].started_unix_s > state.deadline_unix_s
+    return state.phase.closed and state.phases[-1].started_unix_s > state.phases[-2].deadline_unix_s

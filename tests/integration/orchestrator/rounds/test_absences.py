@@ -2,9 +2,17 @@
 
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from contracts.digests import ZERO_DIGEST
+from contracts.protocol.events import PhaseChanged
+from contracts.protocol.phase import Phase
+from orchestrator.chain.ports import IndexedEvent
+from orchestrator.chain.projection.rules import Ledger
+from orchestrator.chain.projection.state import RoundState
+from orchestrator.rounds.absences.responses import build_absences
 from tests.support.databases import Databases
 from tests.support.orchestrator_double_rig import Rig
 from tests.support.orchestrator_rig import NETWORKS
@@ -45,6 +53,17 @@ def test_absence_from_a_phase_is_reported_with_its_reason(rig: Rig) -> None:
         "since_unix_s": SINCE_UNIX_S,
     }
     assert rig.coordinator.put(f"{ABSENCES}/training", json={"items": []}).json() == {"items": []}
+
+
+@pytest.mark.parametrize(("closed_unix_s", "absences"), [(100, 0), (101, 1)])
+def test_nobody_is_absent_from_a_phase_that_a_pause_cut_short(closed_unix_s: int, absences: int) -> None:
+    nodes = (NETWORKS[0].address,)
+    requested: Any = RoundState(1, 1, Phase.REQUESTED, ZERO_DIGEST, nodes, (), proposers=nodes)
+    ledger = Ledger(lambda kind, keys: [requested])
+    for phase, deadline_unix_s, now_unix_s in ((Phase.TRAINING, 100, 1), (Phase.ABORTED, 0, closed_unix_s)):
+        event = PhaseChanged(1, 1, phase, requested.context, deadline_unix_s)
+        ledger.apply(IndexedEvent(event, now_unix_s, ZERO_DIGEST, ZERO_DIGEST, 0), now_unix_s)
+    assert len(build_absences(ledger.get(RoundState, 1, 1), [])) == absences
 
 
 def test_only_drawn_nodes_are_recorded_once_each(rig: Rig) -> None:
