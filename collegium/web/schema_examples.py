@@ -11,6 +11,8 @@ _BY_NAME: dict[str, Any] = {
     "cursor": "WyJub2RlcyIsIjB4NWFBZWI2MDUzRjNFOTRDOWI5QTA5ZjMzNjY5NDM1RTdFZjFCZUFlZCJd",
     "next_cursor": "WyJub2RlcyIsIjB4NWFBZWI2MDUzRjNFOTRDOWI5QTA5ZjMzNjY5NDM1RTdFZjFCZUFlZCJd",
     "tolerance_micronats": 250_000,
+    "tolerance": 0.05,
+    "min_improvement": 0.005,
     "If-Match": '"5f0c1d"',
     "If-Range": '"5f0c1d"',
     "Range": "bytes=0-1048575",

@@ -39,7 +39,7 @@ class TaskTemplateResponse(ResponseModel):
 
     task_template: Digest
     name: str
-    kind: str
+    kind: Annotated[str, Field(examples=["chat"])]
     base_model: str
     base_model_digest: Digest
     precision: str
