@@ -115,21 +115,6 @@ class RunLayout:
         return self.folder / "task"
 
     @property
-    def spec(self) -> Path:
-        """The JSON file of the task spec."""
-        return self.task / "task.json"
-
-    @property
-    def evaluations(self) -> Path:
-        """The folder of the adapters that were downloaded for evaluation."""
-        return self.folder / "evaluations"
-
-    @property
-    def baselines(self) -> Path:
-        """The folder of the baselines' adapters."""
-        return self.folder / "baselines"
-
-    @property
     def result(self) -> Path:
         """The folder of the final adapter, in PEFT format."""
         return self.folder / "adapter"
@@ -153,10 +138,6 @@ class RunLayout:
     def funder_key(self) -> Path:
         """The key file of the account that funds the demo's rewards with test tokens."""
         return self.folder / "funder" / "key"
-
-    def round_adapter(self, number: int) -> Path:
-        """Return the file to which a round's result is downloaded."""
-        return self.evaluations / f"round-{number}.safetensors"
 
     def policy_file(self, network: str, hospital: str) -> Path:
         """Return the file of a hospital's policy."""
@@ -189,7 +170,7 @@ class RunLayout:
     def make(self) -> None:
         """Create the daemons' folders. Those for keys, tokens and logs are accessible only to their owner."""
         self.folder.mkdir(parents=True, exist_ok=True)
-        for folder in (self.chain_state.parent, self.hub, self.evaluations):
+        for folder in (self.chain_state.parent, self.hub):
             folder.mkdir(parents=True, exist_ok=True)
         # Logs are private too, in case a daemon logs something sensitive.
         for folder in (self.keys, self.tokens, self.logs):

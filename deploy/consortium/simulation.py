@@ -107,11 +107,12 @@ def simulate(
         play = _play_deployed if deployed else _play_in_process
         with play(consortium, dict.fromkeys(malicious, POISONING_BACKEND)) as results:
             for result in results:
-                _save_round(run, result)
+                save_round(run, result)
+                print_status(str(run.rounds[-1]))
         if len(run.rounds) < built.terms.rounds:
             print_status("stopped early: the validation loss no longer improved enough")
         if baselines:
-            _add_baselines(run, consortium, alone)
+            add_baselines(run, consortium, alone)
     finally:
         # People pass runs around, so no copy of the records stays in one.
         shutil.rmtree(layout.data, ignore_errors=True)
@@ -196,7 +197,8 @@ def _play_deployed(consortium: Consortium, backends: Mapping[str, str]) -> Itera
         yield running.play()
 
 
-def _save_round(run: Run, result: RoundResult) -> None:
+def save_round(run: Run, result: RoundResult) -> None:
+    """Record a round in a run, and make its model the federated one."""
     run.add_adapter(FEDERATED, result.model.data)
     run.add_round(
         RoundSummary(
@@ -209,10 +211,10 @@ def _save_round(run: Run, result: RoundResult) -> None:
             improvement_micronats=result.improvement_micronats,
         )
     )
-    print_status(str(run.rounds[-1]))
 
 
-def _add_baselines(run: Run, consortium: Consortium, alone: Collection[str]) -> None:
+def add_baselines(run: Run, consortium: Consortium, alone: Collection[str]) -> None:
+    """Train each of these networks alone, and then centrally, and store the adapters in a run."""
     # Imported here so that bad input is rejected before PyTorch is loaded.
     from deploy.consortium.baselines import Baselines
 

@@ -1,5 +1,6 @@
 """`collegium demo`: run a whole consortium on this machine, or reopen a finished run."""
 
+import os
 import shlex
 import shutil
 import signal
@@ -20,6 +21,7 @@ from collegium.system.files import try_lock
 from collegium.system.supervisor import SignalWaiter
 from deploy.consortium.layout import RunLayout, require_anvil
 from deploy.demo.profile import PROFILES, Profile
+from tier_local.cli.common import handle_errors
 
 if TYPE_CHECKING:
     from deploy.consortium.deployed.hub import LocalHub
@@ -135,9 +137,12 @@ def demo(
         _reopen(out)
         return
 
+    # OpenMP reads this when PyTorch is imported. Spinning threads would take the cores from the hospitals.
+    os.environ.setdefault("OMP_WAIT_POLICY", "passive")
+    os.environ.setdefault("HF_HUB_DISABLE_TELEMETRY", "1")
     from deploy.consortium.poison import BREAKING_BACKEND, POISONING_BACKEND
-    from deploy.demo.custom_data import DEMO_MODEL
-    from deploy.demo.run import CustomData, DemoOptions
+    from deploy.demo.custom_data import DEMO_MODEL, CustomData
+    from deploy.demo.run import DemoOptions
 
     chosen = PROFILES[profile].with_privacy() if private else PROFILES[profile]
     inner_backends: dict[str, str] = {}
@@ -189,7 +194,7 @@ def _run(profile: Profile, folder: Path, options: "DemoOptions", *, keep: bool) 
     from deploy.demo.report import print_report, print_samples
     from deploy.demo.run import DemoRun
 
-    with new_run_folder(folder) as layout, _managed_processes():
+    with handle_errors(as_json=False), new_run_folder(folder) as layout, _managed_processes():
         run = DemoRun(profile, layout, options, Console(stderr=True, highlight=False))
         try:
             report = run.run()

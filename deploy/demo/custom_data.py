@@ -1,12 +1,7 @@
-"""``collegium demo --data``: turn the user's file into a task draft and the data of eight hospitals.
+"""``collegium demo --data``: turn the user's file into a task draft and the data of eight hospitals."""
 
-The demo runs this module as a subprocess, so that it need not import transformers itself.
-"""
-
-import argparse
 import math
 import random
-import sys
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -14,17 +9,14 @@ from pathlib import Path
 
 import numpy as np
 
-from collegium.cli.exit_codes import ExitCode
 from collegium.system.files import atomic_write
-from collegium.system.garbage_collection import reduce_full_collections
-from deploy.consortium.layout import write_json
 from deploy.consortium.partition import Partitioner, write_partition
 from deploy.demo.profile import HOSPITALS_PER_NETWORK, NETWORK_NAMES
 from deploy.demo.workload import MAX_BATCH_SIZE, MIN_RECORDS, Workload
 from tier_local.data.layout import parse_assignments
 from tier_local.data.near_duplicates import group_near_duplicates
 from tier_local.data.row_files import Row, RowFile
-from tier_local.errors import InnerRoundError, InvalidInputError
+from tier_local.errors import InvalidInputError
 from tier_local.models.model_size import count_parameters, select_preset
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.tasks import drafting
@@ -69,31 +61,41 @@ class SampledRows(RowFile):
         yield from self.sampled
 
 
-def prepare(
-    path: Path, columns: Sequence[str], model: str, model_cache: Path, seed: int, draft: Path, data: Path
-) -> str:
-    """Write a task draft for a data file, and split its records into the hospitals' files and a test set.
+@dataclass(frozen=True)
+class CustomData:
+    """The user's data file and base model, which replace the profile's.
+
+    Attributes:
+        file: A JSON, CSV or Parquet file.
+        columns: Column mappings of the form ``ROLE=NAME``.
+        model: A folder, ``package:NAME`` or ``hub:NAME``.
+    """
+
+    file: Path
+    columns: Sequence[str]
+    model: str
+
+
+def prepare(data: CustomData, model_cache: Path, seed: int, out: Path) -> tuple[Task, str]:
+    """Draft a task for a data file, and split its records into the hospitals' files and a test set.
 
     Uses a sample of at most 4,000 rows, without near-duplicates. Also downloads or copies the base model into
     ``model_cache``, and scales the training down to fit a laptop.
 
     Args:
-        path: The user's JSON, CSV or Parquet file.
-        columns: Column mappings of the form ``ROLE=NAME``.
-        model: The base model: a folder, ``package:NAME`` or ``hub:NAME``.
+        data: The file and the base model.
         model_cache: The folder to add the base model to.
         seed: Seeds the partitioning.
-        draft: Where to write the task draft.
-        data: The folder that receives the records.
+        out: The folder that receives the records.
 
     Returns:
-        A summary for the user.
+        The task, and a summary for the user.
 
     Raises:
         InvalidInputError: The file or the model cannot be used.
     """
-    file, named = SampledRows.sample(path), parse_assignments(columns, "--column")
-    task = drafting.draft([file], model, model_cache=model_cache, columns=named).expand()
+    file, named = SampledRows.sample(data.file), parse_assignments(data.columns, "--column")
+    task = drafting.draft([file], data.model, model_cache=model_cache, columns=named).expand()
     # The demo waits for every round, and for the payouts after the last one.
     task, checked = _check_records(task.update(data={"min_stratum_records": 1}, early_stopping=None), file)
     # Keep one record of each group of near-duplicates, so that training data cannot leak into the test set.
@@ -106,7 +108,7 @@ def prepare(
         unique = unique[np.unique(np.array(checked.patients)[unique], return_index=True)[1]]
     if len(unique) < MIN_RECORDS:
         raise InvalidInputError(
-            f"{path} has {len(unique)} usable records without duplicates and repeated patients, but the "
+            f"{data.file} has {len(unique)} usable records without duplicates and repeated patients, but the "
             f"demo needs {MIN_RECORDS}; run `collegium check` to see why records were dropped"
         )
     folder, labels = task.load_kind().model_folder, checked.data.labels or ()
@@ -117,10 +119,9 @@ def prepare(
         record_tokens=float(np.minimum(checked.lengths, task.settings["data"]["max_tokens"]).mean()),
         passes_per_record=len(labels) if any(len(tokenizer.tokenize(each)) > 1 for each in labels) else 1,
     )
-    write_json(draft, _apply_workload(task, workload, folder).settings)
-    _write_records(checked.select(unique.tolist()), min(workload.test_records, len(unique) // 6), seed, data)
-    return (
-        f"{len(unique)} records of {path.name} were split among eight hospitals and a test set. "
+    _write_records(checked.select(unique.tolist()), min(workload.test_records, len(unique) // 6), seed, out)
+    return _apply_workload(task, workload, folder), (
+        f"{len(unique)} records of {data.file.name} were split among eight hospitals and a test set. "
         f"Each hospital trains up to {workload.steps} steps with batch size {workload.batch_size} per round."
     )
 
@@ -172,38 +173,3 @@ def _apply_workload(task: Task, workload: Workload, model: Path) -> Task:
         # All hospitals are on this machine, so short updates expose nothing. Long ones would overfit.
         | {"epochs": _MAX_EPOCHS, "inner_rounds": 1, "min_inner_steps": 1, "schedule": None},
     )
-
-
-def main() -> int:
-    """Turn the data file named on the command line into a task draft and the hospitals' data files.
-
-    Prints a summary to stdout, or an expected error to stderr, and returns the exit code.
-    """
-    parser = argparse.ArgumentParser(prog="python -m deploy.demo.custom_data")
-    parser.add_argument("file", type=Path)
-    parser.add_argument("--column", action="append", default=[])
-    parser.add_argument("--model", required=True)
-    parser.add_argument("--seed", type=int, required=True)
-    for folder in ("--model-cache", "--draft", "--data"):
-        parser.add_argument(folder, type=Path, required=True)
-    options = parser.parse_args()
-    try:
-        summary = prepare(
-            options.file,
-            options.column,
-            options.model,
-            options.model_cache,
-            options.seed,
-            options.draft,
-            options.data,
-        )
-    except InnerRoundError as error:
-        sys.stderr.write(f"{error}\n")
-        return error.exit_code
-    sys.stdout.write(f"{summary}\n")
-    return ExitCode.OK
-
-
-if __name__ == "__main__":
-    reduce_full_collections()
-    sys.exit(main())

@@ -1,107 +1,92 @@
-"""Background evaluation of adapters on the test set. The results of rounds are also recorded at the hub."""
+"""Background evaluation of the demo's models on its test set."""
 
-import sys
-from concurrent.futures import Future, ThreadPoolExecutor
+from collections.abc import Mapping
+from concurrent.futures import CancelledError, Future, ThreadPoolExecutor
 from pathlib import Path
 
 from collegium.client.api import Client
-from contracts.api.rounds import RoundResponse
-from contracts.digests import sha256_digest
-from deploy.consortium.deployed.commands import CommandRunner
-from deploy.consortium.layout import RunLayout
+from contracts.adapter.manifest import Tensors
+from contracts.digests import file_digest
+from contracts.task import TaskSpec
+from deploy.consortium.consortium import RoundResult
+from orchestrator.cli.models import build_evaluation_requests
+from tier_local.data.records import read_records
+from tier_local.evaluation.evaluator import Evaluator
 from tier_local.evaluation.results import BASE, LOSS, Evaluation
+from tier_local.kinds.base import AnyKind
 
-TIMEOUT_S = 1_800.0
-TEST_SET_NAME = "test"
-TRAINED = "trained"
-"""The adapter's name in an evaluation, which also has the base model's results."""
+ROUND_PREFIX = "round "
+"""With the round's number, names its model in an evaluation."""
 
 
 class BackgroundEvaluator:
-    """Evaluates adapters on the test set in a background thread, one at a time, in submission order.
+    """Evaluates the base model, and then each model that is added, in a thread while the rounds go on.
 
     Args:
-        commands: Runs the evaluations. A ``WarmCommandRunner`` keeps the model loaded between them.
-        layout: The run's paths.
-        model_cache: The folder that holds the base model.
+        spec: The task.
+        kind: The task's kind.
+        test_set: The file of test records.
     """
 
-    def __init__(self, commands: CommandRunner, layout: RunLayout, model_cache: Path) -> None:
-        self._commands = commands
-        self._layout = layout
-        self._model_cache = model_cache
+    def __init__(self, spec: TaskSpec, kind: AnyKind, test_set: Path) -> None:
+        self._spec, self._test_set, self._is_closed = spec, test_set, False
         self._executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="test-set")
+        self._evaluator = self._executor.submit(
+            Evaluator, spec, kind, read_records(test_set, spec.data), on_progress=self._raise_if_closed
+        )
+        self._results: list[Future[Evaluation]] = []
+        self.add({})
 
-    def evaluate(self, name: str, adapter: Path | None, samples: int = 0) -> "Future[Evaluation]":
-        """Queue the evaluation of an adapter on the test set, and return a future of its loss and accuracy.
+    def add(self, adapters: Mapping[str, Tensors]) -> None:
+        """Queue the evaluation of adapters, by name."""
+        self._results.append(self._executor.submit(self._evaluate, adapters))
 
-        Args:
-            name: Names the log file.
-            adapter: The adapter's safetensors file; None evaluates only the base model.
-            samples: The number of sample completions to generate, with and without the adapter.
-        """
-        return self._executor.submit(self._evaluate, name, adapter, samples)
+    def add_round(self, hub: Client, task: int, result: RoundResult, num_samples: int = 0) -> None:
+        """Queue the evaluation of a round's model, and record it at the hub for the dashboard.
 
-    def evaluate_round(
-        self, hub: Client, resource: RoundResponse, *, is_first: bool, samples: int = 0
-    ) -> "Future[Evaluation]":
-        """Queue the evaluation of a closed round's resulting adapter, and record the result at the hub.
+        The first call also records the base model's metrics as round 0: the initial adapter changes nothing.
 
         Args:
             hub: A client with the admin's token.
-            resource: The closed round.
-            is_first: Whether to also record the base model's result as round 0. The initial adapter does not
-                change the base model, so both have the same metrics.
-            samples: The number of sample completions to generate.
+            task: The task's ID.
+            result: The round.
+            num_samples: The number of sample completions to generate.
         """
-        return self._executor.submit(self._evaluate_round, hub, resource, is_first, samples)
+        name, is_first = f"{ROUND_PREFIX}{result.number}", len(self._results) == 1
+
+        def evaluate_and_record() -> Evaluation:
+            evaluation = self._evaluate({name: result.model.adapter}, num_samples)
+            if is_first:
+                self._record(hub, task, 0, evaluation, {BASE: self._spec.initial_adapter_digest})
+            self._record(hub, task, result.number, evaluation, {name: result.model.digest})
+            return evaluation
+
+        self._results.append(self._executor.submit(evaluate_and_record))
+
+    def wait(self) -> Evaluation:
+        """Wait for all queued evaluations, and merge them. The first metric is accuracy, or else the loss."""
+        merged, *others = (each.result() for each in self._results)
+        for each in others:
+            merged.models.update(each.models)
+            merged.strata.update(each.strata)
+        return merged.model_copy(update={"samples": sum((each.samples for each in others), ())})
 
     def close(self) -> None:
-        """Cancel the evaluations that have not started."""
+        """Cancel the queued evaluations. A running one stops after its current batch."""
+        self._is_closed = True
         self._executor.shutdown(wait=False, cancel_futures=True)
 
-    def _evaluate_round(
-        self, hub: Client, resource: RoundResponse, is_first: bool, samples: int
-    ) -> Evaluation:
-        task, round_number, parent = resource.task, resource.round, resource.parent_digest
-        digest = resource.aggregate_digest or parent
-        adapter = self._layout.round_adapter(round_number)
-        hub.download(digest, adapter)
-        evaluation = self._evaluate(f"round-{round_number}", adapter, samples)
-        if is_first:
-            self._record(hub, task, 0, parent, evaluation, BASE)
-        self._record(hub, task, round_number, digest, evaluation, TRAINED)
-        return evaluation
+    def _raise_if_closed(self, *_progress: object) -> None:
+        if self._is_closed:
+            raise CancelledError
+
+    def _evaluate(self, adapters: Mapping[str, Tensors], num_samples: int = 0) -> Evaluation:
+        evaluation = self._evaluator.result().evaluate(adapters, num_samples=num_samples)
+        return evaluation.select(*(name for name in ("accuracy", LOSS) if name in evaluation.metrics))
 
     def _record(
-        self, hub: Client, task: int, round_number: int, digest: str, result: Evaluation, model: str
+        self, hub: Client, task: int, round_number: int, evaluation: Evaluation, digests: Mapping[str, str]
     ) -> None:
-        accuracy = result.models[model].get("accuracy")
-        hub.post(
-            f"/v1/tasks/{task}/rounds/{round_number}/evaluations",
-            {
-                "name": TEST_SET_NAME,
-                "digest": digest,
-                "test_set_digest": sha256_digest(self._layout.test_records.read_bytes()),
-                "records": result.records,
-                "correct": round(accuracy.value * result.records) if accuracy else None,
-                "loss_nats": result.models[model][LOSS].value,
-                "strata": [each.model_dump() for each in result.strata.get(model, ())],
-            },
-        )
-
-    def _evaluate(self, name: str, adapter: Path | None, samples: int) -> Evaluation:
-        report = self._commands.run(
-            f"evaluate-{name}",
-            [
-                # Not niced: on a busy machine it would starve, and the end of the run waits for it.
-                *(sys.executable, "-P", "-m", "deploy.demo.evaluate_command"),
-                *("--task", self._layout.spec, "--data", self._layout.test_records),
-                *("--model-cache", self._model_cache, "--num-samples", str(samples)),
-                *(() if adapter is None else ("--adapter", TRAINED, adapter)),
-            ],
-            timeout_s=TIMEOUT_S,
-            # Samples contain the user's records, which must not be logged.
-            secret_output=samples > 0,
-        )
-        return Evaluation.model_validate_json(report)
+        (body,) = build_evaluation_requests(evaluation.model_dump(mode="json") | {"adapter_digests": digests})
+        body |= {"name": "test", "test_set_digest": file_digest(self._test_set)}
+        hub.post(f"/v1/tasks/{task}/rounds/{round_number}/evaluations", body)

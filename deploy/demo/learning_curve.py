@@ -7,7 +7,8 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.ticker import PercentFormatter
 
-from deploy.demo.report import TestSetReport
+from deploy.demo.evaluation import ROUND_PREFIX
+from tier_local.evaluation.results import BASE, Evaluation
 
 _SIZE_INCHES, _DPI = (8.0, 4.96), 125
 """1000 x 620 pixels."""
@@ -16,16 +17,15 @@ _BASELINE_COLOURS = ("#e69f00", "#009e73", "#cc79a7", "#d55e00", "#555555")
 """From the Okabe-Ito palette, which is safe for colour-blind readers."""
 
 
-def plot_learning_curve(report: TestSetReport, file: Path) -> None:
-    """Save a plot of the test metric after each round, with 95% intervals and any baselines."""
-    is_accuracy = report.metric == "accuracy"
+def plot_learning_curve(evaluation: Evaluation, file: Path) -> None:
+    """Save a plot of the first metric after each round, with 95% intervals and any baselines."""
+    is_accuracy = evaluation.metrics[0] == "accuracy"
     value_format = "{:.1%}" if is_accuracy else "{:.3f}"
-    values = (report.base, *report.rounds)
-    positions = range(len(values))
-    below, above = [], []
-    for value, (low, high) in zip(values, report.intervals.values(), strict=True):
-        below.append(0.0 if low is None else max(0.0, value - low))
-        above.append(0.0 if high is None else max(0.0, high - value))
+    results = {name: each[evaluation.metrics[0]] for name, each in evaluation.models.items()}
+    curve = {name: each for name, each in results.items() if name == BASE or name.startswith(ROUND_PREFIX)}
+    positions, values = range(len(curve)), [each.value for each in curve.values()]
+    below = [0.0 if each.low is None else max(0.0, each.value - each.low) for each in curve.values()]
+    above = [0.0 if each.high is None else max(0.0, each.high - each.value) for each in curve.values()]
 
     # A bare Figure needs no display, and leaves pyplot's global state alone.
     figure = Figure(figsize=_SIZE_INCHES, dpi=_DPI, layout="constrained")
@@ -45,12 +45,10 @@ def plot_learning_curve(report: TestSetReport, file: Path) -> None:
             fontweight="bold",
             bbox={"facecolor": "white", "edgecolor": "none", "pad": 1},
         )
-    if report.baselines:
-        _plot_baselines(axes, report.baselines, value_format)
-    axes.set_xticks(
-        positions, ["Base model" if key == "base" else f"Round {key}" for key in report.intervals]
-    )
-    _style(axes, report)
+    if baselines := {name: each.value for name, each in results.items() if name not in curve}:
+        _plot_baselines(axes, baselines, value_format)
+    axes.set_xticks(positions, ["Base model" if name == BASE else name.capitalize() for name in curve])
+    _style(axes, evaluation)
     figure.savefig(file)
 
 
@@ -66,10 +64,10 @@ def _plot_baselines(axes: Axes, baselines: Mapping[str, float], value_format: st
     axes.legend(frameon=False, labelcolor=_INK, fontsize=10)
 
 
-def _style(axes: Axes, report: TestSetReport) -> None:
-    is_accuracy = report.metric == "accuracy"
+def _style(axes: Axes, evaluation: Evaluation) -> None:
+    is_accuracy = evaluation.metrics[0] == "accuracy"
     title = "Test accuracy after each round" if is_accuracy else "Test loss after each round (nats per token)"
-    subtitle = f"{report.test_records} records that no hospital trained on; bars are 95% confidence intervals"
+    subtitle = f"{evaluation.records} records that no hospital trained on; bars are 95% confidence intervals"
     axes.set_title(title, loc="left", color=_INK, fontsize=15, fontweight="bold", pad=32)
     axes.annotate(subtitle, (0, 1), (0, 13), "axes fraction", "offset points", color=_GREY, fontsize=11)
     axes.margins(x=0.1, y=0.15)

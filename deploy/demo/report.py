@@ -4,7 +4,6 @@ import json
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 from rich.console import Console
@@ -15,28 +14,14 @@ from contracts.api.ledger import FaultName
 from contracts.api.rounds import RoundResponse, StandingName
 from contracts.sanitize import sanitize_excerpt
 from deploy.consortium.deployed.treasury import TOKEN, MoneyReport
-from deploy.demo.evaluation import TRAINED
+from deploy.demo.evaluation import ROUND_PREFIX
 from tier_local.evaluation.results import BASE, Evaluation, Sample
 
 PHASES = ("requested", "training", "opening", "committing", "revealing", "attesting")
-Metric = Literal["accuracy", "loss_nats"]
 
 
 class _Model(BaseModel):
     model_config = ConfigDict(frozen=True)
-
-
-class TestSetReport(_Model):
-    """One metric on the test set: for the base model, after each round, and optionally for each baseline."""
-
-    metric: Metric
-    base: float
-    rounds: tuple[float, ...]
-    intervals: Mapping[str, tuple[float | None, float | None]]
-    """95% confidence intervals by ``base`` or round number, in the order of ``base`` and ``rounds``."""
-    test_records: int
-    baselines: Mapping[str, float] | None = None
-    """The results of ``NETWORK alone`` and ``central``."""
 
 
 class ProposalReport(_Model):
@@ -82,7 +67,8 @@ class RunReport(_Model):
     poisoned_network: str | None
     relaxed_rules: tuple[str, ...]
     """The terms and policy rules that were weaker than the defaults."""
-    test_set: TestSetReport
+    test_set: Evaluation
+    """The base model, the model after each round, and any baselines."""
     rounds: tuple[RoundReport, ...]
     points: Mapping[str, int]
     """Thousandths of a point, by node address."""
@@ -96,14 +82,6 @@ class RunReport(_Model):
     adapter_folder: str
     seconds: Mapping[str, float]
     seconds_total: float = Field(ge=0)
-
-    def to_json(self) -> dict[str, object]:
-        """Return the report as JSON values, without ``baselines`` if none were trained."""
-        return self.model_dump(mode="json", exclude_none=False) | {
-            "test_set": self.test_set.model_dump(
-                mode="json", exclude={"baselines"} if self.test_set.baselines is None else None
-            )
-        }
 
 
 def build_round_report(
@@ -164,29 +142,6 @@ def _read_round_journal(
     return dict(slowest), traffic
 
 
-def build_test_set_report(
-    base: Evaluation, rounds: Mapping[int, Evaluation], baselines: Mapping[str, Evaluation]
-) -> TestSetReport:
-    """Summarise the test accuracy (or else loss) of the base model, each round's model and any baselines.
-
-    Args:
-        base: The base model's evaluation.
-        rounds: The evaluation after each round, by round number.
-        baselines: The evaluation of each baseline, if any were trained.
-    """
-    metric: Metric = "accuracy" if "accuracy" in base.metrics else "loss_nats"
-    before = base.models[BASE][metric]
-    after = {str(number): each.models[TRAINED][metric] for number, each in rounds.items()}
-    return TestSetReport(
-        metric=metric,
-        base=before.value,
-        rounds=tuple(each.value for each in after.values()),
-        intervals={name: (each.low, each.high) for name, each in ({BASE: before} | after).items()},
-        test_records=base.records,
-        baselines={name: each.models[TRAINED][metric].value for name, each in baselines.items()} or None,
-    )
-
-
 def print_report(report: RunReport, console: Console) -> None:
     """Print the tables of test results, rounds and points, and the rules that the run relaxed."""
     console.print(_test_set_table(report.test_set))
@@ -203,25 +158,25 @@ def print_samples(samples: Sequence[Sample], console: Console) -> None:
     for column in columns:
         table.add_column(column, ratio=1)
     for each in samples:
-        texts = (each.prompt, each.reference, each.completions[BASE], each.completions[TRAINED])
+        texts = (each.prompt, each.reference, *each.completions.values())
         table.add_row(*(Text(sanitize_excerpt(text)) for text in texts))
     console.print(table)
 
 
-def _test_set_table(report: TestSetReport) -> Table:
-    name, heading = ("Accuracy", "accuracy") if report.metric == "accuracy" else ("Loss", "nats per token")
-    table = Table(title=f"{name} on {report.test_records} test records")
+def _test_set_table(evaluation: Evaluation) -> Table:
+    metric = evaluation.metrics[0]
+    name, heading = ("Accuracy", "accuracy") if metric == "accuracy" else ("Loss", "nats per token")
+    table = Table(title=f"{name} on {evaluation.records} test records")
     table.add_column("model")
     table.add_column(heading, justify="right")
     table.add_column("95% interval", justify="right")
-    for (key, (low, high)), score in zip(
-        report.intervals.items(), (report.base, *report.rounds), strict=True
-    ):
-        name = "base model" if key == "base" else f"after round {key}"
+    for model, results in evaluation.models.items():
+        low, high = results[metric].low, results[metric].high
+        name = (
+            "base model" if model == BASE else f"after {model}" if model.startswith(ROUND_PREFIX) else model
+        )
         interval = "not enough data" if low is None or high is None else f"{low:.3f} to {high:.3f}"
-        table.add_row(name, f"{score:.3f}", interval)
-    for baseline, score in (report.baselines or {}).items():
-        table.add_row(baseline, f"{score:.3f}", "")
+        table.add_row(name, f"{results[metric].value:.3f}", interval)
     return table
 
 

@@ -1,76 +1,49 @@
 """One run of the demo, from an empty folder to the report. ``DemoRun.run`` lists the steps."""
 
 import os
-import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field, replace
 from itertools import product, starmap
 from pathlib import Path
 
 from rich.console import Console
 
-from collegium.cli.output import progress_bars
 from collegium.task_folder import BuiltTask
 from contracts.api.rounds import RoundResponse
-from contracts.task import TaskSpec
 from deploy.consortium.consortium import Consortium
-from deploy.consortium.deployed.commands import CommandRunner, WarmCommandRunner
 from deploy.consortium.deployed.consortium import DeployedConsortium
 from deploy.consortium.deployed.hosts import Hosts
-from deploy.consortium.deployed.hub import COMMAND_TIMEOUT_S, LocalHub
+from deploy.consortium.deployed.hub import LocalHub
 from deploy.consortium.deployed.networks import InnerMode
 from deploy.consortium.deployed.progress import show_step
-from deploy.consortium.deployed.services import (
-    BIN,
-    HubAddresses,
-    common_environment,
-)
+from deploy.consortium.deployed.services import HubAddresses
 from deploy.consortium.deployed.supervisor import ConsortiumError
 from deploy.consortium.deployed.treasury import MoneyReport, wait_for_payout
 from deploy.consortium.layout import RunLayout, write_json
 from deploy.consortium.partition import find_hospitals
 from deploy.consortium.poison import POISONING_BACKEND
-from deploy.demo import icd10, random_llama, toy_data
-from deploy.demo.custom_data import DEMO_MODEL
+from deploy.consortium.simulation import add_baselines, save_round
+from deploy.demo import custom_data, icd10, random_llama, toy_data
+from deploy.demo.custom_data import CustomData
 from deploy.demo.evaluation import BackgroundEvaluator
 from deploy.demo.learning_curve import plot_learning_curve
 from deploy.demo.profile import Profile
-from deploy.demo.report import (
-    AuditReport,
-    RunReport,
-    TestSetReport,
-    build_round_report,
-    build_test_set_report,
-)
+from deploy.demo.report import AuditReport, RunReport, build_round_report
 from deploy.hub.proxy import find_nginx
 from tier_local.data.records import HELDOUT_FILE, count_lines
-from tier_local.evaluation.results import BASE, Evaluation, Sample
+from tier_local.evaluation.results import FEDERATED, Evaluation, Sample
 from tier_local.hospital.operations import Hospital
-from tier_local.models.model_cache import model_path
+from tier_local.kinds import load_kind
+from tier_local.models import model_cache
+from tier_local.run import Run
 from tier_local.tasks.task import Task
 
-INIT_ADAPTER_TIMEOUT_S = 600.0
-MODEL_TIMEOUT_S = 3_600.0
-"""Long enough to download a base model."""
-ONLINE_ENVIRONMENT = {"HF_HUB_OFFLINE": "0", "TRANSFORMERS_OFFLINE": "0"}
-"""For the commands that fetch the base model. All other processes run offline."""
 MIN_RECORDS_FOR_GROUPS = 10
 """Held-out records per hospital: twice the default ``min_group_records``, as some may be too long to use."""
 NUM_SAMPLES = 3
 """Sample completions to show after a run on custom data."""
-
-
-@dataclass(frozen=True)
-class CustomData:
-    """The user's data file and base model, which replace the profile's."""
-
-    file: Path
-    columns: tuple[str, ...]
-    """Column mappings, as for ``collegium check --column``."""
-    model: str
 
 
 @dataclass(frozen=True)
@@ -115,12 +88,6 @@ class DemoRun:
         self.hub = LocalHub(layout, HubAddresses.allocate(self._hosts.hub, proxy=options.proxy))
         self.samples: Sequence[Sample] = ()
         """Sample completions of the final model, after a run on custom data."""
-        self._commands = CommandRunner(layout.logs, common_environment())
-        self._model_commands = WarmCommandRunner(layout.logs, common_environment())
-        """Runs the commands that need PyTorch, alongside the hub's."""
-        self._background = ThreadPoolExecutor(max_workers=1, thread_name_prefix="initial-adapter")
-        self._supervisor = self.hub.supervisor
-        self._evaluator = BackgroundEvaluator(self._model_commands, layout, options.model_cache)
         self._seconds: dict[str, float] = {}
 
     def run(self) -> RunReport:
@@ -131,42 +98,47 @@ class DemoRun:
 
         Raises:
             CommandError: A step failed, or the proxy was requested and nginx is not installed.
+            InnerRoundError: The data or the base model is unusable.
             HubError: The hub is unreachable or rejected a request.
         """
         start_s = time.monotonic()
         running = self.start()
-        # Queued now, because the CPU is free while the task waits for the council and the chain.
-        base = self._evaluator.evaluate(BASE, None)
-        self._console.print(self.hub.sign_in_instructions(), markup=False, soft_wrap=True)
-        with self._timed("task"):
-            task = running.create_task()
-        with self._timed("rounds"):
-            evaluations = self._evaluate_rounds(running, task)
-        baselines: Mapping[str, Evaluation] = {}
-        money = None
-        if self._options.baselines:
-            with self._timed("baselines"):
-                baselines = self._train_baselines(running.consortium)
-        if self._options.money:
-            with self._step("payout", "Waiting for the payout"):
-                money = wait_for_payout(self._supervisor, self.hub.client, task)
-        with self._step("verify", "Verifying every round and the audit log"):
-            verification_error, audit = self._verify(task)
+        spec, layout, cache = running.consortium.task.spec, self._layout, self._options.model_cache
+        relaxed, base_model = (
+            running.consortium.list_relaxed_rules(),
+            model_cache.find(spec.base_model, cache),
+        )
+        run = Run.create(layout.folder, spec, model_cache=cache, relaxed_rules=relaxed)
+        kind = load_kind(spec.data, base_model)
+        # Started now, because the CPU is free while the task waits for the council and the chain.
+        with closing(BackgroundEvaluator(spec, kind, layout.test_records)) as evaluator:
+            self._console.print(self.hub.sign_in_instructions(), markup=False, soft_wrap=True)
+            with self._timed("task"):
+                task = running.create_task()
+            with self._timed("rounds"):
+                self._play_rounds(running, task, run, evaluator)
+            money = None
+            if self._options.money:
+                with self._step("payout", "Waiting for the payout"):
+                    money = wait_for_payout(self.hub.supervisor, self.hub.client, task)
+            with self._step("verify", "Verifying every round and the audit log"):
+                verification_error, audit = self._verify(task)
+            with self._step("test_set", "Evaluating on the test set"):
+                test_set = evaluator.wait()
+            if self._options.baselines:
+                with self._timed("baselines"):
+                    test_set = self._add_baselines(running.consortium, run, evaluator)
         with self._step("export", "Exporting the adapter"):
-            self._export(list(self.hub.client.rounds(task)))
-        with self._step("test_set", "Evaluating on the test set"):
-            results = {number: future.result() for number, future in evaluations.items()}
+            run.export(layout.result, base=None if spec.base_model.source.kind == "hub" else str(base_model))
         if self._profile.is_private and self._options.inner is InnerMode.DEPLOYED:
             self._print_privacy_spent()
-        self._model_commands.close()
-        test_set = build_test_set_report(base.result(), results, baselines)
-        self.samples = results[max(results)].samples
+        self.samples = test_set.samples
         # Fetch the rounds last: the hub may see a round close before it has counted all of its gas.
         rounds = list(self.hub.client.rounds(task))
         seconds = time.monotonic() - start_s
         report = self._build_report(running, rounds, test_set, money, verification_error, audit, seconds)
-        write_json(self._layout.report, report.to_json())
-        plot_learning_curve(test_set, self._layout.learning_curve)
+        write_json(layout.report, report.model_dump(mode="json"))
+        plot_learning_curve(test_set, layout.learning_curve)
         return report
 
     def start(self) -> DeployedConsortium:
@@ -177,25 +149,17 @@ class DemoRun:
         if self._options.proxy:
             find_nginx()  # Fail now, not after minutes of work.
         with self._step("prepare", "Preparing the hospitals' data and the base model"):
-            consortium = self._background.submit(self._create_consortium, self._prepare_data_and_model())
+            consortium = self._create_consortium(self._prepare_data())
         options = self._options
         with self._step("hub", "Starting the chain, the hub and the council"):
             self.hub.start(money=options.money)
         with self._timed("networks"):
             return DeployedConsortium.start(
-                consortium.result(),
-                self.hub,
-                self._hosts,
-                self._console,
-                options.inner_backends,
-                options.inner,
+                consortium, self.hub, self._hosts, self._console, options.inner_backends, options.inner
             )
 
     def stop(self) -> None:
-        """Cancel pending evaluations and stop every daemon."""
-        self._evaluator.close()
-        self._background.shutdown(wait=False, cancel_futures=True)
-        self._model_commands.close()
+        """Stop every daemon."""
         self.hub.close()
 
     @contextmanager
@@ -209,37 +173,28 @@ class DemoRun:
         with self._timed(name), show_step(self._console, description):
             yield
 
-    def _prepare_data_and_model(self) -> Path:
-        """Write the hospitals' data, fetch the base model, and return the task's draft."""
-        draft, hospitals = self._profile.draft, self._profile.hospitals_per_network
+    def _prepare_data(self) -> Task:
+        """Write the hospitals' records and the test set, and return the task for them."""
+        profile, folder = self._profile, self._layout.data
+        seed, cache = self._options.seed, self._options.model_cache
         if self._options.custom_data is not None:
-            draft = self._prepare_custom_data(self._options.custom_data)
-        elif self._profile.name == "demo":
-            sizes = icd10.PRIVATE_SIZES if self._profile.is_private else icd10.DEMO_SIZES
-            icd10.build(self._options.seed, self._layout.data, self._profile.networks, hospitals, sizes)
-            self._add_model(DEMO_MODEL)
-        else:
-            toy_data.build(self._options.seed, self._layout.data, self._profile.networks, hospitals)
-            model_folder = self._layout.folder / "random-llama"
-            random_llama.write(model_folder)
-            self._add_model("folder:random-llama", "--path", model_folder)
-        return draft
+            task, summary = custom_data.prepare(self._options.custom_data, cache, seed, folder)
+            self._console.print(summary, markup=False, soft_wrap=True)
+            return task
+        task = Task.load(profile.draft, cache)
+        if profile.name == "tiny":
+            toy_data.build(seed, folder, profile.networks, profile.hospitals_per_network)
+            random_llama.write(model_folder := self._layout.folder / "random-llama")
+            model_cache.add(task.spec.base_model.source, cache, model_folder)
+            return task
+        sizes = icd10.PRIVATE_SIZES if profile.is_private else icd10.DEMO_SIZES
+        icd10.build(seed, folder, profile.networks, profile.hospitals_per_network, sizes)
+        return task.update(public_texts=str(folder / icd10.PUBLIC_TEXTS_FILE)) if profile.is_private else task
 
-    def _create_consortium(self, draft: Path) -> Consortium:
+    def _create_consortium(self, draft: Task) -> Consortium:
         """Create the initial adapter, the task's spec, and the hospitals' policies that approve it."""
-        if self._profile.is_private and self._profile.name == "demo":
-            texts = {"public_texts": str(self._layout.data / icd10.PUBLIC_TEXTS_FILE)}
-            Task.load(draft).update(**texts).save(draft := self._layout.folder / "task.toml")
-        self._model_commands.run(
-            "init-adapter",
-            [
-                *(BIN / "collegium", "submit", draft, "--dry-run"),
-                *("--model-cache", self._options.model_cache, "--out", self._layout.task),
-            ],
-            timeout_s=INIT_ADAPTER_TIMEOUT_S,
-        )
         layout = self._layout
-        task = BuiltTask.read(layout.task, **self._profile.terms)
+        task = BuiltTask.read(draft.build(layout.task).folder, **self._profile.terms)
         # So that the dashboard can show what left each hospital, and why a job failed.
         policy: dict[str, object] = {"share_error_messages": True, "share_egress_summary": True}
         if min(map(count_lines, layout.data.glob(f"*/*/{HELDOUT_FILE}"))) < MIN_RECORDS_FOR_GROUPS:
@@ -250,34 +205,6 @@ class DemoRun:
         found = find_hospitals(layout.data)
         folders = {name: found[name] for name in self._profile.networks}
         return Consortium.create(task, folders, layout, self._options.model_cache, policy=policy)
-
-    def _prepare_custom_data(self, data: CustomData) -> Path:
-        """Partition the user's file among the hospitals, and return the task draft for it."""
-        draft = self._layout.folder / "draft.json"
-        summary = self._commands.run(
-            "custom-data",
-            [
-                *(sys.executable, "-P", "-m", "deploy.demo.custom_data", data.file, "--model", data.model),
-                *(f"--column={column}" for column in data.columns),
-                *("--model-cache", self._options.model_cache, "--seed", str(self._options.seed)),
-                *("--draft", draft, "--data", self._layout.data),
-            ],
-            timeout_s=MODEL_TIMEOUT_S,
-            environment=ONLINE_ENVIRONMENT,
-        )
-        self._console.print(summary.strip(), markup=False, soft_wrap=True)
-        return draft
-
-    def _add_model(self, source: str, *options: str | Path) -> None:
-        self._commands.run(
-            "model",
-            [
-                *(BIN / "collegium", "hospital", "model", "add", source, *options),
-                *("--model-cache", self._options.model_cache),
-            ],
-            timeout_s=MODEL_TIMEOUT_S,
-            environment=ONLINE_ENVIRONMENT,
-        )
 
     def _print_privacy_spent(self) -> None:
         files = starmap(
@@ -290,31 +217,20 @@ class DemoRun:
                 f"of {most.max_epsilon:g} per {most.unit}. Their servers saw only sums."
             )
 
-    def _evaluate_rounds(self, running: DeployedConsortium, task: int) -> dict[int, "Future[Evaluation]"]:
-        """Wait for all rounds, and queue the evaluation of each as it closes."""
-        evaluations = {}
-        for played, closed in enumerate(running.follow_rounds(task), 1):
-            is_last = played == running.consortium.task.terms.rounds
+    def _play_rounds(
+        self, running: DeployedConsortium, task: int, run: Run, evaluator: BackgroundEvaluator
+    ) -> None:
+        for result in running.follow_rounds(task):
+            save_round(run, result)
+            is_last = len(run.rounds) == running.consortium.task.terms.rounds
             samples = NUM_SAMPLES if is_last and self._options.custom_data is not None else 0
-            evaluations[closed.round] = self._evaluator.evaluate_round(
-                self.hub.client, closed, is_first=played == 1, samples=samples
-            )
-        return evaluations
+            evaluator.add_round(self.hub.client, task, result, samples)
 
-    def _train_baselines(self, consortium: Consortium) -> Mapping[str, Evaluation]:
-        # Imported here because nothing else in this process needs PyTorch.
-        from deploy.consortium.baselines import Baselines
-
+    def _add_baselines(self, consortium: Consortium, run: Run, evaluator: BackgroundEvaluator) -> Evaluation:
         self._console.print("Training the baselines: each network alone, and centrally")
-        self._layout.baselines.mkdir()
-        evaluations = {}
-        with progress_bars() as update:
-            baselines = Baselines(replace(consortium, threads=len(os.sched_getaffinity(0))), update)
-            for name, adapter in baselines.train(consortium.networks):
-                file = self._layout.baselines / f"{name.replace(' ', '-')}.safetensors"
-                file.write_bytes(adapter)
-                evaluations[name] = self._evaluator.evaluate(file.stem, file)
-        return {name: future.result() for name, future in evaluations.items()}
+        add_baselines(run, replace(consortium, threads=len(os.sched_getaffinity(0))), consortium.networks)
+        evaluator.add({name: run.load_adapter(name) for name in run.adapters if name != FEDERATED})
+        return evaluator.wait()
 
     def _verify(self, task: int) -> tuple[str | None, AuditReport | None]:
         """Check the rounds and the audit log against the chain; return an error or the audit summary."""
@@ -325,35 +241,11 @@ class DemoRun:
             return str(error), None
         return None, audit
 
-    def _export(self, rounds: list[RoundResponse]) -> None:
-        run = self._layout.evaluations / "final"
-        run.mkdir(parents=True, exist_ok=True)
-        (run / "task.json").write_bytes(self._layout.spec.read_bytes())
-        adapter = run / "adapter.safetensors"
-        self.hub.client.download(rounds[-1].aggregate_digest or rounds[-1].parent_digest, adapter)
-        spec = TaskSpec.parse(self._layout.spec.read_bytes())
-        self._model_commands.run(
-            "export",
-            [
-                *(BIN / "collegium", "export", run, self._layout.result),
-                *("--model-cache", self._options.model_cache),
-                *("--rounds", str(self._profile.terms["rounds"])),
-                *self._base_model_options(spec),
-            ],
-            timeout_s=COMMAND_TIMEOUT_S,
-        )
-
-    def _base_model_options(self, spec: TaskSpec) -> list[str | Path]:
-        """Make the exported adapter refer to the base model by its folder, unless it is from a model hub."""
-        if spec.base_model.source.kind == "hub":
-            return []
-        return ["--base", model_path(spec.base_model.digest, self._options.model_cache).resolve()]
-
     def _build_report(
         self,
         running: DeployedConsortium,
         rounds: list[RoundResponse],
-        test_set: TestSetReport,
+        test_set: Evaluation,
         money: MoneyReport | None,
         verification_error: str | None,
         audit: AuditReport | None,
@@ -372,7 +264,8 @@ class DemoRun:
             seed=self._options.seed,
             poisoned_network=poisoned.name if poisoned else None,
             relaxed_rules=tuple(running.consortium.list_relaxed_rules()),
-            test_set=test_set,
+            # Samples hold the user's records, which must not be saved.
+            test_set=test_set.model_copy(update={"samples": ()}),
             rounds=tuple(
                 build_round_report(
                     resource,

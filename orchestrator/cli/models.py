@@ -34,7 +34,7 @@ def add_evaluation(
 ) -> CommandResult:
     """Record the metrics of the hub's models in a report, for the dashboard. Needs an admin token."""
     try:
-        bodies = list(_list_evaluations(read_json_object(report)["data"]))
+        bodies = list(build_evaluation_requests(read_json_object(report)["data"]))
     except (AttributeError, KeyError, TypeError):
         raise bad_input(f"{report} is not the output of `collegium evaluate --json`", "bad_report") from None
     models = {model.digest: model for model in api.models()}
@@ -48,7 +48,7 @@ def add_evaluation(
     )
 
 
-def _list_evaluations(report: Any) -> Iterator[dict[str, Any]]:
+def build_evaluation_requests(report: Any) -> Iterator[dict[str, Any]]:
     """Yield the request for each adapter. Sample records, which a report may hold, are never sent."""
     for adapter, digest in report["adapter_digests"].items():
         metrics, strata = report["models"][adapter], report["strata"].get(adapter, [])

@@ -109,10 +109,10 @@ def test_a_round_without_money_is_final_and_verified(
     audit = report["audit"]
     assert audit["epochs"] >= 1
     assert 1 <= audit["anchored_rows"] <= audit["rows"]
-    assert "baselines" not in report["test_set"]
+    assert report["test_set"]["samples"] == []
     # Final says that the voters' median improvement by the aggregate is not below 0; how much one tiny round
     # adds on the test set is nobody's promise.
-    assert len(report["test_set"]["rounds"]) == 1
+    assert list(report["test_set"]["models"]) == ["base", "round 1"]
 
     assert report["money"] is None
     assert Deployment.parse(RunLayout(tmp_path / "run").deployment.read_bytes()).treasury is None

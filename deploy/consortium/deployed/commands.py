@@ -9,15 +9,13 @@ from collegium.system.warm_process import WarmProcess
 from deploy.consortium.deployed.hosts import THIS_MACHINE, Host
 from deploy.consortium.deployed.supervisor import ConsortiumError, ConsortiumTimeoutError, tail
 
-_ENTRY_POINTS = {
-    (str(Path(sys.executable).with_name("collegium")),): "collegium.cli.main:main",
-    (sys.executable, "-P", "-m", "deploy.demo.evaluate_command"): "deploy.demo.evaluate_command:main",
-}
-"""The function behind each program that a ``WarmCommandRunner`` can call."""
+_COLLEGIUM = str(Path(sys.executable).with_name("collegium"))
 
 
 class CommandRunner:
-    """Runs commands to completion and logs their output.
+    """Runs commands to completion and logs their output. Thread-safe.
+
+    `collegium` commands for this machine take turns in one process, which imports their libraries only once.
 
     Args:
         log_folder: Receives one log file per command name.
@@ -27,6 +25,7 @@ class CommandRunner:
     def __init__(self, log_folder: Path, environment: Mapping[str, str]) -> None:
         self._log_folder = log_folder
         self._environment = dict(environment)
+        self._process = WarmProcess()
 
     def run(
         self,
@@ -68,10 +67,19 @@ class CommandRunner:
             )
         return stdout.decode()
 
+    def close(self) -> None:
+        """Kill the shared process, which fails a running command. A later command starts a new one."""
+        self._process.close()
+
     def _execute(
         self, command: list[str], environment: dict[str, str], log_file: Path, timeout_s: float
     ) -> tuple[int, bytes]:
         """Return a command's exit code and stdout, or raise ``subprocess.TimeoutExpired``."""
+        if command[0] == _COLLEGIUM:
+            exit_code, stdout = self._process.run(
+                "collegium.cli.main:main", command[1:], environment, log_file, timeout_s
+            )
+            return exit_code, stdout.encode()
         with log_file.open("ab") as log:
             result = subprocess.run(
                 command,
@@ -83,33 +91,3 @@ class CommandRunner:
                 check=False,
             )
         return result.returncode, result.stdout
-
-
-class WarmCommandRunner(CommandRunner):
-    """Runs Collegium's commands one at a time in a shared process, which imports their libraries only once.
-
-    Other programs, and commands for other hosts, each get their own process. Thread-safe.
-
-    Args:
-        log_folder: Receives one log file per command name.
-        environment: The base environment of every command.
-    """
-
-    def __init__(self, log_folder: Path, environment: Mapping[str, str]) -> None:
-        super().__init__(log_folder, environment)
-        self._process = WarmProcess()
-
-    def close(self) -> None:
-        """Kill the shared process, which fails a running command. A later command starts a new one."""
-        self._process.close()
-
-    def _execute(
-        self, command: list[str], environment: dict[str, str], log_file: Path, timeout_s: float
-    ) -> tuple[int, bytes]:
-        program = next((each for each in _ENTRY_POINTS if tuple(command[: len(each)]) == each), None)
-        if program is None:
-            return super()._execute(command, environment, log_file, timeout_s)
-        exit_code, stdout = self._process.run(
-            _ENTRY_POINTS[program], command[len(program) :], environment, log_file, timeout_s
-        )
-        return exit_code, stdout.encode()

@@ -4,6 +4,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from itertools import count
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Self
 
 from rich.console import Console
@@ -79,7 +81,7 @@ class DeployedConsortium:
     def play(self) -> Iterator[RoundResult]:
         """Create the task, yield each round's result, and then verify all rounds against the chain."""
         task = self.create_task()
-        yield from map(self._read_result, self.follow_rounds(task))
+        yield from self.follow_rounds(task)
         with show_step(self.console, "Verifying every round"):
             self.hub.run_command(*self.hub.verify_arguments(task))
 
@@ -104,7 +106,7 @@ class DeployedConsortium:
                 fund_task(hub.commands, layout, hub.addresses, task, self.nodes)
         return task
 
-    def follow_rounds(self, task: int) -> Iterator[RoundResponse]:
+    def follow_rounds(self, task: int) -> Iterator[RoundResult]:
         """Show a task's progress, and yield each round as it closes. An aborted round is repeated instead."""
         hub, terms, rule = self.hub, self.consortium.task.terms, self.consortium.task.spec.early_stopping
         watcher = RoundWatcher(hub.client, hub.layout, hub.supervisor, self.console)
@@ -115,20 +117,24 @@ class DeployedConsortium:
             closed = watcher.follow(task, number, terms.longest_round_s)
             if closed.phase is Phase.ABORTED:
                 continue
-            yield closed
-            improvements.append(_compute_improvement_micronats(closed))
+            yield (result := self._read_result(closed))
+            improvements.append(result.improvement_micronats)
             if len(improvements) == terms.rounds or (rule is not None and rule.should_stop(improvements)):
                 return
 
     def _read_result(self, closed: RoundResponse) -> RoundResult:
         names = {node.address: node.name for node in self.nodes}
         digest = closed.aggregate_digest or closed.parent_digest
-        self.hub.client.download(digest, file := self.hub.layout.round_adapter(closed.round))
+        with TemporaryDirectory(dir=self.hub.layout.folder) as folder:
+            self.hub.client.download(digest, file := Path(folder, digest))
+            model = read_parent(self.consortium.task.spec, digest, mmap_copy(file))
         proposers = [names[each.node] for each in closed.proposals]
+        attestations = [(each.aggregate_digest, each.score_micronats) for each in closed.attestations]
+        improvement = compute_improvement(closed.round, attestations, len(closed.voters))
         return RoundResult(
             number=closed.round,
             phase=closed.phase,
-            model=read_parent(self.consortium.task.spec, digest, mmap_copy(file)),
+            model=model,
             standings={
                 names[each.node]: Standing[each.standing.upper()]
                 for each in closed.proposals
@@ -139,7 +145,7 @@ class DeployedConsortium:
                 for vote in closed.votes
                 if vote.scores_micronats is not None
             },
-            improvement_micronats=_compute_improvement_micronats(closed),
+            improvement_micronats=improvement.improvement_micronats,
             losses_before_nats={},
             losses_after_nats={},
         )
@@ -157,8 +163,3 @@ def deploy_consortium(
         with show_step(console, "Starting the chain, the hub and the council"):
             hub.start()
         yield DeployedConsortium.start(consortium, hub, Hosts(), console, inner_backends or {})
-
-
-def _compute_improvement_micronats(closed: RoundResponse) -> int:
-    attestations = [(each.aggregate_digest, each.score_micronats) for each in closed.attestations]
-    return compute_improvement(closed.round, attestations, len(closed.voters)).improvement_micronats

@@ -7,7 +7,7 @@ from typing import Any
 
 from collegium.client.api import Client
 from collegium.system.supervisor import SignalWaiter
-from deploy.consortium.deployed.commands import WarmCommandRunner
+from deploy.consortium.deployed.commands import CommandRunner
 from deploy.consortium.deployed.council import THRESHOLD, create_council, start_council
 from deploy.consortium.deployed.services import (
     BIN,
@@ -39,7 +39,7 @@ class LocalHub:
     def __init__(self, layout: RunLayout, addresses: HubAddresses) -> None:
         self.layout = layout
         self.addresses = addresses
-        self.commands = WarmCommandRunner(layout.logs, common_environment())
+        self.commands = CommandRunner(layout.logs, common_environment())
         self.supervisor = Supervisor(layout.logs, common_environment())
 
     @cached_property

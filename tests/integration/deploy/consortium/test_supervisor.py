@@ -10,7 +10,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from deploy.consortium.deployed.commands import CommandRunner, WarmCommandRunner
+from deploy.consortium.deployed.commands import CommandRunner
 from deploy.consortium.deployed.hosts import THIS_MACHINE, Host
 from deploy.consortium.deployed.services import BIN
 from deploy.consortium.deployed.supervisor import (
@@ -123,7 +123,7 @@ def test_warm_commands_share_a_process_until_one_times_out(tmp_path: Path) -> No
     def started() -> set[psutil.Process]:
         return set(psutil.Process().children()) - others
 
-    with closing(WarmCommandRunner(tmp_path, os.environ)) as commands:
+    with closing(CommandRunner(tmp_path, os.environ)) as commands:
         version = commands.run("version", [collegium, "--version"], timeout_s=120, secret_output=True)
         assert version.startswith("collegium")
         (process,) = started()

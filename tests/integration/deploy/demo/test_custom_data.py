@@ -5,16 +5,16 @@ from collections import Counter
 from contextlib import closing
 from io import StringIO
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from rich.console import Console
 
-from deploy.consortium.deployed.commands import WarmCommandRunner
-from deploy.consortium.deployed.services import common_environment
+from contracts.task.parent import read_parent
 from deploy.consortium.layout import RunLayout
 from deploy.demo import custom_data, evaluation, random_llama
 from deploy.demo.profile import NETWORK_NAMES
-from deploy.demo.report import build_test_set_report, print_samples
+from deploy.demo.report import print_samples
 from tests.e2e.test_demo import write_letters
 from tier_local.data.records import read_records
 from tier_local.errors import InvalidInputError
@@ -30,27 +30,20 @@ def write_questions(file: Path, records: int) -> None:
     file.write_text(json.dumps(rows))
 
 
-def prepare(layout: RunLayout, file: Path) -> str:
+def prepare(layout: RunLayout, file: Path) -> tuple[Task, str]:
     random_llama.write(layout.folder / "model")
-    return custom_data.prepare(
-        file,
-        columns=(),
-        model=str(layout.folder / "model"),
-        model_cache=layout.folder / "models",
-        seed=1,
-        draft=layout.folder / "draft.json",
-        data=layout.data,
-    )
+    data = custom_data.CustomData(file, (), str(layout.folder / "model"))
+    return custom_data.prepare(data, layout.folder / "models", 1, layout.data)
 
 
 def test_conversations_are_partitioned_evaluated_and_shown(tmp_path: Path) -> None:
     layout = RunLayout(tmp_path / "run")
     layout.make()
     write_questions(tmp_path / "questions.json", 150)
-    summary = prepare(layout, tmp_path / "questions.json")
+    task, summary = prepare(layout, tmp_path / "questions.json")
     assert "150 records" in summary
     assert "questions.json" in summary
-    built = Task.load(layout.folder / "draft.json", layout.folder / "models").build(layout.task)
+    built = task.build(layout.task)
     spec = built.spec
     files = sorted(layout.data.rglob("*.jsonl"))
     assert len(files) == 17
@@ -58,19 +51,18 @@ def test_conversations_are_partitioned_evaluated_and_shown(tmp_path: Path) -> No
     assert spec.training.count_steps(examples=12) == 2
     assert sum(len(read_records(file, spec.data)) for file in files) == 150
 
-    with closing(WarmCommandRunner(layout.logs, common_environment())) as commands:
-        evaluator = evaluation.BackgroundEvaluator(commands, layout, layout.folder / "models")
-        base = evaluator.evaluate("base", None).result()
-        result = evaluator.evaluate("first", built.adapter_file, samples=2).result()
-        evaluator.close()
-    report = build_test_set_report(base, {1: result}, {"central": result})
-    assert report.metric == "loss_nats"
-    assert report.rounds == pytest.approx((report.base,))
-    assert report.baselines == pytest.approx({"central": report.base})
+    model = read_parent(spec, spec.initial_adapter_digest, built.adapter_file.read_bytes())
+    with closing(evaluation.BackgroundEvaluator(spec, task.load_kind(), layout.test_records)) as evaluator:
+        evaluator.add_round(hub := Mock(), 1, Mock(number=1, model=model), num_samples=2)
+        evaluator.add({"central": model.adapter})
+        result = evaluator.wait()
+    assert result.metrics == ["loss_nats"]
+    losses = {name: each["loss_nats"].value for name, each in result.models.items()}
+    assert losses == pytest.approx(dict.fromkeys(["base", "round 1", "central"], losses["base"]))
     output = StringIO()
     print_samples(result.samples, Console(file=output, width=200))
     assert "it is" in output.getvalue()
-    assert all("it is" not in log.read_text() for log in layout.logs.iterdir())
+    assert "it is" not in str(hub.post.call_args_list)
 
 
 def test_networks_are_skewed_by_label_and_the_test_set_is_balanced(tmp_path: Path) -> None:

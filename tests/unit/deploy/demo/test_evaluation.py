@@ -1,27 +1,44 @@
 """The demo records each round's test results at the hub."""
 
+from concurrent.futures import CancelledError
 from contextlib import closing
 from pathlib import Path
 from unittest.mock import Mock
 
-from deploy.consortium.layout import RunLayout
-from deploy.demo.evaluation import TRAINED, BackgroundEvaluator
+import pytest
+
+from deploy.demo.evaluation import BackgroundEvaluator
 from tests.unit.deploy.demo.test_report import make_evaluation
 from tier_local.evaluation.results import BASE, StratumCount
 
 
-def test_the_first_round_also_records_the_base_model_as_round_zero(tmp_path: Path) -> None:
-    layout, hub = RunLayout(tmp_path), Mock()
-    layout.data.mkdir()
-    layout.test_records.touch()
+@pytest.fixture
+def evaluator_class(monkeypatch: pytest.MonkeyPatch) -> Mock:
     evaluation = make_evaluation(BASE, 2.5, 0.25)
-    evaluation.models.update(make_evaluation(TRAINED, 1.5, 0.75).models)
-    evaluation.strata[TRAINED] = (StratumCount(name="a", records=40, correct=30),)
-    commands = Mock(run=Mock(return_value=evaluation.model_dump_json()))
-    closed = Mock(task=1, round=2, parent_digest="parent", aggregate_digest="aggregate")
+    evaluation.models.update(make_evaluation("round 2", 1.5, 0.75).models)
+    for model, correct in ((BASE, 10), ("round 2", 30)):
+        evaluation.strata[model] = (StratumCount(name="a", records=40, correct=correct),)
+    mock = Mock(return_value=Mock(evaluate=Mock(return_value=evaluation)))
+    monkeypatch.setattr("deploy.demo.evaluation.Evaluator", mock)
+    monkeypatch.setattr("deploy.demo.evaluation.read_records", Mock())
+    return mock
 
-    with closing(BackgroundEvaluator(commands, layout, tmp_path)) as evaluator:
-        assert evaluator.evaluate_round(hub, closed, is_first=True).result() == evaluation
+
+def test_closing_stops_a_running_evaluation(tmp_path: Path, evaluator_class: Mock) -> None:
+    with closing(BackgroundEvaluator(Mock(), Mock(), tmp_path)) as evaluator:
+        evaluator.wait()
+        on_progress = evaluator_class.call_args.kwargs["on_progress"]
+        on_progress("evaluating", 1, 3)
+    with pytest.raises(CancelledError):
+        on_progress("evaluating", 2, 3)
+
+
+@pytest.mark.usefixtures("evaluator_class")
+def test_the_first_round_also_records_the_base_model_as_round_zero(tmp_path: Path) -> None:
+    (test_set := tmp_path / "test.jsonl").touch()
+    with closing(BackgroundEvaluator(Mock(initial_adapter_digest="parent"), Mock(), test_set)) as evaluator:
+        evaluator.add_round(hub := Mock(), 1, Mock(number=2, model=Mock(digest="aggregate")))
+        evaluator.wait()
 
     posted = dict(call.args for call in hub.post.call_args_list)
     before, after = (posted[f"/v1/tasks/1/rounds/{number}/evaluations"] for number in (0, 2))

@@ -6,15 +6,14 @@ import pytest
 from rich.console import Console
 
 from contracts.digests import ZERO_DIGEST
-from deploy.demo.evaluation import TRAINED
-from deploy.demo.report import RunReport, build_test_set_report, print_report
+from deploy.demo.report import RunReport, print_report
 from tier_local.evaluation.results import BASE, Evaluation, MetricResult
 
 
 def make_evaluation(model: str, loss_nats: float, accuracy: float | None) -> Evaluation:
     metrics = {
         name: MetricResult(value=value, low=value - 0.1, high=value + 0.1, records=40, difference=None)
-        for name, value in {"loss_nats": loss_nats, "accuracy": accuracy}.items()
+        for name, value in {"accuracy": accuracy, "loss_nats": loss_nats}.items()
         if value is not None
     }
     return Evaluation(
@@ -46,13 +45,14 @@ def test_test_set_metrics_are_shown(
     accuracies: tuple[float | None, float | None], title: str, metrics: tuple[str, ...]
 ) -> None:
     """Round 1 was aborted."""
-    base, after = make_evaluation(BASE, 2.5, accuracies[0]), make_evaluation(TRAINED, 1.5, accuracies[1])
+    test_set = make_evaluation(BASE, 2.5, accuracies[0])
+    test_set.models.update(make_evaluation("round 2", 1.5, accuracies[1]).models)
     report = RunReport(
         profile="tiny",
         seed=1,
         relaxed_rules=("terms.voters = 3 (default: 4)",),
         poisoned_network=None,
-        test_set=build_test_set_report(base, {2: after}, {}),
+        test_set=test_set,
         rounds=(),
         points={},
         money=None,
@@ -69,4 +69,4 @@ def test_test_set_metrics_are_shown(
     assert report.relaxed_rules[0] in output.getvalue()
     assert title in output.getvalue()
     assert all(metric in output.getvalue() for metric in metrics)
-    assert "baselines" not in report.to_json()["test_set"]  # type: ignore[operator]
+    assert "after round 2" in output.getvalue()
