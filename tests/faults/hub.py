@@ -60,7 +60,6 @@ _PROCESSES.set_forkserver_preload(
         "orchestrator.chain.lane",
         "orchestrator.chain.reader",
         "orchestrator.chain.rpc_health.endpoint",
-        "orchestrator.rounds.flower.runs",
         "psycopg",
         "sqlalchemy.dialects.postgresql.psycopg",
         "sqlalchemy.dialects.sqlite",

@@ -3,6 +3,7 @@
 They are children of multiprocessing's fork server, which has imported everything, so restarts are cheap.
 """
 
+import gc
 import os
 import re
 import signal
@@ -175,7 +176,7 @@ def run_worker(
 
     ``rpc_timeout_s`` overrides the production RPC timeout.
     """
-    _redirect_output(folder / "worker.log")
+    _prepare_child(folder / "worker.log")
     move_clock(clock_offset_s)
     worker._MAX_BACKOFF_S = MAX_BACKOFF_S
     if rpc_timeout_s is not None:
@@ -194,7 +195,7 @@ def serve_api(
     port: int,
 ) -> None:
     """Serve the API until SIGTERM or the kill point, with its log and journals in ``folder``."""
-    _redirect_output(folder / "api.log")
+    _prepare_child(folder / "api.log")
     move_clock(clock_offset_s)
     Commits(Steps("commit", kill_point, folder / "api-commits")).watch()
     FileCalls(Steps("file", kill_point, folder / "api-files")).watch()
@@ -210,8 +211,11 @@ def serve_api(
     )
 
 
-def _redirect_output(log_file: Path) -> None:
-    """Send what this process prints into a file."""
+def _prepare_child(log_file: Path) -> None:
+    """Send what this process prints into a file, and keep the garbage collector off the inherited objects."""
+    # Scanning them would copy the fork server's whole heap, in each of a thousand short-lived processes.
+    gc.freeze()
+    gc.set_threshold(20_000)
     with log_file.open("ab") as log:
         os.dup2(log.fileno(), 1)
         os.dup2(log.fileno(), 2)
