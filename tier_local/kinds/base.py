@@ -18,9 +18,8 @@ from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.data import Data
 from contracts.task.defaults import Settings
-from contracts.task.tags import Tags
 from tier_local.data.layout import Layout
-from tier_local.data.records import Message, Record
+from tier_local.data.records import InvalidRecordError, Message, Record
 from tier_local.data.row_files import RowFile
 from tier_local.errors import InvalidInputError
 from tier_local.training.task_model import ExampleT, ModelLoader, ProgressCallback
@@ -35,6 +34,33 @@ class EncodedDataset(Generic[ExampleT]):
     completion_lengths: list[int]
     """Completion tokens of each record, before truncation; 0 if the model writes no text."""
     too_long: int
+
+    @classmethod
+    def build(
+        cls,
+        records: Sequence[Record],
+        encode: Callable[[Record], tuple[ExampleT, int] | None],
+        check_cancelled: Callable[[], None],
+        on_unusable: Callable[[str], None] | None,
+    ) -> EncodedDataset[ExampleT]:
+        """Implement `TaskKind.encode`. `encode` gives an example and its completion's length, if it fits."""
+        examples, kept, lengths, too_long = [], [], [], 0
+        for record in records:
+            check_cancelled()
+            try:
+                encoded = encode(record)
+            except (InvalidRecordError, InvalidInputError) as error:
+                if on_unusable is None:
+                    raise InvalidInputError(str(error)) from None
+                on_unusable(str(error))
+                continue
+            if encoded is None:
+                too_long += 1
+            else:
+                examples.append(encoded[0])
+                lengths.append(encoded[1])
+                kept.append(record)
+        return cls(examples, kept, lengths, too_long)
 
     def filter(self, permitted: Sequence[bool]) -> EncodedDataset[ExampleT]:
         """Return a copy with only the examples whose flag in `permitted` is true.
@@ -149,11 +175,6 @@ class TaskKind(ModelLoader[ExampleT]):
     data: Data
     model_folder: Path | None
     proportions: ClassVar[tuple[str, ...]] = ()
-
-    @property
-    def tags(self) -> Tags:
-        """The properties that the hub and the hospitals' policies know too."""
-        return self.data.tags
 
     @classmethod
     @abstractmethod

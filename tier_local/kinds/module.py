@@ -291,17 +291,9 @@ class ModuleKind(TaskKind[ArrayExample], Generic[OptionsT]):
         on_unusable: Callable[[str], None] | None = None,
     ) -> EncodedDataset[ArrayExample]:
         """Convert records to examples with `parse`."""
-        examples, usable = [], []
-        for record in records:
-            check_cancelled()
-            try:
-                examples.append(self._encode_record(record))
-                usable.append(record)
-            except InvalidRecordError as error:
-                if on_unusable is None:
-                    raise InvalidInputError(str(error)) from None
-                on_unusable(str(error))
-        return EncodedDataset(examples, usable, completion_lengths=[0] * len(usable), too_long=0)
+        return EncodedDataset.build(
+            records, lambda each: (self._encode_record(each), 0), check_cancelled, on_unusable
+        )
 
     def load_model(
         self, spec: TaskSpec, device: torch.device, attn_implementation: AttnImplementation | None

@@ -18,7 +18,7 @@ from __future__ import annotations
 import re
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
@@ -168,26 +168,10 @@ class Encoder:
         Raises:
             InvalidInputError: Only without `on_unusable`: the template rejects a record, or all are too long.
         """
-        found = EncodedDataset[Example](examples=[], records=[], completion_lengths=[], too_long=0)
-        unusable = 0
-        for record in records:
-            check_cancelled()
-            try:
-                full = self._encode_record(record)
-            except InvalidInputError as error:
-                if on_unusable is None:
-                    raise
-                on_unusable(str(error))
-                unusable += 1
-                continue
-            example = None if full is None else self._truncate(full)
-            if full is not None and example is not None:
-                found.examples.append(example)
-                found.records.append(record)
-                found.completion_lengths.append(int(full.loss_mask.sum()))
+        found = EncodedDataset.build(records, self._encode_within_limit, check_cancelled, on_unusable)
         if not found.examples and on_unusable is None:
             raise InvalidInputError(f"every record is longer than max_tokens ({self._data.max_tokens})")
-        return replace(found, too_long=len(records) - unusable - len(found.examples))
+        return found
 
     def encode_prompt(self, messages: Sequence[Message]) -> NDArray[np.int32]:
         """Tokenize `messages` followed by the generation prompt; return int32 ids of shape `(T,)`.
@@ -222,13 +206,15 @@ class Encoder:
             return Example(tokens, np.arange(len(tokens)) > 0, record.stratum)
         return self._encode_chat(record)
 
-    def _truncate(self, example: Example) -> Example | None:
-        """Apply the task's length limit; return None if the example must be skipped."""
-        limit = self._data.max_tokens
-        if len(example.input_ids) <= limit:
-            return example
-        cut = Example(example.input_ids[:limit], example.loss_mask[:limit], example.stratum)
-        return cut if self._data.too_long == "cut" and cut.loss_mask.any() else None
+    def _encode_within_limit(self, record: Record) -> tuple[Example, int] | None:
+        """Return the example and its completion's length before truncation; None if it must be skipped."""
+        if (full := self._encode_record(record)) is None:
+            return None
+        limit, completion_length = self._data.max_tokens, int(full.loss_mask.sum())
+        if full.length <= limit:
+            return full, completion_length
+        cut = Example(full.input_ids[:limit], full.loss_mask[:limit], full.stratum)
+        return (cut, completion_length) if self._data.too_long == "cut" and cut.loss_mask.any() else None
 
     def _encode_chat(self, record: Record) -> Example:
         """Tokenize a chat, training on every assistant turn."""
