@@ -45,7 +45,7 @@ def find_matches(
 def test_only_the_kinds_test_which_kind_a_task_has() -> None:
     found = [
         each
-        for each in find_matches(KIND_TEST, PACKAGES, (".py", ".html"))
+        for each in find_matches(KIND_TEST, (*PACKAGES, "examples"), (".py", ".html"))
         if not each.startswith(KIND_FOLDERS)
     ]
     assert not found, "use a tag, or a method of TaskKind or of the data section"

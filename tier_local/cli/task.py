@@ -1,6 +1,7 @@
 """`collegium draft` and `collegium check`: write a task for sample data, and check data against a task."""
 
 import secrets
+import shlex
 import sys
 from pathlib import Path
 from typing import Annotated
@@ -78,8 +79,9 @@ def draft(
             warn=print_status,
             columns=parse_assignments(column, "--column"),
         ).save(out)
-    cache = "" if model_cache == DEFAULT_CACHE else f" --model-cache {model_cache}"
-    text = f"wrote {out}; review it, then run: collegium simulate {out} {data[0]}{cache}"
+    cache = [] if model_cache == DEFAULT_CACHE else ["--model-cache", str(model_cache)]
+    arguments = shlex.join([str(out), *map(str, data), *cache])
+    text = f"wrote {out}; review it, then run: collegium simulate {arguments}"
     print_result({"task": str(out)}, text, as_json)
 
 
