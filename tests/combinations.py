@@ -135,7 +135,7 @@ def _create_network(name: str, folder: Path) -> SimulatedNetwork:
         share_gradients=True,
         workflows=["cyclic", "swarm"],
         peers=pins,
-        secure_aggregation={"peers": pins, "min_sites": 3} if "masked" in features else None,
+        secure_aggregation={"min_sites": 3} if "masked" in features else None,
     )
     return network
 

@@ -23,7 +23,7 @@ from tier_local.messages import Mask, Request, Unmask
 from tier_local.privacy.masking import MaskingSession, dither
 from tier_local.rules import Rule
 from tier_local.site.adapters import SiteAdapters
-from tier_local.site.policy.schema import Policy, SecureAggregation
+from tier_local.site.policy.schema import Policy
 from tier_local.site.results import MaskedValues, MaskingKey, MaskSeed, Update, Vote
 from tier_local.site.settings import SiteFile
 from tier_local.transfers import FileSource, fetch_adapter
@@ -55,7 +55,7 @@ class PendingResult:
 
     def mask(self, request: Mask, policy: Policy, files: FileSource) -> MaskedValues:
         """Mask the result for one sum with peers that the policy pins, and sign their cohort."""
-        spec, result, pins = self._spec, self.key.held, _get_pins(policy)
+        spec, result = self._spec, self.key.held
         # Each sum is made once. The server chooses the B of `lora_A`, and could otherwise probe with many.
         if request.part not in self._remaining_parts[:1]:
             raise PolicyRefusalError(Rule.SECURE_AGGREGATION, f"{request.part} is not the job's next sum")
@@ -63,7 +63,7 @@ class PendingResult:
         if request.part == "lora_A":
             fitted = fetch_adapter(files, spec.manifest, request.adapters[PARENT], self._site.work_folder)
             label += digest_chunks(spec.manifest.iter_chunks(fitted))
-        signature = self._session.join(request.keys, label, pins.peers, pins.min_sites)
+        signature = self._session.join(request.keys, label, policy.peers, _get_min_sites(policy))
         if isinstance(result, Vote):
             terms = masked_sums.iter_vote_terms(result.sums)
             return MaskedValues(self._session.mask(terms, masked_sums.VOTE_RESOLUTION), signature)
@@ -86,12 +86,8 @@ class PendingResult:
 
 def require_pinned_peers(site: SiteFile, policy: Policy, members: Sequence[str]) -> None:
     """Raise `PolicyRefusalError`, before any work, if the site could not mask a result for these sites."""
-    pins = _get_pins(policy)
-    if pins.peers.get(site.site) != (own := site.load_identity(Rule.SECURE_AGGREGATION).fingerprint):
-        raise PolicyRefusalError(
-            Rule.SECURE_AGGREGATION, f"secure_aggregation.peers.{site.site} must be {own}"
-        )
-    if 0 < len(members) < pins.min_sites or set(members) - pins.peers.keys():
+    site.require_own_pin(policy, Rule.SECURE_AGGREGATION)
+    if 0 < len(members) < _get_min_sites(policy) or set(members) - policy.peers.keys():
         raise PolicyRefusalError(
             Rule.SECURE_AGGREGATION,
             f"the job's sites ({', '.join(members)}) are fewer than min_sites, or not all pinned as peers",
@@ -104,10 +100,10 @@ def describe_work(request: Request) -> str:
     return request.model_dump_json(include={"job": job, "inner_round": {"number"}})
 
 
-def _get_pins(policy: Policy) -> SecureAggregation:
-    # A policy without them permits no masked task.
+def _get_min_sites(policy: Policy) -> int:
+    # A policy without this setting permits no masked task.
     assert policy.secure_aggregation is not None
-    return policy.secure_aggregation
+    return policy.secure_aggregation.min_sites
 
 
 def _log_overflow(terms: Iterable[Float64Array], site: SiteFile) -> Iterator[Float64Array]:

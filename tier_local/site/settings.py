@@ -13,7 +13,7 @@ from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.network import SiteName
 from tier_local.privacy.keys import Identity
 from tier_local.rules import Rule
-from tier_local.site.policy.schema import read_policy
+from tier_local.site.policy.schema import Policy, read_policy
 from tier_local.site.workers.agent import WorkerPlan
 from tier_local.site.workers.settings import WorkerSettings
 
@@ -115,6 +115,11 @@ class SiteFile(BaseModel):
         if not self.is_simulated:
             raise PolicyRefusalError(rule, "the site has no certificate to sign with")
         return Identity.for_simulation(self.site)
+
+    def require_own_pin(self, policy: Policy, rule: Rule) -> None:
+        """Raise a refusal under `rule` unless the policy's `peers` list this site with its current key."""
+        if policy.peers.get(self.site) != (own := self.load_identity(rule).fingerprint):
+            raise PolicyRefusalError(rule, f"peers.{self.site} must be {own}")
 
     def log_locally(self, message: str) -> None:
         """Append a line to `site.log`, which never leaves the hospital."""

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from collegium.system.files import atomic_write
 from contracts.task import TaskSpec
+from contracts.task.compatibility import Feature, find_conflict
 from contracts.task.training import MIN_MASKING_SITES
 from tier_local.errors import InvalidInputError, PolicyRefusalError
 from tier_local.network import Site
@@ -29,18 +30,17 @@ def find_opt_ins(spec: TaskSpec, sites: Sequence[str], destination: str = "conso
     Raises:
         InvalidInputError: The task uses secure aggregation, and there are too few hospitals for it.
     """
+    if conflict := find_conflict(spec.features | {Feature.FEW_SITES: len(sites) < MIN_MASKING_SITES}):
+        raise InvalidInputError(str(conflict))
     training, fields = spec.training, dict[str, object]()
-    peers = {name: Identity.for_simulation(name).fingerprint for name in sites}
     if training.gradient_averaging:
         fields["share_gradients"] = True
     if training.workflow != "fedavg":
         fields["workflows"] = [training.workflow]
-    if training.workflow == "swarm":
-        fields["peers"] = peers
+    if training.workflow == "swarm" or training.secure_aggregation:
+        fields["peers"] = {name: Identity.for_simulation(name).fingerprint for name in sites}
     if training.secure_aggregation:
-        if len(sites) < MIN_MASKING_SITES:
-            raise InvalidInputError(f"secure aggregation needs at least {MIN_MASKING_SITES} sites")
-        fields["secure_aggregation"] = {"peers": peers, "min_sites": MIN_MASKING_SITES}
+        fields["secure_aggregation"] = {"min_sites": MIN_MASKING_SITES}
     if destination != "consortium":
         fields["destinations"] = [destination]
     return fields

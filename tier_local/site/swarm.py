@@ -33,8 +33,7 @@ def require_pinned_swarm(site: SiteFile, policy: Policy, members: Collection[str
         raise PolicyRefusalError(
             Rule.PEERS, f"the swarm is {sorted(members)}, but the peers are {sorted(policy.peers)}"
         )
-    if policy.peers.get(site.site) != (own := site.load_identity(Rule.PEERS).fingerprint):
-        raise PolicyRefusalError(Rule.PEERS, f"peers.{site.site} must be {own}")
+    site.require_own_pin(policy, Rule.PEERS)
 
 
 def create_swarm_key(site: SiteFile, job: JobHeader) -> SessionKey:

@@ -93,8 +93,6 @@ def _make_site(consortium: Consortium, network: str, name: str) -> str:
 def _pin_peers(consortium: Consortium, network: str, fingerprints: Mapping[str, str]) -> None:
     """Replace the simulated keys in the hospitals' policies with those of their certificates."""
     for hospital, policy in consortium.read_policies(network).items():
-        fields = policy.model_dump(mode="json", by_alias=True)
-        for table in (fields, fields.get("secure_aggregation", {})):
-            if "peers" in table:
-                table["peers"] = fingerprints
-        write_policy(consortium.layout.policy_file(network, hospital), fields)
+        if policy.peers:
+            fields = policy.model_dump(mode="json", by_alias=True) | {"peers": fingerprints}
+            write_policy(consortium.layout.policy_file(network, hospital), fields)

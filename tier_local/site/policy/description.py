@@ -74,7 +74,6 @@ def _describe_privacy(policy: Policy) -> Iterator[str]:
         yield "secure aggregation: not set up"
     else:
         yield f"secure aggregation: required, in sums of at least {masking.min_sites} hospitals"
-        yield from (f"secure aggregation: {name} with the key {key}" for name, key in masking.peers.items())
 
 
 def _format_names(names: tuple[str, ...] | str) -> str:

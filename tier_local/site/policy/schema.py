@@ -151,17 +151,9 @@ class PrivacyLimits(_PolicyModel):
 
 
 class SecureAggregation(_PolicyModel):
-    """The hospitals with whose updates and votes this one's must be summed."""
+    """The number of `peers` with whose updates and votes this hospital's must be summed, including itself."""
 
-    peers: dict[SiteName, Fingerprint]
-    """The SHA-256 fingerprint of each hospital's certificate key, including this one's."""
     min_sites: Annotated[int, Field(ge=MIN_MASKING_SITES)]
-
-    @model_validator(mode="after")
-    def _check_peers(self) -> Self:
-        if not self.min_sites <= len(self.peers) == len(set(self.peers.values())):
-            raise ValueError("peers must list at least min_sites hospitals, each with a key of its own")
-        return self
 
 
 class Policy(_PolicyModel):
@@ -178,7 +170,7 @@ class Policy(_PolicyModel):
     workflows: tuple[PeerWorkflow, ...] = Field(default=(), exclude_if=not_)
     """The permitted workflows in which another hospital sees this one's update."""
     peers: dict[SiteName, Fingerprint] = Field(default_factory=dict, exclude_if=not_)
-    """The fingerprint of each swarm member's certificate key, including this hospital's."""
+    """For a swarm or secure aggregation, each hospital's key fingerprint, including this one's."""
     destinations: tuple[OtherDestination, ...] = Field(default=(), exclude_if=not_)
     """Permitted destinations of results, besides the consortium."""
     base_models: Digests | AnyValue
@@ -229,12 +221,14 @@ class Policy(_PolicyModel):
 
     @model_validator(mode="after")
     def _check_peers(self) -> Self:
-        if self.secure_aggregation and self.site not in self.secure_aggregation.peers:
-            raise ValueError("secure_aggregation: peers must include this hospital")
-        if "swarm" in self.workflows and self.site not in self.peers:
+        if (self.secure_aggregation or "swarm" in self.workflows) and self.site not in self.peers:
             raise ValueError(
-                "peers: swarm needs each member's `collegium hospital privacy fingerprint`, also your own"
+                "peers: list each hospital's `collegium hospital privacy fingerprint`, also yours"
             )
+        if len(set(self.peers.values())) < len(self.peers):
+            raise ValueError("peers: each hospital needs a key of its own")
+        if self.secure_aggregation and len(self.peers) < self.secure_aggregation.min_sites:
+            raise ValueError("peers: list at least secure_aggregation.min_sites hospitals")
         return self
 
     @property
@@ -244,13 +238,7 @@ class Policy(_PolicyModel):
         A network signs this digest for each task, so it must not change when another task is approved or
         revoked. It also omits the pinned peers, which change with every renewed certificate.
         """
-        omitted: Any = {
-            "task_datasets": True,
-            "plugins": True,
-            "peers": True,
-            "secure_aggregation": {"peers"},
-        }
-        fields = self.model_dump(mode="json", by_alias=True, exclude=omitted)
+        fields = self.model_dump(mode="json", by_alias=True, exclude={"task_datasets", "plugins", "peers"})
         return sha256_digest(rfc8785.dumps(fields if self.tasks == "any" else fields | {"tasks": []}))
 
     def approves(self, task_digest: str) -> bool:
@@ -401,7 +389,7 @@ def find_privacy_refusals(policy: Policy, request: WorkRequest) -> Iterator[Refu
             Rule.SECURE_AGGREGATION, "the policy requires secure aggregation, but the task has none"
         )
     elif policy.secure_aggregation is None and request.secure_aggregation:
-        yield Refusal(Rule.SECURE_AGGREGATION, "the task needs secure_aggregation.peers in the policy")
+        yield Refusal(Rule.SECURE_AGGREGATION, "the task needs secure_aggregation and peers in the policy")
 
 
 def _find_gradient_refusals(policy: Policy, batch_size: int, steps: int) -> Iterator[Refusal]:

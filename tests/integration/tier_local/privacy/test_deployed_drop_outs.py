@@ -31,7 +31,7 @@ def federation(tmp_path: Path) -> Iterator[Federation]:
     federation = provision(world, SITES)
     peers = {site: federation.kits[site].certificate().key_fingerprint for site in SITES}
     for site in SITES:
-        federation.change_policy(site, secure_aggregation={"peers": peers, "min_sites": 3})
+        federation.change_policy(site, peers=peers, secure_aggregation={"min_sites": 3})
     try:
         for name in ("server", *SITES):
             federation.start(name)

@@ -43,7 +43,10 @@ from tier_local.transfers import publish_adapter
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 ROWS = [make_table(20 * size, size) for size in (1, 2, 3, 5)]
 SITES = VICTIM, SECOND, THIRD, LAST = [f"hospital-{number}" for number in (1, 2, 3, 4)]
-PINS = {"peers": {name: Identity.for_simulation(name).fingerprint for name in SITES}, "min_sites": 3}
+PINS: dict[str, Any] = {
+    "peers": {name: Identity.for_simulation(name).fingerprint for name in SITES},
+    "secure_aggregation": {"min_sites": 3},
+}
 Change = Callable[[str, Request, Any], dict[str, Any] | None]
 """Takes a site, its request and the transport; returns changes to the request, or None to drop out."""
 
@@ -52,7 +55,7 @@ def create(
     folder: Path, *, is_masked: bool = True, draft: dict[str, Any] = TABLE, **training: Any
 ) -> SimulatedNetwork:
     network = SimulatedNetwork(folder, ROWS, draft, secure_aggregation=is_masked, **training)
-    network.permit(secure_aggregation=PINS if is_masked else None, share_gradients=True)
+    network.permit(**(PINS if is_masked else {}), share_gradients=True)
     network.configure(min_sites=3, reply_timeout_seconds=600)
     return network
 
@@ -196,17 +199,17 @@ def test_a_stored_result_is_charged_even_if_it_equals_an_earlier_one(
 
 def test_a_private_round_that_would_exceed_the_reply_limit_spends_nothing(tmp_path: Path) -> None:
     network = create(tmp_path, draft=with_privacy(TABLE), inner_rounds=3)
-    network.permit(secure_aggregation=PINS, max_replies_per_day=5)
+    network.permit(**PINS, max_replies_per_day=5)
     with pytest.raises(SiteRefusalError):
         network.train()
     assert all(row.entry.kind != "privacy" for row in read_rows(network.hospitals[VICTIM].state))
-    network.permit(secure_aggregation=PINS, max_replies_per_day=7)
+    network.permit(**PINS, max_replies_per_day=7)
     network.train()
 
 
 def test_a_private_round_logs_its_key_and_may_use_the_last_permitted_steps(tmp_path: Path) -> None:
     network = create(tmp_path, draft=with_privacy(TABLE), steps=2)
-    network.permit(secure_aggregation=PINS, work=policy_fields(tmp_path)["work"] | {"max_steps_per_task": 2})
+    network.permit(**PINS, work=policy_fields(tmp_path)["work"] | {"max_steps_per_task": 2})
     network.train()
     entries = [row.entry for row in read_rows(network.hospitals[VICTIM].state)]
     kinds = [each.payloads[0].kind if each.kind == "egress" else each.kind for each in entries]
@@ -230,7 +233,7 @@ def test_a_result_stays_masked_if_consent_changes_after_training(
         if site != VICTIM or not isinstance(request, step):
             return {}
         if event == "policy change":
-            network.permit(VICTIM, secure_aggregation=PINS, min_records=1000)
+            network.permit(VICTIM, **PINS, min_records=1000)
         else:
             record = read_records_by_line(hospital.folder / "records" / "train.jsonl")[1]
             with consent.open_ledger(hospital.state) as ledger:
@@ -255,7 +258,7 @@ def test_two_sites_and_reports_by_site_are_rejected(network: SimulatedNetwork) -
 
 def test_a_task_without_masking_is_refused(tmp_path: Path) -> None:
     network = create(tmp_path, is_masked=False)
-    network.permit(secure_aggregation=PINS)
+    network.permit(**PINS)
     assert_refused(network)
 
 
@@ -280,7 +283,7 @@ def test_a_swapped_key_or_weight_is_refused(
 def test_an_invented_peer_is_refused(network: SimulatedNetwork, is_pinned_name: bool) -> None:
     # To the victim, the last site is the server's: it follows the protocol, but its key is not pinned.
     peers = {name: PINS["peers"][name] for name in SITES[:3]} | ({LAST: "00" * 32} if is_pinned_name else {})
-    network.permit(VICTIM, secure_aggregation=PINS | {"peers": peers})
+    network.permit(VICTIM, **PINS | {"peers": peers})
     assert_refused(network)
 
 

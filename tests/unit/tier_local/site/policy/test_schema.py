@@ -224,6 +224,23 @@ def test_a_dangling_link_is_a_kill_switch_too(tmp_path: Path, file: Path) -> Non
         require_kill_switch_off(file, read_policy(file))
 
 
+@pytest.mark.parametrize(
+    ("feature", "keys"),
+    [
+        ({"workflows": ["swarm"]}, {2: "b", 3: "c"}),
+        ({"workflows": ["swarm"]}, {1: "a", 2: "b", 3: "b"}),
+        ({"secure_aggregation": {"min_sites": 3}}, {2: "b", 3: "c", 4: "d"}),
+        ({"secure_aggregation": {"min_sites": 3}}, {1: "a", 2: "b", 3: "b"}),
+        ({"secure_aggregation": {"min_sites": 3}}, {1: "a", 2: "b"}),
+    ],
+)
+def test_peers_must_include_the_site_and_enough_distinct_keys(
+    file: Path, feature: dict[str, Any], keys: dict[int, str]
+) -> None:
+    peers = {f"hospital-{number}": digit * 64 for number, digit in keys.items()}
+    assert "peers: " in policy_error(write(file, policy_fields(file.parent, peers=peers, **feature)))
+
+
 # Rules
 
 
