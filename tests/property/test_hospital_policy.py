@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Sequence
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -11,18 +10,35 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.local_policies import NOON_UNIX_S, PRIVACY_LIMITS, Hospital, make_private, make_tensors
+from contracts.job import JobKind
+from contracts.task import TaskSpec
+from tests.support.local_policies import (
+    NOON_UNIX_S,
+    PRIVACY_LIMITS,
+    Hospital,
+    make_private,
+    make_spec,
+    make_tensors,
+)
 from tier_local.errors import PolicyRefusalError
 from tier_local.site.policy.budgets import DAY_S
 from tier_local.site.policy.egress import EgressRow, PrivacyEvent, TrainingEvent, read_rows, verify_log
-from tier_local.site.policy.schema import AllowedHours, Policy, WorkRequest, find_refusals
+from tier_local.site.policy.schema import AllowedHours, Policy, find_refusals
 from tier_local.site.results import Update, Vote
 
 DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 MONDAY = datetime(2026, 6, 1, tzinfo=UTC)
-DIGESTS = tuple("0x" + f"{number:064x}" for number in range(4))
+SPEC = make_spec()
+DIGESTS = (SPEC.digest, *("0x" + f"{number:064x}" for number in range(3)))
 PRECISIONS = ("float32", "bfloat16", "float16", "nf4")
 TRAINERS = ("builtin", "trl", "house")
+Work = tuple[TaskSpec, JobKind]
+
+
+def change_spec(spec: TaskSpec, **sections: dict[str, Any]) -> TaskSpec:
+    """Change fields of the task's sections, whether or not they can be combined."""
+    changed = {name: getattr(spec, name).model_copy(update=fields) for name, fields in sections.items()}
+    return spec.model_copy(update=changed)
 
 
 def allowlists(choices: Sequence[str]) -> st.SearchStrategy[str | tuple[str, ...]]:
@@ -75,16 +91,15 @@ policies = st.builds(
         st.lists(windows, min_size=1, max_size=4).map(lambda w: {"time_zone": "UTC", "windows": w}),
     ),
 )
-work_requests = st.builds(
-    WorkRequest,
-    use=st.sampled_from(["train", "evaluate"]),
-    task_digest=st.sampled_from(DIGESTS),
-    base_model_digest=st.sampled_from(DIGESTS),
-    precision=st.sampled_from(PRECISIONS),
-    trainer=st.one_of(st.none(), st.sampled_from(TRAINERS)),
-    steps=st.integers(0, 100),
-    data_folder=st.none(),
+specs = st.just(SPEC) | st.builds(
+    change_spec,
+    st.just(SPEC),
+    base_model=st.fixed_dictionaries(
+        {"digest": st.sampled_from(DIGESTS), "precision": st.sampled_from(PRECISIONS)}
+    ),
+    training=st.fixed_dictionaries({"trainer": st.sampled_from(TRAINERS), "steps": st.integers(1, 100)}),
 )
+work_requests = st.tuples(specs, st.sampled_from(["train", "evaluate"]))
 moments = st.integers(0, 7 * DAY_S - 1).map(lambda second: MONDAY.timestamp() + second)
 
 
@@ -92,8 +107,8 @@ def parse_policy(fields: dict[str, Any]) -> Policy:
     return Policy.model_validate_json(json.dumps(fields))
 
 
-def violated_rules(policy: Policy, request: WorkRequest, now_unix_s: float) -> set[str]:
-    return {refusal.rule.value for refusal in find_refusals(policy, request, now_unix_s)}
+def violated_rules(policy: Policy, request: Work, now_unix_s: float) -> set[str]:
+    return {refusal.rule.value for refusal in find_refusals(policy, *request, now_unix_s)}
 
 
 LISTS = {"tasks": DIGESTS, "base_models": DIGESTS, "precisions": PRECISIONS, "trainers": TRAINERS}
@@ -118,7 +133,7 @@ def tighten(fields: dict[str, Any], how: str) -> dict[str, Any]:
 @settings(deadline=None)
 @given(policies, work_requests, moments, st.sampled_from([*LISTS, "uses", "steps", "hours"]))
 def test_a_tighter_policy_never_permits_more(
-    fields: dict[str, Any], request: WorkRequest, now_unix_s: float, how: str
+    fields: dict[str, Any], request: Work, now_unix_s: float, how: str
 ) -> None:
     looser, tighter = parse_policy(fields), parse_policy(tighten(fields, how))
     assert violated_rules(looser, request, now_unix_s) <= violated_rules(tighter, request, now_unix_s)
@@ -127,11 +142,13 @@ def test_a_tighter_policy_never_permits_more(
 @settings(deadline=None)
 @given(policies, work_requests, moments)
 def test_smaller_request_never_violates_more_rules(
-    fields: dict[str, Any], request: WorkRequest, now_unix_s: float
+    fields: dict[str, Any], request: Work, now_unix_s: float
 ) -> None:
     policy = parse_policy(fields)
-    less = replace(request, steps=request.steps // 2)
-    assert violated_rules(policy, less, now_unix_s) <= violated_rules(policy, request, now_unix_s)
+    spec, use = request
+    less = change_spec(spec, training={"steps": spec.training.steps // 2}), use
+    # The smaller task has another digest, and so needs an approval of its own.
+    assert violated_rules(policy, less, now_unix_s) - {"tasks"} <= violated_rules(policy, request, now_unix_s)
 
 
 def covered_minutes(window: dict[str, Any]) -> set[int]:

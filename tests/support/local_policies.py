@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 
 from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec
+from contracts.job import JobKind
 from contracts.task import TaskSpec
 from contracts.task.data import get_strata
 from tests.support.site_requests import build_request
@@ -19,7 +20,6 @@ from tests.support.transport_double import TransportDouble
 from tier_local.data.records import Record
 from tier_local.kinds.base import EncodedDataset
 from tier_local.site.permit import Permit, SitePolicy
-from tier_local.site.policy.schema import DataUse
 from tier_local.site.records import RecordCache
 from tier_local.site.settings import SiteFile
 
@@ -140,7 +140,7 @@ class Hospital:
         )
         return SitePolicy(site, self.transport, lambda: self.now_unix_s)
 
-    def admit(self, use: DataUse = "train", **fields: Any) -> Permit:
+    def admit(self, use: JobKind = "train", **fields: Any) -> Permit:
         """Return the permit for a request; see `build_request`."""
         return self.policy.admit(build_request(self.spec, use, **({"parent_digest": PARENT_DIGEST} | fields)))
 

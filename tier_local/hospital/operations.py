@@ -21,6 +21,7 @@ from collegium.system.checks import Check
 from collegium.system.files import locked_folder, sync_folder
 from contracts.api.withdrawals import WithdrawalNotice
 from contracts.digests import sha256_digest
+from contracts.job import JobKind
 from contracts.task import TaskSpec
 from tier_local.data.records import (
     HELDOUT_FILE,
@@ -45,7 +46,6 @@ from tier_local.site.policy import approval, consent, privacy_budget
 from tier_local.site.policy.approval import DEFAULT_DATASET
 from tier_local.site.policy.egress import lock_egress_log
 from tier_local.site.policy.schema import (
-    DataUse,
     Policy,
     find_plugin_refusal,
     parse_policy,
@@ -123,7 +123,7 @@ class RoundUse(BaseModel):
     task_digest: str
     round: int
     parent_digest: str
-    use: DataUse
+    use: JobKind
     records: int
     time_unix_s: int
 

@@ -12,8 +12,9 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import JsonOption, fail, print_result
 
 if TYPE_CHECKING:
+    from tier_local.errors import PolicyRefusalError
     from tier_local.site.policy.egress import EgressRow
-    from tier_local.site.policy.schema import Policy, Refusal
+    from tier_local.site.policy.schema import Policy
 
 policy_app = typer.Typer(
     name="policy", help="Validate and explain a hospital's policy.", no_args_is_help=True
@@ -115,13 +116,15 @@ def _require_permitted(file: Path, policy: "Policy", spec_file: Path | None, as_
         fail(ExitCode.REFUSED, description, as_json, {"rules": [each.rule.value for each in findings]})
 
 
-def _find_refusals(file: Path, policy: "Policy", spec_file: Path, as_json: bool) -> "Iterator[Refusal]":
+def _find_refusals(
+    file: Path, policy: "Policy", spec_file: Path, as_json: bool
+) -> "Iterator[PolicyRefusalError]":
     """Yield the rules that refuse training now, except those that depend on records or spent budgets."""
     from collegium.system.text_file import read_text
     from contracts.errors import ProtocolError
     from contracts.task import MAX_SPEC_BYTES, TaskSpec
     from tier_local.errors import PolicyRefusalError
-    from tier_local.site.policy.schema import Refusal, WorkRequest, find_refusals, require_kill_switch_off
+    from tier_local.site.policy.schema import find_refusals, require_kill_switch_off
 
     try:
         spec = TaskSpec.parse(read_text(spec_file, MAX_SPEC_BYTES).encode())
@@ -130,8 +133,8 @@ def _find_refusals(file: Path, policy: "Policy", spec_file: Path, as_json: bool)
     try:
         require_kill_switch_off(file, policy)
     except PolicyRefusalError as error:
-        yield Refusal(error.rule, error.detail)
-    yield from find_refusals(policy, WorkRequest.from_spec(spec, "train", data_folder=None), time.time())
+        yield error
+    yield from find_refusals(policy, spec, "train", time.time())
 
 
 def _load_rows(folder: Path, as_json: bool) -> "tuple[EgressRow, ...]":

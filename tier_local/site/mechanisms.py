@@ -15,6 +15,7 @@ import numpy as np
 
 from contracts.adapter.manifest import Tensors
 from contracts.api.statistics import DatasetStatistics
+from contracts.job import JobKind
 from contracts.task.data import get_strata
 from contracts.task.privacy import DifferentialPrivacy
 from tier_local.data.records import group_by_unit
@@ -27,7 +28,7 @@ from tier_local.rules import Rule
 from tier_local.site.policy import consent, vote_groups
 from tier_local.site.policy.egress import EgressEvent, EgressLog
 from tier_local.site.policy.privacy_budget import RESTORED_FILE, TaskAccount
-from tier_local.site.policy.schema import DataUse, Policy
+from tier_local.site.policy.schema import Policy
 from tier_local.site.records import Dataset, RecordStore, Selection
 from tier_local.site.results import Counts, Update, Vote
 from tier_local.site.scope import Scope
@@ -55,7 +56,7 @@ class Mechanism(ABC):
         """Raise unless the protection holds for this many more training steps, or else jobs."""
 
     @abstractmethod
-    def select(self, read: Callable[[DataUse], Dataset], begin: Callable[[int], object]) -> Selection:
+    def select(self, read: Callable[[JobKind], Dataset], begin: Callable[[int], object]) -> Selection:
         """Choose the request's records.
 
         Args:
@@ -118,7 +119,7 @@ class _Plain(Mechanism):
     def admit(self, policy: Policy, count: int) -> None:
         pass
 
-    def select(self, read: Callable[[DataUse], Dataset], begin: Callable[[int], object]) -> Selection:
+    def select(self, read: Callable[[JobKind], Dataset], begin: Callable[[int], object]) -> Selection:
         scope = self._scope
         usable = _read_for(scope.use, read)
         begin(len(records := usable.records))
@@ -183,7 +184,7 @@ class _Private(Mechanism):
         if self._settings.unit == "patient" and not RecordStore(self._scope).names_patients():
             raise PolicyRefusalError(Rule.PRIVACY, "register the records with a patient column")
 
-    def select(self, read: Callable[[DataUse], Dataset], begin: Callable[[int], object]) -> Selection:
+    def select(self, read: Callable[[JobKind], Dataset], begin: Callable[[int], object]) -> Selection:
         # A refusal has no noise, so it must not depend on how many records the task finds usable.
         begin(RecordStore(self._scope).count_lines())
         use = self._scope.use
@@ -266,7 +267,7 @@ class _Private(Mechanism):
         return TaskAccount(log, policy, self._scope.spec.digest, self._settings)
 
 
-def _read_for(use: DataUse, read: Callable[[DataUse], Dataset]) -> Selection:
+def _read_for(use: JobKind, read: Callable[[JobKind], Dataset]) -> Selection:
     if use == "statistics":
         return Selection(read("train"), read("evaluate"))
     return Selection(training=read(use)) if use == "train" else Selection(heldout=read(use))

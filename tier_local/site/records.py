@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from contracts.digests import sha256_digest
+from contracts.job import JobKind
 from tier_local.data.records import (
     HELDOUT_FILE,
     TRAINING_FILE,
@@ -18,7 +19,6 @@ from tier_local.errors import PolicyRefusalError
 from tier_local.kinds.base import AnyKind, EncodedDataset
 from tier_local.rules import Rule
 from tier_local.site.policy import consent
-from tier_local.site.policy.schema import DataUse
 from tier_local.site.scope import Scope
 from tier_local.training.task_model import AnyExample
 
@@ -96,7 +96,7 @@ class RecordStore:
         kind: AnyKind,
         cache: RecordCache,
         check: Callable[[], None],
-        use: DataUse,
+        use: JobKind,
         *,
         strict: bool = False,
     ) -> Dataset:
@@ -145,5 +145,5 @@ class RecordStore:
         with consent.open_ledger(self._site.state_folder) as ledger:
             ledger.log_use(round_info, records, int(self._scope.clock()))
 
-    def _get_file(self, use: DataUse) -> Path:
+    def _get_file(self, use: JobKind) -> Path:
         return self._site.data_folder / (HELDOUT_FILE if use == "evaluate" else TRAINING_FILE)

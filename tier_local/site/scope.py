@@ -12,6 +12,7 @@ from functools import cached_property
 from contracts.api.status import EgressSummary
 from contracts.digests import ZERO_DIGEST
 from contracts.errors import ProtocolError
+from contracts.job import JobKind
 from contracts.task import TaskSpec
 from tier_local.aggregation.swarm import select_aggregator
 from tier_local.errors import PolicyRefusalError
@@ -19,14 +20,7 @@ from tier_local.messages import Request, Train
 from tier_local.rules import Rule
 from tier_local.site.policy.egress import EgressEvent, EgressLog, Payload, lock_egress_log
 from tier_local.site.policy.egress_summary import summarize_egress
-from tier_local.site.policy.schema import (
-    DataUse,
-    Policy,
-    WorkRequest,
-    find_refusals,
-    read_policy,
-    require_kill_switch_off,
-)
+from tier_local.site.policy.schema import Policy, find_refusals, read_policy, require_kill_switch_off
 from tier_local.site.settings import SiteFile
 
 CLOCK_TOLERANCE_S = 300
@@ -62,7 +56,7 @@ class Scope:
         return self.settings.select_dataset(self.spec.digest)
 
     @property
-    def use(self) -> DataUse:
+    def use(self) -> JobKind:
         """The purpose for which the job wants the records."""
         return self.request.job.kind
 
@@ -82,11 +76,12 @@ class Scope:
                 Rule.POLICY_CHANGED,
                 f"the policy's digest is {policy.digest}, but the network approved {approved}",
             )
-        work = WorkRequest.from_spec(self.spec, self.use, site.data_folder, job.destination)
-        for refusal in find_refusals(policy, work, self.clock()):
+        for refusal in find_refusals(
+            policy, self.spec, self.use, self.clock(), site.data_folder, job.destination
+        ):
             if refusal.rule not in self.ignored_rules:
-                raise PolicyRefusalError(refusal.rule, refusal.detail)
-        if policy.task_datasets.get(work.task_digest) != site.dataset:
+                raise refusal
+        if policy.task_datasets.get(self.spec.digest) != site.dataset:
             raise PolicyRefusalError(Rule.DATASETS, "the task was mapped to another data set during the job")
         return policy
 

@@ -20,10 +20,10 @@ from dataclasses import astuple, dataclass, replace
 from pathlib import Path
 
 from collegium.system.files import atomic_write
+from contracts.job import JobKind
 from tier_local.data.records import Record, normalize_patient_id
 from tier_local.errors import PolicyRefusalError
 from tier_local.rules import Rule
-from tier_local.site.policy.schema import DataUse
 
 LEDGER_FILE = "records.sqlite"
 KEY_FILE = "records.key"
@@ -55,7 +55,7 @@ class RoundInfo:
     task_digest: str
     round: int
     parent_digest: str
-    use: DataUse
+    use: JobKind
 
 
 @dataclass(frozen=True)
@@ -182,7 +182,7 @@ class ConsentLedger:
         rows = [(min_records, b"".join(group)) for group in groups]
         self._database.executemany("INSERT INTO vote_groups VALUES (?, ?)", rows)
 
-    def claim_units(self, task_digest: str, use: DataUse, unit_ids: Sequence[bytes]) -> list[bool]:
+    def claim_units(self, task_digest: str, use: JobKind, unit_ids: Sequence[bytes]) -> list[bool]:
         """Reserve patients or records for a private task's training or for its votes, whichever asks first.
 
         Returns:

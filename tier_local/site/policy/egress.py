@@ -34,11 +34,11 @@ from contracts.audit.hash_chain import (
     next_previous_hash,
 )
 from contracts.digests import Digest, sha256_digest
+from contracts.job import JobKind
 from contracts.sanitize import describe_validation_error
 from contracts.task.privacy import DifferentialPrivacy
 from tier_local.errors import PolicyRefusalError
 from tier_local.rules import Rule
-from tier_local.site.policy.schema import DataUse
 
 LOG_FILE = "egress.jsonl"
 HEAD_FILE = "head.json"
@@ -116,7 +116,7 @@ class PrivacyEvent(_Entry):
     kind: Literal["privacy"] = "privacy"
     dataset: str
     settings: DifferentialPrivacy
-    use: DataUse
+    use: JobKind
     count: _Count
     """Training steps, or else jobs."""
     is_assumed: bool
@@ -130,7 +130,7 @@ class UnmaskingEvent(_Entry):
     """Log entry for a sum that the site let the server unmask. `parent_digest` is the starting adapter's."""
 
     kind: Literal["unmasking"] = "unmasking"
-    use: DataUse
+    use: JobKind
     cohort: Annotated[tuple[str, ...], Field(strict=False)]
 
 

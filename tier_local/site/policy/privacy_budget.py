@@ -17,6 +17,7 @@ from pydantic import BaseModel
 
 from contracts.api.status import Privacy
 from contracts.digests import ZERO_DIGEST
+from contracts.job import JobKind
 from contracts.task import TaskSpec
 from contracts.task.privacy import DifferentialPrivacy
 from tier_local.errors import InvalidInputError, PolicyRefusalError
@@ -25,10 +26,10 @@ from tier_local.rules import Rule
 from tier_local.site.policy import consent, egress
 from tier_local.site.policy.approval import DEFAULT_DATASET
 from tier_local.site.policy.egress import EgressEvent, EgressLog, EgressRow, PrivacyEvent
-from tier_local.site.policy.schema import DataUse, Policy
+from tier_local.site.policy.schema import Policy
 
 RESTORED_FILE = "restored-from-backup"
-_USES: dict[DataUse, str] = {"train": "steps", "evaluate": "votes", "statistics": "statistics jobs"}
+_USES: dict[JobKind, str] = {"train": "steps", "evaluate": "votes", "statistics": "statistics jobs"}
 _RESULT_KINDS = ("adapter", "gradient", "loss_sums", "statistics")
 
 
@@ -71,7 +72,7 @@ class TaskAccount:
     task_digest: str
     settings: DifferentialPrivacy
 
-    def require(self, use: DataUse, count: int) -> None:
+    def require(self, use: JobKind, count: int) -> None:
         """Raise `PolicyRefusalError` unless this many more steps or jobs could be released.
 
         Training also needs room for the rest of the task, which is worth little if it stops halfway.
@@ -81,7 +82,7 @@ class TaskAccount:
         usage = self._add(released, use, count)
         self._check_dataset(usage._replace(train=self.settings.max_steps) if use == "train" else usage)
 
-    def charge(self, use: DataUse, count: int, now_unix_s: int) -> int:
+    def charge(self, use: JobKind, count: int, now_unix_s: int) -> int:
         """Return the number of an unused charge for this work, and append one if there is none.
 
         Raises:
@@ -117,7 +118,7 @@ class TaskAccount:
         charges = _list_charges(self.log.rows)
         return {number: event for number, event in charges.items() if event.task_digest == self.task_digest}
 
-    def _add(self, usage: Usage, use: DataUse, count: int) -> Usage:
+    def _add(self, usage: Usage, use: JobKind, count: int) -> Usage:
         total, limit = getattr(usage, use) + count, getattr(Usage.from_limits(self.settings), use)
         if total > limit:
             raise PolicyRefusalError(
@@ -147,7 +148,7 @@ class TaskAccount:
             unit="patient" if all(each.unit == "patient" for each in settings.values()) else "record",
         )
 
-    def _append(self, use: DataUse, count: int, now_unix_s: int, *, is_assumed: bool = False) -> int:
+    def _append(self, use: JobKind, count: int, now_unix_s: int, *, is_assumed: bool = False) -> int:
         settings, usage = self.settings, self._add(_sum_usage(self._charges.values()), use, count)
         event = PrivacyEvent(
             time_unix_s=now_unix_s,

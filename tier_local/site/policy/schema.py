@@ -12,11 +12,10 @@ import json
 import os
 import stat
 from collections.abc import Iterator
-from dataclasses import dataclass
 from datetime import UTC, datetime, time, timedelta
 from operator import not_
 from pathlib import Path
-from typing import Annotated, Any, Literal, Self
+from typing import Annotated, Any, Literal, Self, get_args
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import rfc8785
@@ -32,13 +31,13 @@ from pydantic import (
 
 from collegium.system.text_file import decode_text
 from contracts.digests import Digest, sha256_digest
-from contracts.job import Destination, OtherDestination
+from contracts.job import Destination, JobKind, OtherDestination
 from contracts.sanitize import describe_validation_error
 from contracts.task import TaskSpec
 from contracts.task.base_model import Precision
 from contracts.task.compatibility import Feature, find_conflict
-from contracts.task.privacy import DifferentialPrivacy, PrivacyUnit, TargetDelta
-from contracts.task.training import MIN_MASKING_SITES, PeerWorkflow, TrainerName
+from contracts.task.privacy import PrivacyUnit, TargetDelta
+from contracts.task.training import MIN_MASKING_SITES, PeerWorkflow, TrainerName, Training
 from tier_local.errors import PolicyRefusalError
 from tier_local.network import SiteName
 from tier_local.rules import Rule
@@ -47,8 +46,7 @@ MAX_POLICY_BYTES = 1 << 16
 _WRITABLE_BY_OTHERS = stat.S_IWGRP | stat.S_IWOTH
 
 Day = Literal["monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday"]
-_DAYS: tuple[Day, ...] = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
-DataUse = Literal["train", "evaluate", "statistics"]
+_DAYS: tuple[Day, ...] = get_args(Day)
 Fingerprint = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{64}$")]
 DATASET_NAME_PATTERN = r"^[a-z0-9][a-z0-9_\-]{0,63}$"
 DatasetName = Annotated[str, StringConstraints(pattern=DATASET_NAME_PATTERN)]
@@ -93,7 +91,7 @@ class Dataset(_PolicyModel):
     folder: Annotated[
         str, StringConstraints(min_length=1, max_length=4096), AfterValidator(_validate_absolute_path)
     ]
-    uses: Annotated[tuple[DataUse, ...], Field(min_length=1, max_length=3)]
+    uses: Annotated[tuple[JobKind, ...], Field(min_length=1, max_length=3)]
 
 
 class WorkLimits(_PolicyModel):
@@ -246,163 +244,128 @@ class Policy(_PolicyModel):
         return self.tasks == "any" or task_digest in self.tasks
 
 
-@dataclass(frozen=True)
-class WorkRequest:
-    """The properties of a job that a policy can check before any record is opened."""
-
-    use: DataUse
-    task_digest: str
-    base_model_digest: str
-    precision: Precision
-    trainer: str | None
-    """None for an evaluation, which always uses the built-in code."""
-    steps: int
-    """Training steps; 0 in an evaluation."""
-    data_folder: Path | None
-    """None if not known yet; any dataset of the policy then matches."""
-    gradient_batch_size: int | None = None
-    """Examples behind each gradient that is sent; None without gradient averaging."""
-    plugin: str | None = None
-    workflow: str = "fedavg"
-    privacy: DifferentialPrivacy | None = None
-    secure_aggregation: bool = False
-    destination: Destination = "consortium"
-
-    @classmethod
-    def from_spec(
-        cls, spec: TaskSpec, use: DataUse, data_folder: Path | None, destination: Destination = "consortium"
-    ) -> Self:
-        """Extract from a task spec what a policy checks: its digest, base model, trainer and steps.
-
-        Args:
-            spec: The task.
-            use: Whether the job trains or evaluates.
-            data_folder: The folder of records that the job would read, if known.
-            destination: Where the network says that it will send the results.
-        """
-        trains = use == "train"
-        sends_gradients = trains and spec.training.gradient_averaging
-        return cls(
-            use=use,
-            task_digest=spec.digest,
-            base_model_digest=spec.base_model.digest,
-            precision=spec.base_model.precision,
-            trainer=spec.training.trainer if trains else None,
-            steps=spec.training.steps if trains else 0,
-            data_folder=data_folder,
-            gradient_batch_size=spec.training.batch_size if sends_gradients else None,
-            plugin=spec.plugin,
-            workflow=spec.training.workflow if trains else "fedavg",
-            privacy=spec.privacy,
-            secure_aggregation=spec.training.secure_aggregation,
-            destination=destination,
-        )
-
-
-@dataclass(frozen=True)
-class Refusal:
-    """A violated policy rule, with an explanation that is meant for the hospital's staff only."""
-
-    rule: Rule
-    detail: str
-
-
-def find_refusals(policy: Policy, request: WorkRequest, now_unix_s: float) -> Iterator[Refusal]:
+def find_refusals(
+    policy: Policy,
+    spec: TaskSpec,
+    use: JobKind,
+    now_unix_s: float,
+    data_folder: Path | None = None,
+    destination: Destination = "consortium",
+) -> Iterator[PolicyRefusalError]:
     """Yield the rule and reason for each way in which a job would violate the hospital's policy.
 
     Budgets and the kill switch depend on stored state and are checked by the permit.
 
     Args:
         policy: The hospital's policy.
-        request: The work that is asked for.
+        spec: The task.
+        use: The kind of job.
         now_unix_s: The current time, compared with the policy's hours.
+        data_folder: The records that the job would read. With None, any data set of the policy matches.
+        destination: Where the network says that it will send the results.
     """
+    digest, model = spec.digest, spec.base_model
     if policy.hours is not None and not policy.hours.contains(now_unix_s):
-        yield Refusal(
+        yield PolicyRefusalError(
             Rule.HOURS, f"the current time is outside the policy's hours ({policy.hours.time_zone})"
         )
-    if not policy.approves(request.task_digest):
-        yield Refusal(
+    if not policy.approves(digest):
+        yield PolicyRefusalError(
             Rule.TASKS,
-            f"the task is not approved; review it with `collegium hospital approve {request.task_digest}`",
+            f"the task is not approved; review it with `collegium hospital approve {digest}`",
         )
-    if policy.base_models != "any" and request.base_model_digest not in policy.base_models:
-        yield Refusal(
+    if policy.base_models != "any" and model.digest not in policy.base_models:
+        yield PolicyRefusalError(
             Rule.BASE_MODELS,
-            f"the base model {request.base_model_digest} is not among the policy's base models",
+            f"the base model {model.digest} is not among the policy's base models",
         )
-    if policy.precisions != "any" and request.precision not in policy.precisions:
-        yield Refusal(
-            Rule.PRECISIONS, f"the precision {request.precision} is not among the policy's precisions"
+    if policy.precisions != "any" and model.precision not in policy.precisions:
+        yield PolicyRefusalError(
+            Rule.PRECISIONS, f"the precision {model.precision} is not among the policy's precisions"
         )
-    if policy.trainers != "any" and request.trainer is not None and request.trainer not in policy.trainers:
-        yield Refusal(Rule.TRAINERS, f"the trainer {request.trainer} is not among the policy's trainers")
-    if refusal := find_plugin_refusal(policy, request.plugin):
+    if refusal := find_plugin_refusal(policy, spec.plugin):
         yield refusal
-    if request.workflow not in ("fedavg", *policy.workflows):
-        yield Refusal(Rule.WORKFLOWS, f"{request.workflow} is not among the policy's workflows")
-    if request.destination not in ("consortium", *policy.destinations):
-        yield Refusal(Rule.DESTINATIONS, f"{request.destination} is not among the policy's destinations")
-    if not _permits_use(policy, request):
-        yield Refusal(
+    if destination not in ("consortium", *policy.destinations):
+        yield PolicyRefusalError(Rule.DESTINATIONS, f"{destination} is not among the policy's destinations")
+    if not _permits_use(policy, digest, use, data_folder):
+        yield PolicyRefusalError(
             Rule.DATASETS,
-            f"the policy's datasets do not permit '{request.use}' on {request.data_folder or 'any folder'}",
+            f"the policy's datasets do not permit '{use}' on {data_folder or 'any folder'}",
         )
-    max_steps = policy.work.max_steps_per_round
-    if max_steps is not None and request.steps > max_steps:
-        yield Refusal(
-            Rule.STEPS_PER_ROUND,
-            f"the task needs {request.steps} steps per round, but the policy permits {max_steps}",
-        )
-    yield from find_privacy_refusals(policy, request)
-    if request.gradient_batch_size is not None:
-        yield from _find_gradient_refusals(policy, request.gradient_batch_size, request.steps)
+    if use == "train":
+        yield from _find_training_refusals(policy, spec.training)
+    yield from find_privacy_refusals(policy, spec)
+    if use == "train" and spec.training.gradient_averaging:
+        yield from _find_gradient_refusals(policy, spec.training.batch_size, spec.training.steps)
 
 
-def find_plugin_refusal(policy: Policy, plugin: str | None) -> Refusal | None:
+def find_plugin_refusal(policy: Policy, plugin: str | None) -> PolicyRefusalError | None:
     """Return a refusal if a task has a plugin whose digest the hospital has not approved."""
     if plugin is None or plugin in policy.plugins:
         return None
-    return Refusal(
+    return PolicyRefusalError(
         Rule.PLUGINS,
         f"the plugin {plugin} is not approved; get its wheel from your network, and review it with "
         "`collegium hospital plugin approve WHEEL`",
     )
 
 
-def find_privacy_refusals(policy: Policy, request: WorkRequest) -> Iterator[Refusal]:
+def find_privacy_refusals(policy: Policy, spec: TaskSpec) -> Iterator[PolicyRefusalError]:
     """Yield the ways in which a task's differential privacy or secure aggregation violates the policy."""
-    limits, offered = policy.privacy, request.privacy
+    limits, offered = policy.privacy, spec.privacy
     if limits is not None and offered is None:
-        yield Refusal(Rule.PRIVACY, "the policy requires differential privacy, but the task has none")
+        yield PolicyRefusalError(
+            Rule.PRIVACY, "the policy requires differential privacy, but the task has none"
+        )
     elif limits is not None and offered is not None:
         if limits.unit == "patient" and offered.unit != "patient":
-            yield Refusal(Rule.PRIVACY, "the task protects records, but the policy requires patients")
+            yield PolicyRefusalError(
+                Rule.PRIVACY, "the task protects records, but the policy requires patients"
+            )
         if offered.epsilon > limits.max_epsilon_per_task or offered.delta > limits.delta:
-            yield Refusal(
+            yield PolicyRefusalError(
                 Rule.PRIVACY,
                 f"the task has ε = {offered.epsilon:g} and δ = {offered.delta:g}, but the policy permits "
                 f"{limits.max_epsilon_per_task:g} and {limits.delta:g}",
             )
-    if policy.secure_aggregation is not None and not request.secure_aggregation:
-        yield Refusal(
+    if policy.secure_aggregation is not None and not spec.training.secure_aggregation:
+        yield PolicyRefusalError(
             Rule.SECURE_AGGREGATION, "the policy requires secure aggregation, but the task has none"
         )
-    elif policy.secure_aggregation is None and request.secure_aggregation:
-        yield Refusal(Rule.SECURE_AGGREGATION, "the task needs secure_aggregation and peers in the policy")
+    elif policy.secure_aggregation is None and spec.training.secure_aggregation:
+        yield PolicyRefusalError(
+            Rule.SECURE_AGGREGATION, "the task needs secure_aggregation and peers in the policy"
+        )
 
 
-def _find_gradient_refusals(policy: Policy, batch_size: int, steps: int) -> Iterator[Refusal]:
+def _find_training_refusals(policy: Policy, training: Training) -> Iterator[PolicyRefusalError]:
+    if policy.trainers != "any" and training.trainer not in policy.trainers:
+        yield PolicyRefusalError(
+            Rule.TRAINERS, f"the trainer {training.trainer} is not among the policy's trainers"
+        )
+    if training.workflow not in ("fedavg", *policy.workflows):
+        yield PolicyRefusalError(Rule.WORKFLOWS, f"{training.workflow} is not among the policy's workflows")
+    max_steps = policy.work.max_steps_per_round
+    if max_steps is not None and training.steps > max_steps:
+        yield PolicyRefusalError(
+            Rule.STEPS_PER_ROUND,
+            f"the task needs {training.steps} steps per round, but the policy permits {max_steps}",
+        )
+
+
+def _find_gradient_refusals(policy: Policy, batch_size: int, steps: int) -> Iterator[PolicyRefusalError]:
     if not policy.share_gradients:
-        yield Refusal(Rule.GRADIENTS, "the task uses gradient averaging, but share_gradients is false")
+        yield PolicyRefusalError(
+            Rule.GRADIENTS, "the task uses gradient averaging, but share_gradients is false"
+        )
     if batch_size < policy.min_group_records:
-        yield Refusal(
+        yield PolicyRefusalError(
             Rule.GRADIENTS,
             f"each gradient covers {batch_size} records, but min_group_records is {policy.min_group_records}",
         )
     # The precheck of a job is a reply too.
     if policy.max_replies_per_day is not None and steps + 1 > policy.max_replies_per_day:
-        yield Refusal(
+        yield PolicyRefusalError(
             Rule.REPLIES_PER_DAY,
             f"a round with gradient averaging takes up to {steps + 1} replies, "
             f"but max_replies_per_day is {policy.max_replies_per_day}",
@@ -447,14 +410,12 @@ def _covers(window: TimeWindow, moment: time, today: Day, yesterday: Day) -> boo
     return (today in window.days and moment >= start) or (yesterday in window.days and moment < end)
 
 
-def _permits_use(policy: Policy, request: WorkRequest) -> bool:
-    if (folder := request.data_folder) is None:
-        return any(request.use in dataset.uses for dataset in policy.datasets)
+def _permits_use(policy: Policy, task_digest: str, use: JobKind, folder: Path | None) -> bool:
+    if folder is None:
+        return any(use in dataset.uses for dataset in policy.datasets)
     uses = {Path(dataset.folder).resolve(): dataset.uses for dataset in policy.datasets}
-    is_named = policy.task_datasets.get(request.task_digest) == folder.name
-    return request.use in uses.get(
-        folder.resolve(), uses.get(folder.resolve().parent, ()) if is_named else ()
-    )
+    is_named = policy.task_datasets.get(task_digest) == folder.name
+    return use in uses.get(folder.resolve(), uses.get(folder.resolve().parent, ()) if is_named else ())
 
 
 def _read_safely(path: Path) -> bytes:

@@ -18,7 +18,7 @@ from contracts.task.data import (
 )
 from contracts.task.privacy import DifferentialPrivacy
 from contracts.task.training import BUILTIN_TRAINER
-from tier_local.site.policy.schema import Policy, WorkRequest, find_privacy_refusals
+from tier_local.site.policy.schema import Policy, find_privacy_refusals
 
 MIN_STEPS = 10
 MIN_BATCH_SIZE = 8
@@ -110,7 +110,7 @@ def _describe_privacy(privacy: DifferentialPrivacy, steps: int, updates: str) ->
 
 def find_risks(spec: TaskSpec, policy: Policy) -> list[Risk]:
     """Return a warning for each task or policy setting that could expose a single patient record."""
-    refusals = find_privacy_refusals(policy, WorkRequest.from_spec(spec, "train", None))
+    refusals = find_privacy_refusals(policy, spec)
     risks = [Risk("refused_by_policy", f"Your site will refuse it: {each.detail}.") for each in refusals]
     if spec.privacy is not None:
         # Its guarantee holds whatever the other settings are.

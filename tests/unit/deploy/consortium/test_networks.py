@@ -1,21 +1,21 @@
 """The keys, settings and policies that the demo writes for its networks."""
 
 import os
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 from collegium.system.settings_file import render_toml
-from contracts.digests import ZERO_DIGEST
 from deploy.consortium.deployed.hosts import Host, Hosts
 from deploy.consortium.deployed.networks import InnerMode, NetworkNode, approve_task, build_node_options
 from deploy.consortium.deployed.services import HubAddresses
 from deploy.consortium.layout import RunLayout
 from deploy.demo.cli import approve_at_all_hospitals
 from tests.support.consortium import SPEC, create_consortium
+from tests.support.local_policies import make_spec
+from tier_local.messages import JOB_KIND_LABELS
 from tier_local.network import Network
 from tier_local.rules import Rule
-from tier_local.site.policy.schema import WorkRequest, find_refusals, read_policy
+from tier_local.site.policy.schema import find_refusals, read_policy
 
 
 class CommandsDouble:
@@ -63,13 +63,10 @@ def test_hospitals_get_policies_that_permit_their_own_records(tmp_path: Path) ->
         assert site.policy_file is not None
         policy = read_policy(site.policy_file)
         assert policy.site == site.name
-        for use in ("train", "evaluate"):
-            wish = WorkRequest(use, SPEC.digest, ZERO_DIGEST, "float32", "builtin", 20, site.data_folder)  # type: ignore[arg-type]
-            assert list(find_refusals(policy, wish, 0)) == []
-            elsewhere = replace(wish, data_folder=tmp_path)
-            assert [refusal.rule for refusal in find_refusals(policy, elsewhere, 0)] == [Rule.DATASETS]
-            other_task = replace(wish, task_digest="0x" + "ee" * 32)
-            assert [refusal.rule for refusal in find_refusals(policy, other_task, 0)] == [Rule.TASKS]
+        for use in JOB_KIND_LABELS:
+            assert list(find_refusals(policy, SPEC, use, 0, site.data_folder)) == []
+            assert [each.rule for each in find_refusals(policy, SPEC, use, 0, tmp_path)] == [Rule.DATASETS]
+            assert [each.rule for each in find_refusals(policy, make_spec(), use, 0)] == [Rule.TASKS]
 
 
 def test_a_second_task_is_approved_at_all_hospitals_and_their_digests_stay(tmp_path: Path) -> None:

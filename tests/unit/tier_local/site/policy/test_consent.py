@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from contracts.job import JobKind
 from contracts.task.data import get_strata
 from tests.support.local_policies import Hospital, make_spec, make_tensors, read_texts
 from tier_local.errors import PolicyRefusalError
@@ -16,7 +17,6 @@ from tier_local.provisioning.hospital import render_settings
 from tier_local.rules import Rule
 from tier_local.site.checkpoints import CHECKPOINTS_FOLDER
 from tier_local.site.policy.consent import KEY_FILE, LEDGER_FILE
-from tier_local.site.policy.schema import DataUse
 from tier_local.site.results import Update, Vote
 
 TEXTS = ["Zyxwvut has a cough", "a broken arm", "fever"]
@@ -38,7 +38,7 @@ def hospital(tmp_path: Path) -> Hospital:
     return Hospital(tmp_path).permit()
 
 
-def use_records(hospital: Hospital, texts: list[str], use: DataUse = "train", **fields: Any) -> None:
+def use_records(hospital: Hospital, texts: list[str], use: JobKind = "train", **fields: Any) -> None:
     hospital.store(texts)
     read_texts(permit := hospital.admit(use, **fields))
     permit.release(Update(make_tensors(1)) if use == "train" else Vote({}))

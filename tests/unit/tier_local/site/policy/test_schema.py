@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from collegium.cli.exit_codes import ExitCode
-from contracts.digests import ZERO_DIGEST
-from tests.support.local_policies import PRIVACY_LIMITS, policy_fields
+from contracts.job import JobKind
+from tests.support.local_policies import PRIVACY_LIMITS, make_spec, policy_fields
 from tests.support.paths import REPOSITORY
 from tier_local.errors import PolicyRefusalError
 from tier_local.rules import Rule
@@ -19,13 +19,13 @@ from tier_local.site.policy.schema import (
     MAX_POLICY_BYTES,
     AllowedHours,
     Policy,
-    WorkRequest,
     find_refusals,
     read_policy,
     require_kill_switch_off,
 )
 
 DOCUMENT = REPOSITORY / "docs/reference/hospital-policy.md"
+SPEC = make_spec()
 OTHER_DIGEST = "0x" + "ee" * 32
 MONDAY_NOON = datetime(2026, 6, 1, 12, tzinfo=UTC).timestamp()
 
@@ -55,21 +55,8 @@ def make_policy(tmp_path: Path, **changes: Any) -> Policy:
     return read_policy(write(tmp_path / "policy.json", policy_fields(tmp_path, **changes)))
 
 
-def make_request(**changes: Any) -> WorkRequest:
-    fields: dict[str, Any] = {
-        "use": "train",
-        "task_digest": ZERO_DIGEST,
-        "base_model_digest": ZERO_DIGEST,
-        "precision": "bfloat16",
-        "trainer": "builtin",
-        "steps": 10,
-        "data_folder": None,
-    }
-    return WorkRequest(**(fields | changes))
-
-
-def violated_rules(policy: Policy, request: WorkRequest, now_unix_s: float = MONDAY_NOON) -> list[Rule]:
-    return [refusal.rule for refusal in find_refusals(policy, request, now_unix_s)]
+def violated_rules(policy: Policy, use: JobKind = "train", data_folder: Path | None = None) -> list[Rule]:
+    return [refusal.rule for refusal in find_refusals(policy, SPEC, use, MONDAY_NOON, data_folder)]
 
 
 # Reading
@@ -245,7 +232,7 @@ def test_peers_must_include_the_site_and_enough_distinct_keys(
 
 
 def test_an_open_policy_refuses_nothing(tmp_path: Path) -> None:
-    assert violated_rules(make_policy(tmp_path), make_request(data_folder=tmp_path / "records")) == []
+    assert violated_rules(make_policy(tmp_path), data_folder=tmp_path / "records") == []
 
 
 def test_each_rule_refuses_by_itself(tmp_path: Path) -> None:
@@ -253,40 +240,35 @@ def test_each_rule_refuses_by_itself(tmp_path: Path) -> None:
     for changes, rule in [
         ({"tasks": [OTHER_DIGEST]}, Rule.TASKS),
         ({"base_models": [OTHER_DIGEST]}, Rule.BASE_MODELS),
-        ({"precisions": ["float32", "nf4"]}, Rule.PRECISIONS),
+        ({"precisions": ["float16", "nf4"]}, Rule.PRECISIONS),
         ({"trainers": ["trl"]}, Rule.TRAINERS),
         ({"datasets": [{"folder": "/elsewhere", "uses": ["train"]}]}, Rule.DATASETS),
         ({"work": work}, Rule.STEPS_PER_ROUND),
         ({"hours": night()}, Rule.HOURS),
     ]:
-        assert violated_rules(
-            make_policy(tmp_path, **changes), make_request(data_folder=tmp_path / "records")
-        ) == [rule]
+        assert violated_rules(make_policy(tmp_path, **changes), data_folder=tmp_path / "records") == [rule]
 
 
 def test_listed_values_are_permitted(tmp_path: Path) -> None:
-    policy = make_policy(tmp_path, tasks=[OTHER_DIGEST, ZERO_DIGEST], base_models=[ZERO_DIGEST])
-    assert violated_rules(policy, make_request()) == []
+    policy = make_policy(tmp_path, tasks=[OTHER_DIGEST, SPEC.digest], base_models=[SPEC.base_model.digest])
+    assert violated_rules(policy) == []
 
 
 def test_an_evaluation_needs_no_trainer(tmp_path: Path) -> None:
-    assert (
-        violated_rules(make_policy(tmp_path, trainers=["trl"]), make_request(use="evaluate", trainer=None))
-        == []
-    )
+    assert violated_rules(make_policy(tmp_path, trainers=["trl"]), use="evaluate") == []
 
 
 def test_a_use_that_is_not_listed_is_refused(tmp_path: Path) -> None:
     policy = make_policy(tmp_path, datasets=[{"folder": str(tmp_path), "uses": ["train"]}])
-    assert violated_rules(policy, make_request()) == []
-    assert violated_rules(policy, make_request(use="evaluate")) == [Rule.DATASETS]
+    assert violated_rules(policy) == []
+    assert violated_rules(policy, use="evaluate") == [Rule.DATASETS]
 
 
 def test_symlink_to_an_unlisted_folder_is_refused(tmp_path: Path) -> None:
     (tmp_path / "secret").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "secret")
     policy = make_policy(tmp_path)
-    assert violated_rules(policy, make_request(data_folder=tmp_path / "link")) == [Rule.DATASETS]
+    assert violated_rules(policy, data_folder=tmp_path / "link") == [Rule.DATASETS]
 
 
 # Hours
