@@ -52,9 +52,9 @@ class Site:
         return run("hospital", *arguments, "--config", self.home, exit_code=exit_code)
 
     def join(self, task: DraftedTask, dataset: str = "default", rows: Rows | None = None) -> None:
-        self.run("approve", "--task", task.file, "--yes", "--dataset", dataset)
+        self.run("approve", "--spec", task.file, "--yes", "--dataset", dataset)
         file = task.rows if rows is None else write_rows(self.home / "upload.jsonl", rows)
-        self.run("dataset", file, "--task", task.file, "--register")
+        self.run("dataset", file, "--spec", task.file, "--register")
 
     def request(self, task: DraftedTask, kind: JobKind) -> Meta:
         site = self.hospital.settings.site_file().model_copy(update={"progress_file": self.home / "progress"})

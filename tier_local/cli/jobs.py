@@ -52,7 +52,6 @@ Parameters = ParamSpec("Parameters")
 _path_option = partial(typer.Option, readable=False)
 
 SpecOption = Annotated[Path, _path_option(help="The task spec (task.json).")]
-TaskOption = Annotated[Path, typer.Option("--task", readable=False, help="The task spec (task.json).")]
 NetworkOption = Annotated[Path, _path_option(help="The file that lists the hospitals: JSON, or node.toml.")]
 ParentOption = Annotated[Path, _path_option(help="The adapter that the round starts from.")]
 OutOption = Annotated[Path, _path_option(help="Output folder.")]
@@ -185,7 +184,7 @@ def evaluate(
 
 @_job_command
 def cross_evaluate(
-    spec: TaskOption,
+    spec: SpecOption,
     network: NetworkOption,
     adapter: Annotated[list[str], typer.Option(metavar="NAME=FILE", help="A model to evaluate. Repeatable.")],
     out: OutOption,
@@ -222,7 +221,7 @@ class FlockScore(StrEnum):
 
 @_job_command
 def flock(
-    spec: TaskOption,
+    spec: SpecOption,
     network: NetworkOption,
     initial_adapter: Annotated[Path, _path_option(help="The adapter for calls without parameters.")],
     out: Annotated[Path, _path_option(help="Folder for the round counter and the latest result.")],

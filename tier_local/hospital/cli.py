@@ -39,8 +39,8 @@ ConfigOption = Annotated[
         help="Path of hospital.toml, if not the default.",
     ),
 ]
-TaskOption = Annotated[
-    Path | None, typer.Option(help="A task.json. Default: the task that the network offered last.")
+SpecOption = Annotated[
+    Path | None, typer.Option("--spec", help="A task.json. Default: the task that the network offered last.")
 ]
 DigestArgument = Annotated[str, typer.Argument(help="SHA-256 digest of the task spec.")]
 
@@ -200,9 +200,9 @@ def init(
 
 
 @app.command()
-def doctor(task: TaskOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
+def doctor(spec_file: SpecOption = None, config: ConfigOption = None, as_json: JsonOption = False) -> None:
     """Check policy, records, device, certificates, server and disk, and try one training step of a task."""
-    spec = read_task_option(task, as_json)
+    spec = read_spec_option(spec_file, as_json)
     with open_hospital(config, as_json) as hospital:
         found = hospital.run_doctor(spec or next(iter(hospital.list_offers()), None))
     exit_with_checks(found, as_json)
@@ -267,11 +267,13 @@ def resume(config: ConfigOption = None, as_json: JsonOption = False) -> None:
 @app.command()
 def approve(
     digest: Annotated[str | None, typer.Argument(help="SHA-256 digest of the task spec.")] = None,
-    task: Annotated[Path | None, typer.Option(help="A task.json, instead of an offered task.")] = None,
+    spec_file: Annotated[
+        Path | None, typer.Option("--spec", help="A task.json, instead of an offered task.")
+    ] = None,
     dataset: Annotated[
         str | None, typer.Option(help="Name of the data set, new or existing, that the task uses.")
     ] = None,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask; needs DIGEST or --task.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask; needs DIGEST or --spec.")] = False,
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -279,17 +281,17 @@ def approve(
 
     DIGEST is the SHA-256 of the task's spec. Without it, the newest pending task is shown.
     """
-    spec = read_task_option(task, as_json)
+    spec = read_spec_option(spec_file, as_json)
     with open_hospital(config, as_json) as hospital:
         digest = None if digest is None else _parse_digest(digest)
-        if yes and digest is None and task is None:
+        if yes and digest is None and spec_file is None:
             raise MachineCommandError(
-                "--yes needs DIGEST or --task: otherwise the server would choose what you approve"
+                "--yes needs DIGEST or --spec: otherwise the server would choose what you approve"
             )
         review, settings = hospital.review_task(spec or hospital.find_offer(digest)), hospital.settings
         if digest not in (None, review.digest):
             raise MachineCommandError(
-                f"{task} has the digest {review.digest}, not {digest}: ask the task's author"
+                f"{spec_file} has the digest {review.digest}, not {digest}: ask the task's author"
             )
         warnings = [f"WARNING ({risk.code}): {risk.message}" for risk in review.warnings]
         print_status(
@@ -354,12 +356,12 @@ def fetch_model(
             help="Your copy of the model, if the task names a folder.",
         ),
     ] = None,
-    task: TaskOption = None,
+    spec_file: SpecOption = None,
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Download or copy a task's base model, and verify its digest."""
-    spec = read_task_option(task, as_json)
+    spec = read_spec_option(spec_file, as_json)
     with open_hospital(config, as_json) as hospital:
         folder = hospital.fetch_model(spec or _find_latest_task(hospital), path, print_status)
         if folder is not None:
@@ -380,7 +382,7 @@ def dataset(
     column: Annotated[
         list[str] | None, typer.Option(metavar="ROLE=NAME", help="Assign a column by name. Repeatable.")
     ] = None,
-    task: TaskOption = None,
+    spec_file: SpecOption = None,
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
@@ -388,7 +390,7 @@ def dataset(
     from collegium.machine.commands import exit_on_error
     from tier_local.tasks.check_report import format_check_report
 
-    spec = read_task_option(task, as_json)
+    spec = read_spec_option(spec_file, as_json)
     # Open the caller's file before root switches to the site's user, who must be able to read a folder.
     with (
         exit_on_error(as_json),
@@ -532,7 +534,6 @@ def revoke_plugin(
 
 
 def _confirm(action: str, option: str) -> None:
-
     typer.echo(f"Type yes to {action}: ", nl=False, err=True)
     if sys.stdin.readline().strip().lower() != "yes":
         raise MachineCommandError(f"nothing was approved; scripts can pass {option}", ExitCode.REFUSED)
@@ -584,19 +585,19 @@ def open_hospital(config: Path | None, as_json: bool) -> "Iterator[Hospital]":
         yield Hospital.load(file)
 
 
-def read_task_option(task: Path | None, as_json: bool) -> "TaskSpec | None":
+def read_spec_option(spec_file: Path | None, as_json: bool) -> "TaskSpec | None":
     """Read the caller's task file. Call this before root switches to the site's user."""
     from collegium.machine.commands import exit_on_error
     from tier_local.runners.commands import read_spec
 
     with exit_on_error(as_json):
-        return None if task is None else read_spec(task)
+        return None if spec_file is None else read_spec(spec_file)
 
 
 def _find_latest_task(hospital: "Hospital") -> "TaskSpec":
     """Return the task that the network offered last, provided that it is approved."""
     if (spec := next(iter(hospital.list_offers()), None)) is None:
-        raise MachineCommandError("the network has not offered a task yet: give one with --task")
+        raise MachineCommandError("the network has not offered a task yet: give one with --spec")
     hospital.require_approved(spec)
     return spec
 

@@ -10,9 +10,11 @@ import typer
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import JsonOption, fail, print_result
+from tier_local.errors import PolicyRefusalError
+from tier_local.hospital.cli import read_spec_option
 
 if TYPE_CHECKING:
-    from tier_local.errors import PolicyRefusalError
+    from contracts.task import TaskSpec
     from tier_local.site.policy.egress import EgressRow
     from tier_local.site.policy.schema import Policy
 
@@ -27,33 +29,28 @@ PolicyArgument = Annotated[Path, typer.Argument(metavar="FILE", readable=False, 
 StateArgument = Annotated[
     Path, typer.Argument(metavar="FOLDER", readable=False, help="The site's state folder.")
 ]
-SpecOption = Annotated[
-    Path | None,
-    typer.Option("--task", help="Check this task spec too; exit with 3 if a rule refuses it now."),
-]
 
 
 @policy_app.command()
-def check(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption = False) -> None:
-    """Validate a policy and its file permissions. With --task, check whether it permits a task."""
-    policy = _load_policy(file, as_json)
-    data = {"site": policy.site, "digest": policy.digest}
-    _require_permitted(file, policy, spec, as_json)
-    print_result(data, f"{file} is a valid policy for {policy.site}; its digest is {policy.digest}", as_json)
-
-
-@policy_app.command()
-def explain(file: PolicyArgument, spec: SpecOption = None, as_json: JsonOption = False) -> None:
-    """Describe what a policy permits. With --task, list the rules that would refuse a task."""
+def check(
+    file: PolicyArgument,
+    spec_file: Annotated[
+        Path | None,
+        typer.Option("--spec", help="A task.json. Exit with 3 if a rule refuses its training now."),
+    ] = None,
+    as_json: JsonOption = False,
+) -> None:
+    """Validate a policy and its file permissions, and describe what it permits."""
     from tier_local.site.policy.description import describe_policy
 
-    policy = _load_policy(file, as_json)
-    description = describe_policy(policy)
-    if not as_json:
-        typer.echo("\n".join(description))
-    _require_permitted(file, policy, spec, as_json)
-    data = {"site": policy.site, "digest": policy.digest, "permits": description}
-    print_result(data, "this task is permitted now" if spec is not None else "", as_json)
+    spec, policy = read_spec_option(spec_file, as_json), _load_policy(file, as_json)
+    if spec is not None and (refusals := list(_find_refusals(file, policy, spec))):
+        message = "\n".join(f"policy rule {each.rule.value}: {each.detail}" for each in refusals)
+        fail(ExitCode.REFUSED, message, as_json, {"rules": [each.rule.value for each in refusals]})
+    lines = list(describe_policy(policy))
+    verdict = f"{file} is valid" + ("" if spec is None else ", and permits this task now")
+    data = {"site": policy.site, "digest": policy.digest, "permits": lines}
+    print_result(data, "\n".join([*lines, verdict]), as_json)
 
 
 @egress_app.command()
@@ -97,7 +94,6 @@ def _become_owner(path: Path, as_json: bool) -> None:
 
 
 def _load_policy(file: Path, as_json: bool) -> "Policy":
-    from tier_local.errors import PolicyRefusalError
     from tier_local.site.policy.schema import read_policy
 
     _become_owner(file, as_json)
@@ -107,29 +103,10 @@ def _load_policy(file: Path, as_json: bool) -> "Policy":
         fail(ExitCode.BAD_INPUT, error.detail, as_json, {"rule": error.rule.value})
 
 
-def _require_permitted(file: Path, policy: "Policy", spec_file: Path | None, as_json: bool) -> None:
-    if spec_file is None:
-        return
-    findings = list(_find_refusals(file, policy, spec_file, as_json))
-    if findings:
-        description = "\n".join(f"policy rule {each.rule.value}: {each.detail}" for each in findings)
-        fail(ExitCode.REFUSED, description, as_json, {"rules": [each.rule.value for each in findings]})
-
-
-def _find_refusals(
-    file: Path, policy: "Policy", spec_file: Path, as_json: bool
-) -> "Iterator[PolicyRefusalError]":
+def _find_refusals(file: Path, policy: "Policy", spec: "TaskSpec") -> Iterator[PolicyRefusalError]:
     """Yield the rules that refuse training now, except those that depend on records or spent budgets."""
-    from collegium.system.text_file import read_text
-    from contracts.errors import ProtocolError
-    from contracts.task import MAX_SPEC_BYTES, TaskSpec
-    from tier_local.errors import PolicyRefusalError
     from tier_local.site.policy.schema import find_refusals, require_kill_switch_off
 
-    try:
-        spec = TaskSpec.parse(read_text(spec_file, MAX_SPEC_BYTES).encode())
-    except (OSError, ProtocolError) as error:
-        fail(ExitCode.BAD_INPUT, f"{spec_file}: {error}", as_json)
     try:
         require_kill_switch_off(file, policy)
     except PolicyRefusalError as error:

@@ -12,7 +12,7 @@ from collegium.cli.output import JsonOption, print_result, print_status
 from collegium.machine.errors import MachineCommandError
 from collegium.machine.token_cli import audit_command
 from tier_local.files import DEFAULT_CACHE, USER_CACHE
-from tier_local.hospital.cli import ConfigOption, TaskOption, open_hospital, read_task_option
+from tier_local.hospital.cli import ConfigOption, SpecOption, open_hospital, read_spec_option
 
 if TYPE_CHECKING:
     from tier_local.site.policy.privacy_budget import BudgetReport
@@ -25,9 +25,9 @@ app = typer.Typer(
 @app.command()
 def audit(
     out: Annotated[Path, typer.Option(help="The HTML report to write.")],
-    task: TaskOption = None,
+    spec_file: SpecOption = None,
     initial_adapter: Annotated[
-        Path | None, typer.Option(help="Default: adapter.safetensors beside --task, or else recomputed.")
+        Path | None, typer.Option(help="Default: adapter.safetensors beside --spec, or else recomputed.")
     ] = None,
     rounds: Annotated[int | None, typer.Option(min=1, help="Rounds to train. Default: the task's.")] = None,
     data: Annotated[
@@ -52,9 +52,9 @@ def audit(
     from tier_local.files import mmap_copy
     from tier_local.report import ADAPTER_FILE
 
-    spec = read_task_option(task, as_json)
-    if initial_adapter is None and task is not None and task.with_name(ADAPTER_FILE).exists():
-        initial_adapter = task.with_name(ADAPTER_FILE)
+    spec = read_spec_option(spec_file, as_json)
+    if initial_adapter is None and spec_file is not None and spec_file.with_name(ADAPTER_FILE).exists():
+        initial_adapter = spec_file.with_name(ADAPTER_FILE)
     # Open the caller's files before root switches to the site's user.
     with exit_on_error(as_json), _open_report(out) as report, ExitStack() as site:
         initial = None if initial_adapter is None else mmap_copy(initial_adapter)
@@ -62,7 +62,7 @@ def audit(
             hospital = site.enter_context(open_hospital(config, as_json))
             spec = spec or next(iter(hospital.list_offers()), None)
         if spec is None:
-            raise MachineCommandError("there is no task to audit: give one with --task")
+            raise MachineCommandError("there is no task to audit: give one with --spec")
         if data is None:
             trial = hospital.prepare_audit(spec)
             source = f"{hospital.settings.name}, data set {hospital.review_task(spec).dataset}"
@@ -94,18 +94,20 @@ def recover(
     assume_spent: Annotated[
         bool, typer.Option("--assume-spent", help="Otherwise: charge each approved task its whole budget.")
     ] = False,
-    task: Annotated[
+    spec_files: Annotated[
         list[Path] | None,
-        typer.Option(help="With --assume-spent: a task.json that began after the backup. Repeatable."),
+        typer.Option(
+            "--spec", help="With --assume-spent: a task.json that began after the backup. Repeatable."
+        ),
     ] = None,
     config: ConfigOption = None,
     as_json: JsonOption = False,
 ) -> None:
     """Bring the privacy budget up to date after a restore, so that private tasks can run again."""
-    specs = [spec for file in task or () if (spec := read_task_option(file, as_json))]
+    specs = [spec for file in spec_files or () if (spec := read_spec_option(file, as_json))]
     with open_hospital(config, as_json) as hospital:
         if assume_spent == (old_state is not None) or (specs and old_state):
-            raise MachineCommandError("pass either --old-state, or --assume-spent with any --task")
+            raise MachineCommandError("pass either --old-state, or --assume-spent with any --spec")
         hospital.recover_privacy_budget(old_state, specs)
         audit_command(hospital.file, "recover the privacy budget")
         report = hospital.read_privacy_budget()

@@ -1,4 +1,4 @@
-"""Human-readable description of a policy, for `collegium hospital policy explain`."""
+"""Human-readable description of a policy, for `collegium hospital policy check`."""
 
 from collections.abc import Iterator
 
@@ -10,12 +10,8 @@ ANY_TASK_WARNING = (
 _GIB = 1 << 30
 
 
-def describe_policy(policy: Policy) -> list[str]:
+def describe_policy(policy: Policy) -> Iterator[str]:
     """Explain a hospital's policy in plain English, with one line for each setting."""
-    return list(_describe(policy))
-
-
-def _describe(policy: Policy) -> Iterator[str]:
     yield f"policy of {policy.site}, digest {policy.digest}"
     tasks = ANY_TASK_WARNING if policy.tasks == "any" else ", ".join(policy.tasks)
     yield f"tasks: {tasks or 'none approved'}"

@@ -64,7 +64,7 @@ def task(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def register(home: Path, task: Path, file: Path, exit_code: int = 0) -> None:
     run(
-        "hospital", "dataset", file, NOTE, "--task", task, "--config", home, "--register", exit_code=exit_code
+        "hospital", "dataset", file, NOTE, "--spec", task, "--config", home, "--register", exit_code=exit_code
     )
 
 

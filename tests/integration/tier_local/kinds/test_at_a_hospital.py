@@ -53,10 +53,10 @@ def test_each_task_uses_its_data_set_and_a_withdrawal_covers_all(
 
 
 def test_a_data_set_cannot_lie_outside_the_data_folder(site: Site, table: DraftedTask) -> None:
-    site.run("approve", "--task", table.file, "--yes", "--dataset", "../state", exit_code=2)
+    site.run("approve", "--spec", table.file, "--yes", "--dataset", "../state", exit_code=2)
     (site.home / "elsewhere").mkdir()
     (site.home / "records" / "link").symlink_to(site.home / "elsewhere")
-    site.run("approve", "--task", table.file, "--yes", "--dataset", "link")
+    site.run("approve", "--spec", table.file, "--yes", "--dataset", "link")
     assert decode_refusal_rule(site.request(table, "train")) is Rule.DATASETS
 
 

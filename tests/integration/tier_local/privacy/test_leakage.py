@@ -50,7 +50,7 @@ def test_an_audit_finds_memorization_and_sends_nothing(
         "hospital",
         "privacy",
         "audit",
-        "--task",
+        "--spec",
         overfitting.file,
         "--rounds=1",
         "--config",
@@ -128,7 +128,7 @@ def test_a_private_draft_with_a_from_public_texts_learns(tmp_path: Path) -> None
     privacy = read_spec(tmp_path / "task.json").privacy
     assert (privacy.unit, privacy.epsilon) == ("patient", 6)
     options = (
-        "--task",
+        "--spec",
         tmp_path / "task.json",
         "--data",
         tmp_path / "records",

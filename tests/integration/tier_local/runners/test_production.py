@@ -219,7 +219,7 @@ def test_deployed_cross_site_evaluation_follows_each_policy(
     world, network = federation.world, federation.network_file("deployed.json")
     files = {"new": simulated / "adapter.safetensors", "old": world.initial_adapter_file}
     models = [f"--adapter={name}={file}" for name, file in files.items()]
-    options = ["--task", world.spec_file, "--network", network, *models, "--out", tmp_path]
+    options = ["--spec", world.spec_file, "--network", network, *models, "--out", tmp_path]
     subprocess.run([BIN / "collegium", "node", "cross-evaluate", *options], check=True)
     refusing, consenting = report_in(tmp_path)["sites"].values()
     assert (refusing["rule"], consenting["records"]) == ("destinations", 8)

@@ -41,18 +41,16 @@ def trained_hospital(hospital: Hospital) -> Hospital:
 # policy
 
 
-@pytest.mark.parametrize("command", ["check", "explain"])
-def test_policy_that_permits_the_task_passes(hospital: Hospital, command: str) -> None:
-    done = run("policy", command, hospital.policy_file, "--task", hospital.folder / "task.json")
+def test_policy_that_permits_the_task_passes(hospital: Hospital) -> None:
+    done = run("policy", "check", hospital.policy_file, "--spec", hospital.folder / "task.json")
     assert done.exit_code == 0, done.output
     assert read_policy(hospital.policy_file).digest in done.stdout
 
 
-@pytest.mark.parametrize("command", ["check", "explain"])
-def test_every_violated_rule_is_listed(hospital: Hospital, command: str) -> None:
+def test_every_violated_rule_is_listed(hospital: Hospital) -> None:
     hospital.permit(tasks=[PARENT_DIGEST], base_models=[PARENT_DIGEST])
     (hospital.folder / "STOP").touch()
-    done = run("policy", command, hospital.policy_file, "--task", hospital.folder / "task.json", "--json")
+    done = run("policy", "check", hospital.policy_file, "--spec", hospital.folder / "task.json", "--json")
     assert done.exit_code == 3
     envelope = json.loads(done.stdout)
     assert envelope["error"]["code"] == "refused"
@@ -69,19 +67,19 @@ def test_an_unusable_policy_is_bad_input(hospital: Hospital) -> None:
 
 
 def test_invalid_spec_is_bad_input(hospital: Hospital) -> None:
-    assert run("policy", "check", hospital.policy_file, "--task", hospital.policy_file).exit_code == 2
-    assert run("policy", "check", hospital.policy_file, "--task", hospital.folder / "no").exit_code == 2
+    assert run("policy", "check", hospital.policy_file, "--spec", hospital.policy_file).exit_code == 2
+    assert run("policy", "check", hospital.policy_file, "--spec", hospital.folder / "no").exit_code == 2
 
 
-def test_explain_describes_every_limit(hospital: Hospital) -> None:
-    open_output = run("policy", "explain", hospital.policy_file).stdout
+def test_check_describes_every_limit(hospital: Hospital) -> None:
+    open_output = run("policy", "check", hospital.policy_file).stdout
     assert "no limit" in open_output
     assert "not required" in open_output
     window = {"days": ["monday"], "start": "20:00", "end": "06:00"}
     hospital.permit(
         privacy=PRIVACY_LIMITS, hours={"time_zone": "Europe/Berlin", "windows": [window]}, min_records=77
     )
-    output = run("policy", "explain", hospital.policy_file).stdout
+    output = run("policy", "check", hospital.policy_file).stdout
     for expected in ("20:00 to 06:00 (Europe/Berlin)", "at least 77", "per record", "12 per data set"):
         assert expected in output
 

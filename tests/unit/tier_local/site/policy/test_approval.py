@@ -137,7 +137,7 @@ def test_the_server_cannot_choose_what_a_script_approves(hospital: HospitalSetti
     offers = hospital.state_folder / OFFERED_TASKS_FOLDER
     (offers / f"{SPEC.digest}.json").write_bytes(OTHER.canonical_bytes())
     (file := tmp_path / "task.json").write_bytes(OTHER.canonical_bytes())
-    for arguments in ([], [SPEC.digest], [OTHER.digest[:12]], [SPEC.digest, "--task", file]):
+    for arguments in ([], [SPEC.digest], [OTHER.digest[:12]], [SPEC.digest, "--spec", file]):
         assert run("approve", "--yes", *arguments).exit_code == ExitCode.BAD_INPUT
     assert read_policy(hospital.policy_file).tasks == ()
 
@@ -148,7 +148,7 @@ def test_approving_changes_nothing_else_of_the_policy(hospital: HospitalSettings
     before = read_policy(hospital.policy_file)
     (file := tmp_path / "task.json").write_text(json.dumps(json.loads(SPEC.canonical_bytes()), indent=2))
     for _ in range(2):
-        assert run("approve", "--task", file, "--yes").exit_code == 0
+        assert run("approve", "--spec", file, "--yes").exit_code == 0
     after = read_policy(hospital.policy_file)
     assert after == before.model_copy(update={"tasks": (OTHER.digest, SPEC.digest)})
     assert hospital.policy_file.stat().st_mode & 0o777 == 0o640
