@@ -5,7 +5,7 @@ writes, validates and reads proposals through this module.
 
 Example:
     ```python
-    data = encode_proposal(spec, parent, trained)
+    data = b"".join(iter_proposal_chunks(spec, parent, trained))
     proposed = decode_proposal(spec, parent, data)  # what voters score and aggregate
     ```
 """
@@ -38,10 +38,11 @@ def get_proposal_format(spec: TaskSpec) -> FileFormat:
     return spec.manifest
 
 
-def encode_proposal(spec: TaskSpec, parent: Tensors, adapter: Tensors) -> bytes:
-    """Serialize a trained adapter into the file that a node submits for a round.
+def iter_proposal_chunks(spec: TaskSpec, parent: Tensors, adapter: Tensors) -> Iterator[Buffer]:
+    """Serialize a trained adapter for submission, and yield the file's bytes one tensor at a time.
 
-    On one machine, equal inputs give equal bytes.
+    If the task uses compression, the file holds the quantized difference to ``parent``. On one machine,
+    equal inputs give equal bytes.
 
     Args:
         spec: The task.
@@ -51,19 +52,6 @@ def encode_proposal(spec: TaskSpec, parent: Tensors, adapter: Tensors) -> bytes:
     Raises:
         InvalidAdapterError: ``adapter`` does not match the task's tensor names and shapes, is not finite, or
             is too far from ``parent`` to be compressed.
-    """
-    return b"".join(iter_proposal_chunks(spec, parent, adapter))
-
-
-def iter_proposal_chunks(spec: TaskSpec, parent: Tensors, adapter: Tensors) -> Iterator[Buffer]:
-    """Serialize a trained adapter for submission, and yield the file's bytes one tensor at a time.
-
-    If the task uses compression, the file holds the quantized difference to ``parent``.
-
-    Args:
-        spec: The task.
-        parent: The adapter that the round started from, without momentum.
-        adapter: The trained adapter.
     """
     file_format = get_proposal_format(spec)
     if isinstance(file_format, Manifest):

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from contracts.adapter.manifest import Manifest, Tensors
 from contracts.errors import InvalidAdapterError
 from contracts.task import TaskSpec
-from contracts.task.proposal import decode_proposal, encode_proposal, get_proposal_format
+from contracts.task.proposal import decode_proposal, get_proposal_format
 from tests.support.paths import REPOSITORY
-from tests.support.task_specs import task_spec
+from tests.support.task_specs import encode_proposal, task_spec
 
 PAGE = (REPOSITORY / "docs/reference/protocol.md").read_text()
 REFERENCE: dict[str, Any] = {}

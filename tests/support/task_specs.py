@@ -4,9 +4,10 @@ import copy
 import json
 from typing import Any
 
-from contracts.adapter.manifest import Manifest
+from contracts.adapter.manifest import Manifest, Tensors
 from contracts.digests import ZERO_DIGEST
 from contracts.task import TaskSpec
+from contracts.task.proposal import iter_proposal_chunks
 
 DOCUMENT: dict[str, Any] = {
     "schema": "collegium.task/2",
@@ -59,3 +60,8 @@ def to_tabular(spec: TaskSpec) -> TaskSpec:
         early_stopping={"rounds": 2, "min_improvement_micronats": 1400},
         aggregation={"rule": "mean"},
     )
+
+
+def encode_proposal(spec: TaskSpec, parent: Tensors, adapter: Tensors) -> bytes:
+    """Return the file that a node would submit for a trained adapter."""
+    return b"".join(iter_proposal_chunks(spec, parent, adapter))

@@ -11,11 +11,11 @@ from contracts.aggregation import Contribution
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.task import TaskSpec
 from contracts.task.parent import next_parent
-from contracts.task.proposal import decode_proposal, encode_proposal
+from contracts.task.proposal import decode_proposal
 from contracts.task.recipe import Recipe
 from contracts.traffic import Traffic
 from tests.support.local_world import LocalWorld, make_world, run, write_records
-from tests.support.task_specs import changed
+from tests.support.task_specs import changed, encode_proposal
 from tests.support.training_site import TrainingSite
 from tests.support.world_network import WorldNetwork
 from tier_local.kinds.language.encoding import Encoder

@@ -14,8 +14,8 @@ from contracts.adapter.slices import SLICE_VALUES
 from contracts.aggregation import Contribution
 from contracts.digests import ZERO_DIGEST
 from contracts.task.parent import Parent, next_parent, next_parent_slices
-from contracts.task.proposal import decode_proposal, encode_proposal
-from tests.support.task_specs import task_spec
+from contracts.task.proposal import decode_proposal
+from tests.support.task_specs import encode_proposal, task_spec
 
 NESTEROV = {"name": "nesterov", "momentum_millionths": 500_000, "learning_rate_millionths": 700_000}
 

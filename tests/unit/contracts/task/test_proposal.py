@@ -15,9 +15,9 @@ from contracts.aggregation import Contribution, aggregate_slices
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapterError
 from contracts.task import TaskSpec
-from contracts.task.proposal import decode_proposal, encode_proposal, get_proposal_format, open_proposal
+from contracts.task.proposal import decode_proposal, get_proposal_format, open_proposal
 from tests.support.memory import peak_bytes
-from tests.support.task_specs import task_spec
+from tests.support.task_specs import encode_proposal, task_spec
 
 
 def compressed_spec(tensors: dict[str, Any], bits: int = 4) -> TaskSpec:

@@ -12,11 +12,11 @@ from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.errors import InvalidAdapterError, NonFiniteError
 from contracts.job import PARENT
 from contracts.task.parent import Parent, next_parent, read_parent
-from contracts.task.proposal import decode_proposal, encode_proposal
+from contracts.task.proposal import decode_proposal
 from contracts.task.recipe import Recipe, list_proposals
 from tests.support.lora_adapters import lora_adapter
 from tests.support.site_requests import build_request
-from tests.support.task_specs import task_spec
+from tests.support.task_specs import encode_proposal, task_spec
 from tests.support.transport_double import TransportDouble
 from tier_local.errors import InvalidInputError
 from tier_local.messages import Evaluate, FileReference
