@@ -1,4 +1,4 @@
-"""`python -m tier_local`: the job commands and the network's server, as a subprocess."""
+"""`python -m tier_local serve`: the network's server, as a subprocess of its node."""
 
 import argparse
 import signal

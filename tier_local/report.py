@@ -1,4 +1,4 @@
-"""The files that an inner job writes: its report, failure report and progress.
+"""The files that an inner job writes: its report and its progress.
 
 Reports describe the whole network. Only a `CrossSiteReport`, to which each hospital must consent, has
 per-hospital metrics.
@@ -24,8 +24,6 @@ REPORT_FILE = "report.json"
 ADAPTER_FILE = "adapter.safetensors"
 SPEC_FILE = "task.json"
 PROGRESS_FILE = "progress.json"
-FAILURE_FILE = "failure.json"
-NETWORK_POLICY_FILE = "network-policy.json"
 
 ExclusionReason = Literal["no reply", "failed"]
 """Why a site did not contribute to a result."""
@@ -37,13 +35,9 @@ Loss = Annotated[float, Field(allow_inf_nan=False)] | None
 class _Report(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    def to_json(self) -> bytes:
-        """Serialize as indented JSON with a trailing newline."""
-        return (self.model_dump_json(indent=2) + "\n").encode()
-
     def write(self, folder: Path) -> None:
         """Write ``report.json`` into ``folder``."""
-        atomic_write(folder / REPORT_FILE, self.to_json())
+        atomic_write(folder / REPORT_FILE, (self.model_dump_json(indent=2) + "\n").encode())
 
 
 class TrainReport(_Report):
@@ -136,21 +130,6 @@ class CrossSiteReport(_Report):
     models: dict[str, Digest]
     sites: dict[SiteName, SiteLosses]
     seconds: float
-
-
-class FailureReport(BaseModel):
-    """Why a command failed; for a policy refusal, also the rule and the site."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
-
-    message: str
-    rule: str | None = None
-    site: str | None = None
-    """The site that refused; None if the network itself did."""
-
-    def write(self, folder: Path) -> None:
-        """Write this description of a failed command to ``failure.json`` in ``folder``, atomically."""
-        atomic_write(folder / FAILURE_FILE, self.model_dump_json(exclude_none=True).encode())
 
 
 class Stage(StrEnum):

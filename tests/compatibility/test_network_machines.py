@@ -32,7 +32,7 @@ from tests.chain.hub_on_anvil import Hub, hub_on
 from tests.chain.world import COUNCIL_KEYS, MEMBERS, World
 from tests.support.certificates import self_signed
 from tests.support.flower_rig import BINARIES, FlowerRig, until
-from tests.support.local_world import COMMAND, draft, write_records
+from tests.support.local_world import JOB_COMMAND, draft, write_records
 from tests.support.orchestrator_server import serving
 from tier_local.models.model_cache import resolve_source
 
@@ -291,7 +291,7 @@ def test_invite_to_round_works_after_moving_the_folders(
 
     # A setup that passes the checks can really train.
     terminal.run(
-        *(*COMMAND, "train", "--network", carried / "node" / "node.toml", "--out", carried / "round"),
+        *(*JOB_COMMAND, "train", "--network", carried / "node" / "node.toml", "--out", carried / "round"),
         *("--spec", tmp_path / "task" / "task.json", "--parent", tmp_path / "task" / "adapter.safetensors"),
     )
     assert not made_at.exists()

@@ -18,6 +18,7 @@ from tier_local.models.model_cache import add
 from tier_local.tasks.task import Task
 
 COMMAND = (sys.executable, "-m", "tier_local")
+JOB_COMMAND = (sys.executable, "-P", str(Path(__file__).with_name("job_commands.py")))
 LABELS = "ab"
 _LETTER_OF_LABEL = {"a": "x", "b": "y"}
 
@@ -129,13 +130,15 @@ def write_records(file: Path, count: int, generator: random.Random) -> None:
 
 def run(*arguments: str) -> subprocess.CompletedProcess[str]:
     """Run a command to its end."""
-    return subprocess.run([*COMMAND, *arguments], cwd=REPOSITORY, capture_output=True, text=True, check=False)
+    return subprocess.run(
+        [*JOB_COMMAND, *arguments], cwd=REPOSITORY, capture_output=True, text=True, check=False
+    )
 
 
 def start(arguments: Sequence[str], **environment: str) -> subprocess.Popen[str]:
     """Start a command with additional environment variables."""
     return subprocess.Popen(
-        [*COMMAND, *arguments],
+        [*JOB_COMMAND, *arguments],
         cwd=REPOSITORY,
         stderr=subprocess.PIPE,
         text=True,

@@ -1,10 +1,5 @@
-"""Commands that run a job across a network's hospitals, or operate the network's NVFlare server.
+"""The commands of `collegium node` that run a job at the hospitals, or operate the NVFlare server."""
 
-Operators reach `node_app` under `collegium node`. `app` is internal: other packages and the tests start it as
-`python -m tier_local COMMAND`.
-"""
-
-import logging
 import os
 import re
 import signal
@@ -13,10 +8,10 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from enum import StrEnum
-from functools import partial, wraps
+from functools import wraps
 from pathlib import Path
 from types import FrameType
-from typing import TYPE_CHECKING, Annotated, ParamSpec
+from typing import Annotated, ParamSpec
 
 import typer
 
@@ -28,17 +23,7 @@ from collegium.system.privileges import (
     become_owner,
     require_root_only,
 )
-from tier_local.errors import (
-    InnerRoundError,
-    InvalidInputError,
-    JobFailedError,
-    PolicyRefusalError,
-    SiteRefusalError,
-)
-
-if TYPE_CHECKING:
-    from contracts.job import Job, JobFiles, JobKind
-    from tier_local.network import Network
+from tier_local.errors import InnerRoundError, InvalidInputError
 
 DEFAULT_JOB_SECONDS = 3600.0
 """Time limit of a job for which no deadline is given."""
@@ -48,26 +33,9 @@ _STOP_SIGNALS = (signal.SIGTERM, signal.SIGHUP, signal.SIGINT)
 
 Parameters = ParamSpec("Parameters")
 
-# `_job_command` checks these paths itself, so that root is also protected under `python -m tier_local`.
-_path_option = partial(typer.Option, readable=False)
-
-SpecOption = Annotated[Path, _path_option(help="The task spec (task.json).")]
-NetworkOption = Annotated[Path, _path_option(help="The file that lists the hospitals: JSON, or node.toml.")]
-ParentOption = Annotated[Path, _path_option(help="The adapter that the round starts from.")]
-OutOption = Annotated[Path, _path_option(help="Output folder.")]
-RoundOption = Annotated[
-    int, typer.Option("--round", help="Position in the learning rate schedule: rounds played + 1.")
-]
-DeadlineOption = Annotated[
-    float | None, typer.Option(help="Unix time by which the job must finish. Default: in one hour.")
-]
-PolicyDigestOption = Annotated[
-    str | None,
-    typer.Option(metavar="DIGEST", help="Digest of the network policy in the task's on-chain approval."),
-]
-PurposeOption = Annotated[
-    str | None, typer.Option(help="Idempotency key: a deployed federation runs only one job for each key.")
-]
+SpecOption = Annotated[Path, typer.Option(help="The task spec (task.json).")]
+NetworkOption = Annotated[Path, typer.Option(help="The file that lists the hospitals: JSON, or node.toml.")]
+OutOption = Annotated[Path, typer.Option(help="Output folder.")]
 ExitWithParentOption = Annotated[
     int | None, typer.Option(metavar="PID", hidden=True, help="Exit when this parent process exits.")
 ]
@@ -81,32 +49,19 @@ class _Stopped(BaseException):
         self.signal_number = signal_number
 
 
-def _job_command(command: Callable[Parameters, None]) -> Callable[Parameters, None]:
-    """Add root's path check, clean-up on stop signals, and `failure.json` on errors to a command."""
+def job_command(command: Callable[Parameters, None]) -> Callable[Parameters, None]:
+    """Make a command clean up on stop signals, and report its errors in one line."""
 
     @wraps(command)
     def run(*arguments: Parameters.args, **options: Parameters.kwargs) -> None:
-        paths = {name: value for name, value in options.items() if isinstance(value, Path)}
-        try:
-            for name, path in paths.items():
-                # `serve` switches to the owner of the kit instead.
-                if name != "kit":
-                    require_root_only(path, recursive=True)
-        except UnsafePathError as error:
-            # Write no failure report: its folder may be the unsafe path.
-            fail(ExitCode.BAD_INPUT, str(error), as_json=False)
         for signal_number in _STOP_SIGNALS:
             signal.signal(signal_number, _stop)
         try:
             command(*arguments, **options)
         except InnerRoundError as error:
-            _write_failure(paths.get("out"), error)
             fail(error.exit_code, str(error), as_json=False)
         except OSError as error:
-            failure = JobFailedError(f"this machine: {error.strerror or type(error).__name__}")
-            _write_failure(paths.get("out"), failure)
-            logging.getLogger("collegium.inner").exception("%s", failure)
-            raise typer.Exit(failure.exit_code) from error
+            fail(ExitCode.FAILED, f"this machine: {error}", as_json=False)
         except _Stopped as stopped:
             # Clean-up is done. Die from the signal, so that the caller sees it in the exit status.
             signal.signal(stopped.signal_number, signal.SIG_DFL)
@@ -115,74 +70,7 @@ def _job_command(command: Callable[Parameters, None]) -> Callable[Parameters, No
     return run
 
 
-@_job_command
-def train(
-    spec: SpecOption,
-    network: NetworkOption,
-    parent: ParentOption,
-    out: OutOption,
-    round_number: RoundOption = 1,
-    deadline_unix_s: DeadlineOption = None,
-    policy_digest: PolicyDigestOption = None,
-    purpose: PurposeOption = None,
-) -> None:
-    """Train one round across a network's hospitals; write adapter.safetensors and report.json."""
-    from tier_local.runners import commands
-
-    job = _read_job(
-        "train",
-        spec,
-        network,
-        parent,
-        {},
-        round_number=round_number,
-        deadline_unix_s=deadline_unix_s,
-        policy_digest=policy_digest,
-        purpose=purpose,
-    )
-    with _show_progress(out):
-        report = commands.train(*job, out.resolve())
-    first, last = (
-        "?" if loss is None else f"{loss:.3f}" for loss in (report.first_loss_nats, report.last_loss_nats)
-    )
-    typer.echo(f"{out}: trained in {report.seconds:.0f} s, loss {first} to {last} nats")
-
-
-@_job_command
-def evaluate(
-    spec: SpecOption,
-    network: NetworkOption,
-    parent: ParentOption,
-    candidate: Annotated[
-        list[str], typer.Option(metavar="NAME=FILE", help="An adapter to evaluate. Repeatable.")
-    ],
-    out: OutOption,
-    round_number: RoundOption = 1,
-    deadline_unix_s: DeadlineOption = None,
-    policy_digest: PolicyDigestOption = None,
-    purpose: PurposeOption = None,
-) -> None:
-    """Evaluate adapters on the hospitals' held-out records, as a voter does; write report.json."""
-    from contracts.job import PARENT
-    from tier_local.runners import commands
-
-    candidates = parse_named_files(candidate, "--candidate", reserved=[PARENT])
-    job = _read_job(
-        "evaluate",
-        spec,
-        network,
-        parent,
-        candidates,
-        round_number=round_number,
-        deadline_unix_s=deadline_unix_s,
-        policy_digest=policy_digest,
-        purpose=purpose,
-    )
-    with _show_progress(out):
-        commands.evaluate(*job, out.resolve())
-
-
-@_job_command
+@job_command
 def cross_evaluate(
     spec: SpecOption,
     network: NetworkOption,
@@ -219,12 +107,12 @@ class FlockScore(StrEnum):
     NEGATIVE_LOSS = "negative-loss"
 
 
-@_job_command
+@job_command
 def flock(
     spec: SpecOption,
     network: NetworkOption,
-    initial_adapter: Annotated[Path, _path_option(help="The adapter for calls without parameters.")],
-    out: Annotated[Path, _path_option(help="Folder for the round counter and the latest result.")],
+    initial_adapter: Annotated[Path, typer.Option(help="The adapter for calls without parameters.")],
+    out: Annotated[Path, typer.Option(help="Folder for the round counter and the latest result.")],
     score: Annotated[FlockScore, typer.Option(help="What `evaluate` returns as accuracy.")],
     port: Annotated[int, typer.Option(min=1, max=65535, help="The port on 127.0.0.1.")] = 5000,
     timeout_s: Annotated[float, typer.Option(min=1, help="Time limit of a call.")] = DEFAULT_JOB_SECONDS,
@@ -237,17 +125,22 @@ def flock(
     serve_calls(Participant(spec, network, initial_adapter, out.resolve(), sign, timeout_s), port)
 
 
-@_job_command
+@job_command
 def network_policy(network: NetworkOption, out: OutOption) -> None:
     """Write network-policy.json, which lists the digest of each hospital's policy."""
-    from tier_local.runners import commands
+    from collegium.system.files import atomic_write
+    from tier_local.files import make_output_folder
+    from tier_local.network import Network
+    from tier_local.site.policy.network_policy import build_network_policy
 
-    commands.write_network_policy(network, out)
+    policy = build_network_policy(Network.read(network))
+    make_output_folder(out)
+    atomic_write(out / "network-policy.json", policy.canonical_bytes())
 
 
-@_job_command
+@job_command
 def serve(
-    kit: Annotated[Path, _path_option(help="The server's NVFlare startup kit.")],
+    kit: Annotated[Path, typer.Option(readable=False, help="The server's NVFlare startup kit.")],
     exit_with_parent: ExitWithParentOption = None,
 ) -> None:
     """Run only the network's NVFlare server. `collegium node start` includes it."""
@@ -290,29 +183,6 @@ def parse_named_files(pairs: Sequence[str], option: str, reserved: Sequence[str]
     return files
 
 
-def _read_job(
-    kind: "JobKind", spec: Path, network: Path, parent: Path, candidates: dict[str, Path], **options: object
-) -> "tuple[Network, Job, JobFiles]":
-    from tier_local.network import Network
-    from tier_local.runners import commands
-
-    task, given = commands.read_spec(spec), {name: each for name, each in options.items() if each is not None}
-    return Network.read(network), *commands.describe_job(kind, task, parent, candidates, **given)
-
-
-def _write_failure(out_folder: Path | None, error: InnerRoundError) -> None:
-    """Write `failure.json` if possible; the exit code gives the kind of failure in any case."""
-    from tier_local.report import FailureReport
-
-    if out_folder is None:
-        return
-    rule = error.rule.value if isinstance(error, PolicyRefusalError | SiteRefusalError) else None
-    site = error.site if isinstance(error, SiteRefusalError) else None
-    with suppress(OSError):
-        out_folder.mkdir(parents=True, exist_ok=True)
-        FailureReport(message=str(error), rule=rule, site=site).write(out_folder)
-
-
 def _stop(signal_number: int, _frame: FrameType | None) -> None:
     # A second signal must not interrupt the clean-up.
     for ignored in _STOP_SIGNALS:
@@ -346,13 +216,14 @@ def _show_progress(out_folder: Path) -> Iterator[None]:
         poller.join()
 
 
-# Plain tracebacks: they go to a log file, and Typer's would show local variables.
-app = typer.Typer(add_completion=False, pretty_exceptions_enable=False, rich_markup_mode=None)
-for _command in (train, evaluate, network_policy, serve):
-    app.command()(_command)
-
 node_app = typer.Typer(add_completion=False)
 node_app.command("server")(serve)
 node_app.command("policy")(network_policy)
 node_app.command()(cross_evaluate)
 node_app.command()(flock)
+
+# For `python -m tier_local`. Plain tracebacks: they go to a log file, and Typer's would show local variables.
+app = typer.Typer(add_completion=False, pretty_exceptions_enable=False, rich_markup_mode=None)
+# Without a callback, Typer would not take the name of an only command.
+app.callback()(lambda: None)
+app.command()(serve)

@@ -20,7 +20,6 @@ from contracts.api.status import HEARTBEATS, HEARTBEATS_FILE
 from contracts.digests import file_digest, sha256_digest
 from contracts.errors import ProtocolError
 from contracts.job import PARENT, Job, JobFiles, JobKind
-from contracts.protocol.network_policy import NetworkPolicy
 from contracts.sanitize import describe_validation_error
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from contracts.task.parent import extract_adapter
@@ -29,19 +28,13 @@ from tier_local.errors import InvalidInputError, JobFailedError, SiteRefusalErro
 from tier_local.files import make_output_folder, mmap_copy, read_user_text
 from tier_local.models import model_cache as models
 from tier_local.network import Network
-from tier_local.report import (
-    ADAPTER_FILE,
-    NETWORK_POLICY_FILE,
-    CrossSiteReport,
-    EvaluateReport,
-    TrainReport,
-)
+from tier_local.report import ADAPTER_FILE, CrossSiteReport, EvaluateReport, TrainReport
 from tier_local.rules import Rule
-from tier_local.runners.in_process import run_in_process
+from tier_local.runners.in_process import InProcessRunner
 from tier_local.runners.production import run_deployed
 from tier_local.runners.tracking import log_round_metrics
 from tier_local.server.outcome import Outcome
-from tier_local.site.policy.network_policy import build_network_policy, pin_approved_policies
+from tier_local.site.policy.network_policy import pin_approved_policies
 
 Runner = Callable[[Network, Job, Mapping[str, Buffer], Path], tuple[Outcome, memoryview | None]]
 """Runs a job, given its inputs by digest and its output folder; returns the outcome and any trained adapter.
@@ -224,18 +217,6 @@ def collect_statistics(spec: TaskSpec, network: Network, timeout_s: float = 3600
     return statistics
 
 
-def write_network_policy(network_file: Path, out_folder: Path) -> NetworkPolicy:
-    """Write `network-policy.json`, which lists the hospital policies that the network approves.
-
-    Raises:
-        InnerRoundError: The network's configuration or a policy is invalid.
-    """
-    policy = build_network_policy(Network.read(network_file))
-    make_output_folder(out_folder)
-    atomic_write(out_folder / NETWORK_POLICY_FILE, policy.canonical_bytes())
-    return policy
-
-
 def _read_inputs(job: Job, files: JobFiles, folder: Path) -> dict[str, Buffer]:
     """Return copies of a job's files, by digest. Only the sites can validate the proposals."""
     inputs: dict[str, Buffer] = {digest: mmap_copy(files[digest], folder) for digest in job.proposal_digests}
@@ -279,7 +260,7 @@ def run_job(
     started = time.monotonic()
     check_deadline(job.deadline_unix_s)
     out.joinpath(HEARTBEATS_FILE).unlink(missing_ok=True)
-    run = runner or (run_deployed if network.environment == "production" else run_in_process)
+    run = runner or (run_deployed if network.environment == "production" else InProcessRunner())
     outcome, adapter = run(network, job, inputs, out)
     names = {site.name for site in network.sites}
     if heartbeats := tuple(each for each in outcome.heartbeats if each.name in names):

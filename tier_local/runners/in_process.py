@@ -95,13 +95,6 @@ class InProcessRunner:
         self._cache.close()
 
 
-def run_in_process(
-    network: Network, job: Job, inputs: Mapping[str, Buffer], out: Path
-) -> tuple[Outcome, memoryview | None]:
-    """Run a single job with an `InProcessRunner` of its own."""
-    return InProcessRunner()(network, job, inputs, out)
-
-
 def _add_default_policy(network: Network, site: Site, job: Job, out: Path) -> Site:
     """Give a site that names no policy the default one, with its consent to this job."""
     if site.policy_file is not None:

@@ -22,7 +22,6 @@ from typer.main import get_command
 from typer.testing import CliRunner
 
 from collegium.cli import plugins
-from collegium.cli.exit_codes import ExitCode
 from collegium.cli.main import app
 from collegium.cli.output import CommandError
 from collegium.http.ca_bundle import CA_VARIABLE, CaBundleError, load_ssl_context
@@ -47,7 +46,6 @@ from orchestrator.cli.client import open_hub
 from orchestrator.cli.system_users import find_service_user
 from orchestrator.composition import open_artifacts
 from orchestrator.settings import Settings, SettingsError, build_settings
-from tests.support.job_commands import run_job_command
 from tier_global.cli import start
 from tier_global.cli.common import NodePart
 from tier_global.errors import SetupError
@@ -370,7 +368,6 @@ def test_root_refuses_a_users_path_on_the_command_line(root_folder: Path) -> Non
     for command in (["hub", "restore", theirs], ["node", "login", "--out", theirs], job):
         result = CliRunner().invoke(app, command)
         assert (result.exit_code, "runuser -u nobody" in result.stderr) == (2, True)
-    assert run_job_command(["network-policy", "--network", os.devnull, "--out", theirs]) == ExitCode.BAD_INPUT
 
 
 def test_root_refuses_a_users_path_within_a_text_option(
@@ -413,8 +410,6 @@ def test_every_path_option_is_checked_or_opened_as_the_services_user() -> None:
         assert command is not None
         if isinstance(command, plugins._LazyCommand):
             command = plugins.load_command(name)
-        if command.callback is not None and command.callback.__module__ == inner_cli.__name__:
-            return  # These check their paths themselves; see the test of paths on the command line.
         for each in command.params:
             if isinstance(each.type, click.Path) and not isinstance(each.type, plugins._RootOnlyPath):
                 yield f"{name} {each.name}"
@@ -425,7 +420,7 @@ def test_every_path_option_is_checked_or_opened_as_the_services_user() -> None:
 
     assert set(exempt("", get_command(app))) == {
         " profile",  # checked by `apply_profile`
-        *(f"node {name}" for name in ("config", "folder", "spec_file", "new_key_file")),
+        *(f"node {name}" for name in ("config", "folder", "spec_file", "new_key_file", "kit")),
         *(f"hospital {name}" for name in ("config", "folder", "data_folder", "model_cache", "path")),
         *("hospital file", "hospital old_state", "hub scratch"),
     }

@@ -398,11 +398,7 @@ def test_deployed_site_enforces_its_own_policy(federation: Federation, tmp_path:
     federation.change_policy("hospital-2", min_records=26)
     refused = run(*arguments(federation, tmp_path / "refused", "round-4"))
     assert refused.returncode == 3, refused.stderr
-    failure = json.loads((tmp_path / "refused" / "failure.json").read_bytes())
-    message = failure.pop("message")
-    assert failure == {"rule": "min_records", "site": "hospital-2"}
-    assert re.fullmatch(r"site hospital-2:\D*min_records\D*", message), "it reveals no record count"
-    assert refused.stderr == f"error: {message}\n"
+    assert re.fullmatch(r"error: site hospital-2: policy rule min_records: \D*", refused.stderr), "no count"
     assert _last_egress_event(federation, "hospital-2").payloads[0].kind == "refusal"
 
     site, folder = federation.site_file("hospital-2"), federation.kits["hospital-2"].site_files_folder

@@ -5,20 +5,12 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from contracts.adapter.manifest import Manifest, TensorSpec
-from tests.support.job_commands import run_job_command
 from tests.support.task_specs import document
-
-FOUND_OUT = ("manifest", "initial_adapter_digest")
-
-
-def draft(**changes: Any) -> dict[str, Any]:
-    spec = document(**({"base_model": {"source": {"kind": "folder", "name": "absent"}}} | changes))
-    return {key: value for key, value in spec.items() if key in changes or key not in FOUND_OUT}
+from tier_local.cli.jobs import node_app
 
 
 @pytest.fixture
@@ -34,7 +26,7 @@ def run_invalid(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
     """Return a function that runs the command, expects bad input, and returns the error line."""
 
     def run(*arguments: object) -> str:
-        assert run_job_command([str(argument) for argument in arguments]) == 2
+        assert node_app(["cross-evaluate", *map(str, arguments)], standalone_mode=False) == 2
         output = capsys.readouterr()
         assert output.out == ""
         assert output.err.startswith("error: ")
@@ -46,9 +38,12 @@ def run_invalid(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
 
 def test_a_missing_file_is_named(run_invalid: Callable[..., str], spec_file: Path, tmp_path: Path) -> None:
     absent = tmp_path / "absent"
-    rest = ("--network", absent, "--parent", absent, "--out", tmp_path / "out")
-    assert f"the task spec {absent}" in run_invalid("train", "--spec", absent, *rest)
-    assert f"the network file {absent}" in run_invalid("train", "--spec", spec_file, *rest)
+    network = {"name": "aurora", "sites": [{"name": "one", "data_folder": "."}], "model_cache": "."}
+    (file := tmp_path / "network.json").write_text(json.dumps(network))
+    rest = ("--adapter", f"one={absent}", "--out", tmp_path / "out")
+    assert f"the task spec {absent}" in run_invalid("--spec", absent, "--network", file, *rest)
+    assert f"the network file {absent}" in run_invalid("--spec", spec_file, "--network", absent, *rest)
+    assert f"the adapter {absent}" in run_invalid("--spec", spec_file, "--network", file, *rest)
 
 
 @pytest.mark.parametrize(
@@ -58,9 +53,9 @@ def test_a_missing_file_is_named(run_invalid: Callable[..., str], spec_file: Pat
 def test_invalid_candidate_names_are_rejected(
     run_invalid: Callable[..., str], spec_file: Path, tmp_path: Path, candidates: list[str]
 ) -> None:
-    options = [option for candidate in candidates for option in ("--candidate", candidate)]
-    files = ("--spec", spec_file, "--network", tmp_path, "--parent", tmp_path, "--out", tmp_path)
-    assert repr(candidates[-1]) in run_invalid("evaluate", *files, *options)
+    options = [option for candidate in candidates for option in ("--adapter", candidate)]
+    files = ("--spec", spec_file, "--network", tmp_path, "--out", tmp_path)
+    assert repr(candidates[-1]) in run_invalid(*files, *options)
 
 
 def test_command_process_does_not_import_torch() -> None:

@@ -120,7 +120,11 @@ def test_missing_log_is_bad_input(hospital: Hospital) -> None:
         assert run("egress", command, hospital.state).exit_code == 2
 
 
-# python -m tier_local
+# The network's policy
+
+
+def write_network_policy(network: Path, out: Path) -> Result:
+    return CliRunner().invoke(app, ["node", "policy", f"--network={network}", f"--out={out}"])
 
 
 def network_file(hospital: Hospital, **site: object) -> Path:
@@ -133,7 +137,7 @@ def network_file(hospital: Hospital, **site: object) -> Path:
 def test_the_networks_policy_names_each_sites_digest(hospital: Hospital) -> None:
     out = hospital.folder / "out"
     network = network_file(hospital, policy_file="policy.json", state_folder="state")
-    assert run_job_command(["network-policy", "--network", str(network), "--out", str(out)]) == 0
+    assert write_network_policy(network, out).exit_code == 0
     assert json.loads((out / "network-policy.json").read_bytes()) == {
         "schema": "collegium.network-policy/1",
         "sites": {"hospital-1": read_policy(hospital.policy_file).digest},
@@ -142,21 +146,13 @@ def test_the_networks_policy_names_each_sites_digest(hospital: Hospital) -> None
 
 def test_network_policy_is_empty_without_site_policies(hospital: Hospital) -> None:
     out = hospital.folder / "out"
-    assert (
-        run_job_command(["network-policy", "--network", str(network_file(hospital)), "--out", str(out)]) == 0
-    )
+    assert write_network_policy(network_file(hospital), out).exit_code == 0
     assert NetworkPolicy.parse((out / "network-policy.json").read_bytes()).digest == ZERO_DIGEST
 
 
-def test_a_policy_without_a_state_folder_is_bad_input(
-    hospital: Hospital, capsys: pytest.CaptureFixture[str]
-) -> None:
-    network = network_file(hospital, policy_file="policy.json")
-    assert (
-        run_job_command(["network-policy", "--network", str(network), "--out", str(hospital.folder / "out")])
-        == 2
-    )
-    assert "together" in capsys.readouterr().err
+def test_a_policy_without_a_state_folder_is_bad_input(hospital: Hospital) -> None:
+    done = write_network_policy(network_file(hospital, policy_file="policy.json"), hospital.folder / "out")
+    assert (done.exit_code, "together" in done.stderr) == (2, True)
 
 
 def test_work_under_an_unapproved_policy_is_refused(
@@ -168,7 +164,4 @@ def test_work_under_an_unapproved_policy_is_refused(
     arguments = ["train", "--spec", str(hospital.folder / "task.json"), "--network", str(network)]
     arguments += ["--parent", str(hospital.folder / "parent"), "--out", str(out)]
     assert run_job_command([*arguments, "--policy-digest", PARENT_DIGEST]) == 3
-    failure = json.loads((out / "failure.json").read_bytes())
-    assert capsys.readouterr().err == f"error: {failure['message']}\n"
-    assert failure["rule"] == "policy_changed"
-    assert failure["message"].startswith("policy rule policy_changed: ")
+    assert capsys.readouterr().err.startswith("error: policy rule policy_changed: ")

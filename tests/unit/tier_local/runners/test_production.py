@@ -140,7 +140,9 @@ def test_job_that_does_not_start_is_aborted_and_does_not_block_the_next(
     assert train(folder).last_loss_nats == 1.0
 
 
-def test_full_disk_is_reported_to_the_caller(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_is_reported_to_the_caller(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
@@ -148,4 +150,4 @@ def test_full_disk_is_reported_to_the_caller(folder: Path, monkeypatch: pytest.M
     names = {"spec": "task.json", "network": "network.json", "parent": "parent", "out": "out"}
     files = [f"--{option}={folder / name}" for option, name in names.items()]
     assert run_job_command(["train", *files]) == 1
-    assert "No space left on device" in (folder / "out" / "failure.json").read_text()
+    assert "No space left on device" in capsys.readouterr().err

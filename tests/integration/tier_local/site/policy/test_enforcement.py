@@ -56,11 +56,7 @@ def test_a_hospital_that_refuses_is_named_with_its_rule(world: LocalWorld, tmp_p
     out = tmp_path / "out"
     done = run(*world.job("train", out, "--policy-digest", approved_digest(folders)))
     assert done.returncode == 3, done.stderr
-    failure = json.loads((out / "failure.json").read_bytes())
-    message = failure.pop("message")
-    assert failure == {"rule": "min_records", "site": "hospital-2"}
-    assert re.fullmatch(r"site hospital-2:\D*min_records\D*", message), "it reveals no record count"
-    assert done.stderr == f"error: {message}\n"
+    assert re.fullmatch(r"error: site hospital-2: policy rule min_records: \D*", done.stderr), "no count"
     assert not (out / "adapter.safetensors").exists()
     assert "24 usable" in (folders[1] / "state" / "site.log").read_text()
     entries = [row.entry for row in read_rows(folders[1] / "state")]
