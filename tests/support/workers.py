@@ -21,6 +21,7 @@ from tier_local.kinds import load_kind
 from tier_local.kinds.language.encoding import Example
 from tier_local.models.language_model import load_model
 from tier_local.provisioning.hospital import HospitalSettings
+from tier_local.site.policy.schema import ResourceLimits
 from tier_local.site.workers.agent import WorkerPlan
 from tier_local.site.workers.group import WorkerGroup
 from tier_local.site.workers.remote_learner import RemoteLearner
@@ -36,6 +37,7 @@ CASES: dict[str, dict[str, Any]] = {
     "gradient_checkpointing": {"gradient_checkpointing": True, "micro_batch_size": 2},
     "activation_cache": {"steps": 8, "adapter": LORA | {"layers_to_transform": [1]}},
 }
+NO_LIMITS = ResourceLimits(max_memory_bytes=None, gpu_memory_fraction=1.0)
 
 
 def ignore(*_: object) -> None:
@@ -61,7 +63,7 @@ def start_two_workers(context: ChatTask, device: str) -> WorkerGroup:
     """Start two sandboxed workers that may read the context's model."""
     settings = WorkerSettings(per_machine=2, timeout_seconds=300)
     plan = WorkerPlan(settings=settings, device=device, threads=1, model_cache=context.model_folder)
-    return WorkerGroup(plan, None, ignore)
+    return WorkerGroup(plan, NO_LIMITS, ignore)
 
 
 def find_workers(folder: Path) -> list[psutil.Process]:

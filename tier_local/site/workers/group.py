@@ -35,7 +35,7 @@ class WorkerGroup:
 
     Args:
         plan: The hospital's settings.
-        limits: The policy's limits, which apply to each worker. None sets no limits.
+        limits: The policy's limits, which apply to each worker.
         check_cancelled: Called at least twice a second while waiting, as in Slurm's queue. May raise.
 
     Attributes:
@@ -46,20 +46,17 @@ class WorkerGroup:
         PolicyRefusalError: The workers did not start, or cannot use their GPUs.
     """
 
-    def __init__(
-        self, plan: WorkerPlan, limits: ResourceLimits | None, check_cancelled: Callable[[], None]
-    ) -> None:
+    def __init__(self, plan: WorkerPlan, limits: ResourceLimits, check_cancelled: Callable[[], None]) -> None:
         self._settings = plan.settings
         self._launch: socket.socket | None = None
         self._workers: dict[ssl.SSLSocket, str] = {}
         self._output = b""
-        if limits is not None:
-            require_gpu_permission(plan.device, limits)
+        require_gpu_permission(plan.device, limits)
         try:
             with self._closing_on_error():
                 machines = self._connect(plan, check_cancelled)
             self._started_s = time.monotonic()
-            arguments = {"machines": machines, "limits": limits and limits.model_dump_json()}
+            arguments = {"machines": machines, "limits": limits.model_dump_json()}
             replies = self.call("start", arguments, check_cancelled)
             self.call("join", {"store_address": replies[0]["store_address"]}, check_cancelled)
         except WorkerError as error:

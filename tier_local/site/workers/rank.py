@@ -24,7 +24,7 @@ from collegium.system.garbage_collection import reduce_full_collections, restore
 from contracts.adapter.manifest import Tensors
 from contracts.task import TaskSpec
 from contracts.task.training import StepRange
-from tier_local.devices import AttnImplementation, describe_device, select_device
+from tier_local.devices import AttnImplementation, describe_device
 from tier_local.errors import InnerRoundError, InvalidInputError, PolicyRefusalError, redact_error
 from tier_local.kinds import load_kind
 from tier_local.models import model_cache
@@ -66,7 +66,7 @@ class Worker:
         self._store: TCPStore | None = None
         self._examples: dict[str, list[AnyExample]] = {}
 
-    def start(self, machines: list[str], limits: str | None) -> dict[str, object]:
+    def start(self, machines: list[str], limits: str) -> dict[str, object]:
         """Apply the policy's limits and select the device; return it and, from rank 0, where ranks meet."""
         from torch.distributed import TCPStore  # type: ignore[attr-defined] # public, but not in __all__
 
@@ -77,11 +77,8 @@ class Worker:
 
         self._rank = machines.index(self._machine) * self._plan.settings.per_machine + self._local_rank
         setting = f"cuda:{self._local_rank}" if self._plan.device == "cuda" else self._plan.device
-        if limits is None:
-            self._device = select_device(setting)
-        else:
-            resources.limit_memory(parsed := ResourceLimits.model_validate_json(limits))
-            self._device = resources.select_permitted_device(setting, parsed)
+        resources.limit_memory(parsed := ResourceLimits.model_validate_json(limits))
+        self._device = resources.select_permitted_device(setting, parsed)
         address = None
         if self._rank == 0 and self._world_size > 1:
             # On its own, the store would listen on every interface.

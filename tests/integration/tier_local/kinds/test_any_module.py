@@ -14,7 +14,7 @@ from contracts.digests import ZERO_DIGEST
 from tests.support.kind_data import make_series
 from tests.support.kind_tasks import DraftedTask
 from tests.support.task_specs import task_spec
-from tests.support.workers import assert_close, ignore
+from tests.support.workers import NO_LIMITS, assert_close, ignore
 from tier_local.data.records import Record
 from tier_local.kinds import load_kind
 from tier_local.kinds.module import Classifier, Fields
@@ -107,6 +107,6 @@ def test_two_ranks_match_one(tmp_path: Path) -> None:
         spec.manifest.decode(task.initial),
     )
     plan = WorkerPlan(settings=WorkerSettings(per_machine=2), device="cpu", threads=1, model_cache=tmp_path)
-    with closing(WorkerGroup(plan, None, ignore)) as group:
+    with closing(WorkerGroup(plan, NO_LIMITS, ignore)) as group:
         learners = RemoteLearner(group, None, spec, "ddp", None, ignore), Learner(kind, spec, 1)
         assert_close(*(each.train(parent, examples, "1", 1, ignore).tensors for each in learners), parent)

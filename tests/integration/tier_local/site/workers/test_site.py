@@ -21,7 +21,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_memory_limit")]
 START_WORKERS = """
 import time
 from tier_local.site.workers import agent, group
-workers = group.WorkerGroup(agent.WorkerPlan.model_validate_json(input()), None, lambda: None)
+limits = group.ResourceLimits(max_memory_bytes=None, gpu_memory_fraction=None)
+workers = group.WorkerGroup(agent.WorkerPlan.model_validate_json(input()), limits, lambda: None)
 time.sleep(600)
 """
 

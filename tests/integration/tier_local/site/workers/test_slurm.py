@@ -15,7 +15,7 @@ from tests.support.local_world import make_world, run
 from tests.support.one_hospital import make_task, run_request
 from tests.support.replies import decode_success
 from tests.support.slurm import list_jobs, run_slurm, slurm_cluster, unavailable_reason
-from tests.support.workers import find_workers, ignore, make_hospital_with_workers, wait_until
+from tests.support.workers import NO_LIMITS, find_workers, ignore, make_hospital_with_workers, wait_until
 from tier_local.errors import PolicyRefusalError
 from tier_local.provisioning.hospital import HospitalSettings
 from tier_local.rules import Rule
@@ -63,7 +63,7 @@ def fail_to_start(hospital: HospitalSettings, while_waiting: Callable[[], None] 
     plan = hospital.site_file().worker_plan
     assert plan is not None
     with pytest.raises(PolicyRefusalError) as refusal:
-        WorkerGroup(plan, None, while_waiting).close()
+        WorkerGroup(plan, NO_LIMITS, while_waiting).close()
     return refusal.value.rule
 
 
