@@ -41,7 +41,7 @@ from tier_local.site.settings import SiteFile
 from tier_local.site.swarm import SwarmRound, build_keyring, create_swarm_key
 from tier_local.site.trainer import Trainer
 from tier_local.training.scoring import StratumSums
-from tier_local.transfers import FileSource, FileTransport
+from tier_local.transfers import FileTransport
 
 
 def handle_request(
@@ -72,7 +72,7 @@ def handle_request(
         origin, _ = cache.pending.get(site.site, (None, None))
         try:
             permit = policy.admit(request, origin)
-            reply = permit.release(_Handlers(permit, transport, cache, on_progress).handle(request))
+            reply = permit.release(_Handlers(permit, cache, on_progress).handle(request))
         except Exception as error:  # Libraries can raise anything, and messages may quote a record.
             reply = policy.refuse(request, error) if permit is None else permit.fail(error)
         if is_failure(reply):
@@ -83,7 +83,6 @@ def handle_request(
 @dataclass(frozen=True)
 class _Handlers:
     permit: Permit
-    files: FileSource
     cache: SiteCache
     on_progress: Callable[[Progress], None]
 
@@ -102,7 +101,7 @@ class _Handlers:
             case Aggregate():
                 return self._aggregate(request)
             case Mask():
-                return self._pending.mask(request, self.permit.read_policy(), self.files)
+                return self._pending.mask(request, self.permit.read_policy(), self.permit)
             case Unmask():
                 return self._pending.unmask(request)
         assert_never(request)
@@ -172,12 +171,12 @@ class _Handlers:
 
     def _aggregate(self, request: Aggregate) -> results.Average:
         swarm = self._join_swarm(request, self._load_adapters(request))
-        return results.Average(swarm.aggregate(request.updates, self.files, self.permit.site.work_folder))
+        return results.Average(swarm.aggregate(request.updates, self.permit, self.permit.site.work_folder))
 
     def _load_adapters(self, request: Train | Evaluate | Aggregate) -> SiteAdapters:
         site, spec = self.permit.site, self.permit.spec
         self.cache.select_task(spec.digest)
-        return AdapterLoader(site, request, spec, self.files, self.cache.adapters).load(self.permit.check)
+        return AdapterLoader(site, request, spec, self.permit, self.cache.adapters).load(self.permit.check)
 
     def _join_swarm(self, request: Train | Aggregate, adapters: SiteAdapters) -> SwarmRound:
         job, key = self.cache.swarm_keys.get(self.permit.site.site, (None, None))

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import NewType, assert_never
+from typing import BinaryIO, NewType, assert_never
 
 from contracts.adapter.manifest import Tensors
 from contracts.api.status import SiteHeartbeat
@@ -25,6 +25,7 @@ from tier_local.messages import (
     Aggregate,
     DryRun,
     Evaluate,
+    FileReference,
     JobHeader,
     Mask,
     Meta,
@@ -126,7 +127,7 @@ class _HeldResult:
 class Permit:
     """Permission to serve one request. Obtain it from `SitePolicy.admit`.
 
-    Except for `fail`, its methods raise `PolicyRefusalError` once the policy forbids the request.
+    Its methods, except `fetch` and `fail`, raise `PolicyRefusalError` once the policy forbids the request.
 
     Attributes:
         site: The site's local settings, with the task's data set.
@@ -158,6 +159,10 @@ class Permit:
         if time.monotonic() >= self._next_check_s:
             self._next_check_s = time.monotonic() + _SECONDS_BETWEEN_CHECKS
             self.read_policy()
+
+    def fetch(self, reference: FileReference, into: BinaryIO, size_bytes: int) -> None:
+        """Download a file as `FileSource.fetch` does. Handlers get no transport, which could also publish."""
+        self._transport.fetch(reference, into, size_bytes)
 
     def records(self, kind: AnyKind, cache: RecordCache, start: Tensors | None = None) -> PermittedRecords:
         """Return the records that the request may use, after charging the work to the policy's budgets.
@@ -386,6 +391,7 @@ def _admit(scope: Scope) -> Workload:
     find_plugin(spec, site.model_cache)
     if scope.use == "train" and spec.training.workflow == "swarm":
         require_pinned_swarm(site, policy, request.job.members)
+    scope.is_admitted = True
     return workload
 
 

@@ -109,7 +109,13 @@ class RecordStore:
             use: `evaluate` reads the held-out records, `train` the training records.
             strict: Raise for a record that does not fit the task, instead of skipping it. Never for a
                 server: a task that omits one label could probe whether any patient has that label.
+
+        Raises:
+            PolicyRefusalError: The request was not admitted for this use, or the policy has forbidden it since.
         """
+        if not self._scope.is_admitted or self._scope.use not in (use, "statistics"):
+            raise PolicyRefusalError(Rule.DATASETS, f"no permit covers the records for '{use}'")
+        self._scope.require_policy()
         spec, file, reasons = self._scope.spec, self._get_file(use), list[str]()
         on_unusable = None if strict else reasons.append
         # Read even if cached, so that an edit or a withdrawal takes effect in the next inner round.

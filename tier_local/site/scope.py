@@ -36,6 +36,7 @@ class Scope:
         request: The server's request, which is not trusted.
         clock: Returns the Unix time.
         ignored_rules: Rules that do not apply, because the hospital's own staff made the request.
+        is_admitted: Whether the request has passed admission, without which no record is read.
         has_opened_records: Whether any reply, even a failure, now depends on the records.
     """
 
@@ -43,6 +44,7 @@ class Scope:
     request: Request
     clock: Callable[[], float] = time.time
     ignored_rules: Collection[Rule] = ()
+    is_admitted: bool = False
     has_opened_records: bool = False
 
     @cached_property
@@ -81,7 +83,7 @@ class Scope:
         ):
             if refusal.rule not in self.ignored_rules:
                 raise refusal
-        if policy.task_datasets.get(self.spec.digest) != site.dataset:
+        if policy.task_datasets.get(self._task_digest) != site.dataset:
             raise PolicyRefusalError(Rule.DATASETS, "the task was mapped to another data set during the job")
         return policy
 
@@ -128,7 +130,7 @@ class Scope:
             log.append(self.build_event(policy, now_unix_s, [payload]))
         return summary
 
-    @property
+    @cached_property
     def _task_digest(self) -> str:
         with suppress(ProtocolError, UnicodeError):
             return self.spec.digest

@@ -47,8 +47,9 @@ from tier_local.site.policy.egress import (
     verify_log,
 )
 from tier_local.site.policy.schema import ResourceLimits, read_policy
+from tier_local.site.records import RecordCache, RecordStore
 from tier_local.site.results import Acceptance, Average, Update, Vote
-from tier_local.site.scope import CLOCK_TOLERANCE_S
+from tier_local.site.scope import CLOCK_TOLERANCE_S, Scope
 from tier_local.site.simulated import find_opt_ins
 from tier_local.training.scoring import StratumSums
 from tier_local.transfers import fetch_adapter
@@ -382,6 +383,20 @@ def test_a_preliminary_request_gets_no_records(hospital: Hospital, request_type:
     assert refused_rule(hospital.begin, hospital.admit(type=request_type)) is Rule.DATASETS
 
 
+def test_records_are_read_only_for_an_admitted_request_and_its_use(hospital: Hospital) -> None:
+    hospital.store(["a note"])
+    unadmitted = Scope(hospital.policy.site, build_request(hospital.spec))
+    for scope in (unadmitted, hospital.admit("evaluate")._scope):
+        assert refused_rule(RecordStore(scope).read, None, RecordCache(), None, "train") is Rule.DATASETS
+
+
+def test_a_task_that_is_revoked_while_its_model_loads_opens_no_records(hospital: Hospital) -> None:
+    permit = hospital.admit("evaluate")
+    hospital.permit(tasks=[])
+    # There is no data file, so opening it would raise another error.
+    assert refused_rule(read_texts, permit) is Rule.TASKS
+
+
 def test_a_permit_is_used_once(hospital: Hospital) -> None:
     released, failed = hospital.begin(hospital.admit()), hospital.begin(hospital.admit())
     assert refused_rule(read_texts, released) is Rule.DATASETS
@@ -435,6 +450,8 @@ def test_a_request_must_fit_its_job_and_task(hospital: Hospital, kind: Any, fiel
         (r"Released\(|Permit\(|encode_(reply|failure)|publish_(chunks|adapter)|\.publish\(", {"permit"}),
         (r"read_records|TRAINING_FILE|HELDOUT_FILE", {"records"}),
         (r"RecordStore\(", {"permit", "mechanisms"}),
+        (r"rehearse\(", {"permit", "dry_run"}),
+        (r"is_admitted ?=", {"permit"}),
     ],
 )
 def test_no_site_code_goes_around_the_permit(pattern: str, modules: set[str]) -> None:
