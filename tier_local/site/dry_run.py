@@ -21,12 +21,9 @@ from contracts.task import TaskSpec
 from contracts.task.training import BUILTIN_TRAINER
 from tier_local.devices import describe_device, require_attention
 from tier_local.errors import InnerRoundError, ModelNotFoundError, PolicyRefusalError, redact_error
-from tier_local.kinds import load_kind
 from tier_local.messages import JOB_KIND_LABELS, JobHeader
-from tier_local.models import model_cache
-from tier_local.plugins.store import find_plugin
 from tier_local.site.idle import evict_idle_models
-from tier_local.site.model import load_task_kind, select_workers
+from tier_local.site.model import create_learner, load_task_kind, select_workers
 from tier_local.site.permit import rehearse
 from tier_local.site.policy.resources import limit_to_free_memory, select_permitted_device, to_memory_refusal
 from tier_local.site.policy.schema import read_policy
@@ -59,10 +56,8 @@ def _check_device(site: SiteFile) -> Check:
             return ok(
                 "device", device.description if isinstance(device, WorkerGroup) else describe_device(device)
             )
-    except PolicyRefusalError as error:
-        return failed("device", error.detail)
     except InnerRoundError as error:
-        return failed("device", str(error))
+        return failed("device", error.for_operator().message)
 
 
 def _run_checks(site: SiteFile, spec: TaskSpec) -> Iterator[Check]:
@@ -128,22 +123,12 @@ def _run_trial_round(
     train_examples: "Sequence[AnyExample]",
     heldout_examples: "Sequence[AnyExample]",
 ) -> str:
-    from tier_local.site.workers.remote_learner import RemoteLearner
-    from tier_local.training.learner import Learner
-
     training = spec.training
     batch_size = min(training.micro_batch_size or training.batch_size, training.batch_size)
     one_step = training.model_copy(update={"steps": 1, "batch_size": batch_size})
-    folder = model_cache.find(spec.base_model, site.model_cache)
-    trial, attention = spec.model_copy(update={"training": one_step}), site.attn_implementation
+    trial = spec.model_copy(update={"training": one_step})
     limit_to_free_memory()
-    learner: Learner | RemoteLearner
-    if isinstance(device, WorkerGroup):
-        assert site.workers is not None
-        learner = RemoteLearner(device, folder, trial, site.workers.strategy, attention, lambda: None)
-    else:
-        kind = load_kind(spec.data, folder, find_plugin(spec, site.model_cache))
-        learner = Learner(kind, trial, site.threads, device, attention)
+    learner = create_learner(site, load_task_kind(site, spec), trial, device, lambda: None)
     # The initial adapter is not available here. Zeros need the same time and memory.
     parent = {tensor.name: np.zeros(tensor.shape, tensor.numpy_dtype) for tensor in spec.manifest.tensors}
     learner.evaluate({"parent": parent}, heldout_examples[:batch_size], lambda _done, _total: None)

@@ -103,23 +103,32 @@ def load_model(permit: Permit, cache: SiteCache, start: Tensors, progress: Progr
         return_freed_memory()
     limit_to_free_memory()
     if needs_learner and cache.learner is None:
-        from tier_local.site.workers.remote_learner import RemoteLearner
-        from tier_local.training.learner import Learner
-
-        attention, wait = site.attn_implementation, progress.report_waiting
-        if plan is None:
-            cache.learner = Learner(kind, spec, site.threads, device, attention)
-        else:
+        if plan is not None:
             site.log_locally(f"waiting for {plan.settings.world_size} workers to start")
-            group = cache.workers = WorkerGroup(plan, limits, wait)
-            cache.learner = RemoteLearner(
-                group, kind.model_folder, spec, plan.settings.strategy, attention, wait
-            )
+            cache.workers = WorkerGroup(plan, limits, progress.report_waiting)
+        cache.learner = create_learner(site, kind, spec, cache.workers or device, progress.report_waiting)
         # Raises if the manifest does not fit the model, while the cause can still be reported.
         cache.learner.with_adapter(start)
         # Recompute the limit now that the model file is mapped.
         limit_to_free_memory()
     return SiteModel(kind, cache.learner, device, cache.workers)
+
+
+def create_learner(
+    site: SiteFile,
+    kind: AnyKind,
+    spec: TaskSpec,
+    place: "torch.device | WorkerGroup",
+    wait: Callable[[], None],
+) -> "AnyLearner":
+    """Load a task's model on a device, or in running workers while calling `wait`, which may raise."""
+    from tier_local.site.workers.remote_learner import RemoteLearner
+    from tier_local.training.learner import Learner
+
+    if not isinstance(place, WorkerGroup):
+        return Learner(kind, spec, site.threads, place, site.attn_implementation)
+    strategy = (site.workers or WorkerSettings()).strategy
+    return RemoteLearner(place, kind.model_folder, spec, strategy, site.attn_implementation, wait)
 
 
 def load_task_kind(site: SiteFile, spec: TaskSpec) -> AnyKind:
