@@ -21,6 +21,8 @@ if TYPE_CHECKING:
 policy_app = typer.Typer(
     name="policy", help="Validate and explain a hospital's policy.", no_args_is_help=True
 )
+# Without a callback, Typer would replace the group by its only command.
+policy_app.callback()(lambda: None)
 egress_app = typer.Typer(
     name="egress", help="Inspect the log of data that left the hospital.", no_args_is_help=True
 )

@@ -111,7 +111,7 @@ class RecordStore:
                 server: a task that omits one label could probe whether any patient has that label.
 
         Raises:
-            PolicyRefusalError: The request was not admitted for this use, or the policy has forbidden it since.
+            PolicyRefusalError: The request was not admitted for this use, or the policy now forbids it.
         """
         if not self._scope.is_admitted or self._scope.use not in (use, "statistics"):
             raise PolicyRefusalError(Rule.DATASETS, f"no permit covers the records for '{use}'")
