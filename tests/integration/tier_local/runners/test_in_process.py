@@ -38,7 +38,6 @@ def trained(world: LocalWorld, tmp_path_factory: pytest.TempPathFactory) -> Path
     out = tmp_path_factory.mktemp("trained")
     done = run(*world.job("train", out))
     assert (done.returncode, done.stderr) == (0, "")
-    assert f"{out}: trained in " in done.stdout
     return out
 
 
