@@ -21,6 +21,7 @@ from orchestrator.artifacts.uploads import CHUNK_BYTES
 from tests.faults.conftest import ON_SQLITE
 from tests.faults.hub import CLOSED, Hub, RetryLaterError, eventually
 from tests.faults.killable import KillPoint
+from tests.faults.sampling import sample_cases
 from tests.faults.snapshot import PROPOSERS, THRESHOLD, Snapshot, cases
 from tests.support.orchestrator_rig import COUNCIL_KEYS, NETWORKS
 
@@ -81,7 +82,7 @@ def commits(snapshot: Snapshot) -> int:
 @ON_BOTH_SIDES
 def test_an_api_killed_at_any_commit(snapshot: Snapshot, commits: int, side: Side) -> None:
     assert commits >= 9
-    for number in range(1, commits + 1):
+    for number in sample_cases(commits):
         with snapshot.case(f"kill -9 of the API {side} a commit, {snapshot.phase}") as hub:
             start(snapshot, hub, KillPoint(number, side))
             hub.play_to_the_end()

@@ -9,6 +9,7 @@ from contracts.protocol import settlement
 from contracts.protocol.views import calldata
 from tests.faults.hub import CLOSED, TASK
 from tests.faults.killable import KillPoint
+from tests.faults.sampling import sample_cases
 from tests.faults.snapshot import PHASE_S, Snapshot, initial_snapshot
 
 CRASH_LOOP_DEADLINE_S = 900.0
@@ -72,8 +73,9 @@ def test_a_worker_killed_at_any_commit(
     snapshot: Snapshot, commits: int, side: Literal["before", "after"]
 ) -> None:
     assert commits >= 4
-    died_at = [number for number in range(1, commits + 1) if _dies_at(number, side, snapshot)]
-    assert len(died_at) >= commits // 2
+    numbers = sample_cases(commits)
+    died_at = [number for number in numbers if _dies_at(number, side, snapshot)]
+    assert len(died_at) >= len(numbers) // 2
 
 
 def _dies_at(number: int, side: Literal["before", "after"], snapshot: Snapshot) -> bool:

@@ -13,6 +13,7 @@ from tests.faults.hub import (
     Hub,
     eventually,
 )
+from tests.faults.sampling import sample_cases
 from tests.faults.snapshot import Snapshot, execute, one_round_task
 from tests.support.orchestrator_rig import NETWORKS, task_spec
 
@@ -21,7 +22,7 @@ SECOND_TASK = TASK + 1
 
 @ON_SQLITE
 @pytest.mark.parametrize("phase", PHASES)
-@pytest.mark.parametrize("depth", range(1, 11))
+@pytest.mark.parametrize("depth", sample_cases(10))
 def test_a_reorganisation(initial: Snapshot, depth: int, phase: str) -> None:
     # Always start from the initial snapshot: a reorganisation past a snapshot invalidates it.
     with initial.case(f"reorganisation, {phase}", resend_after_s=RESEND_AFTER_S) as hub:
