@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from contracts.protocol.terms import Terms
+from contracts.protocol.terms import DEFAULT_TOLERANCE_MICRONATS, Terms
 from contracts.task import TaskSpec
 from tier_local.site.policy.defaults import build_default_policy
 from tier_local.site.policy.schema import Policy, parse_policy
@@ -18,12 +18,16 @@ _NOT_RULES = frozenset({"rounds", "gate", "tasks", "plugins", "peers"})
 
 
 def list_relaxed_terms(spec: TaskSpec, terms: Terms, networks: int) -> list[str]:
-    """Describe the terms that are weaker than the task's defaults, in a consortium of this many networks."""
+    """Describe the terms that are weaker than the defaults, in a consortium of this many networks."""
+    defaults = spec.build_terms()
+    # A draft's own tolerance is its task's default, but counts as relaxed if it exceeds the protocol's.
+    if defaults.tolerance_micronats > DEFAULT_TOLERANCE_MICRONATS:
+        defaults = spec.build_terms(tolerance_micronats=DEFAULT_TOLERANCE_MICRONATS)
     default, actual = (
         each.model_dump(exclude={"tolerance_micronats"})
         | {"proposers": min(each.proposers, networks), "voters": min(each.voters, networks)}
         | {"tolerance": each.tolerance_micronats / 1e6}
-        for each in (spec.build_terms(), terms)
+        for each in (defaults, terms)
     )
     return list(_compare("terms", default, actual))
 

@@ -33,7 +33,7 @@ class PersistentNodeState(InMemoryLinkState):
     """Link state that restores the registered nodes from disk when it is created."""
 
     folder: Path
-    """Where registrations are stored. Must be set before Flower creates the state."""
+    """The folder of the registrations. Must be set before Flower creates the state."""
 
     def __init__(self, federation_manager: FederationManager, object_store: ObjectStore) -> None:
         super().__init__(federation_manager, object_store)

@@ -1,4 +1,4 @@
-"""Where the run's processes run; by default, all on this machine's loopback interface.
+"""The hosts of the run's processes; by default, all use this machine's loopback interface.
 
 ``tests/network`` gives each party its own network namespace, with an address and a command prefix that enters
 the namespace.

@@ -14,7 +14,7 @@ from deploy.node.setup import NodeOptions
 
 
 class InnerMode(StrEnum):
-    """Where the networks' inner rounds run."""
+    """The environment of the networks' inner rounds."""
 
     SIMULATOR = "simulator"
     """At the node, without NVFlare. Only for tests that are not about the inner tier."""

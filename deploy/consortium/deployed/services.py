@@ -72,7 +72,7 @@ class HubAddresses:
 
     @property
     def superlink_url(self) -> str:
-        """Where nodes reach the SuperLink: through the proxy if there is one, otherwise directly."""
+        """The SuperLink's URL for the nodes: that of the proxy, if there is one."""
         if not self.has_proxy:
             return f"https://{LOOPBACK_ADDRESS}:{self.superlink_port}"
         return f"https://{self.host.address}:{self.proxy_port}"

@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 
 from deploy.consortium.layout import RunLayout
-from tests.support.consortium import create_consortium
+from deploy.consortium.relaxed_rules import list_relaxed_terms
+from tests.support.consortium import SPEC, create_consortium
 from tier_local.site.policy.defaults import write_policy
 
 
@@ -35,3 +36,18 @@ def test_an_edit_of_one_hospitals_file_is_found(tmp_path: Path) -> None:
     policy["work"]["max_steps_per_round"] = None
     write_policy(file, policy)
     assert consortium.list_relaxed_rules() == ["policy.work.max_steps_per_round = null (default: 10000)"]
+
+
+@pytest.mark.parametrize(
+    ("draft_micronats", "terms", "relaxed"),
+    [
+        (250_000, {}, ["terms.tolerance = 0.25 (default: 0.05)"]),
+        (10_000, {}, []),
+        (10_000, {"tolerance": 0.02}, ["terms.tolerance = 0.02 (default: 0.01)"]),
+    ],
+)
+def test_a_draft_cannot_widen_the_default_tolerance(
+    draft_micronats: int, terms: dict[str, float], relaxed: list[str]
+) -> None:
+    spec = SPEC.model_copy(update={"tolerance_micronats": draft_micronats})
+    assert list_relaxed_terms(spec, spec.build_terms(**terms), 3) == relaxed
