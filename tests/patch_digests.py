@@ -79,8 +79,14 @@ def find_changes(file: Path) -> Iterator[str]:
             uses = [line for line in owner.lines if re.search(rf"\b{name}\b", line)]
             # A name that a class inherits from a built-in type has no source but the class's.
             source = "\n".join((definition.lines if definition else []) + uses or owner.lines)
-            if (digest := hashlib.sha256(source.encode()).hexdigest()[:12]) != recorded:
+            if (digest := _hash_source(source)) != recorded:
                 yield f"{subject} has changed in {(definition or owner).file}; its digest is now {digest}"
+        elif isinstance(node, ast.Call) and ast.unparse(node.func) == "stands_in_for":
+            name, recorded = map(ast.literal_eval, node.args)
+            if (command := _locate(name)) is None:
+                yield f"{file}:{node.lineno}: {name} is gone"
+            elif (digest := _hash_source("\n".join(command.lines))) != recorded:
+                yield f"{file}:{node.lineno}: {name} has changed; its digest is now {digest}"
 
 
 def find_bypasses(file: Path) -> Iterator[str]:
@@ -105,6 +111,10 @@ def _find_unmarked_overrides(subclass: Definition) -> Iterator[str]:
             inherited = subclass.find_inherited(method.name)
             if inherited and inherited.package.startswith(LIBRARIES) and not is_marked:
                 yield f"{subclass.file}:{method.lineno}: overrides {method.name}"
+
+
+def _hash_source(source: str) -> str:
+    return hashlib.sha256(source.encode()).hexdigest()[:12]
 
 
 def _list_changed(node: ast.AST) -> list[ast.expr]:

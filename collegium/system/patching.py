@@ -8,6 +8,7 @@ Each patch records a digest of the source that it was written against::
 a new release affects. A running process reads no source: it checks the library's exact version instead.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeVar
 
@@ -51,3 +52,13 @@ def patch(owner: object, name: str, source_digest: str) -> Patch:
             definition, and the owner's lines that mention it.
     """
     return Patch(owner, name, source_digest)
+
+
+def stands_in_for(module: str, source_digest: str) -> Callable[[_Method], _Method]:
+    """Mark a function that is used instead of a library's command, whose module it need not import.
+
+    Args:
+        module: The full name of the module that implements the command, as a literal.
+        source_digest: As for `patch`. It covers the whole module.
+    """
+    return lambda function: function

@@ -20,6 +20,7 @@ from flwr.supercore.constant import TaskType
 from flwr.supercore.run import RunNotRunningException
 from flwr.supernode.runtime.run_clientapp import pull_task_input, push_message, push_task_output
 
+from collegium.system.patching import stands_in_for
 from tier_global.flower_patches.task_executor import FlowerApi
 
 ALL_TASK_TYPES = tuple(TaskType)
@@ -30,6 +31,7 @@ INVALID_BUNDLE = ErrorCode.INVALID_FAB
 log = logging.getLogger("collegium.node")
 
 
+@stands_in_for("flwr.supernode.runtime.run_clientapp", "fa6612aaeda9")
 def run_client_app(api: FlowerApi, handle: Callable[[Message, Context, bytes], Message], token: str) -> None:
     """Fetch one message from the local Flower SuperNode, pass it to ``handle``, and send back the reply.
 

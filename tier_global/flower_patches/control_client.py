@@ -23,6 +23,7 @@ from flwr.supercore.error import ApiErrorCode, FlowerError
 from flwr.supercore.protobuf.constants import PROTOBUF_MEDIA_TYPE
 from google.protobuf.message import DecodeError  # type: ignore[import-untyped]
 
+from collegium.system.patching import stands_in_for
 from contracts.sanitize import sanitize_excerpt
 from tier_global.errors import TierGlobalError
 
@@ -41,6 +42,7 @@ class ControlClient:
     def __init__(self, http: httpx.Client) -> None:
         self._http = http
 
+    @stands_in_for("flwr.cli.run.run", "d881ecc7dc60")
     def start_run(self, app_folder: Path, **run_config: int) -> int:
         """Build the Flower app in ``app_folder``, start a run of it, and return the run's ID."""
         bundle = build_fab_from_disk(app_folder)
@@ -53,6 +55,7 @@ class ControlClient:
             raise ControlError("the SuperLink did not start the run; see its log")
         return int(response.run_id)
 
+    @stands_in_for("flwr.cli.ls", "6af676cc1e9d")
     def fetch_run_status(self, run_id: int) -> str | None:
         """Return a Flower run's status, or its outcome if it has finished; None if the run is unknown."""
         request = control_pb2.ListRunsRequest(run_id=run_id)
@@ -64,6 +67,7 @@ class ControlClient:
         status = response.run_dict[run_id].status
         return str(status.sub_status or status.status)
 
+    @stands_in_for("flwr.cli.supernode.register", "a4fc477222cf")
     def register_node(self, name: str, public_key: str) -> bool:
         """Register a SuperNode's OpenSSH public key under a name; return False if the key is in use."""
         try:
@@ -76,6 +80,7 @@ class ControlClient:
         in_use = ApiErrorCode.PUBLIC_KEY_ALREADY_IN_USE
         return self._call("register-node", request, control_pb2.RegisterNodeResponse, in_use) is not None
 
+    @stands_in_for("flwr.cli.supernode.unregister", "8ac462c672e1")
     def unregister_node(self, node_id: int) -> None:
         """Remove the registration of the SuperNode with this Flower node ID."""
         request = control_pb2.UnregisterNodeRequest(node_id=node_id)

@@ -25,6 +25,7 @@ from flwr.supercore.task_identity import TaskIdentity
 from flwr.superlink.grid import HttpGrid
 from flwr.supernode.runtime.run_clientapp import push_task_output
 
+from collegium.system.patching import stands_in_for
 from tier_global.flower.bundle import APP_FOLDER, require_allowed
 from tier_global.flower_patches.task_executor import FlowerApi
 from tier_global.logs import configure_logging
@@ -36,6 +37,7 @@ _SUPERLINK_NODE = 0
 log = logging.getLogger("collegium.coordinator")
 
 
+@stands_in_for("flwr.superlink.runtime.run_serverapp", "57f08c24d5d4")
 def run_server_app(api: FlowerApi, app: ServerApp, allowed_bundles: Collection[str], token: str) -> None:
     """Execute one Flower run with the installed ServerApp, and report success or failure to the SuperLink.
 

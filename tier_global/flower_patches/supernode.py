@@ -27,7 +27,7 @@ from flwr.supernode.fleet_http_client import FleetHttpClient
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from collegium.http.ca_bundle import ca_bundle_path
-from collegium.system.patching import patch
+from collegium.system.patching import patch, stands_in_for
 from tier_global.flower_patches.long_polling import (
     ACQUIRE_TASK_PATH,
     MAX_WAIT_S,
@@ -42,6 +42,7 @@ _MIN_POLL_INTERVAL_S = 0.25
 """Limits the request rate if the hub does not hold empty polls."""
 
 
+@stands_in_for("flwr.supernode.cli.flower_supernode", "e637b07a7315")
 def run_patched_supernode() -> NoReturn:
     """Run Flower's client daemon with the options in ``sys.argv``, and exit with code 1 if it returns.
 

@@ -35,6 +35,7 @@ from flwr.supercore.retry import make_simple_http_retry_invoker
 from flwr.supercore.runtime import RuntimeHttpClient
 
 from collegium.http.proxies import build_no_proxy_env
+from collegium.system.patching import stands_in_for
 from collegium.system.processes import die_with_parent
 from collegium.system.sandbox import Sandbox, enter_sandbox
 from tier_global.flower_patches.long_polling import MAX_WAIT_S, set_wait
@@ -114,6 +115,7 @@ class TaskHandler:
     """Called for every task, because the files that it names may have been replaced."""
 
 
+@stands_in_for("flwr.supercore.superexec.run_superexec", "6b4855d76940")
 def run_tasks(
     api: RuntimeHttpClient, handler: TaskHandler, should_continue: Callable[[], bool] = lambda: True
 ) -> None:

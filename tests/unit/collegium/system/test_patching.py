@@ -76,3 +76,12 @@ def test_a_patch_of_a_missing_attribute_fails() -> None:
     for use in (missing.replace, missing.override):
         with pytest.raises(AttributeError):
             use(print)
+
+
+@pytest.mark.parametrize(
+    ("module", "finding"), [("flwr.cli.ls", "has changed"), ("flwr.cli.none", "is gone")]
+)
+def test_a_changed_command_is_listed(module: str, finding: str, tmp_path: Path) -> None:
+    (file := tmp_path / "ours.py").write_text(f"@stands_in_for({module!r}, '0123456789ab')\ndef run(): ...")
+    (change,) = find_changes(file)
+    assert f"{module} {finding}" in change
