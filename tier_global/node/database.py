@@ -14,7 +14,6 @@ recur with another context and then needs a new reply.
 import sqlite3
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, Self, TypeVar
 
@@ -103,9 +102,21 @@ class StoredAttestation(_Stored):
     seconds: Mapping[str, float]
 
 
-@dataclass(frozen=True)
-class Failure:
-    """The cause of the node's latest failure in one stage of a round, for its operator."""
+class ReplySummary(BaseModel):
+    """A proposal, vote or attestation that the node has stored."""
+
+    model_config = ConfigDict(frozen=True)
+
+    task: int
+    round: int
+    kind: Kind
+    stored_at: str
+
+
+class FailureSummary(BaseModel):
+    """Why the node failed in one stage of a round. ``reason`` is for its operator only."""
+
+    model_config = ConfigDict(frozen=True)
 
     task: int
     round: int
@@ -113,6 +124,17 @@ class Failure:
     code: str
     reason: str
     failed_at: str
+
+
+class RefusedBundle(BaseModel):
+    """An app bundle that the hub used and that is not in ``allowed_bundles``."""
+
+    model_config = ConfigDict(frozen=True)
+
+    digest: Digest
+    messages: int
+    refused_at: str
+    """When the last message with this bundle arrived."""
 
 
 Stored = TypeVar("Stored", StoredProposal, StoredVote, StoredAttestation)
@@ -131,6 +153,7 @@ class NodeDatabase:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._connection = sqlite3.connect(path, timeout=_BUSY_TIMEOUT_S, isolation_level=None)
         path.chmod(0o600)  # the votes' salts must stay secret until they are revealed
+        self._connection.row_factory = sqlite3.Row
         self._connection.execute("PRAGMA journal_mode = WAL")
         self._connection.execute("PRAGMA synchronous = FULL")
         self._connection.execute(_SCHEMA)
@@ -228,13 +251,10 @@ class NodeDatabase:
             tiers[tier][activity] = Traffic(sent_bytes=sent_bytes, received_bytes=received_bytes)
         return Communication.model_validate(tiers)
 
-    def list_replies(self) -> list[tuple[int, int, Kind, str]]:
-        """List the node's stored proposals, votes and attestations, oldest first.
-
-        Each entry is (task, round, kind, ISO 8601 time at which it was stored).
-        """
+    def list_replies(self) -> list[ReplySummary]:
+        """List the node's stored proposals, votes and attestations, oldest first."""
         rows = self._connection.execute("SELECT task, round, kind, stored_at FROM replies ORDER BY stored_at")
-        return [(task, round_number, kind, stored_at) for task, round_number, kind, stored_at in rows]
+        return [ReplySummary(**row) for row in rows]
 
     def record_failure(self, task: int, round_number: int, stage: Stage, code: str, reason: str) -> None:
         """Store why the node failed at one step of a round (train, commit, ...), for its operator.
@@ -272,12 +292,10 @@ class NodeDatabase:
             "DELETE FROM failures WHERE task = ? AND round = ? AND stage = ?", (task, round_number, stage)
         )
 
-    def failures(self) -> list[Failure]:
+    def failures(self) -> list[FailureSummary]:
         """Return the steps of rounds at which this node failed, with the reasons, oldest first."""
-        rows = self._connection.execute(
-            "SELECT task, round, stage, code, reason, failed_at FROM failures ORDER BY failed_at, round"
-        )
-        return [Failure(task, round_number, Stage(stage), *rest) for task, round_number, stage, *rest in rows]
+        rows = self._connection.execute("SELECT * FROM failures ORDER BY failed_at, round")
+        return [FailureSummary(**row) for row in rows]
 
     def record_refused_bundle(self, digest: str) -> None:
         """Count one message that was refused because the Flower app bundle with this digest is not allowed.
@@ -297,22 +315,13 @@ class NodeDatabase:
                 (MAX_REFUSED_BUNDLES,),
             )
 
-    def refused_bundles(self) -> list[tuple[str, int, str]]:
-        """List the Flower app bundles that the node refused to run, least recently refused first.
-
-        Each entry holds the bundle's digest, the number of refused messages, and the time of the last one.
-        """
-        rows = self._connection.execute(
-            "SELECT digest, messages, refused_at FROM refused_bundles ORDER BY refused_at, digest"
-        )
-        return [(digest, messages, refused_at) for digest, messages, refused_at in rows]
+    def refused_bundles(self) -> list[RefusedBundle]:
+        """List the Flower app bundles that the node refused to run, least recently refused first."""
+        rows = self._connection.execute("SELECT * FROM refused_bundles ORDER BY refused_at, digest")
+        return [RefusedBundle(**row) for row in rows]
 
     @contextmanager
     def _transaction(self) -> Iterator[None]:
         self._connection.execute("BEGIN IMMEDIATE")
-        try:
+        with self._connection:
             yield
-        except BaseException:
-            self._connection.execute("ROLLBACK")
-            raise
-        self._connection.execute("COMMIT")

@@ -6,45 +6,9 @@ from contracts.digests import Digest
 from contracts.protocol.messages import Address
 from tier_global.errors import ChainUnavailableError
 from tier_global.node.config import NodeConfig
-from tier_global.node.database import Kind
+from tier_global.node.database import FailureSummary, RefusedBundle, ReplySummary
 from tier_global.node.factory import build_signer, open_node_database, read_deployment
 from tier_global.rounds.chain_view import JsonRpcChainView
-from tier_global.rounds.stages import Stage
-
-
-class ReplySummary(BaseModel):
-    """A proposal, vote or attestation that the node has stored."""
-
-    model_config = ConfigDict(frozen=True)
-
-    task: int
-    round: int
-    kind: Kind
-    stored_at: str
-
-
-class FailureSummary(BaseModel):
-    """Why the node failed in one stage of a round. ``reason`` is for its operator only."""
-
-    model_config = ConfigDict(frozen=True, from_attributes=True)
-
-    task: int
-    round: int
-    stage: Stage
-    code: str
-    reason: str
-    failed_at: str
-
-
-class RefusedBundle(BaseModel):
-    """An app bundle that the hub used and that is not in ``allowed_bundles``."""
-
-    model_config = ConfigDict(frozen=True)
-
-    digest: Digest
-    messages: int
-    refused_at: str
-    """When the last message with this bundle arrived."""
 
 
 class NodeStatus(BaseModel):
@@ -75,16 +39,10 @@ def read_status(config: NodeConfig) -> NodeStatus:
         address=config.address,
         signer=signer,
         on_chain=_describe_registration(config, signer),
-        replies=tuple(
-            ReplySummary(task=task, round=round_number, kind=kind, stored_at=stored_at)
-            for task, round_number, kind, stored_at in replies
-        ),
-        failures=tuple(FailureSummary.model_validate(failure) for failure in failures),
+        replies=tuple(replies),
+        failures=tuple(failures),
         allowed_bundles=config.allowed_bundles,
-        refused_bundles=tuple(
-            RefusedBundle(digest=digest, messages=messages, refused_at=refused_at)
-            for digest, messages, refused_at in refused
-        ),
+        refused_bundles=tuple(refused),
     )
 
 

@@ -99,6 +99,6 @@ def test_refused_bundles_are_counted_and_only_the_newest_are_kept(tmp_path: Path
         record.record_refused_bundle(digests[-1])
 
     with NodeDatabase(tmp_path / "node.sqlite") as record:
-        refused = {digest: messages for digest, messages, _ in record.refused_bundles()}
+        refused = {each.digest: each.messages for each in record.refused_bundles()}
     assert len(refused) == MAX_REFUSED_BUNDLES
     assert refused[digests[-1]] == 2
