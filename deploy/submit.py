@@ -78,7 +78,7 @@ def submit(
 def add_template(
     hub: Hub,
     model: Annotated[str | None, typer.Argument(help="A language model, as for `collegium draft`.")] = None,
-    task: Annotated[Path | None, typer.Option(help=f"{_TASK_HELP} Replaces MODEL.")] = None,
+    task: Annotated[Path | None, typer.Option("--draft", help=f"{_TASK_HELP} Replaces MODEL.")] = None,
     rank: Annotated[int | None, typer.Option(min=1, help="LoRA rank. Default: 16.")] = None,
     max_tokens: Annotated[
         int | None, typer.Option(min=2, help="Maximum tokens per example. Default: 1024.")
@@ -99,7 +99,7 @@ def add_template(
             )
             built = _build(draft, Path(scratch))
         else:
-            raise bad_input("pass either MODEL, with --rank and --max-tokens, or --task", "bad_usage")
+            raise bad_input("pass either MODEL, with --rank and --max-tokens, or --draft", "bad_usage")
         built.upload(hub)
     template = hub.put_task_template(built.spec.digest)
     return CommandResult(template.model_dump(mode="json"), format_template(template))

@@ -2,24 +2,20 @@
 
 from collections.abc import Collection
 
-from collegium.cli.exit_codes import ExitCode
-from collegium.machine.errors import ConflictError, MachineCommandError, TierError
+from collegium.cli.output import CommandError, bad_input
+from collegium.machine.errors import ConflictError, TierError
 
 
 class TierGlobalError(TierError):
     """Base class of the outer tier's errors; the message is one sentence for the operator."""
 
-    def for_operator(self) -> MachineCommandError:
-        """Return a refusal."""
-        return ConflictError(str(self), "refused")
-
 
 class SetupError(TierGlobalError):
     """A required file or setting is missing or invalid."""
 
-    def for_operator(self) -> MachineCommandError:
+    def for_operator(self) -> CommandError:
         """Return an error of input."""
-        return MachineCommandError(str(self))
+        return bad_input(str(self))
 
 
 class UnsafeKeyFileError(SetupError):
@@ -50,9 +46,9 @@ class MalformedMessageError(TierGlobalError):
 class ChainUnavailableError(TierGlobalError):
     """The RPC endpoint is unreachable or returned an invalid response; a retry may succeed."""
 
-    def for_operator(self) -> MachineCommandError:
+    def for_operator(self) -> CommandError:
         """Return a failure that names the setting to check."""
-        return MachineCommandError(f"the chain at rpc_url cannot be read: {self}", ExitCode.FAILED)
+        return CommandError(f"the chain at rpc_url: {self}")
 
 
 class InnerJobError(TierGlobalError):
@@ -98,7 +94,7 @@ class NodeRefusalError(TierGlobalError):
         super().__init__(reason)
         self.code = code
 
-    def for_operator(self) -> MachineCommandError:
+    def for_operator(self) -> CommandError:
         """Return a refusal with its code."""
         return ConflictError(str(self), self.code)
 

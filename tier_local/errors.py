@@ -6,7 +6,8 @@ import traceback
 from pathlib import Path
 
 from collegium.cli.exit_codes import ExitCode
-from collegium.machine.errors import MachineCommandError, TierError
+from collegium.cli.output import CommandError
+from collegium.machine.errors import TierError
 from tier_local.rules import REDUCE_MEMORY_HINT, Rule
 
 _CPU_OUT_OF_MEMORY = re.compile(r"can't allocate memory|Cannot allocate memory|bad_alloc")
@@ -24,9 +25,9 @@ class InnerRoundError(TierError):
 
     exit_code = ExitCode.FAILED
 
-    def for_operator(self) -> MachineCommandError:
+    def for_operator(self) -> CommandError:
         """Return the message with the exit code of this class."""
-        return MachineCommandError(str(self), self.exit_code)
+        return CommandError(str(self), exit_code=self.exit_code)
 
 
 class JobFailedError(InnerRoundError):
@@ -76,10 +77,10 @@ class PolicyRefusalError(InnerRoundError):
         self.rule = rule
         self.detail = detail
 
-    def for_operator(self) -> MachineCommandError:
+    def for_operator(self) -> CommandError:
         """Return the details, which the hospital's own staff may see."""
         exit_code = ExitCode.BAD_INPUT if self.rule is Rule.POLICY_FILE else ExitCode.FAILED
-        return MachineCommandError(self.detail, exit_code, self.rule.value)
+        return CommandError(self.detail, code=self.rule.value, exit_code=exit_code)
 
 
 class SiteRefusalError(InnerRoundError):

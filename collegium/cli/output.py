@@ -40,17 +40,19 @@ class CommandError(Exception):
 
     Args:
         message: The cause and the remedy.
-        code: Stable error code for the JSON envelope.
+        code: Stable error code for the JSON envelope. Default: the exit code's name.
         exit_code: The process exit code.
     """
 
-    def __init__(self, message: str, *, code: str = "failed", exit_code: ExitCode = ExitCode.FAILED) -> None:
+    def __init__(
+        self, message: str, *, code: str | None = None, exit_code: ExitCode = ExitCode.FAILED
+    ) -> None:
         super().__init__(message)
-        self.code = code
+        self.code = code or exit_code.name.lower()
         self.exit_code = exit_code
 
 
-def bad_input(message: str, code: str) -> CommandError:
+def bad_input(message: str, code: str = "bad_input") -> CommandError:
     """Return a `CommandError` for invalid usage or input (exit code 2)."""
     return CommandError(message, code=code, exit_code=ExitCode.BAD_INPUT)
 

@@ -21,8 +21,9 @@ from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile
 from pydantic import BaseModel
 
 import collegium
+from collegium.cli.output import bad_input
 from collegium.machine.api.store import ApiStore
-from collegium.machine.errors import ConflictError, MachineCommandError
+from collegium.machine.errors import ConflictError
 from collegium.system.files import PARTIAL_PREFIX, atomic_write, atomic_writer
 from collegium.system.settings_file import Machine
 from contracts.api.status import UnixSeconds
@@ -86,7 +87,7 @@ def read_entries(folder: Path, *names: str) -> Iterator[tuple[str, bytes]]:
     A SQLite database is read as a consistent snapshot, even while it is in use.
 
     Raises:
-        MachineCommandError: An entry is a link or a special file, or a database is damaged.
+        CommandError: An entry is a link or a special file, or a database is damaged.
     """
     folder = folder.resolve()
     for name in names:
@@ -101,7 +102,7 @@ def verify_backup(backup: BinaryIO, machine: Machine) -> BackupManifest:
     """Check a backup's checksums, paths, kind and version, and return its manifest.
 
     Raises:
-        MachineCommandError: This installation cannot restore it.
+        CommandError: This installation cannot restore it.
     """
     try:
         with ZipFile(backup) as archive:
@@ -111,12 +112,12 @@ def verify_backup(backup: BinaryIO, machine: Machine) -> BackupManifest:
             if (damaged := archive.testzip()) is not None:
                 raise ValueError(damaged)
     except (BadZipFile, EOFError, KeyError, RuntimeError, ValueError, zlib.error) as error:
-        raise MachineCommandError("the file is damaged, or is not a backup", code="invalid_backup") from error
+        raise bad_input("the file is damaged, or is not a backup", "invalid_backup") from error
     if manifest.machine != machine:
-        raise MachineCommandError(f"the file is the backup of a {manifest.machine}", code="invalid_backup")
+        raise bad_input(f"the file is the backup of a {manifest.machine}", "invalid_backup")
     if parse_series(manifest.version) > parse_series(collegium.__version__):
         message = f"Collegium {manifest.version} made the backup: install that version or a later one"
-        raise MachineCommandError(message, code="incompatible_version")
+        raise bad_input(message, "incompatible_version")
     return manifest
 
 
@@ -167,9 +168,7 @@ def _read_regular_file(path: Path) -> bytes:
         opened = Path(f"/proc/self/fd/{descriptor}")
         # A sandboxed job could plant a link to a secret, and would find a copy of it after a restore.
         if opened.readlink().parent != path.parent or not stat.S_ISREG(os.fstat(descriptor).st_mode):
-            raise MachineCommandError(
-                f"{path} is a link or a special file, which Collegium never creates there"
-            )
+            raise bad_input(f"{path} is a link or a special file, which Collegium never creates there")
         return _read_database(path) if path.suffix == ".sqlite" else opened.read_bytes()
     finally:
         os.close(descriptor)
@@ -182,4 +181,4 @@ def _read_database(path: Path) -> bytes:
             database.executescript("BEGIN; SELECT count(*) FROM sqlite_master;")
             return database.serialize() if database.execute("PRAGMA page_count").fetchone()[0] else b""
     except sqlite3.Error as error:
-        raise MachineCommandError(f"{path} cannot be read: {error}") from error
+        raise bad_input(f"{path} cannot be read: {error}") from error

@@ -1,4 +1,4 @@
-"""Helpers of the ``node`` and ``hospital`` commands: errors, prompts, and acting as a service user."""
+"""Helpers of the ``node`` and ``hospital`` commands: input, prompts, and acting as a service user."""
 
 import multiprocessing
 import os
@@ -6,8 +6,8 @@ import pwd
 import stat
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import ExitStack
 from pathlib import Path
 from types import GenericAlias
 from typing import Any, TypeVar
@@ -16,12 +16,10 @@ import typer
 from pydantic import ConfigDict, TypeAdapter, ValidationError
 
 from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import fail
-from collegium.client.errors import HubRejectedError, HubUnavailableError
-from collegium.machine.errors import MachineCommandError, TierError
+from collegium.cli.output import CommandError, bad_input
+from collegium.machine.errors import translate_errors
 from collegium.system.privileges import become_owner, create_folders, find_owner, open_folder
 from collegium.system.setup import SYSTEM_PATH, ensure_system_user, lock_setup_folder, run_system_command
-from contracts.errors import ProtocolError
 from contracts.sanitize import describe_validation_error
 
 REFUSALS_FOLDER = "refused-tasks"
@@ -29,52 +27,15 @@ REFUSALS_FOLDER = "refused-tasks"
 _T = TypeVar("_T")
 _TRAVERSABLE_MODE = 0o711
 _BYTES_AS_TEXT = ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
-_ERROR_PREFIX, _ERROR_ADAPTER = b"failed ", TypeAdapter(tuple[str, ExitCode])
-
-
-@contextmanager
-def translate_tier_errors() -> Iterator[None]:
-    """Re-raise a tier's errors in the ``with`` block as ``MachineCommandError``."""
-    try:
-        yield
-    except TierError as error:
-        raise error.for_operator() from error
-
-
-@contextmanager
-def translate_errors() -> Iterator[None]:
-    """Re-raise both tiers' errors, and protocol, hub and OS errors, as ``MachineCommandError``."""
-    try:
-        with translate_tier_errors():
-            yield
-    except ProtocolError as error:
-        raise MachineCommandError(str(error), code=error.code) from error
-    except HubRejectedError as error:
-        raise MachineCommandError(f"the hub rejected the request: {error}", ExitCode.REFUSED) from error
-    except HubUnavailableError as error:
-        raise MachineCommandError(
-            f"{error}; run this command again once that is fixed", ExitCode.FAILED
-        ) from error
-    except OSError as error:
-        raise MachineCommandError(f"{error.filename}: {error.strerror}") from error
-
-
-@contextmanager
-def exit_on_error(as_json: bool) -> Iterator[None]:
-    """Catch command, job, protocol, hub and OS errors, print them as text or JSON, and exit non-zero."""
-    try:
-        with translate_errors():
-            yield
-    except MachineCommandError as failure:
-        fail(failure.exit_code, failure.message, as_json)
+_ERROR_PREFIX, _ERROR_ADAPTER = b"failed ", TypeAdapter(tuple[str, str, ExitCode])
 
 
 def validate_input(kind: type[_T], value: object) -> _T:
-    """Validate a user's input with pydantic. Raises ``MachineCommandError``, which names the field."""
+    """Validate a user's input with pydantic. Raises ``CommandError``, which names the field."""
     try:
         return TypeAdapter(kind).validate_python(value)
     except ValidationError as error:
-        raise MachineCommandError(describe_validation_error(error, "the settings")) from None
+        raise bad_input(describe_validation_error(error, "the settings")) from None
 
 
 def require_unchanged(file: Path, options: Mapping[str, tuple[object, object]]) -> None:
@@ -86,7 +47,7 @@ def require_unchanged(file: Path, options: Mapping[str, tuple[object, object]]) 
     """
     for option, (given, current) in options.items():
         if given is not None and given != current:
-            raise MachineCommandError(
+            raise bad_input(
                 f"{option} differs from the installation, and `init` changes no setting: edit {file}. "
                 "Names and the server's address are part of the certificates, and need a new installation"
             )
@@ -102,12 +63,12 @@ def option_or_prompt(given: str | Path | None, option: str, prompt: str, default
         default: The prompt's default.
 
     Raises:
-        MachineCommandError: The value is missing and stdin is not a terminal.
+        CommandError: The value is missing and stdin is not a terminal.
     """
     if given is not None:
         return str(given)
     if not sys.stdin.isatty():
-        raise MachineCommandError(f"{option} is missing: {prompt}")
+        raise bad_input(f"{option} is missing: {prompt}")
     return str(typer.prompt(prompt, default=default, err=True)).strip()
 
 
@@ -117,7 +78,7 @@ def make_folder(folder: Path, user: str | None) -> None:
     That user is created if necessary. An existing folder with contents keeps its owner and mode.
 
     Raises:
-        MachineCommandError: The owner must be set, and this process is not root.
+        CommandError: The owner must be set, and this process is not root.
     """
     create_folders(folder.parent)
     folder.mkdir(mode=0o700, exist_ok=True)
@@ -143,7 +104,7 @@ def chown_subfolder(home: Path, inner: Path, user: str) -> None:
         user: The new owner's name.
 
     Raises:
-        MachineCommandError: This process is not root.
+        CommandError: This process is not root.
         OSError: A component of ``inner`` is missing or a symlink.
     """
     with ExitStack() as stack:
@@ -174,7 +135,7 @@ def _chown_tree(descriptor: int, previous_uid: int, ids: tuple[int, int]) -> Non
 
 def _ensure_user_ids(folder: Path, user: str) -> tuple[int, int]:
     if os.geteuid() != 0:
-        raise MachineCommandError(f"only root can give {folder} to the user {user}")
+        raise bad_input(f"only root can give {folder} to the user {user}")
     ensure_system_user(user, folder)
     entry = pwd.getpwnam(user)
     return entry.pw_uid, entry.pw_gid
@@ -250,7 +211,7 @@ def run_as_owner(folder: Path, result_type: type[_T], work: Callable[[], _T]) ->
         work: The function.
 
     Raises:
-        MachineCommandError: The function raised an expected error, the child died, or the folder is locked.
+        CommandError: The function raised an expected error, the child died, or the folder is locked.
     """
     with translate_errors():
         if find_owner(folder) is None:
@@ -267,8 +228,10 @@ def run_as_owner(folder: Path, result_type: type[_T], work: Callable[[], _T]) ->
                 become_owner(folder)
                 with lock_setup_folder(folder):
                     writer.send_bytes(adapter.dump_json((work(),)))
-        except MachineCommandError as failure:
-            writer.send_bytes(_ERROR_PREFIX + _ERROR_ADAPTER.dump_json((failure.message, failure.exit_code)))
+        except CommandError as failure:
+            writer.send_bytes(
+                _ERROR_PREFIX + _ERROR_ADAPTER.dump_json((str(failure), failure.code, failure.exit_code))
+            )
 
     child = multiprocessing.get_context("fork").Process(target=as_owner)
     child.start()
@@ -276,11 +239,12 @@ def run_as_owner(folder: Path, result_type: type[_T], work: Callable[[], _T]) ->
     try:
         reply = reader.recv_bytes()
     except EOFError:
-        raise MachineCommandError(
-            f"the setup process in {folder} exited unexpectedly; run this command again", ExitCode.FAILED
+        raise CommandError(
+            f"the setup process in {folder} exited unexpectedly; run this command again"
         ) from None
     finally:
         child.join()
     if reply.startswith(_ERROR_PREFIX):
-        raise MachineCommandError(*_ERROR_ADAPTER.validate_json(reply.removeprefix(_ERROR_PREFIX)))
+        message, code, exit_code = _ERROR_ADAPTER.validate_json(reply.removeprefix(_ERROR_PREFIX))
+        raise CommandError(message, code=code, exit_code=exit_code)
     return adapter.validate_json(reply)[0]

@@ -1,41 +1,58 @@
 """The failures that a node or a hospital reports to its operator."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import CommandError, bad_input, fail
+from collegium.client.errors import HubRejectedError, HubUnavailableError
+from contracts.errors import ProtocolError
 
 
-class MachineCommandError(Exception):
-    """An expected failure of an operation on a node or a hospital.
-
-    Args:
-        message: The cause and the remedy.
-        exit_code: The exit code of a command.
-        code: A stable error code. Defaults to the exit code's name.
-    """
-
-    def __init__(
-        self, message: str, exit_code: ExitCode = ExitCode.BAD_INPUT, code: str | None = None
-    ) -> None:
-        super().__init__(message)
-        self.message, self.exit_code, self.code = message, exit_code, code or exit_code.name.lower()
-
-
-class NotFoundError(MachineCommandError):
+class NotFoundError(CommandError):
     """The named task, hospital, token or job does not exist."""
 
     def __init__(self, message: str) -> None:
-        super().__init__(message, code="not_found")
+        super().__init__(message, code="not_found", exit_code=ExitCode.BAD_INPUT)
 
 
-class ConflictError(MachineCommandError):
+class ConflictError(CommandError):
     """The machine's current state does not allow the operation."""
 
     def __init__(self, message: str, code: str) -> None:
-        super().__init__(message, ExitCode.REFUSED, code)
+        super().__init__(message, code=code, exit_code=ExitCode.REFUSED)
 
 
 class TierError(Exception):
     """Base class of both tiers' errors, which commands and APIs report without importing a tier."""
 
-    def for_operator(self) -> MachineCommandError:
+    def for_operator(self) -> CommandError:
         """Return the failure as the machine's own operator sees it. It may hold local details."""
-        return MachineCommandError(str(self), ExitCode.FAILED)
+        return CommandError(str(self))
+
+
+@contextmanager
+def translate_errors() -> Iterator[None]:
+    """Re-raise both tiers' errors, and protocol, hub and OS errors, as ``CommandError``."""
+    try:
+        yield
+    except TierError as error:
+        raise error.for_operator() from error
+    except ProtocolError as error:
+        raise bad_input(str(error), error.code) from error
+    except HubRejectedError as error:
+        raise CommandError(f"the hub rejected the request: {error}", exit_code=ExitCode.REFUSED) from error
+    except HubUnavailableError as error:
+        raise CommandError(f"{error}; run this command again once that is fixed") from error
+    except OSError as error:
+        raise bad_input(f"{error.filename}: {error.strerror}") from error
+
+
+@contextmanager
+def exit_on_error(as_json: bool) -> Iterator[None]:
+    """Catch command, job, protocol, hub and OS errors, print them as text or JSON, and exit non-zero."""
+    try:
+        with translate_errors():
+            yield
+    except CommandError as failure:
+        fail(failure.exit_code, str(failure), as_json, {"code": failure.code})

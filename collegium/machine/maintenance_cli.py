@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO, Protocol
 
 import typer
 
-from collegium.cli.output import JsonOption, print_result
-from collegium.machine.errors import ConflictError, MachineCommandError
+from collegium.cli.output import CommandGroup, CommandResult, bad_input
+from collegium.machine.errors import ConflictError, translate_errors
 from collegium.machine.token_cli import ConfigOption
 
 if TYPE_CHECKING:
@@ -35,34 +35,32 @@ def build_maintenance_app(machine: "Machine", module: str) -> typer.Typer:
         machine: The kind of machine.
         module: The name of its maintenance module, which is imported only when a command runs.
     """
-    app = typer.Typer()
+    app = CommandGroup()
 
     def load() -> _Maintenance:
         return import_module(module)
 
-    @app.command()
+    @app.result_command("backup")
+    @translate_errors()
     def backup(
-        out: Annotated[Path, typer.Option(help="The ZIP file to create.")],
-        config: ConfigOption = None,
-        as_json: JsonOption = False,
-    ) -> None:
+        out: Annotated[Path, typer.Option(help="The ZIP file to create.")], config: ConfigOption = None
+    ) -> CommandResult:
         """Back up the settings, keys and logs that a new machine would need. The service may keep running."""
-        from collegium.machine.commands import exit_on_error
         from collegium.system.files import atomic_writer
         from collegium.system.privileges import create_folders
         from collegium.system.settings_file import find_settings
 
-        with exit_on_error(as_json):
-            file = find_settings(machine, config)
-            if out.exists():
-                raise MachineCommandError(f"{out} exists: choose a new file")
-            create_folders(out.absolute().parent)
-            with atomic_writer(out, is_private=True, overwrite=False) as opened:
-                notices = load().back_up(file, opened)
+        file = find_settings(machine, config)
+        if out.exists():
+            raise bad_input(f"{out} exists: choose a new file")
+        create_folders(out.absolute().parent)
+        with atomic_writer(out, is_private=True, overwrite=False) as opened:
+            notices = load().back_up(file, opened)
         lines = [f"The backup is {out}. It holds private keys and is not encrypted.", *notices]
-        print_result({"file": str(out), "notices": notices}, "\n".join(lines), as_json)
+        return CommandResult({"file": str(out), "notices": notices}, "\n".join(lines))
 
-    @app.command()
+    @app.result_command("restore")
+    @translate_errors()
     def restore(
         file: Annotated[Path, typer.Argument(help="A file from `backup`.")],
         folder: Annotated[
@@ -71,29 +69,26 @@ def build_maintenance_app(machine: "Machine", module: str) -> typer.Typer:
         user: Annotated[
             str | None, typer.Option(help="The service's system user (as root), if not the default.")
         ] = None,
-        as_json: JsonOption = False,
-    ) -> None:
+    ) -> CommandResult:
         """Set up a new machine from a backup, instead of `init`. Repeat the command if it is interrupted."""
-        from collegium.machine.commands import exit_on_error
         from collegium.system.privileges import resolve_folder
         from collegium.system.settings_file import default_folder
 
-        with exit_on_error(as_json), file.open("rb", buffering=0) as opened:
+        with file.open("rb", buffering=0) as opened:
             home = resolve_folder(folder or default_folder(machine))
             notices = _restore(machine, load(), opened, home, user)
-        print_result({"folder": str(home), "notices": notices}, "\n".join(notices), as_json)
+        return CommandResult({"folder": str(home), "notices": notices}, "\n".join(notices))
 
-    @app.command()
-    def upgrade(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    @app.result_command("upgrade")
+    @translate_errors()
+    def upgrade(config: ConfigOption = None) -> CommandResult:
         """After installing a new version: check the settings, and regenerate the service files."""
         import collegium
-        from collegium.machine.commands import exit_on_error
         from collegium.system.settings_file import find_settings
 
-        with exit_on_error(as_json):
-            notices = _upgrade(machine, load(), find_settings(machine, config))
+        notices = _upgrade(machine, load(), find_settings(machine, config))
         lines = [f"The {machine} is ready to start with Collegium {collegium.__version__}.", *notices]
-        print_result({"version": collegium.__version__, "notices": notices}, "\n".join(lines), as_json)
+        return CommandResult({"version": collegium.__version__, "notices": notices}, "\n".join(lines))
 
     return app
 

@@ -24,7 +24,7 @@ class ServiceOptions:
         return {**read_proxy_settings(), **proxy, "api": {"port": port} if port else None}
 
     def require_unchanged(self, file: Path, proxy_url: str | None, api: ApiSettings | None) -> None:
-        """Raise ``MachineCommandError`` if an option differs from an existing installation's setting."""
+        """Raise ``CommandError`` if an option differs from an existing installation's setting."""
         api_port = api.port if api else 0
         require_unchanged(
             file, {"--proxy-url": (self.proxy_url, proxy_url or ""), "--api-port": (self.api_port, api_port)}

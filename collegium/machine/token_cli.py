@@ -1,14 +1,14 @@
 """``collegium hospital token`` and ``collegium node token``: manage the tokens of a machine's REST API."""
 
 import time
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import JsonOption, print_result
+from collegium.cli.lifetime import parse_lifetime_s
+from collegium.cli.output import CommandGroup, CommandResult, bad_input
+from collegium.machine.errors import translate_errors
 
 if TYPE_CHECKING:
     from collegium.machine.api.store import ApiStore
@@ -22,49 +22,54 @@ ConfigOption = Annotated[
 
 def build_token_app(machine: "Machine") -> typer.Typer:
     """Build the ``token`` commands of a node or a hospital."""
-    app = typer.Typer(help=f"Manage the tokens of the {machine}'s REST API.", no_args_is_help=True)
+    app = CommandGroup(help=f"Manage the tokens of the {machine}'s REST API.", no_args_is_help=True)
 
-    @app.command()
+    @app.result_command("create")
+    @translate_errors()
     def create(
         name: Annotated[str, typer.Argument(help="Identifies the token's user in the audit log.")],
         scope: Annotated[str, typer.Option(help="read, operate or policy.")] = "read",
-        days: Annotated[int, typer.Option(help="Lifetime; at most 90 unless the scope is read.")] = 90,
+        expires_in: Annotated[
+            str, typer.Option(help="Lifetime in days; at most 90d unless the scope is read.")
+        ] = "90d",
         config: ConfigOption = None,
-        as_json: JsonOption = False,
-    ) -> None:
+    ) -> CommandResult:
         """Create a token, and print its secret."""
         from collegium.machine.api.store import TokenRequest
         from collegium.machine.commands import validate_input
+        from contracts.protocol.terms import DAY_S
 
-        with _open_store(machine, config, as_json) as store:
-            request = validate_input(TokenRequest, {"name": name, "scope": scope, "days": days})
-            token = store.create_token(request)
-            store.add_command_event(f"create token {token.id}")
-        print_result(token.model_dump(), token.secret, as_json)
+        store = _open_store(machine, config)
+        days, rest_s = divmod(parse_lifetime_s(expires_in), DAY_S)
+        if rest_s:
+            raise bad_input(f"--expires-in {expires_in}: expected whole days, as in 7d", "bad_usage")
+        request = validate_input(TokenRequest, {"name": name, "scope": scope, "days": days})
+        token = store.create_token(request)
+        store.add_command_event(f"create token {token.id}")
+        return CommandResult(token.model_dump(), token.secret)
 
-    @app.command("list")
-    def list_tokens(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+    @app.result_command("list")
+    @translate_errors()
+    def list_tokens(config: ConfigOption = None) -> CommandResult:
         """List the tokens, without their secrets."""
-        with _open_store(machine, config, as_json) as store:
-            tokens = store.list_tokens()
+        tokens = _open_store(machine, config).list_tokens()
         lines = [
             f"{each.id}  {each.name}  {each.scope}  "
             + ("revoked" if each.is_revoked else time.strftime("until %F", time.gmtime(each.expires_unix_s)))
             for each in tokens
         ]
-        print_result({"items": [each.model_dump() for each in tokens]}, "\n".join(lines), as_json)
+        return CommandResult({"items": [each.model_dump() for each in tokens]}, "\n".join(lines))
 
-    @app.command()
+    @app.result_command("revoke")
+    @translate_errors()
     def revoke(
-        token_id: Annotated[int, typer.Argument(help="The token's id.")],
-        config: ConfigOption = None,
-        as_json: JsonOption = False,
-    ) -> None:
+        token_id: Annotated[int, typer.Argument(help="The token's id.")], config: ConfigOption = None
+    ) -> CommandResult:
         """Revoke a token."""
-        with _open_store(machine, config, as_json) as store:
-            store.revoke_token(token_id)
-            store.add_command_event(f"revoke token {token_id}")
-        print_result({"id": token_id}, f"token {token_id} is revoked", as_json)
+        store = _open_store(machine, config)
+        store.revoke_token(token_id)
+        store.add_command_event(f"revoke token {token_id}")
+        return CommandResult({"id": token_id}, f"token {token_id} is revoked")
 
     return app
 
@@ -76,14 +81,11 @@ def audit_command(settings_file: Path, action: str) -> None:
     ApiStore(settings_file).add_command_event(action)
 
 
-@contextmanager
-def _open_store(machine: "Machine", config: Path | None, as_json: bool) -> "Iterator[ApiStore]":
+def _open_store(machine: "Machine", config: Path | None) -> "ApiStore":
     from collegium.machine.api.store import ApiStore
-    from collegium.machine.commands import exit_on_error
     from collegium.system.privileges import become_owner
     from collegium.system.settings_file import find_settings
 
-    with exit_on_error(as_json):
-        file = find_settings(machine, config)
-        become_owner(file)
-        yield ApiStore(file.resolve(strict=True))
+    file = find_settings(machine, config)
+    become_owner(file)
+    return ApiStore(file.resolve(strict=True))

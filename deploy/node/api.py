@@ -39,6 +39,7 @@ from contracts.digests import Digest
 from deploy.node.operations import HospitalSummary, Node, NodeOverview, TaskReview, TaskSummary
 from deploy.node.setup import certify, get_members_folder
 from tier_global.cli.doctor import run_service_checks
+from tier_global.cli.hub_link import request_token
 from tier_global.cli.settings import open_settings
 from tier_global.node.status import NodeStatus, read_status
 from tier_global.supernode.message_sandbox import build_node_sandbox
@@ -239,7 +240,7 @@ def report_withdrawal(
 @policy.post("/v1/hub-token")
 def create_hub_token(node: NodeDep) -> HubToken:
     """Sign in to the hub as the network's operator, to create read-only tokens and webhooks there."""
-    return HubToken(url=node.config.hub_url, secret=node.request_hub_token())
+    return HubToken(url=node.config.hub_url, secret=request_token(node.config))
 
 
 @policy.post("/v1/signing-key", status_code=HTTPStatus.ACCEPTED)

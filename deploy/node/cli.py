@@ -3,29 +3,33 @@
 import os
 import shlex
 import socket
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from collegium.cli.output import JsonOption, print_result, print_status
+from collegium.cli.output import (
+    CommandGroup,
+    CommandResult,
+    bad_input,
+    print_status,
+)
+from collegium.machine.errors import translate_errors
 from collegium.machine.maintenance_cli import build_maintenance_app
-from collegium.machine.token_cli import audit_command, build_token_app
+from collegium.machine.token_cli import ConfigOption, audit_command, build_token_app
 from tier_global.cli import main
-from tier_global.cli.common import ConfigOption
-from tier_global.cli.member_commands import OwnerKeyOption
+from tier_global.cli.common import OwnerKeyOption
 
 if TYPE_CHECKING:
     from deploy.node.operations import Node
 
-app = typer.Typer(help=main.app.info.help, add_completion=False, no_args_is_help=True)
-hospital_app = typer.Typer(help="List, add and remove the network's hospitals.", no_args_is_help=True)
+app = CommandGroup(help=main.app.info.help, add_completion=False, no_args_is_help=True)
+hospital_app = CommandGroup(help="List, add and remove the network's hospitals.", no_args_is_help=True)
 NameArgument = Annotated[str, typer.Argument(help="Name of the hospital.")]
 
 
-@app.command()
+@app.result_command("init")
+@translate_errors()
 def init(
     invite: Annotated[Path | None, typer.Option(help="Invite file from the hub's admin.")] = None,
     rpc_url: Annotated[
@@ -59,8 +63,7 @@ def init(
     ] = None,
     owner_key_file: OwnerKeyOption = None,
     start: Annotated[bool, typer.Option("--start", help="Then enable and start the systemd units.")] = False,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Set up a network's node and enrol it with the hub.
 
     Creates its keys, NVFlare configuration, node.toml and systemd units. Existing keys and settings are kept.
@@ -68,13 +71,11 @@ def init(
     from collegium.http.ca_bundle import CA_VARIABLE
     from collegium.machine.commands import (
         chown_subfolder,
-        exit_on_error,
         make_folder,
         option_or_prompt,
         require_unchanged,
         run_as_owner,
     )
-    from collegium.machine.errors import MachineCommandError
     from collegium.machine.service_options import ServiceOptions, describe_service, describe_start
     from collegium.machine.units import install_units
     from collegium.system.privileges import resolve_folder
@@ -93,66 +94,63 @@ def init(
     is_system_install = is_default_folder and os.geteuid() == 0
     if is_system_install:
         user, server_user = user or "collegium-node", server_user or "collegium-server"
-    with exit_on_error(as_json):
-        if start:
-            require_systemd(is_system_install=is_system_install)
-        home = resolve_folder(folder or default_folder("node"))
-        settings_file = home / SETTINGS_FILE
-        parsed_invite = options = None
-        if invite is not None or not (home / setup.ENROLMENT_FILE).exists():
-            file = Path(option_or_prompt(invite, "--invite", "the invite file"))
-            try:
-                parsed_invite = Invite.parse(_read_checked(file))
-            except InvalidInviteError as error:
-                raise MachineCommandError(f"{file}: {error}") from None
-        if not settings_file.exists():
-            names = (
-                site or option_or_prompt(None, "--site", "the hospitals' names, separated by spaces").split()
-            )
-            prompt = "the host name at which the hospitals reach this machine"
-            options = setup.NodeOptions(
-                rpc_url=option_or_prompt(rpc_url, "--rpc-url", "the URL of your own JSON-RPC endpoint"),
-                network={"sites": [{"name": name} for name in names]},
-                server=(
-                    option_or_prompt(server_host, "--server-host", prompt, socket.gethostname()),
-                    server_port or 8102,
-                ),
-                own_ca=_read_checked(os.environ[CA_VARIABLE]) if os.environ.get(CA_VARIABLE) else None,
-                extra_settings={"supernode_port": supernode_port or 9094, **service.build_settings("node")},
-            )
-        else:
-            with settings_as_owner(settings_file) as (config, _):
-                network = Network.read(settings_file)
-                host, port = setup.read_server_address(network)
-            service.require_unchanged(settings_file, config.proxy_url, config.api)
-            require_unchanged(
-                settings_file,
-                {
-                    "--rpc-url": (rpc_url, config.rpc_url),
-                    "--site": (set(site) if site else None, {each.name for each in network.sites}),
-                    "--server-host": (server_host, host),
-                    "--server-port": (server_port, port),
-                    "--supernode-port": (supernode_port, config.supernode_port),
-                },
-            )
-        owner = None if owner_key_file is None else read_key(owner_key_file)
-        make_folder(home, user)
-        summary = run_as_owner(
-            home, setup.NodeSummary, lambda: setup.set_up_node(home, parsed_invite, options, owner)
+    if start:
+        require_systemd(is_system_install=is_system_install)
+    home = resolve_folder(folder or default_folder("node"))
+    settings_file = home / SETTINGS_FILE
+    parsed_invite = options = None
+    if invite is not None or not (home / setup.ENROLMENT_FILE).exists():
+        file = Path(option_or_prompt(invite, "--invite", "the invite file"))
+        try:
+            parsed_invite = Invite.parse(_read_checked(file))
+        except InvalidInviteError as error:
+            raise bad_input(f"{file}: {error}") from None
+    if not settings_file.exists():
+        names = site or option_or_prompt(None, "--site", "the hospitals' names, separated by spaces").split()
+        prompt = "the host name at which the hospitals reach this machine"
+        options = setup.NodeOptions(
+            rpc_url=option_or_prompt(rpc_url, "--rpc-url", "the URL of your own JSON-RPC endpoint"),
+            network={"sites": [{"name": name} for name in names]},
+            server=(
+                option_or_prompt(server_host, "--server-host", prompt, socket.gethostname()),
+                server_port or 8102,
+            ),
+            own_ca=_read_checked(os.environ[CA_VARIABLE]) if os.environ.get(CA_VARIABLE) else None,
+            extra_settings={"supernode_port": supernode_port or 9094, **service.build_settings("node")},
         )
-        # Only the default location: the node's user can edit node.toml.
-        if server_user is not None and summary.server_kit == home / setup.SERVER_KIT:
-            chown_subfolder(home, setup.SERVER_KIT, server_user)
-        texts = render_node_units(
+    else:
+        with settings_as_owner(settings_file) as (config, _):
+            network = Network.read(settings_file)
+            host, port = setup.read_server_address(network)
+        service.require_unchanged(settings_file, config.proxy_url, config.api)
+        require_unchanged(
             settings_file,
-            summary.server_kit,
-            summary.ca_folder,
-            summary.server_port,
-            has_api=bool(summary.api_url),
+            {
+                "--rpc-url": (rpc_url, config.rpc_url),
+                "--site": (set(site) if site else None, {each.name for each in network.sites}),
+                "--server-host": (server_host, host),
+                "--server-port": (server_port, port),
+                "--supernode-port": (supernode_port, config.supernode_port),
+            },
         )
-        notices = install_units(texts, home, is_system_install=is_system_install)
-        if start:
-            enable_unit("collegium-node")
+    owner = None if owner_key_file is None else read_key(owner_key_file)
+    make_folder(home, user)
+    summary = run_as_owner(
+        home, setup.NodeSummary, lambda: setup.set_up_node(home, parsed_invite, options, owner)
+    )
+    # Only the default location: the node's user can edit node.toml.
+    if server_user is not None and summary.server_kit == home / setup.SERVER_KIT:
+        chown_subfolder(home, setup.SERVER_KIT, server_user)
+    texts = render_node_units(
+        settings_file,
+        summary.server_kit,
+        summary.ca_folder,
+        summary.server_port,
+        has_api=bool(summary.api_url),
+    )
+    notices = install_units(texts, home, is_system_install=is_system_install)
+    if start:
+        enable_unit("collegium-node")
     lines = [
         f"{summary.network} is in {home}, with its settings in {settings_file.name}"
         + (" unchanged." if options is None else "."),
@@ -181,7 +179,7 @@ def init(
         *([] if start else [describe_start("node", home, is_system_install=is_system_install)]),
     ]
     data = {name: value for name, value in vars(summary).items() if not isinstance(value, Path)}
-    print_result({**data, "config": str(settings_file)}, "\n".join(lines), as_json)
+    return CommandResult({**data, "config": str(settings_file)}, "\n".join(lines))
 
 
 def _read_checked(file: str | Path) -> str:
@@ -193,7 +191,8 @@ def _read_checked(file: str | Path) -> str:
     return read_text(Path(file))
 
 
-@app.command()
+@app.result_command("certify")
+@translate_errors()
 def certify(
     hospital: Annotated[str, typer.Argument(help="Name of the hospital; it must match the request.")],
     request: Annotated[Path, typer.Option(help="Certificate request that the hospital sent.")],
@@ -201,147 +200,135 @@ def certify(
         str, typer.Option(help="Fingerprint of the hospital's key, obtained by telephone.")
     ],
     config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Sign a hospital's certificate request. The result is written next to it; neither file is secret.
 
     From now on, the server refuses any earlier key of this hospital.
     """
-    from collegium.machine.commands import exit_on_error, run_as_owner
+    from collegium.machine.commands import run_as_owner
     from collegium.system.files import atomic_write
     from collegium.system.settings_file import find_settings
     from deploy.node import setup
     from tier_local.provisioning.provision import SIGNED_SUFFIX
 
-    with exit_on_error(as_json):
-        file, request_bytes = find_settings("node", config), request.read_bytes()
+    file, request_bytes = find_settings("node", config), request.read_bytes()
 
-        def sign() -> tuple[bytes, str]:
-            result = setup.certify(file, hospital, request_bytes, fingerprint)
-            audit_command(file, f"certify hospital {hospital} with key {fingerprint}")
-            return result
+    def sign() -> tuple[bytes, str]:
+        result = setup.certify(file, hospital, request_bytes, fingerprint)
+        audit_command(file, f"certify hospital {hospital} with key {fingerprint}")
+        return result
 
-        signed, ca_fingerprint = run_as_owner(file.parent, tuple[bytes, str], sign)
-        out = request.with_name(hospital + SIGNED_SUFFIX)
-        atomic_write(out, signed)
-    print_result(
+    signed, ca_fingerprint = run_as_owner(file.parent, tuple[bytes, str], sign)
+    out = request.with_name(hospital + SIGNED_SUFFIX)
+    atomic_write(out, signed)
+    return CommandResult(
         {"signed_file": str(out), "ca_fingerprint": ca_fingerprint},
         f"send {out} to {hospital}, which puts it next to its hospital.toml",
-        as_json,
     )
 
 
-@app.command()
-def renew(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+@app.result_command("renew")
+@translate_errors()
+def renew(config: ConfigOption = None) -> CommandResult:
     """Issue new keys and certificates, valid for 360 days, to the network's server and the node."""
-    from collegium.machine.commands import exit_on_error
     from collegium.system.settings_file import find_settings
     from deploy.node import setup
 
-    with exit_on_error(as_json):
-        until = setup.renew(find_settings("node", config))
-    print_result(
+    until = setup.renew(find_settings("node", config))
+    return CommandResult(
         {"valid_until": until.isoformat()},
         f"the certificates are valid until {until:%Y-%m-%d}; restart the node and its server to use them",
-        as_json,
     )
 
 
-@app.command()
+@app.result_command("statistics")
+@translate_errors()
 def statistics(
     template: Annotated[str, typer.Argument(help="Digest of a task template, from the hub's admin.")],
     share: Annotated[bool, typer.Option(help="Send the network's totals to the hub.")] = True,
     config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Count the hospitals' records by label and feature, to see whether a task is feasible.
 
     The first call offers the template to the hospitals, which must approve it and register their data.
     """
     from contracts.sanitize import sanitize_line
 
-    with _open_node(config, as_json) as node:
-        found = node.report_statistics(template, print_status, share=share)
-        audit_command(node.config.file, f"{'share' if share else 'collect'} statistics for {template}")
+    node = _open_node(config)
+    found = node.report_statistics(template, print_status, share=share)
+    audit_command(node.config.file, f"{'share' if share else 'collect'} statistics for {template}")
     lines = [
         f"at least {found.records} records, {found.heldout_records} held out, at {found.sites} hospital(s)"
     ]
     for name, counts in [("labels", found.labels), *found.features.items()]:
         if counts:
             lines.append(f"{name}: " + ", ".join(f"{cell} ({count})" for cell, count in counts.items()))
-    print_result(found.model_dump(), "\n".join(map(sanitize_line, lines)), as_json)
+    return CommandResult(found.model_dump(), "\n".join(map(sanitize_line, lines)))
 
 
-@app.command()
+@app.result_command("fetch-plugin")
+@translate_errors()
 def fetch_plugin(
     digest: Annotated[str, typer.Argument(help="Digest of the plugin, from the task's spec.")],
     out: Annotated[Path, typer.Option(help="File for the wheel.")],
     config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Download a task's plugin from the hub, to pass it on to the hospitals. Nothing is installed."""
-    from collegium.machine.commands import exit_on_error, run_as_owner
+    from collegium.machine.commands import run_as_owner
     from collegium.system.files import atomic_write
     from collegium.system.settings_file import find_settings
-    from deploy.node.operations import Node
-    from tier_global.cli.settings import open_settings
 
-    with exit_on_error(as_json):
-        file = find_settings("node", config)
-        atomic_write(
-            out, run_as_owner(file.parent, bytes, lambda: Node(open_settings(file)).download_plugin(digest))
-        )
+    file = find_settings("node", config)
+    atomic_write(out, run_as_owner(file.parent, bytes, lambda: _open_node(file).download_plugin(digest)))
     text = f"send {out} to each hospital, which runs: collegium hospital plugin approve {out.name}"
-    print_result({"digest": digest, "file": str(out)}, text, as_json)
+    return CommandResult({"digest": digest, "file": str(out)}, text)
 
 
-@hospital_app.command("list")
-def list_hospitals(config: ConfigOption = None, as_json: JsonOption = False) -> None:
+@hospital_app.result_command("list")
+@translate_errors()
+def list_hospitals(config: ConfigOption = None) -> CommandResult:
     """List the hospitals, with their connection and version."""
-    with _open_node(config, as_json) as node:
-        hospitals = node.read_overview().hospitals
+    hospitals = _open_node(config).read_overview().hospitals
     lines = []
     for each in hospitals:
         absence = "not connected" if each.key_fingerprint else "not certified"
         lines.append(
             f"{each.name}  " + (f"connected, version {each.version}" if each.is_connected else absence)
         )
-    print_result({"items": [each.model_dump() for each in hospitals]}, "\n".join(lines), as_json)
+    return CommandResult({"items": [each.model_dump() for each in hospitals]}, "\n".join(lines))
 
 
-@hospital_app.command("add")
+@hospital_app.result_command("add")
+@translate_errors()
 def add_hospital(
     name: NameArgument,
     policy_digest: Annotated[
         str | None, typer.Option(help="Digest of the policy that it must have; '' for any policy.")
     ] = None,
     config: ConfigOption = None,
-    as_json: JsonOption = False,
-) -> None:
+) -> CommandResult:
     """Add a hospital, or change its approved policy. Unless min_sites is set, rounds need it from now on."""
-    with _open_node(config, as_json) as node:
-        node.put_hospital(name, {} if policy_digest is None else {"policy_digest": policy_digest or None})
-        audit_command(node.config.file, f"put hospital {name}")
-    print_result({"name": name}, f"{name} is listed; it can connect after `collegium node certify`", as_json)
+    node = _open_node(config)
+    node.put_hospital(name, {} if policy_digest is None else {"policy_digest": policy_digest or None})
+    audit_command(node.config.file, f"put hospital {name}")
+    return CommandResult({"name": name}, f"{name} is listed; it can connect after `collegium node certify`")
 
 
-@hospital_app.command("remove")
-def remove_hospital(name: NameArgument, config: ConfigOption = None, as_json: JsonOption = False) -> None:
+@hospital_app.result_command("remove")
+@translate_errors()
+def remove_hospital(name: NameArgument, config: ConfigOption = None) -> CommandResult:
     """Remove a hospital. The server disconnects it, and refuses its certificate from now on."""
-    with _open_node(config, as_json) as node:
-        node.remove_hospital(name)
-        audit_command(node.config.file, f"remove hospital {name}")
-    print_result({"name": name}, f"{name} is removed, and can no longer connect", as_json)
+    node = _open_node(config)
+    node.remove_hospital(name)
+    audit_command(node.config.file, f"remove hospital {name}")
+    return CommandResult({"name": name}, f"{name} is removed, and can no longer connect")
 
 
-@contextmanager
-def _open_node(config: Path | None, as_json: bool) -> "Iterator[Node]":
-    from collegium.machine.commands import exit_on_error
+def _open_node(config: Path | None) -> "Node":
     from deploy.node.operations import Node
     from tier_global.cli.settings import open_settings
 
-    with exit_on_error(as_json):
-        yield Node(open_settings(config))
+    return Node(open_settings(config))
 
 
 app.add_typer(hospital_app, name="hospital")

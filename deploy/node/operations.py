@@ -5,7 +5,6 @@ Signing, checks and downloads are those of the node's other commands, in ``tier_
 
 import os
 import tempfile
-import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -15,10 +14,10 @@ from typing import Annotated, Any, Literal, Self
 from pydantic import BaseModel, Field
 
 import collegium
-from collegium.client.api import Client
+from collegium.cli.output import CommandError, bad_input
 from collegium.client.artifacts import download
 from collegium.machine.commands import REFUSALS_FOLDER, validate_input
-from collegium.machine.errors import ConflictError, MachineCommandError, NotFoundError
+from collegium.machine.errors import ConflictError, NotFoundError
 from collegium.system.checks import all_pass, format_checks
 from collegium.system.files import locked_folder, sync_folder
 from collegium.system.settings_file import update_setting
@@ -27,19 +26,20 @@ from contracts.api.statistics import DatasetStatistics
 from contracts.api.withdrawals import WithdrawalNotice, WithdrawalResponse
 from contracts.digests import is_digest
 from contracts.protocol.messages import Approval, Revocation
-from contracts.protocol.terms import DAY_S
 from contracts.task import TaskSpec
 from contracts.task.plugin import MAX_PLUGIN_BYTES
 from deploy.node.setup import KEY_FILE, get_members_folder, read_server_address
 from tier_global.cli.doctor import run_node_checks
-from tier_global.cli.hub_link import connect_hub, download_model, request_token
-from tier_global.cli.membership import Member, load_signing_key
+from tier_global.cli.hub_link import connect_hub, download_model, open_operator_client
+from tier_global.cli.membership import Member
 from tier_global.cli.withdrawal import report_withdrawal
 from tier_global.keys import create_key, read_key
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import build_hub_transport, build_inner_process, read_deployment
-from tier_global.rounds.chain_view import JsonRpcChainView
-from tier_global.rounds.hub_client import HttpHub
+from tier_global.node.factory import (
+    build_inner_process,
+    connect_chain,
+    load_signing_key,
+)
 from tier_global.supernode.supervisor import is_running, needs_restart
 from tier_local.network import Network
 from tier_local.provisioning.connection import ConnectionFailedError
@@ -173,7 +173,7 @@ class Node:
                 raise NotFoundError(f"{name} is not a hospital of this network")
             try:
                 self._write_sites(sites)
-            except MachineCommandError as error:
+            except CommandError as error:
                 raise ConflictError(
                     f"{name} can no longer connect, but stays in `sites`, because too few would be left "
                     f"({error}); add another hospital, and remove {name} again",
@@ -195,11 +195,11 @@ class Node:
 
     def count_tasks(self) -> int:
         """Return the number of tasks on chain. Their ids start at 1."""
-        return self._connect_chain().read(int, "Tasks", "taskCount")
+        return connect_chain(self.config).read(int, "Tasks", "taskCount")
 
     def read_task(self, task: int) -> TaskSummary:
         """Read a task's state and the network's points from the chain."""
-        chain, address = self._connect_chain(), self.config.address
+        chain, address = connect_chain(self.config), self.config.address
         state = chain.task(task)
         status: Literal["pending", "approved", "refused", "over"] = "pending"
         if state.is_over:
@@ -222,26 +222,26 @@ class Node:
     def review_task(self, task: int) -> TaskReview:
         """Describe a task that the node can approve."""
         summary = self.read_task(task)
-        review = self._open_member().review_task(task, load_signing_key(self.config), None)
+        review = self._open_member().review_task(task, None)
         return TaskReview(**dict(summary), name=review.name, description=review.describe().splitlines())
 
     def approve_task(self, task: int, progress: Callable[[str], None]) -> Approval:
         """Offer a task to the hospitals. If enough can run it, sign an approval for the hub to relay."""
-        member, key = self._open_member(), load_signing_key(self.config)
-        review = member.review_task(task, key, None)
+        member = self._open_member()
+        review = member.review_task(task, None)
         progress("checking whether the hospitals can run the task")
         if not all_pass(checks := run_node_checks(self.config, review.spec)):
             failures = format_checks(check for check in checks if check.state == "failed")
             raise ConflictError(f"nothing was signed:\n{failures}", "not_ready")
         policy = build_inner_process(self.config).network_policy()
-        approval = member.approve(review, policy, key, _compute_expiry_unix_s())
+        approval = member.approve(review, policy)
         self._get_refusal_file(task).unlink(missing_ok=True)
         return approval
 
     def revoke_task(self, task: int, progress: Callable[[str], None]) -> Revocation:
         """Revoke the node's approval of a task, and wait until that is on chain."""
         progress("waiting for the revocation to appear on chain")
-        return self._open_member().revoke(task, load_signing_key(self.config), _compute_expiry_unix_s())
+        return self._open_member().revoke(task)
 
     def refuse_task(self, task: int) -> None:
         """Mark a task as refused, so that it is no longer pending. Nothing is signed or sent."""
@@ -252,23 +252,23 @@ class Node:
 
     def fetch_model(self, task: int, folder: Path, progress: Callable[[str], None]) -> dict[str, object]:
         """Download a task's spec and latest final adapter, verified against the digests on chain."""
-        state = self._connect_chain().task(task)
+        state = connect_chain(self.config).task(task)
         progress(f"downloading the adapter {state.parent_digest}")
-        download_model(self._sign_in(), state, folder)
+        download_model(connect_hub(self.config), state, folder)
         return {"digest": state.parent_digest, "rounds_played": state.rounds_played, "is_over": state.is_over}
 
     def report_withdrawal(self, notice: WithdrawalNotice, task: int | None) -> WithdrawalResponse:
         """Pass a hospital's notice on to the hub. `task` is needed only if several tasks share the spec."""
-        task_name, token = str(task or notice.task_digest), self.request_hub_token()
-        return report_withdrawal(self.config, token, task_name, notice.parent_digest, notice.records)
+        task_name = str(task or notice.task_digest)
+        return report_withdrawal(self.config, task_name, notice.parent_digest, notice.records)
 
     def report_statistics(
         self, template: str, progress: Callable[[str], None], *, share: bool = True
     ) -> DatasetStatistics:
         """Count the hospitals' records for a task template, and with `share` send the hub the sum."""
         if not is_digest(template):
-            raise MachineCommandError(f"{template!r} is not a digest: 0x and 64 hex digits are needed")
-        with self._open_client() as hub:
+            raise bad_input(f"{template!r} is not a digest: 0x and 64 hex digits are needed")
+        with open_operator_client(self.config) as hub:
             spec = TaskSpec.parse(hub.template_spec(template))
         if spec.digest != template:
             raise ConflictError(f"the hub sent the spec {spec.digest} instead", "wrong_spec")
@@ -276,21 +276,17 @@ class Node:
         statistics = collect_statistics(spec, Network.read(self.config.file))
         if share:
             # The first token may have expired meanwhile.
-            with self._open_client() as hub:
+            with open_operator_client(self.config) as hub:
                 hub.report_statistics(self.config.address, template, statistics)
         return statistics
 
     def download_plugin(self, digest: str) -> bytes:
         """Return the verified wheel of a task's plugin from the hub, for the hospitals to review."""
         if not is_digest(digest):
-            raise MachineCommandError(f"{digest!r} is not a digest: 0x and 64 hex digits are needed")
-        with self._open_client() as hub, tempfile.TemporaryDirectory() as folder:
+            raise bad_input(f"{digest!r} is not a digest: 0x and 64 hex digits are needed")
+        with open_operator_client(self.config) as hub, tempfile.TemporaryDirectory() as folder:
             download(hub, digest, file := Path(folder, "plugin.whl"), MAX_PLUGIN_BYTES)
             return file.read_bytes()
-
-    def request_hub_token(self) -> str:
-        """Sign in to the hub, and return an operator token that is valid for one hour."""
-        return request_token(self.config, load_signing_key(self.config))
 
     def rotate_key(self, progress: Callable[[str], None]) -> dict[str, str]:
         """Create a signing key, register it on chain, and set `key_file`. Resumes an interrupted rotation."""
@@ -308,27 +304,16 @@ class Node:
         with suppress(FileExistsError):
             os.link(pending, file)
         sync_folder(home)
-        if self._connect_chain().node(config.address).signer != signer:
+        if connect_chain(self.config).node(config.address).signer != signer:
             progress("waiting for the new key to appear on chain")
-            self._open_member().rotate(signer, owner, _compute_expiry_unix_s())
+            self._open_member().rotate(signer, owner)
         with locked_folder(home):
             update_setting(config.file, "key_file", file.name)
         pending.unlink()
         return {"signer": signer, "key_file": str(file)}
 
-    def _connect_chain(self) -> JsonRpcChainView:
-        return JsonRpcChainView(self.config.rpc_url, read_deployment(self.config))
-
-    def _sign_in(self) -> HttpHub:
-        return connect_hub(self.config, self.request_hub_token())
-
-    def _open_client(self) -> Client:
-        return Client(
-            self.config.hub_url, self.request_hub_token(), transport=build_hub_transport(self.config)
-        )
-
     def _open_member(self) -> Member:
-        return Member.from_config(self.config, self._sign_in())
+        return Member(self.config, connect_hub(self.config))
 
     def _get_refusal_file(self, task: int) -> Path:
         return self.config.file.with_name(REFUSALS_FOLDER) / str(task)
@@ -341,7 +326,3 @@ class Node:
     def _write_sites(self, sites: dict[str, dict[str, Any]]) -> None:
         validate_input(Network, self.config.network | {"sites": list(sites.values())})
         update_setting(self.config.file, "sites", list(sites.values()), table="network")
-
-
-def _compute_expiry_unix_s() -> int:
-    return int(time.time()) + DAY_S

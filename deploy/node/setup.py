@@ -10,11 +10,12 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
+from collegium.cli.output import bad_input
 from collegium.http.ca_bundle import CA_VARIABLE
 from collegium.http.proxies import apply_proxy_settings
 from collegium.machine.api.store import ApiStore
-from collegium.machine.commands import run_as_owner, translate_tier_errors, validate_input
-from collegium.machine.errors import MachineCommandError
+from collegium.machine.commands import run_as_owner, validate_input
+from collegium.machine.errors import translate_errors
 from collegium.system.files import atomic_write
 from collegium.system.privileges import find_owner, require_delegated, require_root_only, switch_to_owner
 from collegium.system.settings_file import render_toml
@@ -83,6 +84,7 @@ class NodeSummary:
     has_proxy: bool
 
 
+@translate_errors()
 def set_up_node(
     folder: Path, invite: Invite | None, options: NodeOptions | None, owner: SigningKey | None
 ) -> NodeSummary:
@@ -100,43 +102,39 @@ def set_up_node(
         The node's addresses and fingerprints, for the operator to confirm by telephone.
 
     Raises:
-        MachineCommandError: The options or the invite do not fit, or the chain cannot be read.
-        HubError: The hub is unreachable or rejects the enrolment.
+        CommandError: The options or the invite do not fit, or the chain or the hub fails or refuses.
     """
-    with translate_tier_errors():
-        if not (folder / SETTINGS_FILE).exists():
-            assert invite is not None
-            assert options is not None
-            _make_files(folder, invite, options, owner)
-        config = open_settings(folder / SETTINGS_FILE)
-        network, deployment = Network.read(config.file), read_deployment(config)
-        if invite is not None and (invite.network, invite.deployment) != (network.name, deployment):
-            raise MachineCommandError(
-                f"the invite is for another network or consortium than {folder}: choose another --folder"
-            )
-        council = describe_council(JsonRpcChainView(config.rpc_url, deployment), deployment)
-        if invite is not None:
-            _enrol(config, invite, owner)
-        if config.api is not None:
-            ApiStore(config.file).create_first_token()
-        ca_folder, enrolled = config.ca_folder, json.loads((folder / ENROLMENT_FILE).read_bytes())
-        return NodeSummary(
-            network=network.name,
-            enrolment=enrolled["enrolment"],
-            check_number=enrolled["check_number"],
-            address=config.address,
-            signer=read_key(config.key_file, config.wallet).address,
-            council=council,
-            deployment_sha256=sha256_digest(deployment.to_json()).removeprefix("0x"),
-            ca_fingerprint=provision.read_ca_fingerprint(ca_folder)
-            if ca_folder and ca_folder.exists()
-            else None,
-            server_kit=config.server_kit,
-            ca_folder=ca_folder,
-            server_port=read_server_address(network)[1],
-            api_url=config.api.url if config.api else None,
-            has_proxy=config.proxy_url is not None,
+    if not (folder / SETTINGS_FILE).exists():
+        assert invite is not None
+        assert options is not None
+        _make_files(folder, invite, options, owner)
+    config = open_settings(folder / SETTINGS_FILE)
+    network, deployment = Network.read(config.file), read_deployment(config)
+    if invite is not None and (invite.network, invite.deployment) != (network.name, deployment):
+        raise bad_input(
+            f"the invite is for another network or consortium than {folder}: choose another --folder"
         )
+    council = describe_council(JsonRpcChainView(config.rpc_url, deployment), deployment)
+    if invite is not None:
+        _enrol(config, invite, owner)
+    if config.api is not None:
+        ApiStore(config.file).create_first_token()
+    ca_folder, enrolled = config.ca_folder, json.loads((folder / ENROLMENT_FILE).read_bytes())
+    return NodeSummary(
+        network=network.name,
+        enrolment=enrolled["enrolment"],
+        check_number=enrolled["check_number"],
+        address=config.address,
+        signer=read_key(config.key_file, config.wallet).address,
+        council=council,
+        deployment_sha256=sha256_digest(deployment.to_json()).removeprefix("0x"),
+        ca_fingerprint=provision.read_ca_fingerprint(ca_folder) if ca_folder and ca_folder.exists() else None,
+        server_kit=config.server_kit,
+        ca_folder=ca_folder,
+        server_port=read_server_address(network)[1],
+        api_url=config.api.url if config.api else None,
+        has_proxy=config.proxy_url is not None,
+    )
 
 
 def read_server_address(network: Network) -> tuple[str, int] | tuple[None, None]:
@@ -151,7 +149,7 @@ def get_members_folder(config: NodeConfig) -> Path:
 
 def load_checked_config(file: Path) -> NodeConfig:
     """Read the settings, and check that root may switch to the owner of the `server_kit` that they name."""
-    with translate_tier_errors(), settings_as_owner(file) as (config, user):
+    with settings_as_owner(file) as (config, user):
         kit = config.server_kit
     if kit is not None and user is not None:
         require_delegated(kit, user)
@@ -173,15 +171,15 @@ def certify(settings_file: Path, hospital: str, request: bytes, fingerprint: str
         The content of the signed file, and the CA's fingerprint.
 
     Raises:
-        MachineCommandError: The site is unknown, or the request does not match.
+        CommandError: The site is unknown, or the request does not match.
     """
     network, ca_folder = Network.read(settings_file), _ca_folder(settings_file)
     if hospital not in [site.name for site in network.sites]:
-        raise MachineCommandError(
+        raise bad_input(
             f"{hospital} is not among the sites in {settings_file}: see `collegium node hospital add`"
         )
     if hospital == provision.read_server_address(ca_folder)[0]:
-        raise MachineCommandError(f"{hospital} is the server's host name: choose another name")
+        raise bad_input(f"{hospital} is the server's host name: choose another name")
     return _sign_request(settings_file, hospital, request, fingerprint)
 
 
@@ -195,13 +193,13 @@ def renew(settings_file: Path) -> datetime:
         When the server's new certificate expires.
 
     Raises:
-        MachineCommandError: The server's kit or the CA is missing or inaccessible.
+        CommandError: The server's kit or the CA is missing or inaccessible.
     """
     config = load_checked_config(settings_file)
     with switch_to_owner(settings_file):
         kit, network = config.server_kit, Network.read(settings_file)
     if kit is None or not os.access(kit, os.W_OK):
-        raise MachineCommandError(
+        raise bad_input(
             f"server_kit in {settings_file} is missing or belongs to another user: run this as root"
         )
 
@@ -242,15 +240,14 @@ def _sign_request(settings_file: Path, name: str, request: bytes, fingerprint: s
         try:
             provision.sign_request(ca_folder, csr, name, fingerprint, signed, members_folder=members_folder)
         except InvalidInputError as error:
-            raise MachineCommandError(str(error).replace(str(csr), "the request")) from error
+            raise bad_input(str(error).replace(str(csr), "the request")) from error
         return signed.read_bytes(), provision.read_ca_fingerprint(ca_folder)
 
 
 def _ca_folder(settings_file: Path) -> Path:
-    with translate_tier_errors():
-        folder = NodeConfig.load(settings_file).ca_folder
+    folder = NodeConfig.load(settings_file).ca_folder
     if folder is None:
-        raise MachineCommandError(f"{settings_file} does not set ca_folder")
+        raise bad_input(f"{settings_file} does not set ca_folder")
     return folder
 
 
@@ -310,7 +307,7 @@ def _make_federation(folder: Path, network: str, host: str, port: int) -> None:
     if not ca_folder.exists():
         provision.create_ca(ca_folder, network, host, port)
     if (existing := provision.read_server_address(ca_folder)) != (host, port):
-        raise MachineCommandError(
+        raise bad_input(
             f"{ca_folder} was created for the server {existing[0]}:{existing[1]}: "
             f"give that host and port, or remove {ca_folder.parent}"
         )

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from collegium.cli.exit_codes import ExitCode
+from collegium.cli.lifetime import lifetime_option, parse_lifetime_s
 from collegium.cli.output import (
     CommandError,
     CommandGroup,
@@ -64,7 +65,7 @@ def draft(
     fields: Annotated[list[str], typer.Argument(help="Its fields as NAME=VALUE, e.g. task=1 or terms=FILE.")],
     deployment: DeploymentOption,
     out: OutOption,
-    expires_in_h: Annotated[int, typer.Option(min=1, max=719, help="Hours until the action expires.")] = 168,
+    expires_in: Annotated[str, lifetime_option("the action")] = "7d",
 ) -> CommandResult:
     """Write a new governance action to a file. Works offline."""
     from contracts.protocol.governance_actions import (
@@ -78,7 +79,9 @@ def draft(
     call = parse_call(kind, dict(map(_parse_field, fields)))
     if isinstance(call, CreateTask):
         call.terms.require_creatable(min_phase_s=contracts.min_phase_s, now_unix_s=now_unix_s)
-    action = GovernanceAction.draft(call, contracts, expiry_unix_s=now_unix_s + expires_in_h * 3600)
+    action = GovernanceAction.draft(
+        call, contracts, expiry_unix_s=now_unix_s + parse_lifetime_s(expires_in, "719h")
+    )
     return _write(out, GovernanceActionFile(action=action))
 
 

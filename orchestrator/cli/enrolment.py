@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from collegium.cli.lifetime import lifetime_option, parse_lifetime_s
 from collegium.cli.output import CommandGroup, CommandResult, bad_input, list_result
 from orchestrator.cli.client import Hub
 from orchestrator.cli.inputs import read_deployment_file, read_file
@@ -19,7 +20,6 @@ app = CommandGroup(
     name="enrolment", no_args_is_help=True, help="Invite networks and review their enrolments."
 )
 
-_HOUR_S = 3600
 
 NumberArgument = Annotated[int, typer.Argument(min=1, help="The enrolment ID.")]
 
@@ -33,7 +33,7 @@ def invite(
     ],
     out: Annotated[Path, typer.Option(help="New file for the invite, readable only by you.")],
     api: Hub,
-    expires_in_h: Annotated[int, typer.Option(min=1, max=720, help="Hours until the invite expires.")] = 72,
+    expires_in: Annotated[str, lifetime_option("the invite")] = "72h",
 ) -> CommandResult:
     """Create an invite for one network. It contains a secret, so send it over a confidential channel."""
     from contracts.protocol.invite import Invite
@@ -45,11 +45,11 @@ def invite(
         raise bad_input("an invite needs the hub's address: set public_url in hub.toml", "bad_settings")
     ca = read_file(hub.ca_file).decode() if hub.ca_file else None
     template = Invite.without_secret(name, hub.public_url, ca, read_deployment_file(hub.deployment_file))
-    ttl_s = expires_in_h * _HOUR_S
+    ttl_s = parse_lifetime_s(expires_in, "30d")
     data = write_secret(
         lambda: api.invite_network(name, group=group, ttl_s=ttl_s), out, template.to_json_with_secret
     )
-    return CommandResult(data, f"wrote the invite for {name} to {out}; it expires in {expires_in_h} hours")
+    return CommandResult(data, f"wrote the invite for {name} to {out}; it expires in {expires_in}")
 
 
 @app.result_command("list")

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from collegium.cli.lifetime import lifetime_option, parse_lifetime_s
 from collegium.cli.output import CommandGroup, CommandResult, bad_input, list_result
 from collegium.cli.profile import TOKEN_FILE, write_profile
 from collegium.system.files import atomic_writer
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
 
 app = CommandGroup(name="tokens", no_args_is_help=True, help="Create, list, rotate and revoke API tokens.")
 
-_DAY_S = 86_400
+
 OutOption = Annotated[Path, typer.Option("--out", help="File to write the secret to.")]
 NumberOption = Annotated[int, typer.Option("--token", min=1, help="The token ID, as `list` shows it.")]
 
@@ -34,7 +35,7 @@ def create(
     operation: Annotated[
         list[str] | None, typer.Option(help="Restrict the token to this API operation. Repeatable.")
     ] = None,
-    days: Annotated[int, typer.Option(min=1, max=366, help="Days until the token expires.")] = 90,
+    expires_in: Annotated[str, lifetime_option("the token")] = "90d",
     read_only: Annotated[
         bool, typer.Option("--read-only", help="Allow only operations that change nothing.")
     ] = False,
@@ -43,10 +44,10 @@ def create(
     ] = False,
 ) -> CommandResult:
     """Create an API token. It cannot have more permissions than the token that creates it."""
+    ttl_s = parse_lifetime_s(expires_in, "366d")
     if as_profile:
         _write_hub_profile(out)
         out /= TOKEN_FILE
-    ttl_s = days * _DAY_S
     created = write_secret(
         lambda: api.create_token(
             name, role, ttl_s=ttl_s, node=node, operations=operation or None, read_only=read_only

@@ -31,13 +31,17 @@ from contracts.task import TaskSpec
 from contracts.versions import Version, are_compatible, describe_mismatch
 from tier_global.cli.hub_link import connect_hub, request_token
 from tier_global.cli.inner_checks import run_inner_checks
-from tier_global.cli.membership import load_signing_key
 from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError, TierGlobalError
 from tier_global.flower.bundle import installed_bundle
 from tier_global.flower.key import read_public_flower_key
-from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import build_hub_transport, build_signer, read_deployment
+from tier_global.node.factory import (
+    build_hub_transport,
+    build_signer,
+    connect_chain,
+    load_signing_key,
+    read_deployment,
+)
 from tier_global.rounds.chain_view import JsonRpcChainView
 from tier_global.supernode.supervisor import is_running, needs_restart, require_free_port
 
@@ -96,7 +100,7 @@ def run_node_checks(config: NodeConfig, spec: TaskSpec | None, *, with_hub: bool
     if with_hub:
         try:
             # `extend` keeps the checks that were yielded before an error.
-            checks.extend(_check_hub(config, key, is_admitted))
+            checks.extend(_check_hub(config, is_admitted))
         except (httpx.HTTPError, HubError, TierGlobalError) as error:
             checks.append(failed("hub", f"{config.hub_url}: {error}"))
     must_run = spec is not None or (running is not None and running.state != "failed")
@@ -110,10 +114,8 @@ def fetch_spec(config: NodeConfig, task: int) -> TaskSpec:
         TierGlobalError: The node's files or the chain cannot be read.
         HubError: The hub is unreachable or rejects the request.
     """
-    digest = JsonRpcChainView(config.rpc_url, read_deployment(config)).task(task).terms.spec_digest
-    return TaskSpec.parse(
-        connect_hub(config, request_token(config, load_signing_key(config))).spec_bytes(digest)
-    )
+    digest = connect_chain(config).task(task).terms.spec_digest
+    return TaskSpec.parse(connect_hub(config).spec_bytes(digest))
 
 
 def describe_council(chain: JsonRpcChainView, deployment: Deployment) -> str:
@@ -147,7 +149,7 @@ def _check_running(config: NodeConfig, deployment: Deployment) -> Check | None:
     return ok("node", "running")
 
 
-def _check_hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterator[Check]:
+def _check_hub(config: NodeConfig, is_admitted: bool) -> Iterator[Check]:
     with open_client(timeout_s=_TIMEOUT_S, transport=build_hub_transport(config)) as client:
         sent_unix_s = time.time()
         with client.stream("GET", f"{config.hub_url.rstrip('/')}/healthz") as response:
@@ -162,7 +164,7 @@ def _check_hub(config: NodeConfig, key: SigningKey, is_admitted: bool) -> Iterat
         yield _check_clock(response.headers.get("Date", ""), sent_unix_s, received_unix_s)
         yield _check_version(response.headers.get(VERSION_HEADER))
         if is_admitted:
-            request_token(config, key)
+            request_token(config)
         yield ok(
             "hub", f"{config.hub_url} is reachable" + (", and the node can sign in" if is_admitted else "")
         )

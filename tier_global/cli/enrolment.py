@@ -7,13 +7,12 @@ key and the fingerprint of the NVFlare certificate.
 from contracts.digests import sha256_digest
 from contracts.protocol.invite import Invite
 from contracts.protocol.messages import Enrolment
-from tier_global.cli.hub_link import connect_hub
-from tier_global.cli.membership import load_signing_key
-from tier_global.errors import NodeRefusalError
+from tier_global.cli.membership import require_own_account
 from tier_global.flower.key import read_public_flower_key
 from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import read_deployment
+from tier_global.node.factory import build_hub_transport, load_signing_key, read_deployment
+from tier_global.rounds.hub_client import HttpHub
 
 
 def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: str) -> tuple[int, str]:
@@ -36,12 +35,7 @@ def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: 
         SetupError: A file that the settings name is missing or invalid.
         HubError: The hub is unreachable or rejects the statement.
     """
-    if account.address != config.address:
-        raise NodeRefusalError(
-            "wrong_key",
-            f"this must be signed by the node's own account, {config.address}, but the key is "
-            f"{account.address}'s; pass the account's key with --owner-key-file",
-        )
+    require_own_account(config, account)
     flower_key = b"" if config.flower_key_file is None else read_public_flower_key(config.flower_key_file)
     statement = Enrolment.parse(
         {
@@ -54,7 +48,6 @@ def enrol(config: NodeConfig, invite: Invite, account: SigningKey, certificate: 
         }
     )
     domain = read_deployment(config).registry_domain
-    number = connect_hub(config, None).enrol(
-        invite.secret, statement, statement.sign(domain, account.reveal())
-    )
+    hub = HttpHub(config.hub_url, None, build_hub_transport(config))
+    number = hub.enrol(invite.secret, statement, statement.sign(domain, account.reveal()))
     return number, statement.check_number(domain)

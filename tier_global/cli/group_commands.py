@@ -11,9 +11,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from collegium.cli.lifetime import lifetime_option, parse_lifetime_s
 from collegium.cli.output import CommandGroup, CommandResult
-from tier_global.cli.common import ConfigOption, translate_errors
-from tier_global.cli.member_commands import OwnerKeyOption
+from collegium.machine.errors import translate_errors
+from collegium.machine.token_cli import ConfigOption
+from tier_global.cli.common import OwnerKeyOption
 
 if TYPE_CHECKING:
     from contracts.protocol.messages import GroupConsent, OwnerChange, PayeeChange
@@ -22,7 +24,6 @@ if TYPE_CHECKING:
 app = CommandGroup(help="Show this node's group; as its owner, manage members and pay.", no_args_is_help=True)
 
 _DAY_S = 86_400
-_CONSENT_TTL_S = 14 * _DAY_S
 _REMEDIES = {
     "NotInGroup": "the new owner must be an admitted node of this group; consent to its admission first",
     "ZeroAddress": "the zero address is not allowed",
@@ -81,11 +82,10 @@ def show(config: ConfigOption = None) -> CommandResult:
     """
     with translate_errors():
         from tier_global.cli.settings import open_settings
-        from tier_global.node.factory import read_deployment
-        from tier_global.rounds.chain_view import JsonRpcChainView
+        from tier_global.node.factory import connect_chain
 
         settings = open_settings(config)
-        group = _read_group(JsonRpcChainView(settings.rpc_url, read_deployment(settings)), settings.address)
+        group = _read_group(connect_chain(settings), settings.address)
     return CommandResult(asdict(group), group.describe())
 
 
@@ -94,9 +94,7 @@ def consent(
     node: Annotated[str, typer.Option(help="The account of the node that may join.")],
     files: OwnerFiles,
     signer: Annotated[str | None, typer.Option(help="Its signing key's address. Default: --node.")] = None,
-    expires_in_s: Annotated[
-        int, typer.Option(min=60, help="Seconds until the consent expires.")
-    ] = _CONSENT_TTL_S,
+    expires_in: Annotated[str, lifetime_option("the consent")] = "14d",
 ) -> CommandResult:
     """Allow the council to admit another node to your group, the set of nodes that you own.
 
@@ -106,7 +104,7 @@ def consent(
     from contracts.protocol.messages import GroupConsent
 
     fields = {"member": node, "signer": signer or node}
-    group = _send("consent", GroupConsent, fields, expires_in_s, files)
+    group = _send("consent", GroupConsent, fields, parse_lifetime_s(expires_in), files)
     return CommandResult(asdict(group) | fields, f"The council can now admit {node} to group {group.group}.")
 
 
@@ -172,8 +170,7 @@ def _send(
     from tier_global.cli.transaction import transact
     from tier_global.errors import NodeRefusalError
     from tier_global.keys import read_key
-    from tier_global.node.factory import read_deployment
-    from tier_global.rounds.chain_view import JsonRpcChainView
+    from tier_global.node.factory import connect_chain
 
     for address in addresses.values():
         # Pay that is sent to a mistyped address is lost.
@@ -186,8 +183,8 @@ def _send(
     payer_key = None if files.payer_key is None else read_key(files.payer_key)
     settings = open_settings(files.config)
     owner_key = owner_key or read_key(settings.key_file)
-    deployment = read_deployment(settings)
-    chain = JsonRpcChainView(settings.rpc_url, deployment)
+    chain = connect_chain(settings)
+    deployment = chain.deployment
 
     group = _read_group(chain, settings.address)
     if owner_key.address != group.owner:

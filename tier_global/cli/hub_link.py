@@ -4,6 +4,7 @@ import json
 from functools import partial
 from pathlib import Path
 
+from collegium.client.api import Client
 from collegium.system.files import atomic_write, atomic_writer
 from collegium.system.privileges import create_folders, require_root_only
 from contracts.protocol.views import TaskView
@@ -16,26 +17,31 @@ from contracts.task.peft_config import (
     encode_virtual_tokens,
 )
 from tier_global.cli.sign_in import sign_in
-from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import build_hub_transport, read_deployment
+from tier_global.node.factory import build_hub_transport, load_signing_key, read_deployment
 from tier_global.rounds.hub_client import HttpHub
 
 _CHUNK_BYTES = 1 << 20
 
 
-def connect_hub(config: NodeConfig, token: str | None) -> HttpHub:
-    """Create a client for the node's hub that authenticates with `token`, or not at all if it is None."""
-    return HttpHub(config.hub_url, token, build_hub_transport(config))
+def connect_hub(config: NodeConfig, token: str | None = None) -> HttpHub:
+    """Return a client for the node's signed messages and downloads. Without `token`, it signs in first."""
+    return HttpHub(config.hub_url, token or request_token(config), build_hub_transport(config))
 
 
-def request_token(config: NodeConfig, key: SigningKey) -> str:
-    """Sign in to the node's hub with `key`, and return an operator token that is valid for one hour.
+def open_operator_client(config: NodeConfig) -> Client:
+    """Sign in, and return a client of the hub's REST API with the rights of the network's operator."""
+    return Client(config.hub_url, request_token(config), transport=build_hub_transport(config))
+
+
+def request_token(config: NodeConfig) -> str:
+    """Sign in to the hub with the node's key, and return an operator token that is valid for one hour.
 
     Raises:
         NodeRefusalError: The hub's challenge is not safe to sign.
         HubError: The hub is unreachable or rejects the sign-in.
     """
+    key = load_signing_key(config)
     return sign_in(config.hub_url, config.address, read_deployment(config), key, build_hub_transport(config))
 
 

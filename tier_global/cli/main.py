@@ -6,8 +6,10 @@ import typer
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import JsonOption, exit_with_checks, fail, print_result
+from collegium.machine.errors import exit_on_error
+from collegium.machine.token_cli import ConfigOption
 from tier_global.cli import group_commands, member_commands
-from tier_global.cli.common import ConfigOption, NodePart, handle_errors
+from tier_global.cli.common import NodePart
 
 app = typer.Typer(
     help="Set up and run a network's node, and approve tasks. Admins list and admit nodes.",
@@ -31,7 +33,7 @@ def doctor(
     as_json: JsonOption = False,
 ) -> None:
     """Check everything a round needs: keys, chain, hub, clock, certificates, disk, server, hospitals."""
-    with handle_errors(as_json):
+    with exit_on_error(as_json):
         from tier_global.cli.doctor import run_service_checks
         from tier_global.cli.settings import open_settings
 
@@ -46,7 +48,7 @@ def start(
     parent_pid: ParentPidOption = None,
 ) -> None:
     """Run the signer, the SuperNode, the network's server and the REST API, and restart any that crashes."""
-    with handle_errors(as_json=False):
+    with exit_on_error(as_json=False):
         from tier_global.cli.start import run_node
         from tier_global.logs import configure_logging
 
@@ -67,7 +69,7 @@ def signer(config: ConfigOption = None, parent_pid: ParentPidOption = None) -> N
     from tier_global.node.factory import open_signer
     from tier_global.signer.unix_socket import listen, serve
 
-    with handle_errors(as_json=False), suppress(KeyboardInterrupt):
+    with exit_on_error(as_json=False), suppress(KeyboardInterrupt):
         settings = open_settings(config)
         if settings.signer_socket is None:
             fail(ExitCode.BAD_INPUT, f"signer_socket is not set in {settings.file}", as_json=False)
@@ -121,7 +123,7 @@ def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     from tier_global.cli.settings import open_settings
     from tier_global.node.status import read_status
 
-    with handle_errors(as_json):
+    with exit_on_error(as_json):
         node_status = read_status(open_settings(config))
     lines = [
         f"node {node_status.address}, signing key {node_status.signer}",
@@ -144,12 +146,5 @@ def status(config: ConfigOption = None, as_json: JsonOption = False) -> None:
     print_result(node_status.model_dump(mode="json"), "\n".join(lines), as_json)
 
 
-app.command("login")(member_commands.login)
-app.command("approve")(member_commands.approve)
-app.command("revoke")(member_commands.revoke)
-app.command("leave")(member_commands.leave)
-app.command("fetch")(member_commands.fetch)
-app.command("withdraw")(member_commands.withdraw)
-app.command("rotate")(member_commands.rotate)
-app.command("submit")(member_commands.submit)
+app.add_typer(member_commands.app)
 app.add_typer(group_commands.app, name="group")

@@ -4,10 +4,10 @@ The signing key signs approvals and revocations. The node's own account signs ro
 have to be on the node's machine.
 """
 
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
 
 from collegium.chain.bindings import encode_function
 from collegium.chain.errors import ContractRevertError
@@ -15,18 +15,16 @@ from collegium.system.clock import SystemClock
 from collegium.system.retry import call_with_retry
 from contracts.digests import sha256_digest
 from contracts.protocol.abi import ContractName
-from contracts.protocol.deployment import Deployment
 from contracts.protocol.messages import Approval, Revocation, Rotation
 from contracts.protocol.network_policy import NetworkPolicy
-from contracts.protocol.terms import Terms
+from contracts.protocol.terms import DAY_S, Terms
 from contracts.sanitize import sanitize_line
 from contracts.task import TaskSpec
 from tier_global.cli.transaction import CONFIRMATION_TIMEOUT_S, transact
 from tier_global.errors import ChainUnavailableError, NodeRefusalError, SetupError
-from tier_global.keys import SigningKey, read_key
+from tier_global.keys import SigningKey
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import read_deployment
-from tier_global.rounds.chain_view import JsonRpcChainView
+from tier_global.node.factory import connect_chain, load_signing_key
 from tier_global.rounds.checks import NodeChecks
 from tier_global.rounds.hub_client import HttpHub, NodeMessage
 
@@ -88,51 +86,28 @@ class TaskReview:
         return "\n".join(lines)
 
 
-@dataclass(frozen=True)
 class Member:
     """Signs a node's membership messages and gets them onto the chain.
 
-    Every method may raise `NodeRefusalError`, `ChainUnavailableError` or `HubError`.
+    Every method may raise `SetupError`, `NodeRefusalError`, `ChainUnavailableError` or `HubError`.
 
-    Attributes:
-        address: The node's account.
-        deployment: The contracts' addresses.
-        chain: Reads the chain through the node's own endpoint.
+    Args:
+        config: The node's settings, which name its signing key.
         relayer: The hub, which relays messages, or the key of an account that pays to send them directly.
+        ttl_s: The lifetime of a signed message.
     """
 
-    address: str
-    deployment: Deployment
-    chain: JsonRpcChainView
-    relayer: HttpHub | SigningKey
+    def __init__(self, config: NodeConfig, relayer: HttpHub | SigningKey, ttl_s: int = DAY_S) -> None:
+        self.config, self.relayer, self._ttl_s = config, relayer, ttl_s
+        self.address, self.chain = config.address, connect_chain(config)
 
-    @classmethod
-    def from_config(cls, config: NodeConfig, relayer: HttpHub | SigningKey) -> Self:
-        """Build the client that signs and submits a node's messages, such as task approvals.
-
-        Args:
-            config: The node's settings.
-            relayer: The hub, or the key of an account that pays to send the messages to the chain directly.
-
-        Raises:
-            SetupError: The deployment file is invalid.
-        """
-        deployment = read_deployment(config)
-        return cls(
-            address=config.address,
-            deployment=deployment,
-            chain=JsonRpcChainView(config.rpc_url, deployment),
-            relayer=relayer,
-        )
-
-    def review_task(self, task: int, key: SigningKey, spec_file: Path | None) -> TaskReview:
+    def review_task(self, task: int, spec_file: Path | None) -> TaskReview:
         """Load a task's on-chain terms, spec and funding for review, and check that it can be approved.
 
         Signs and sends nothing.
 
         Args:
             task: The task ID.
-            key: Must be the node's signing key on chain.
             spec_file: A local copy of the spec. If None, it is fetched from the hub.
 
         Raises:
@@ -145,12 +120,12 @@ class Member:
         state = self.chain.task(task)
         if state.is_over:
             raise NodeRefusalError("task_over", f"task {task} is over: it will have no more rounds")
-        self._require_signing_key(key)
+        self._load_registered_key()
         node, terms, funding = self.chain.node(self.address), state.terms, None
         if not node.admitted:
             raise NodeRefusalError("not_admitted", f"{self.address} is dismissed")
         if terms.has_money:
-            if terms.gate != self.deployment.treasury:
+            if terms.gate != self.chain.deployment.treasury:
                 raise NodeRefusalError(
                     "foreign_gate",
                     f"the contract {terms.gate} decides who has a seat in task {task}, "
@@ -172,9 +147,7 @@ class Member:
             task, sanitize_line(spec.name), terms, funding, spec, None if owner == self.address else owner
         )
 
-    def approve(
-        self, review: TaskReview, policy: NetworkPolicy, key: SigningKey, expiry_unix_s: int
-    ) -> Approval:
+    def approve(self, review: TaskReview, policy: NetworkPolicy) -> Approval:
         """Sign the node's agreement to take part in a task on the reviewed terms, submit it and return it.
 
         If it goes through the hub, this does not wait until it is on chain. A direct transaction is waited
@@ -183,8 +156,6 @@ class Member:
         Args:
             review: The task as it was shown to the operator.
             policy: The digests of the hospitals' policies, to which the approval is bound.
-            key: The node's signing key.
-            expiry_unix_s: When the signed message expires.
         """
         approval = Approval(
             node=self.address,
@@ -192,33 +163,27 @@ class Member:
             terms_digest=review.terms.digest,
             policy_digest=policy.digest,
             nonce=self.chain.read(int, "Tasks", "nonces", self.address),
-            expiry_unix_s=expiry_unix_s,
+            expiry_unix_s=self._expiry_unix_s,
         )
-        self._submit(approval, key)
+        self._submit(approval, self._load_registered_key())
         return approval
 
-    def revoke(self, task: int, key: SigningKey, expiry_unix_s: int) -> Revocation:
+    def revoke(self, task: int) -> Revocation:
         """Sign and submit a revocation of the node's approval of a task, and return it once it is on chain.
 
-        Args:
-            task: The task ID.
-            key: The node's signing key.
-            expiry_unix_s: When the signed message expires.
-
         Raises:
-            NodeRefusalError: The node has not approved the task, or `key` is not its signing key.
+            NodeRefusalError: The node has not approved the task, or its key is not the signing key on chain.
             ChainUnavailableError: The revocation did not appear on chain in time.
         """
         if self.address not in self.chain.task(task).approved:
             raise NodeRefusalError("not_approved", f"{self.address} does not approve task {task}")
-        self._require_signing_key(key)
         nonce = self.chain.read(int, "Tasks", "nonces", self.address)
-        revocation = Revocation(node=self.address, task=task, nonce=nonce, expiry_unix_s=expiry_unix_s)
-        self._submit(revocation, key)
+        revocation = Revocation(node=self.address, task=task, nonce=nonce, expiry_unix_s=self._expiry_unix_s)
+        self._submit(revocation, self._load_registered_key())
         self._wait_for_chain("revocation", lambda: self.address not in self.chain.task(task).approved)
         return revocation
 
-    def leave(self, key: SigningKey, expiry_unix_s: int) -> list[int]:
+    def leave(self) -> list[int]:
         """Withdraw the node from all unfinished tasks by revoking its approvals, and return the task IDs.
 
         Raises:
@@ -237,10 +202,10 @@ class Member:
                         f"fault: leave after the round, or now with `collegium node revoke --task {number}`",
                     )
         for number in approved:
-            self.revoke(number, key, expiry_unix_s)
+            self.revoke(number)
         return approved
 
-    def rotate(self, signer: str, owner_key: SigningKey, expiry_unix_s: int) -> Rotation:
+    def rotate(self, signer: str, owner_key: SigningKey) -> Rotation:
         """Register a new signing key for the node, and return the signed change once it is on chain.
 
         Does not change the node's key file or settings.
@@ -248,17 +213,16 @@ class Member:
         Args:
             signer: Address of the new signing key.
             owner_key: The key of the node's own account.
-            expiry_unix_s: When the signed message expires.
 
         Raises:
             NodeRefusalError: `owner_key` is not the node's account, or `signer` is its signing key already.
             ChainUnavailableError: The change did not appear on chain in time.
         """
-        self._require_owner(owner_key)
+        require_own_account(self.config, owner_key)
         if self.chain.node(self.address).signer == signer:
             raise NodeRefusalError("same_key", f"{signer} is already this node's signing key")
         nonce = self.chain.read(int, "Registry", "nonces", self.address)
-        rotation = Rotation(node=self.address, signer=signer, nonce=nonce, expiry_unix_s=expiry_unix_s)
+        rotation = Rotation(node=self.address, signer=signer, nonce=nonce, expiry_unix_s=self._expiry_unix_s)
         self._submit(rotation, owner_key)
         self._wait_for_chain("rotation", lambda: self.chain.node(self.address).signer == signer)
         return rotation
@@ -266,26 +230,24 @@ class Member:
     def _spec_bytes(self, digest: str, file: Path | None) -> bytes:
         if file is None:
             if not isinstance(self.relayer, HttpHub):
-                raise SetupError(f"without the hub, pass the spec {digest} with --spec-file")
+                raise SetupError(f"without the hub, pass the spec {digest} with --spec")
             return self.relayer.spec_bytes(digest)
         data = file.read_bytes()
         if sha256_digest(data) != digest:
             raise NodeRefusalError("wrong_spec", f"{file} is not the spec {digest} that the terms name")
         return data
 
-    def _require_signing_key(self, key: SigningKey) -> None:
-        NodeChecks(self.address, self.chain, SystemClock()).require_signing_key(key.address)
+    @property
+    def _expiry_unix_s(self) -> int:
+        return int(time.time()) + self._ttl_s
 
-    def _require_owner(self, key: SigningKey) -> None:
-        if key.address != self.address:
-            raise NodeRefusalError(
-                "wrong_key",
-                f"this must be signed by the node's own account, {self.address}, but the key is "
-                f"{key.address}'s; pass the account's key with --owner-key-file",
-            )
+    def _load_registered_key(self) -> SigningKey:
+        key = load_signing_key(self.config)
+        NodeChecks(self.address, self.chain, SystemClock()).require_signing_key(key.address)
+        return key
 
     def _submit(self, message: NodeMessage, key: SigningKey) -> None:
-        deployment = self.deployment
+        deployment = self.chain.deployment
         contract, function = _FUNCTION[type(message)]
         domain = deployment.tasks_domain if contract == "Tasks" else deployment.registry_domain
         signature = message.sign(domain, key.reveal())
@@ -313,6 +275,11 @@ class Member:
         call_with_retry(require_on_chain, ChainUnavailableError, CONFIRMATION_TIMEOUT_S)
 
 
-def load_signing_key(config: NodeConfig) -> SigningKey:
-    """Load the node's signing key; raise `UnsafeKeyFileError` if its file is invalid or not private."""
-    return read_key(config.key_file, config.wallet)
+def require_own_account(config: NodeConfig, key: SigningKey) -> None:
+    """Raise `NodeRefusalError` unless this is the key of the account under which the node is admitted."""
+    if key.address != config.address:
+        raise NodeRefusalError(
+            "wrong_key",
+            f"this must be signed by the node's own account, {config.address}, but the key is "
+            f"{key.address}'s; pass the account's key with --owner-key-file",
+        )

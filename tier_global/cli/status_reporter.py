@@ -17,12 +17,10 @@ from contracts.api.status import EgressSummary, NetworkStatus, SiteHeartbeat, Si
 from contracts.errors import ProtocolError
 from contracts.protocol.terms import DAY_S
 from contracts.sanitize import sanitize_excerpt
-from tier_global.cli.hub_link import request_token
+from tier_global.cli.hub_link import open_operator_client
 from tier_global.cli.status_query import open_status_query
 from tier_global.errors import InnerJobError, TierGlobalError
-from tier_global.keys import read_key
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import build_hub_transport
 from tier_global.node.heartbeat import HEARTBEAT_FOLDER, load_heartbeat
 from tier_global.node.progress import read_job_progress
 
@@ -154,8 +152,9 @@ def report_forever(config: NodeConfig) -> NoReturn:
 
     def sign_in() -> Client:
         # Read the settings again, because the key may have been rotated.
-        token = request_token(config, read_key(NodeConfig.load(config.file).key_file, config.wallet))
-        return Client(config.hub_url, token, transport=build_hub_transport(config))
+        return open_operator_client(
+            config.model_copy(update={"key_file": NodeConfig.load(config.file).key_file})
+        )
 
     clock = SystemClock()
     with open_status_query(config) as query_status:

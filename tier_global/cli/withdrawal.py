@@ -3,19 +3,17 @@
 from collegium.client.api import Client
 from contracts.api.withdrawals import WithdrawalResponse
 from contracts.digests import is_digest
+from tier_global.cli.hub_link import open_operator_client
 from tier_global.errors import SetupError
 from tier_global.node.config import NodeConfig
-from tier_global.node.factory import build_hub_transport
 
 
-def report_withdrawal(
-    config: NodeConfig, token: str, task: str, first_round: str, records: int
-) -> WithdrawalResponse:
+def report_withdrawal(config: NodeConfig, task: str, first_round: str, records: int) -> WithdrawalResponse:
     """Report a number of withdrawn records, and return the affected models.
 
-    `token` is an operator token. See `resolve_round` for `task`, `first_round` and the errors.
+    See `resolve_round` for `task`, `first_round` and the errors.
     """
-    with Client(config.hub_url, token, transport=build_hub_transport(config)) as hub:
+    with open_operator_client(config) as hub:
         number, first = resolve_round(hub, task, first_round)
         return hub.report_withdrawal(config.address, task=number, first_round=first, records=records)
 

@@ -15,7 +15,7 @@ from collegium.system.text_file import read_text
 from contracts.errors import ProtocolError
 from contracts.protocol.deployment import Deployment
 from tier_global.errors import SetupError
-from tier_global.keys import read_key
+from tier_global.keys import SigningKey, read_key
 from tier_global.node.config import NodeConfig
 from tier_global.node.database import NodeDatabase
 from tier_global.node.inner import InnerBackend, InnerProcess
@@ -69,7 +69,7 @@ def build_signer(config: NodeConfig, deployment: Deployment, retry_timeout_s: fl
     """
     if config.signer_socket is not None:
         return SocketSigner(config.address, config.signer_socket, retry_timeout_s)
-    key = read_key(config.key_file, config.wallet)
+    key = load_signing_key(config)
     return KeySigner(config.address, key, deployment.rounds_domain)
 
 
@@ -84,7 +84,7 @@ def open_signer(config: NodeConfig) -> Iterator[ValidatingSigner]:
         SetupError: A file named in the settings is missing or invalid.
     """
     deployment = read_deployment(config)
-    key = read_key(config.key_file, config.wallet)
+    key = load_signing_key(config)
     file = _get_signature_log_file(config)
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with SignatureLog(file) as database:
@@ -121,6 +121,16 @@ def load_inner_backend(config: NodeConfig) -> InnerBackend:
         raise SetupError(f"inner_backend in {config.file}: {name} does not implement InnerBackend")
     construct: Callable[..., InnerBackend] = found
     return construct(config.file)
+
+
+def connect_chain(config: NodeConfig) -> JsonRpcChainView:
+    """Return a view of the contracts through the node's own endpoint. Raises as `read_deployment` does."""
+    return JsonRpcChainView(config.rpc_url, read_deployment(config))
+
+
+def load_signing_key(config: NodeConfig) -> SigningKey:
+    """Load the node's signing key; raise `UnsafeKeyFileError` if its file is invalid or not private."""
+    return read_key(config.key_file, config.wallet)
 
 
 def build_store(config: NodeConfig, grant: str) -> HttpStore:

@@ -7,8 +7,7 @@ from contracts.protocol.messages import Address
 from tier_global.errors import ChainUnavailableError
 from tier_global.node.config import NodeConfig
 from tier_global.node.database import FailureSummary, RefusedBundle, ReplySummary
-from tier_global.node.factory import build_signer, open_node_database, read_deployment
-from tier_global.rounds.chain_view import JsonRpcChainView
+from tier_global.node.factory import build_signer, connect_chain, open_node_database, read_deployment
 
 
 class NodeStatus(BaseModel):
@@ -48,7 +47,7 @@ def read_status(config: NodeConfig) -> NodeStatus:
 
 def _describe_registration(config: NodeConfig, signer: str) -> str:
     try:
-        view = JsonRpcChainView(config.rpc_url, read_deployment(config)).node(config.address)
+        view = connect_chain(config).node(config.address)
     except ChainUnavailableError as error:
         return f"unknown: {error}"
     if not view.admitted:

@@ -55,7 +55,7 @@ class JsonRpcChainView:
         from collegium.chain.bindings import ContractReader
 
         self.rpc = Rpc(rpc_url, deployment.chain_id, retry_timeout_s=retry_timeout_s)
-        self._deployment = deployment
+        self.deployment = deployment
         self._views = ContractReader(self.rpc, deployment.addresses)
 
     def round(self, task: int, round_number: int) -> RoundView:
@@ -84,13 +84,11 @@ class JsonRpcChainView:
 
         topics = encode_topics("Tasks", "Approved", task=task, node=node)
         with translate_chain_errors():
-            backwards = range(self.rpc.request_int("eth_blockNumber"), self._deployment.block - 1, -1)
-            for _, logs in iter_log_ranges(
-                self.rpc, [self._deployment.tasks], topics, backwards, _ALL_BLOCKS
-            ):
+            backwards = range(self.rpc.request_int("eth_blockNumber"), self.deployment.block - 1, -1)
+            for _, logs in iter_log_ranges(self.rpc, [self.deployment.tasks], topics, backwards, _ALL_BLOCKS):
                 if logs:
                     # An endpoint may return logs in any order.
-                    event = LogDecoder({"Tasks": self._deployment.tasks}).decode(max(logs, key=_position))
+                    event = LogDecoder({"Tasks": self.deployment.tasks}).decode(max(logs, key=_position))
                     if not isinstance(event, Approved):
                         raise ChainError("the RPC endpoint returned a log that was not requested")
                     return event.policy_digest

@@ -18,6 +18,7 @@ from fastapi import Body, Depends, Query, Request, Response
 from fastapi.concurrency import run_in_threadpool
 from pydantic import BaseModel, ConfigDict, Field, StrictBool
 
+from collegium.cli.output import bad_input
 from collegium.machine.api.app import DoctorReport, Health, MachineApi
 from collegium.machine.api.jobs import ProgressCallback
 from collegium.machine.api.routing import (
@@ -29,7 +30,6 @@ from collegium.machine.api.routing import (
     paginate,
 )
 from collegium.machine.api.store import Job
-from collegium.machine.errors import MachineCommandError
 from collegium.system.api_settings import ApiSettings
 from collegium.system.checks import MIN_FREE_BYTES, all_pass
 from collegium.system.sandbox import Sandbox
@@ -260,7 +260,7 @@ def withdraw_records(body: WithdrawalRequest, hospital: HospitalDep, context: Co
     try:
         records = [parse_record(json.dumps(record).encode()) for record in body.records]
     except InvalidRecordError as error:
-        raise MachineCommandError(f"records: {error}") from None
+        raise bad_input(f"records: {error}") from None
     return hospital.withdraw(
         records, body.lines, body.heldout_lines, body.patients, dry_run=body.dry_run, dataset=body.dataset
     )

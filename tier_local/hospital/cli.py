@@ -13,8 +13,15 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from collegium.cli.exit_codes import ExitCode
-from collegium.cli.output import JsonOption, exit_with_checks, print_result, print_status
-from collegium.machine.errors import MachineCommandError
+from collegium.cli.output import (
+    CommandError,
+    JsonOption,
+    bad_input,
+    exit_with_checks,
+    print_result,
+    print_status,
+)
+from collegium.machine.errors import exit_on_error
 from collegium.machine.maintenance_cli import build_maintenance_app
 from collegium.machine.token_cli import audit_command, build_token_app
 
@@ -95,7 +102,6 @@ def init(
     from collegium.http.proxies import apply_proxy_settings
     from collegium.machine.api.store import ApiStore
     from collegium.machine.commands import (
-        exit_on_error,
         grant_read_access,
         make_folder,
         option_or_prompt,
@@ -224,7 +230,7 @@ def start(
         if only is not HospitalPart.SITE and hospital.settings.api is not None:
             raise typer.Exit(supervise_services(hospital, with_site=only is None))
         if only is HospitalPart.API:
-            raise MachineCommandError(f"{hospital.file} does not set `api`")
+            raise bad_input(f"{hospital.file} does not set `api`")
         run_site(hospital)
 
 
@@ -285,12 +291,12 @@ def approve(
     with open_hospital(config, as_json) as hospital:
         digest = None if digest is None else _parse_digest(digest)
         if yes and digest is None and spec_file is None:
-            raise MachineCommandError(
+            raise bad_input(
                 "--yes needs DIGEST or --spec: otherwise the server would choose what you approve"
             )
         review, settings = hospital.review_task(spec or hospital.find_offer(digest)), hospital.settings
         if digest not in (None, review.digest):
-            raise MachineCommandError(
+            raise bad_input(
                 f"{spec_file} has the digest {review.digest}, not {digest}: ask the task's author"
             )
         warnings = [f"WARNING ({risk.code}): {risk.message}" for risk in review.warnings]
@@ -387,7 +393,6 @@ def dataset(
     as_json: JsonOption = False,
 ) -> None:
     """Check a data file against a task, and optionally register it as the task's data set."""
-    from collegium.machine.commands import exit_on_error
     from tier_local.tasks.check_report import format_check_report
 
     spec = read_spec_option(spec_file, as_json)
@@ -456,7 +461,6 @@ def withdraw(
     as_json: JsonOption = False,
 ) -> None:
     """Exclude records from future training and voting, and list the rounds that used them. Irreversible."""
-    from collegium.machine.commands import exit_on_error
     from collegium.system.text_file import read_text
     from tier_local.data.records import read_records_by_line
 
@@ -486,7 +490,6 @@ def approve_plugin(
     as_json: JsonOption = False,
 ) -> None:
     """Show what a plugin contains and, if you agree, install it into an environment of its own."""
-    from collegium.machine.commands import exit_on_error
     from tier_local.plugins.review import review_plugin
     from tier_local.plugins.store import parse_wheel, read_wheel
 
@@ -536,7 +539,7 @@ def revoke_plugin(
 def _confirm(action: str, option: str) -> None:
     typer.echo(f"Type yes to {action}: ", nl=False, err=True)
     if sys.stdin.readline().strip().lower() != "yes":
-        raise MachineCommandError(f"nothing was approved; scripts can pass {option}", ExitCode.REFUSED)
+        raise CommandError(f"nothing was approved; scripts can pass {option}", exit_code=ExitCode.REFUSED)
 
 
 def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
@@ -574,7 +577,6 @@ def _describe_withdrawal(withdrawal: "Withdrawal") -> Iterator[str]:
 @contextmanager
 def open_hospital(config: Path | None, as_json: bool) -> "Iterator[Hospital]":
     """Switch from root to the site's user, yield the hospital, and handle errors in the block."""
-    from collegium.machine.commands import exit_on_error
     from collegium.system.privileges import become_owner
     from collegium.system.settings_file import find_settings
     from tier_local.hospital.operations import Hospital
@@ -587,7 +589,6 @@ def open_hospital(config: Path | None, as_json: bool) -> "Iterator[Hospital]":
 
 def read_spec_option(spec_file: Path | None, as_json: bool) -> "TaskSpec | None":
     """Read the caller's task file. Call this before root switches to the site's user."""
-    from collegium.machine.commands import exit_on_error
     from tier_local.runners.commands import read_spec
 
     with exit_on_error(as_json):
@@ -597,7 +598,7 @@ def read_spec_option(spec_file: Path | None, as_json: bool) -> "TaskSpec | None"
 def _find_latest_task(hospital: "Hospital") -> "TaskSpec":
     """Return the task that the network offered last, provided that it is approved."""
     if (spec := next(iter(hospital.list_offers()), None)) is None:
-        raise MachineCommandError("the network has not offered a task yet: give one with --spec")
+        raise bad_input("the network has not offered a task yet: give one with --spec")
     hospital.require_approved(spec)
     return spec
 
@@ -607,7 +608,7 @@ def _parse_digest(text: str) -> str:
     from contracts.digests import is_digest
 
     if not is_digest(digest := "0x" + text.lower().removeprefix("0x")):
-        raise MachineCommandError(f"{text!r} is not a digest: give all 64 hex digits")
+        raise bad_input(f"{text!r} is not a digest: give all 64 hex digits")
     return digest
 
 

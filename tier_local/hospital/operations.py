@@ -14,9 +14,10 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self, TypeVar
 from pydantic import BaseModel
 
 import collegium
+from collegium.cli.output import bad_input
 from collegium.http.proxies import adopt_service_proxy, apply_proxy_settings
 from collegium.machine.commands import REFUSALS_FOLDER
-from collegium.machine.errors import ConflictError, MachineCommandError, NotFoundError
+from collegium.machine.errors import ConflictError, NotFoundError
 from collegium.system.checks import Check
 from collegium.system.files import locked_folder, sync_folder
 from contracts.api.withdrawals import WithdrawalNotice
@@ -225,11 +226,11 @@ class Hospital:
             try:
                 new = parse_policy(json.dumps({**old.model_dump(mode="json", by_alias=True), **changes}))
             except ValueError as error:
-                raise MachineCommandError(str(error), code="invalid_policy") from None
+                raise bad_input(str(error), "invalid_policy") from None
             # Renaming the kill switch would end a pause, and the site reads no other data folder.
             if _get_fixed_fields(new) != _get_fixed_fields(old):
                 message = f"site, kill_switch_file and the datasets' folders can be changed only in {file}"
-                raise MachineCommandError(message, code="invalid_policy")
+                raise bad_input(message, "invalid_policy")
             approval.replace_policy(file, new)
         for digest in (spec.digest for spec in self.list_offers()) if old.tasks == "any" else old.tasks:
             if not new.approves(digest):
@@ -488,12 +489,10 @@ class Hospital:
         selected = [*records, *self._read_lines(dataset, TRAINING_FILE, lines)]
         selected += self._read_lines(dataset, HELDOUT_FILE, heldout_lines)
         if not (selected or patients):
-            raise MachineCommandError("select a patient, or a record by its content or its line number")
+            raise bad_input("select a patient, or a record by its content or its line number")
         for number, identifier in enumerate(patients, 1):
             if not is_plain_patient_id(identifier.strip()):
-                raise MachineCommandError(
-                    f"patient {number}: give only the identifier, without quotation marks"
-                )
+                raise bad_input(f"patient {number}: give only the identifier, without quotation marks")
         datasets = {
             name: list(_read_dataset(folder)) for name, folder in self.settings.find_datasets().items()
         }
@@ -614,7 +613,7 @@ class Hospital:
             return []
         by_line = read_records_by_line(file := self._find_dataset(dataset) / name)
         if missing := set(numbers) - by_line.keys():
-            raise MachineCommandError(f"{file} has no record in line {min(missing)}")
+            raise bad_input(f"{file} has no record in line {min(missing)}")
         return [by_line[number] for number in numbers]
 
 

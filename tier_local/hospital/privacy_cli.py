@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Annotated, TextIO
 
 import typer
 
-from collegium.cli.output import JsonOption, print_result, print_status
-from collegium.machine.errors import MachineCommandError
+from collegium.cli.output import JsonOption, bad_input, print_result, print_status
+from collegium.machine.errors import exit_on_error
 from collegium.machine.token_cli import audit_command
 from tier_local.files import DEFAULT_CACHE, USER_CACHE
 from tier_local.hospital.cli import ConfigOption, SpecOption, open_hospital, read_spec_option
@@ -45,7 +45,6 @@ def audit(
     The attacks are membership inference and the extraction of planted secrets. Nothing is sent, and no
     privacy budget is spent. The result is evidence, not a guarantee.
     """
-    from collegium.machine.commands import exit_on_error
     from tier_local.data.records import TRAINING_FILE, read_records
     from tier_local.evaluation.leakage_audit import LeakageAudit
     from tier_local.evaluation.leakage_report import render_report, summarize_report
@@ -62,7 +61,7 @@ def audit(
             hospital = site.enter_context(open_hospital(config, as_json))
             spec = spec or next(iter(hospital.list_offers()), None)
         if spec is None:
-            raise MachineCommandError("there is no task to audit: give one with --spec")
+            raise bad_input("there is no task to audit: give one with --spec")
         if data is None:
             trial = hospital.prepare_audit(spec)
             source = f"{hospital.settings.name}, data set {hospital.review_task(spec).dataset}"
@@ -107,7 +106,7 @@ def recover(
     specs = [spec for file in spec_files or () if (spec := read_spec_option(file, as_json))]
     with open_hospital(config, as_json) as hospital:
         if assume_spent == (old_state is not None) or (specs and old_state):
-            raise MachineCommandError("pass either --old-state, or --assume-spent with any --spec")
+            raise bad_input("pass either --old-state, or --assume-spent with any --spec")
         hospital.recover_privacy_budget(old_state, specs)
         audit_command(hospital.file, "recover the privacy budget")
         report = hospital.read_privacy_budget()

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import uvicorn
 
+from collegium.cli.output import CommandError, bad_input
 from collegium.machine.api.app import MachineApi, create_app
 from collegium.machine.api.store import ApiStore
-from collegium.machine.commands import translate_errors
-from collegium.machine.errors import MachineCommandError
+from collegium.machine.errors import translate_errors
 from collegium.system.files import locked_folder
 from collegium.system.processes import die_with_parent
 from collegium.system.sandbox import SandboxError, enter_sandbox
@@ -42,7 +42,7 @@ def _serve(api: MachineApi, file: Path, scratch: Path) -> None:
 
     settings, sandbox = api.configure(file)
     if settings is None:
-        raise MachineCommandError(f"{file} does not set `api`")
+        raise bad_input(f"{file} does not set `api`")
     settings = resolve_paths(file.parent, settings)
     config = uvicorn.Config(
         create_app(api, file),
@@ -62,10 +62,10 @@ def _serve(api: MachineApi, file: Path, scratch: Path) -> None:
     try:
         config.load()
     except OSError as error:
-        raise MachineCommandError(f"api.certificate_file or api.key_file is unusable: {error}") from error
+        raise bad_input(f"api.certificate_file or api.key_file is unusable: {error}") from error
     enter_sandbox(replace(sandbox, write=(file.parent, *sandbox.write)))
     # Only now, because the sandbox does not cover threads that exist already.
-    stop_when_changed(file, apply_edit, MachineCommandError)
+    stop_when_changed(file, apply_edit, CommandError)
     uvicorn.Server(config).run()
 
 
@@ -78,8 +78,8 @@ def _main(module: str, file: Path, parent: int) -> None:
                 with locked_folder(folder, blocking=False):
                     _serve(import_module(module).API, file, folder / "tmp")
             except BlockingIOError:
-                raise MachineCommandError("it is already running") from None
-    except (MachineCommandError, SandboxError) as error:
+                raise bad_input("it is already running") from None
+    except (CommandError, SandboxError) as error:
         sys.exit(f"the API cannot start: {error}")
 
 

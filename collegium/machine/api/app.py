@@ -19,11 +19,11 @@ from prometheus_client import CollectorRegistry, Gauge, Info, generate_latest
 from pydantic import BaseModel
 
 import collegium
+from collegium.cli.output import CommandError
 from collegium.machine.api.jobs import JobRunner
 from collegium.machine.api.routing import ContextDep, create_routers, paginate
 from collegium.machine.api.store import ApiStore, AuditEvent, Job, NewToken, Token, TokenRequest
-from collegium.machine.commands import translate_errors
-from collegium.machine.errors import MachineCommandError
+from collegium.machine.errors import translate_errors
 from collegium.system.api_settings import ApiSettings
 from collegium.system.checks import Check
 from collegium.system.sandbox import Sandbox
@@ -238,6 +238,6 @@ def _read_health(request: Request) -> Health:
     try:
         with translate_errors():
             return api.read_health(request.app.state.settings_file)
-    except MachineCommandError:
+    except CommandError:
         # The message names paths, so only `/v1/status` shows it.
         return Health(["invalid_installation"], {}, None)

@@ -11,9 +11,9 @@ from contextlib import suppress
 
 from pydantic_core import to_jsonable_python
 
+from collegium.cli.output import CommandError
 from collegium.machine.api.store import ApiStore, Job, JobError
-from collegium.machine.commands import translate_errors
-from collegium.machine.errors import ConflictError, MachineCommandError
+from collegium.machine.errors import ConflictError, translate_errors
 from collegium.system.processes import die_with_parent
 
 ProgressCallback = Callable[[str], None]
@@ -73,8 +73,8 @@ def _run(store: ApiStore, job: Job, operation: Operation) -> None:
     try:
         with translate_errors():
             result = operation(lambda message: store.save_job(job.model_copy(update={"progress": message})))
-    except MachineCommandError as error:
-        _fail_if_running(store, job, error.code, error.message)
+    except CommandError as error:
+        _fail_if_running(store, job, error.code, str(error))
     else:
         store.save_job(Job(id=job.id, kind=job.kind, state="succeeded", result=to_jsonable_python(result)))
 

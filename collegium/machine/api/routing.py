@@ -11,10 +11,10 @@ from fastapi.concurrency import run_in_threadpool
 from fastapi.security import HTTPBearer
 
 from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import CommandError
 from collegium.machine.api.jobs import Operation
 from collegium.machine.api.store import ApiStore, Job, Scope, Token
-from collegium.machine.commands import translate_errors
-from collegium.machine.errors import MachineCommandError
+from collegium.machine.errors import translate_errors
 from collegium.web.errors import NotAllowedError, UnauthenticatedError, UnprocessableError
 from collegium.web.media_types import JsonRoute
 from collegium.web.pagination import Listing, Paging
@@ -58,9 +58,9 @@ class _ScopedRoute(JsonRoute):
                 self._check_request(request, token)
                 with translate_errors():
                     return apply_etag(request, await handle(request))
-            except MachineCommandError as error:
+            except CommandError as error:
                 status = _STATUS_BY_CODE.get(error.code) or _STATUS_BY_EXIT_CODE.get(error.exit_code, 503)
-                return problem_response(HTTPStatus(status), error.code, error.message)
+                return problem_response(HTTPStatus(status), error.code, str(error))
             except Exception as error:
                 if (problem := to_problem_response(error)) is None:
                     raise

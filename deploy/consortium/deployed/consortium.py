@@ -39,7 +39,7 @@ from tier_local.provisioning.provision import shared_nvflare_process
 class DeployedConsortium:
     """A consortium whose nodes and hospitals are running. They stop when its hub is closed.
 
-    Its methods raise `ConsortiumError` if a daemon exits or a step fails, and `HubError` if a request does.
+    Its methods raise `CommandError` if a daemon exits or a step fails, and `HubError` if a request does.
     """
 
     consortium: Consortium

@@ -3,15 +3,13 @@
 from collections.abc import Collection, Mapping
 
 from collegium.client.api import Client
-from collegium.machine.commands import translate_errors
-from collegium.machine.errors import MachineCommandError
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Admit
 from contracts.protocol.invite import Invite
 from deploy.consortium.deployed.council import council_approval
 from deploy.consortium.deployed.networks import NetworkNode
 from deploy.consortium.deployed.services import HubAddresses
-from deploy.consortium.deployed.supervisor import ConsortiumError, Supervisor
+from deploy.consortium.deployed.supervisor import Supervisor
 from deploy.consortium.layout import RunLayout
 from deploy.node.setup import KEY_FILE, NodeOptions, set_up_node
 from tier_global.keys import create_key
@@ -40,7 +38,7 @@ def enrol_networks(
         node_options: Each node's settings, by network name.
 
     Raises:
-        ConsortiumError: A node cannot be set up, or is not admitted in time.
+        CommandError: A node cannot be set up, or is not admitted in time.
         HubError: The hub is unreachable or rejects a request.
     """
     # Without the proxy, nodes connect to the SuperLink directly, and its certificate is self-signed.
@@ -55,11 +53,7 @@ def enrol_networks(
             hub_ca=trusted.read_text(),
             deployment=Deployment.parse(layout.deployment.read_bytes()),
         )
-        try:
-            with translate_errors():
-                summary = set_up_node(layout.network(name), invite, node_options[name], None)
-        except MachineCommandError as failure:
-            raise ConsortiumError(f"cannot set up the node of {name}: {failure.message}") from failure
+        summary = set_up_node(layout.network(name), invite, node_options[name], None)
         nodes.append(NetworkNode(name, summary.address, summary.enrolment))
         hub.approve_enrolment(summary.enrolment, summary.check_number)
     # The council takes the addresses from the networks, and does not trust the hub for them.

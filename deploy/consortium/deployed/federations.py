@@ -6,12 +6,11 @@ between rounds.
 
 from collections.abc import Mapping
 
-from collegium.machine.commands import translate_errors
-from collegium.machine.errors import MachineCommandError
+from collegium.machine.errors import translate_errors
 from deploy.consortium.consortium import Consortium
 from deploy.consortium.deployed.hosts import Hosts
 from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S
-from deploy.consortium.deployed.supervisor import ConsortiumError, Supervisor
+from deploy.consortium.deployed.supervisor import Supervisor
 from deploy.node.setup import CA_FOLDER, SERVER_KIT, certify
 from tier_local.provisioning import provision
 from tier_local.provisioning.hospital import init_hospital, prepare_kit, render_settings
@@ -33,16 +32,13 @@ def start_hospitals(supervisor: Supervisor, consortium: Consortium, hosts: Hosts
         hosts: Where the servers and the sites run.
 
     Raises:
-        ConsortiumError: A site cannot be provisioned, a process exited, or a site did not connect in time.
+        CommandError: A site cannot be provisioned, a process exited, or a site did not connect in time.
     """
     layout, networks = consortium.layout, consortium.data_folders
     sites = [(name, hospital) for name, hospitals in networks.items() for hospital in hospitals]
-    try:
-        with translate_errors():
-            for name, hospitals in networks.items():
-                _pin_peers(consortium, name, {each: _make_site(consortium, name, each) for each in hospitals})
-    except MachineCommandError as failure:
-        raise ConsortiumError(failure.message) from failure
+    with translate_errors():
+        for name, hospitals in networks.items():
+            _pin_peers(consortium, name, {each: _make_site(consortium, name, each) for each in hospitals})
     servers = {name: Kit.load(layout.network(name) / SERVER_KIT) for name in networks}
     # Wait for the servers first: a site that cannot connect retries only after ten seconds.
     supervisor.wait_for(

@@ -123,8 +123,8 @@ def test_token_lifecycle(rig: Rig, runner: CommandRunner, tmp_path: Path) -> Non
         "export",
         "--role",
         "auditor",
-        "--days",
-        "7",
+        "--expires-in",
+        "7d",
         "--out",
         str(out),
     )
@@ -318,7 +318,9 @@ def test_a_published_plugin_is_kept_and_reaches_networks_once_a_spec_names_it(
 ) -> None:
     rig.admit_networks()
     rig.put(INITIAL_ADAPTER)
-    monkeypatch.setattr(Node, "_open_client", lambda _: rig.make_node_client(NETWORKS[0].address))
+    monkeypatch.setattr(
+        "deploy.node.operations.open_operator_client", lambda _: rig.make_node_client(NETWORKS[0].address)
+    )
     admin, file, wheel = runner.token_file("admin", bearer(rig.admin)), tmp_path / "own.whl", make_wheel()
     digest, spec = sha256_digest(wheel), task_spec("own")
 

@@ -316,9 +316,9 @@ def test_a_node_approves_revokes_and_rotates_without_the_hub(
         return result.output
 
     assert "127.0.0.1:9" in say(1, "revoke", "--task", task)
-    assert "--spec-file" in say(2, "approve", "--task", task, *paid)
-    assert "not the spec" in say(3, "approve", "--task", task, *paid, "--spec-file", token_file)
-    say(0, "approve", "--no-doctor", "--task", task, *paid, "--spec-file", spec_file)
+    assert "--spec" in say(2, "approve", "--task", task, *paid)
+    assert "not the spec" in say(3, "approve", "--task", task, *paid, "--spec", token_file)
+    say(0, "approve", "--no-doctor", "--task", task, *paid, "--spec", spec_file)
     assert operator.node in chain.task(task).approved
     say(0, "revoke", "--task", task, *paid)
     assert operator.node not in chain.task(task).approved

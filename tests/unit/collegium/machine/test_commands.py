@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from collegium.cli.exit_codes import ExitCode
+from collegium.cli.output import CommandError
 from collegium.machine import commands as machine
 from collegium.machine.commands import run_as_owner
-from collegium.machine.errors import MachineCommandError
 from deploy.node.setup import NodeSummary
 from tier_local.errors import InvalidInputError
 from tier_local.provisioning.hospital import HospitalSettings
@@ -46,7 +46,7 @@ def test_error_is_propagated(tmp_path: Path) -> None:
     def work() -> None:
         raise InvalidInputError("no such hospital")
 
-    with pytest.raises(MachineCommandError, match="no such hospital") as failed:
+    with pytest.raises(CommandError, match="no such hospital") as failed:
         run_as_owner(tmp_path, type(None), work)
     assert failed.value.exit_code is ExitCode.BAD_INPUT
 
@@ -56,6 +56,6 @@ def test_result_cannot_execute_code_as_root(tmp_path: Path) -> None:
         def __reduce__(self) -> tuple[Any, ...]:
             return os.mkdir, (tmp_path / "ran",)
 
-    with pytest.raises(MachineCommandError, match="unexpectedly"):
+    with pytest.raises(CommandError, match="unexpectedly"):
         run_as_owner(tmp_path, object, Hostile)
     assert not (tmp_path / "ran").exists()
