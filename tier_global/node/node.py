@@ -36,7 +36,7 @@ from contracts.traffic import Activity, Tier, Traffic
 from contracts.versions import are_compatible, describe_mismatch
 from tier_global.errors import ChainUnavailableError, InnerJobError, NodeRefusalError
 from tier_global.node.catch_up import rebuild_parent
-from tier_global.node.database import NodeDatabase, StoredAttestation, StoredProposal, StoredVote
+from tier_global.node.database import NodeDatabase, Stored, StoredAttestation, StoredProposal, StoredVote
 from tier_global.node.inner import InnerTier
 from tier_global.node.round_folder import RoundFolder
 from tier_global.rounds.chain_view import ChainView
@@ -84,7 +84,6 @@ class _StageContext:
     view: RoundView
     folder: RoundFolder
     spec: TaskSpec
-    spec_digest: str
     parent: Parent
     deadline_unix_s: float
 
@@ -204,6 +203,21 @@ class Node:
             "communication": self._database.communication(request.task, request.round),
         }
 
+    def _run_once(
+        self,
+        request: WorkRequest,
+        view: RoundView,
+        kind: type[Stored],
+        run: Callable[[_StageContext], Stored],
+    ) -> tuple[Stored, RoundFiles]:
+        """Return the stage's stored result, after doing the work if there is none, and the round's files."""
+        folder, key = self._folder(request), (request.task, request.round, view.context)
+        if (stored := self._database.find(kind, *key)) is None:
+            with self._stage_context(request, view, folder) as work:
+                # Another process may have finished the work while this one waited for it.
+                stored = self._database.find(kind, *key) or self._database.store(run(work), *key)
+        return stored, folder.files
+
     @contextmanager
     def _stage_context(
         self, request: WorkRequest, view: RoundView, folder: RoundFolder
@@ -225,7 +239,7 @@ class Node:
                 # Also after an error, which may be a full disk.
                 folder.prune_earlier_rounds()
             parent = folder.files.parent(spec, view.parent_digest)
-            yield _StageContext(stage, request, view, folder, spec, spec_digest, parent, deadline_unix_s)
+            yield _StageContext(stage, request, view, folder, spec, parent, deadline_unix_s)
 
     def _build_job(
         self, work: _StageContext, kind: JobKind, candidates: dict[str, str | Recipe]
@@ -260,18 +274,12 @@ class Node:
         view = self._checks.await_phase(request, Stage.TRAIN)
         self._checks.require_signing_key(self._signer.address())
         self._checks.require_drawn(view.proposers, "proposer")
-        folder, key = self._folder(request), (request.task, request.round, view.context)
-        if (stored := self._database.find(StoredProposal, *key)) is None:
-            with self._stage_context(request, view, folder) as work:
-                # Another process may have finished the work while this one waited for it.
-                stored = self._database.find(StoredProposal, *key) or self._database.store(
-                    self._run_training(work), *key
-                )
+        stored, files = self._run_once(request, view, StoredProposal, self._run_training)
         proposal = stored.opening.proposal(view.parent_digest)
         signature = self._signer.sign(proposal)
-        _upload_sealed_files(stored, folder.files)
+        _upload_sealed_files(stored, files)
         return TrainReply(
-            **self._work_reply_fields(request, folder.files),
+            **self._work_reply_fields(request, files),
             proposal=proposal,
             signature=signature,
             opening=stored.opening,
@@ -315,14 +323,9 @@ class Node:
         view = self._checks.await_phase(request, Stage.COMMIT)
         self._checks.require_signing_key(self._signer.address())
         self._checks.require_drawn(view.voters, "voter")
-        folder, key = self._folder(request), (request.task, request.round, view.context)
-        if (stored := self._database.find(StoredVote, *key)) is None:
-            with self._stage_context(request, view, folder) as work:
-                stored = self._database.find(StoredVote, *key) or self._database.store(
-                    self._run_scoring(work), *key
-                )
+        stored, files = self._run_once(request, view, StoredVote, self._run_scoring)
         return CommitReply(
-            **self._work_reply_fields(request, folder.files),
+            **self._work_reply_fields(request, files),
             commit=stored.commit,
             signature=self._signer.sign(stored.commit),
             seconds=stored.seconds,
@@ -388,13 +391,9 @@ class Node:
         view = self._checks.await_phase(request, Stage.ATTEST)
         self._checks.require_signing_key(self._signer.address())
         self._checks.require_drawn(view.voters, "voter")
-        folder, key = self._folder(request), (request.task, request.round, view.context)
-        if (stored := self._database.find(StoredAttestation, *key)) is None:
-            with self._stage_context(request, view, folder) as work:
-                stored = self._database.find(StoredAttestation, *key)
-                stored = stored or self._database.store(self._build_attestation(work), *key)
+        stored, files = self._run_once(request, view, StoredAttestation, self._build_attestation)
         return AttestReply(
-            **self._work_reply_fields(request, folder.files),
+            **self._work_reply_fields(request, files),
             attestation=stored.attestation,
             signature=self._signer.sign(stored.attestation),
             seconds=stored.seconds,
