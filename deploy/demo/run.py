@@ -20,7 +20,7 @@ from deploy.consortium.deployed.networks import InnerMode
 from deploy.consortium.deployed.progress import show_step
 from deploy.consortium.deployed.services import HubAddresses
 from deploy.consortium.deployed.supervisor import ConsortiumError
-from deploy.consortium.deployed.treasury import MoneyReport, wait_for_payout
+from deploy.consortium.deployed.treasury import COLLATERAL, MoneyReport, wait_for_payout
 from deploy.consortium.layout import RunLayout, write_json
 from deploy.consortium.partition import find_hospitals
 from deploy.consortium.poison import POISONING_BACKEND
@@ -120,7 +120,7 @@ class DemoRun:
             money = None
             if self._options.money:
                 with self._step("payout", "Waiting for the payout"):
-                    money = wait_for_payout(self.hub.supervisor, self.hub.client, task)
+                    money = wait_for_payout(self.hub, task)
             with self._step("verify", "Verifying every round and the audit log"):
                 verification_error, audit = self._verify(task)
             with self._step("test_set", "Evaluating on the test set"):
@@ -152,7 +152,7 @@ class DemoRun:
             consortium = self._create_consortium(self._prepare_data())
         options = self._options
         with self._step("hub", "Starting the chain, the hub and the council"):
-            self.hub.start(money=options.money)
+            self.hub.start(collateral=COLLATERAL if options.money else None)
         with self._timed("networks"):
             return DeployedConsortium.start(
                 consortium, self.hub, self._hosts, self._console, options.inner_backends, options.inner

@@ -31,7 +31,7 @@ from contracts.protocol.invite import Invite
 from deploy.consortium.deployed.council import council_approval
 from deploy.consortium.deployed.hub import LocalHub
 from deploy.consortium.deployed.networks import InnerMode
-from deploy.consortium.deployed.services import BIN, wait_for_flower_keys
+from deploy.consortium.deployed.services import BIN
 from deploy.consortium.layout import RunLayout
 from deploy.demo import toy_data
 from deploy.demo.profile import TINY
@@ -116,7 +116,7 @@ def install_and_start(hub: LocalHub, folder: Path, proxy_url: str) -> None:
     node = init("node", folder, "--server-port=443")
     hub.client.approve_enrolment(node["enrolment"], node["check_number"])
     with council_approval(hub.layout, Admit(node=node["address"], signer=node["address"], group=2)):
-        wait_for_flower_keys(hub.supervisor, hub.layout, 2)
+        hub.wait_for_flower_keys(2)
     hub.supervisor.launch("node", [BIN / "collegium", "node", "start", f"--config={folder / 'node'}"])
     options = (
         "--name=hospital-1",

@@ -25,9 +25,15 @@ from deploy.consortium.deployed.enrolment import enrol_networks
 from deploy.consortium.deployed.federations import start_hospitals
 from deploy.consortium.deployed.hosts import Hosts
 from deploy.consortium.deployed.hub import COMMAND_TIMEOUT_S, LocalHub
-from deploy.consortium.deployed.networks import InnerMode, NetworkNode, approve_task, build_node_options
+from deploy.consortium.deployed.networks import (
+    InnerMode,
+    NetworkNode,
+    approve_task,
+    build_node_options,
+    start_nodes,
+)
 from deploy.consortium.deployed.progress import RoundWatcher, show_step
-from deploy.consortium.deployed.services import HubAddresses, start_nodes, wait_for_flower_keys
+from deploy.consortium.deployed.services import HubAddresses
 from deploy.consortium.deployed.supervisor import ConsortiumError, contain_processes
 from deploy.consortium.deployed.treasury import fund_task
 from deploy.consortium.layout import require_anvil, write_json
@@ -68,14 +74,13 @@ class DeployedConsortium:
             inner_backends: By network name, the class of an inner tier that misbehaves, as `module:Class`.
             inner: Where the inner rounds run.
         """
-        layout, supervisor = hub.layout, hub.supervisor
         with show_step(console, "Starting the networks' nodes and hospitals"), shared_nvflare_process():
             options = build_node_options(consortium, hub.addresses, hosts, inner, inner_backends)
-            nodes = enrol_networks(supervisor, layout, hub.addresses, hub.client, options)
-            wait_for_flower_keys(supervisor, layout, len(nodes))
-            start_nodes(supervisor, layout, list(consortium.networks), hosts)
+            nodes = enrol_networks(hub, options)
+            hub.wait_for_flower_keys(len(nodes))
+            start_nodes(hub, list(consortium.networks), hosts)
             if inner is InnerMode.DEPLOYED:
-                start_hospitals(supervisor, consortium, hosts)
+                start_hospitals(hub.supervisor, consortium, hosts)
         return cls(consortium, hub, nodes, hosts, console)
 
     def play(self) -> Iterator[RoundResult]:
@@ -103,7 +108,7 @@ class DeployedConsortium:
                     "the approvals",
                     COMMAND_TIMEOUT_S,
                 )
-                fund_task(hub.commands, layout, hub.addresses, task, self.nodes)
+                fund_task(hub, task, self.nodes)
         return task
 
     def follow_rounds(self, task: int) -> Iterator[RoundResult]:

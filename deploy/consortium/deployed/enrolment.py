@@ -2,14 +2,12 @@
 
 from collections.abc import Collection, Mapping
 
-from collegium.client.api import Client
 from contracts.protocol.deployment import Deployment
 from contracts.protocol.governance_actions import Admit
 from contracts.protocol.invite import Invite
 from deploy.consortium.deployed.council import council_approval
+from deploy.consortium.deployed.hub import LocalHub
 from deploy.consortium.deployed.networks import NetworkNode
-from deploy.consortium.deployed.services import HubAddresses
-from deploy.consortium.deployed.supervisor import Supervisor
 from deploy.consortium.layout import RunLayout
 from deploy.node.setup import KEY_FILE, NodeOptions, set_up_node
 from tier_global.keys import create_key
@@ -18,29 +16,21 @@ INVITE_TTL_S = 3_600
 TIMEOUT_S = 120.0
 
 
-def enrol_networks(
-    supervisor: Supervisor,
-    layout: RunLayout,
-    addresses: HubAddresses,
-    hub: Client,
-    node_options: Mapping[str, NodeOptions],
-) -> list[NetworkNode]:
+def enrol_networks(hub: LocalHub, node_options: Mapping[str, NodeOptions]) -> list[NetworkNode]:
     """Enrol the run's networks, and return their nodes once they are admitted on chain.
 
     For each network, creates an invite, writes the node's keys and settings, and approves the enrolment as
     the hub's admin. Then has the simulated council sign the admissions.
 
     Args:
-        supervisor: Watches the daemons while waiting.
-        layout: The run's paths.
-        addresses: Where the nodes reach the hub.
-        hub: A client with the admin's token.
+        hub: The running hub.
         node_options: Each node's settings, by network name.
 
     Raises:
         CommandError: A node cannot be set up, or is not admitted in time.
         HubError: The hub is unreachable or rejects a request.
     """
+    layout, addresses = hub.layout, hub.addresses
     # Without the proxy, nodes connect to the SuperLink directly, and its certificate is self-signed.
     trusted = layout.hub_ca if addresses.has_proxy else layout.superlink_certificate
     _create_ordered_keys(layout, node_options)
@@ -48,14 +38,14 @@ def enrol_networks(
     for group, name in enumerate(node_options, start=1):
         invite = Invite(
             network=name,
-            secret=hub.invite_network(name, group=group, ttl_s=INVITE_TTL_S).secret,
+            secret=hub.client.invite_network(name, group=group, ttl_s=INVITE_TTL_S).secret,
             hub_url=addresses.hub_url,
             hub_ca=trusted.read_text(),
             deployment=Deployment.parse(layout.deployment.read_bytes()),
         )
         summary = set_up_node(layout.network(name), invite, node_options[name], None)
         nodes.append(NetworkNode(name, summary.address, summary.enrolment))
-        hub.approve_enrolment(summary.enrolment, summary.check_number)
+        hub.client.approve_enrolment(summary.enrolment, summary.check_number)
     # The council takes the addresses from the networks, and does not trust the hub for them.
     admissions = [
         Admit(node=node.address, signer=node.address, group=group)
@@ -63,8 +53,8 @@ def enrol_networks(
     ]
     expected = {node.address for node in nodes}
     with council_approval(layout, *admissions):
-        supervisor.wait_for(
-            lambda: {node.node for node in hub.nodes()} == expected,
+        hub.supervisor.wait_for(
+            lambda: {node.node for node in hub.client.nodes()} == expected,
             "the council to admit the nodes",
             TIMEOUT_S,
         )

@@ -2,30 +2,38 @@
 
 import json
 import shlex
+import shutil
 from functools import cached_property
+from pathlib import Path
 from typing import Any
 
+from collegium.chain.client import Rpc
+from collegium.chain.errors import ChainError
 from collegium.client.api import Client
+from collegium.client.errors import HubError
 from collegium.system.supervisor import SignalWaiter
 from deploy.consortium.deployed.commands import CommandRunner
 from deploy.consortium.deployed.council import THRESHOLD, create_council, start_council
+from deploy.consortium.deployed.hosts import LOOPBACK_ADDRESS
 from deploy.consortium.deployed.services import (
     BIN,
+    READY_TIMEOUT_S,
     HubAddresses,
     common_environment,
     create_account,
-    fund_gas,
     hub_environment,
     hub_init_options,
-    start_chain,
-    start_hub,
 )
 from deploy.consortium.deployed.supervisor import ConsortiumError, Supervisor
-from deploy.consortium.deployed.treasury import create_funder
-from deploy.consortium.layout import MIN_PHASE_S, RunLayout
+from deploy.consortium.layout import ANVIL, MIN_PHASE_S, RunLayout
 from deploy.hub.ports import is_port_in_use
 
 COMMAND_TIMEOUT_S = 120.0
+RPC_TIMEOUT_S = 60.0
+SECONDS_PER_BLOCK = 1
+CHAIN_SAVE_INTERVAL_S = 60
+"""Interval at which Anvil saves its state. Each save rewrites all blocks, so it is expensive."""
+GAS_ALLOWANCE_WEI = 1_000 * 10**18
 
 
 class LocalHub:
@@ -47,23 +55,29 @@ class LocalHub:
         """A client with the admin's token, which exists once the hub is initialised."""
         return Client(self.addresses.hub_url, (self.layout.tokens / "admin").read_text().strip())
 
-    def start(self, *, money: bool = False) -> None:
-        """Start a new chain, deploy the contracts (with `money`, also a treasury), and start hub and council.
+    def start(self, *, collateral: int | None = None) -> None:
+        """Start a new chain, deploy the contracts, and start the hub and the council.
+
+        With `collateral`, also deploy a treasury, and a test token that the run's funder account holds.
 
         Raises:
             ConsortiumError: A daemon does not start, or the deployment fails.
         """
         layout, addresses = self.layout, self.addresses
         addresses.save(layout.ports)
-        start_chain(self.supervisor, layout, addresses)
-        fund_gas(addresses.rpc_url, create_account(layout.keys / "relayer"))
+        self._start_chain()
+        self._create_funded_account(layout.keys / "relayer")
+        treasury = []
+        if collateral is not None:
+            funder = self._create_funded_account(layout.funder_key)
+            treasury = ["--test-token-holder", funder, "--collateral", str(collateral)]
         self.run_command(
             *("hub", "init", *hub_init_options(addresses)),
             *(f"--member={member}" for member in create_council(layout)),
             *("--threshold", str(THRESHOLD), "--min-phase-s", str(MIN_PHASE_S)),
-            *(create_funder(layout, addresses) if money else ()),
+            *treasury,
         )
-        start_hub(self.supervisor, layout, addresses, self.client)
+        self._start_hub()
         start_council(self.supervisor, layout, addresses)
 
     def reopen(self) -> None:
@@ -78,8 +92,21 @@ class LocalHub:
                 raise ConsortiumError(
                     f"this run needs port {port}, which is in use: stop the program that holds it"
                 )
-        start_chain(self.supervisor, self.layout, addresses)
-        start_hub(self.supervisor, self.layout, addresses, self.client)
+        self._start_chain()
+        self._start_hub()
+
+    def wait_for_flower_keys(self, networks: int) -> None:
+        """Wait until the hub has registered the keys with which this many nodes connect to Flower.
+
+        A node that connects earlier is rejected, and backs off for a long time.
+
+        Raises:
+            ConsortiumError: A daemon exited, or the keys were not registered in time.
+        """
+        registered = self.layout.hub / "superlink" / "nodes"
+        self.supervisor.wait_for(
+            lambda: len(list(registered.glob("[!.]*"))) == networks, "the nodes' Flower keys", READY_TIMEOUT_S
+        )
 
     def run_command(self, *arguments: str, secret_output: bool = False) -> Any:
         """Run ``collegium ARGUMENTS --json`` with the hub's settings, and return the result's ``data`` field.
@@ -131,3 +158,84 @@ class LocalHub:
         """Stop every daemon, and any running command."""
         self.commands.close()
         self.supervisor.stop()
+
+    def _start_chain(self) -> None:
+        """Start Anvil, the local Ethereum chain, and wait until it responds.
+
+        It mines one block per second, loads its saved state if there is one, and saves it every minute and
+        when it stops. Its disk cache from an earlier start is deleted.
+
+        Raises:
+            ConsortiumError: A daemon exited, or the chain was not ready in time.
+        """
+        addresses = self.addresses
+        # A killed Anvil leaves its cache behind.
+        shutil.rmtree(self.layout.chain_history, ignore_errors=True)
+        self.supervisor.launch(
+            "chain",
+            [
+                ANVIL,
+                *("--host", addresses.host.address, "--port", str(addresses.chain_port)),
+                *("--block-time", str(SECONDS_PER_BLOCK)),
+                *("--state", self.layout.chain_state, "--state-interval", str(CHAIN_SAVE_INTERVAL_S)),
+                *("--cache-path", self.layout.chain_history),
+                *("--accounts", "1"),
+            ],
+            host=addresses.host,
+        )
+        self.supervisor.wait_for(self._is_chain_up, "the chain to be ready", READY_TIMEOUT_S)
+
+    def _start_hub(self) -> None:
+        """Start the hub's API, worker, Flower SuperLink and optional proxy, and wait until they are ready.
+
+        Each is a separate daemon, so that it has its own log and its exit ends the run.
+
+        Raises:
+            ConsortiumError: A daemon exited, or the hub was not ready in time.
+        """
+        addresses = self.addresses
+        journal = {"COLLEGIUM_COORDINATOR_JOURNAL": str(self.layout.coordinator_journal)}
+        for component in ("api", "worker", "superlink", *(("proxy",) if addresses.has_proxy else ())):
+            # nginx overwrites its environment, so the process tree's watchdog cannot find it if the run is
+            # killed.
+            prefix = ("setpriv", "--pdeathsig", "TERM") if component == "proxy" else ()
+            self.supervisor.launch(
+                component,
+                [*prefix, BIN / "collegium", "hub", "start", "--only", component],
+                environment=hub_environment(self.layout) | journal,
+                host=addresses.host,
+            )
+        self.supervisor.wait_for(
+            lambda: (
+                (not addresses.has_proxy or addresses.host.accepts_connections(addresses.proxy_port))
+                and addresses.host.accepts_connections(addresses.superlink_port, LOOPBACK_ADDRESS)
+                and self._is_ready()
+            ),
+            "the hub to be ready",
+            READY_TIMEOUT_S,
+        )
+
+    def _create_funded_account(self, key_file: Path) -> str:
+        address = create_account(key_file)
+        try:
+            self._connect_chain().request("anvil_setBalance", address, hex(GAS_ALLOWANCE_WEI))
+        except ChainError as error:
+            raise ConsortiumError(str(error)) from error
+        return address
+
+    def _is_ready(self) -> bool:
+        try:
+            self.client.send("GET", "/readyz")
+        except HubError:
+            return False
+        return True
+
+    def _is_chain_up(self) -> bool:
+        try:
+            self._connect_chain().request("eth_chainId")
+        except ChainError:
+            return False
+        return True
+
+    def _connect_chain(self) -> Rpc:
+        return Rpc(self.addresses.rpc_url, timeout_s=RPC_TIMEOUT_S)

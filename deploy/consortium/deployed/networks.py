@@ -1,16 +1,19 @@
-"""The run's hospital networks: their nodes' settings, and their approval of the task."""
+"""The run's hospital networks: their nodes' settings and processes, and their approval of the task."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
+from pathlib import Path
 
 from deploy.consortium.consortium import Consortium
 from deploy.consortium.deployed.commands import CommandRunner
-from deploy.consortium.deployed.hosts import Hosts
+from deploy.consortium.deployed.hosts import LOOPBACK_ADDRESS, Hosts
+from deploy.consortium.deployed.hub import LocalHub
 from deploy.consortium.deployed.ports import reserve_port
 from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S, HubAddresses
 from deploy.consortium.layout import RunLayout
 from deploy.node.setup import NodeOptions
+from tier_global.node.config import NodeConfig
 
 
 class InnerMode(StrEnum):
@@ -60,6 +63,28 @@ def build_node_options(
         )
         for name in consortium.networks
     }
+
+
+def start_nodes(hub: LocalHub, network_names: Sequence[str], hosts: Hosts) -> None:
+    """Run ``collegium node start`` for each network, and wait until its signer and Flower client listen.
+
+    Raises:
+        ConsortiumError: A daemon exited, or a node was not ready in time.
+    """
+    settings = {name: NodeConfig.load(hub.layout.node_settings(name)) for name in network_names}
+    for name, config in settings.items():
+        command: list[str | Path] = [BIN / "collegium", "node", "start", "--config", config.file]
+        hub.supervisor.launch(f"node-{name}", command, host=hosts.network(name))
+    hub.supervisor.wait_for(
+        # A SuperNode's API listens only on loopback.
+        lambda: all(
+            hub.layout.signer_socket(name).is_socket()
+            and hosts.network(name).accepts_connections(config.supernode_port, LOOPBACK_ADDRESS)
+            for name, config in settings.items()
+        ),
+        "the nodes to be ready",
+        READY_TIMEOUT_S,
+    )
 
 
 def approve_task(

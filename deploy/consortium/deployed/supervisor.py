@@ -49,33 +49,6 @@ class Supervisor:
         self._environment = dict(environment)
         self._daemons: list[Child] = []
 
-    def start(
-        self,
-        name: str,
-        command: Sequence[str | Path],
-        *,
-        ready: Callable[[], bool],
-        timeout_s: float,
-        environment: Mapping[str, str] | None = None,
-        host: Host = THIS_MACHINE,
-    ) -> None:
-        """Start a daemon and wait until it is ready.
-
-        Args:
-            name: Names the log file, and the daemon in error messages.
-            command: The command line.
-            ready: Polled until it returns True.
-            timeout_s: How long to wait for that.
-            environment: Variables to add to the base environment.
-            host: Where to run it.
-
-        Raises:
-            DaemonExitedError: This or another daemon exited while waiting.
-            ConsortiumTimeoutError: The daemon was not ready in time.
-        """
-        self.launch(name, command, environment=environment, host=host)
-        self.wait_for(ready, f"{name} to be ready", timeout_s)
-
     def launch(
         self,
         name: str,

@@ -6,11 +6,10 @@ from pydantic import BaseModel
 
 from collegium.client.api import Client
 from contracts.api.tasks import TreasuryResponse
-from deploy.consortium.deployed.commands import CommandRunner
+from deploy.consortium.deployed.hub import LocalHub
 from deploy.consortium.deployed.networks import NetworkNode
-from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S, HubAddresses, create_account, fund_gas
-from deploy.consortium.deployed.supervisor import ConsortiumError, Supervisor
-from deploy.consortium.layout import RunLayout
+from deploy.consortium.deployed.services import BIN, READY_TIMEOUT_S
+from deploy.consortium.deployed.supervisor import ConsortiumError
 
 TOKEN = 10**18
 """One token, in base units."""
@@ -28,60 +27,35 @@ class MoneyReport(BaseModel, frozen=True):
     refunded: int
 
 
-def create_funder(layout: RunLayout, hub: HubAddresses) -> list[str]:
-    """Create the account that pays the run's rewards and collateral, and give it currency for gas.
-
-    Returns:
-        The ``collegium hub init`` options that deploy a treasury and a test token held by this account.
-    """
-    funder = create_account(layout.funder_key)
-    fund_gas(hub.rpc_url, funder)
-    return ["--test-token-holder", funder, "--collateral", str(COLLATERAL)]
-
-
-def fund_task(
-    commands: CommandRunner, layout: RunLayout, hub: HubAddresses, task: int, nodes: Sequence[NetworkNode]
-) -> None:
+def fund_task(hub: LocalHub, task: int, nodes: Sequence[NetworkNode]) -> None:
     """Pay a task's reward pool and each node's collateral into the treasury, from the run's funder account.
 
     The pool is paid first, because the collaterals let the task start, and the pool then accepts no more
     money.
-
-    Args:
-        commands: Runs ``collegium council treasury``.
-        layout: The run's paths.
-        hub: Provides the chain's URL.
-        task: The task's number.
-        nodes: The nodes to deposit collateral for.
     """
     deposit = ["deposit", *(f"--node={node.address}" for node in nodes)]
     for payment in (["fund", "--amount", str(POOL)], deposit):
-        commands.run(
+        hub.commands.run(
             "treasury",
             [
                 BIN / "collegium",
-                *("council", "treasury", *payment, "--task", str(task), "--rpc-url", hub.rpc_url),
-                *("--deployment", layout.deployment, "--payer-key-file", layout.funder_key),
+                *("council", "treasury", *payment, "--task", str(task), "--rpc-url", hub.addresses.rpc_url),
+                *("--deployment", hub.layout.deployment, "--payer-key-file", hub.layout.funder_key),
             ],
             timeout_s=READY_TIMEOUT_S,
         )
 
 
-def wait_for_payout(supervisor: Supervisor, hub: Client, task: int) -> MoneyReport:
+def wait_for_payout(hub: LocalHub, task: int) -> MoneyReport:
     """Wait until a finished task's pool and collaterals have been paid out, and return the amounts.
-
-    Args:
-        supervisor: Watches the daemons while waiting.
-        hub: A client of the hub, which triggers the payments.
-        task: The task's number.
 
     Raises:
         ConsortiumError: The task has no treasury, or the payout timed out.
     """
-    nodes = list(hub.nodes())
+    nodes = list(hub.client.nodes())
 
     def read_treasury() -> TreasuryResponse:
-        treasury = hub.task(task).treasury
+        treasury = hub.client.task(task).treasury
         if treasury is None:
             raise ConsortiumError(f"task {task} has no treasury")
         return treasury
@@ -92,12 +66,12 @@ def wait_for_payout(supervisor: Supervisor, hub: Client, task: int) -> MoneyRepo
         left = now.funded - now.refunded - sum(now.claimed.values())
         return left <= len(nodes) and not any(now.collateral.values())
 
-    supervisor.wait_for(is_paid_out, "the payout", READY_TIMEOUT_S, poll_s=1.0)
+    hub.supervisor.wait_for(is_paid_out, "the payout", READY_TIMEOUT_S, poll_s=1.0)
     paid = read_treasury()
     return MoneyReport(
         pool=paid.funded,
         collateral=COLLATERAL,
-        fined=_fines(hub, task),
+        fined=_fines(hub.client, task),
         paid={node.node: paid.claimed.get(node.group, 0) for node in nodes},
         refunded=paid.refunded,
     )

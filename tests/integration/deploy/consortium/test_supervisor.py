@@ -3,9 +3,10 @@
 import os
 import socket
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import psutil
 import pytest
@@ -36,13 +37,25 @@ def supervisor(tmp_path: Path) -> Iterator[Supervisor]:
     supervisor.stop()
 
 
+def start(
+    supervisor: Supervisor,
+    name: str,
+    command: list[str],
+    ready: Callable[[], bool],
+    timeout_s: float,
+    **options: Any,
+) -> None:
+    supervisor.launch(name, command, **options)
+    supervisor.wait_for(ready, f"{name} to be ready", timeout_s)
+
+
 def log_says_up(folder: Path, name: str) -> bool:
     log = folder / f"{name}.log"
     return log.exists() and "up" in log.read_text()
 
 
 def test_a_daemon_runs_until_it_is_stopped(tmp_path: Path, supervisor: Supervisor) -> None:
-    supervisor.start("sleeper", SLEEPER, ready=lambda: log_says_up(tmp_path, "sleeper"), timeout_s=10)
+    start(supervisor, "sleeper", SLEEPER, ready=lambda: log_says_up(tmp_path, "sleeper"), timeout_s=10)
     pid = supervisor.processes()["sleeper"]
     assert Path(f"/proc/{pid}").exists()
     supervisor.check()
@@ -54,7 +67,7 @@ def test_a_daemon_that_ignores_sigterm_is_killed(
     tmp_path: Path, supervisor: Supervisor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("deploy.consortium.deployed.supervisor.STOP_GRACE_S", 0.2)
-    supervisor.start("stubborn", STUBBORN, ready=lambda: log_says_up(tmp_path, "stubborn"), timeout_s=10)
+    start(supervisor, "stubborn", STUBBORN, ready=lambda: log_says_up(tmp_path, "stubborn"), timeout_s=10)
     pid = supervisor.processes()["stubborn"]
     supervisor.stop()
     assert not Path(f"/proc/{pid}").exists()
@@ -62,12 +75,12 @@ def test_a_daemon_that_ignores_sigterm_is_killed(
 
 def test_a_dead_daemon_is_named_with_the_end_of_its_log(supervisor: Supervisor) -> None:
     with pytest.raises(DaemonExitedError, match=r"database .* code 3; (.|\n)*the disk is full"):
-        supervisor.start("database", FAILING, ready=lambda: False, timeout_s=10)
+        start(supervisor, "database", FAILING, ready=lambda: False, timeout_s=10)
 
 
 def test_waiting_has_a_deadline(tmp_path: Path, supervisor: Supervisor) -> None:
     with pytest.raises(ConsortiumTimeoutError, match="sleeper"):
-        supervisor.start("sleeper", SLEEPER, ready=lambda: False, timeout_s=0.3)
+        start(supervisor, "sleeper", SLEEPER, ready=lambda: False, timeout_s=0.3)
 
 
 def test_a_failed_command_shows_the_end_of_its_log(tmp_path: Path) -> None:
@@ -95,7 +108,8 @@ def test_daemons_and_commands_run_on_their_host(tmp_path: Path, supervisor: Supe
     elsewhere = Host("192.0.2.1", ("env", "PLACE=elsewhere"))
     tell = [sys.executable, "-c", "import os, time; print(os.environ['PLACE'], flush=True); time.sleep(600)"]
     log = tmp_path / "teller.log"
-    supervisor.start(
+    start(
+        supervisor,
         "teller",
         tell,
         ready=lambda: log.exists() and log.read_text() == "elsewhere\n",
