@@ -420,7 +420,7 @@ def test_every_path_option_is_checked_or_opened_as_the_services_user() -> None:
 
     assert set(exempt("", get_command(app))) == {
         " profile",  # checked by `apply_profile`
-        *(f"node {name}" for name in ("config", "folder", "spec_file", "new_key_file", "kit")),
+        *(f"node {name}" for name in ("config", "folder", "spec", "new_key_file", "kit")),
         *(f"hospital {name}" for name in ("config", "folder", "data_folder", "model_cache", "path")),
         *("hospital file", "hospital old_state", "hub scratch"),
     }
