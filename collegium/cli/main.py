@@ -19,6 +19,7 @@ app = typer.Typer(
     cls=RootGroup,
     no_args_is_help=True,
     add_completion=False,
+    suggest_commands=False,  # Click does it.
     rich_markup_mode=None,
     pretty_exceptions_enable=False,
     help="Federated learning across hospital networks, without a trusted third party.",

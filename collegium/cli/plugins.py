@@ -11,7 +11,6 @@ When run as root, a command rejects every path argument that another user contro
 import os
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import contextmanager
 from importlib.metadata import EntryPoint, entry_points
 from pathlib import Path
 from typing import Any
@@ -32,15 +31,13 @@ ENTRY_POINT_GROUP = "collegium.commands"
 class RootGroup(TyperGroup):
     """The `collegium` command group. It imports a subcommand only when that subcommand is invoked."""
 
-    def list_commands(self, ctx: click.Context) -> list[str]:
-        """Return the names of the installed subcommands: Collegium's own first, then third-party ones."""
-        installed = _find_entry_points().keys()
-        return [*(name for name in CATALOG if name in installed), *sorted(installed - CATALOG.keys())]
-
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Return a lazy placeholder for the subcommand `cmd_name`, or None if there is no such command."""
-        entries = _find_entry_points().get(cmd_name)
-        return _LazyCommand(cmd_name, entries) if entries else None
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        installed = _find_entry_points()
+        # Collegium's own commands come first, then third-party ones.
+        for name in (*CATALOG, *sorted(installed.keys() - CATALOG.keys())):
+            if name in installed:
+                self.add_command(_LazyCommand(name, installed[name]))
 
     def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands by role, without the frames that would make the help exceed one screen."""
@@ -60,8 +57,15 @@ class RootGroup(TyperGroup):
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the subcommand. If it lacks a dependency, name the extra to install and exit with code 1."""
-        with _explain_missing_extra(ctx):
+        # Cover the whole invocation, because commands import their heavy dependencies only when they run.
+        try:
             return super().invoke(ctx)
+        except ModuleNotFoundError as error:
+            name = ctx.invoked_subcommand or ""
+            message = f"`collegium {name}` needs the module {error.name}, which is not installed"
+            if (info := CATALOG.get(name)) and info.extra:
+                message += f"; install it with: pip install 'collegium[{info.extra}]'"
+            fail(ExitCode.FAILED, message, as_json=False)
 
 
 class _LazyCommand(click.Command):
@@ -121,6 +125,8 @@ def _load(name: str, entries: list[EntryPoint]) -> click.Command:
     for each in _walk(command):
         # Typer adds these to every app unless the app opts out; only a root command should have them.
         each.params = [p for p in each.params if p.name not in ("install_completion", "show_completion")]
+        if isinstance(each, TyperGroup):
+            each.suggest_commands = False  # Click does it, and Typer would repeat its suggestion.
         _restore_argument_help(each)
         _guard_paths(each)
     return command
@@ -130,19 +136,6 @@ def _walk(command: click.Command) -> Iterator[click.Command]:
     yield command
     for subcommand in command.commands.values() if isinstance(command, click.Group) else ():
         yield from _walk(subcommand)
-
-
-@contextmanager
-def _explain_missing_extra(ctx: click.Context) -> Iterator[None]:
-    """Cover the whole invocation, because commands import their heavy dependencies only when they run."""
-    try:
-        yield
-    except ModuleNotFoundError as error:
-        name = ctx.invoked_subcommand or ""
-        message = f"`collegium {name}` needs the module {error.name}, which is not installed"
-        if (info := CATALOG.get(name)) and info.extra:
-            message += f"; install it with: pip install 'collegium[{info.extra}]'"
-        fail(ExitCode.FAILED, message, as_json=False)
 
 
 def _restore_argument_help(command: click.Command) -> None:

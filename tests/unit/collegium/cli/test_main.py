@@ -65,6 +65,13 @@ def other_packages(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return loaded
 
 
+@pytest.mark.parametrize("words", ["verfy", "task lst", "admin enrolment invit"])
+def test_mistyped_command_gets_one_suggestion(words: str) -> None:
+    result = runner.invoke(app, words.split(), env={"COLUMNS": "200"})
+    assert result.exit_code == ExitCode.BAD_INPUT
+    assert result.stderr.count("Did you mean") == 1
+
+
 def test_help_lists_other_packages_without_loading_them(other_packages: list[str]) -> None:
     shown = runner.invoke(app, ["--help"])
     assert shown.exit_code == 0
