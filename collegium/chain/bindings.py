@@ -56,9 +56,7 @@ class ContractReader:
         """Return a node's on-chain registration: its signing address, its group, and if it is admitted."""
         return self.read(NodeView, "Registry", "nodeOf", node)
 
-    def read(
-        self, kind: type[_T], contract: ContractName, function: str, *arguments: object, gas: int = 0
-    ) -> _T:
+    def read(self, kind: type[_T], contract: ContractName, function: str, *arguments: object) -> _T:
         """Return a view function's decoded result: ``read(int, "Rounds", "pointsOf", task, group)``.
 
         Args:
@@ -66,7 +64,6 @@ class ContractReader:
             contract: The contract to call.
             function: The function's Solidity name.
             *arguments: Its arguments, as for ``encode_function``.
-            gas: The call's gas limit, or 0 for the endpoint's default.
 
         Raises:
             InvalidViewError: The deployment lacks the contract, or the result cannot be decoded.
@@ -74,7 +71,7 @@ class ContractReader:
         """
         try:
             call = self._bind(contract, function).functions[function](*to_abi_value(arguments))
-            values = call.call({"gas": gas} if gas else {}, block_identifier=self._block)
+            values = call.call(block_identifier=self._block)
             result: _T = from_abi_value(kind, _to_tuples(values))
         except InvalidViewError:
             raise

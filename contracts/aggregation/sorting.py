@@ -42,7 +42,6 @@ class Sorter:
 
     def __init__(self, count: int) -> None:
         self._pairs = comparators(count)
-        self._count = count
         self._rows_NB = [np.empty(SORTING_BLOCK, dtype=np.float32) for _ in range(count + 1)]
 
     def sort(self, rows_N: Sequence[FloatArray]) -> list[Row]:

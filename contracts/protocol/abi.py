@@ -30,12 +30,6 @@ _ADDRESS_HEX_DIGITS = 40
 _ADDRESS = re.compile(r"0x[0-9a-fA-F]{40}")
 
 
-class MissingContractArtifactError(ProtocolError):
-    """No compiled contract has the given name."""
-
-    code = "artifact_missing"
-
-
 class LibraryLinkError(ProtocolError):
     """The given libraries are not the ones that a contract needs, or an address is invalid."""
 
@@ -102,13 +96,6 @@ class ContractArtifact(_Code):
 
 @cache
 def load(name: ContractName) -> ContractArtifact:
-    """Load a compiled contract by name. The result is cached.
-
-    Raises:
-        MissingContractArtifactError: There is no such contract.
-    """
+    """Load a compiled contract by name. The result is cached."""
     file = resources.files("contracts").joinpath("evm", "artifacts", f"{name}.json")
-    try:
-        return ContractArtifact.model_validate_json(file.read_bytes())
-    except FileNotFoundError as error:
-        raise MissingContractArtifactError(f"there is no compiled contract {name!r}") from error
+    return ContractArtifact.model_validate_json(file.read_bytes())

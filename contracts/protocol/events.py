@@ -469,19 +469,16 @@ class EventDecoder:
             if layout.event is not RelaySkipped
         ]
 
-    def decode(
-        self, address: str, topics: Sequence[bytes], data: bytes, only: type[Event] | None = None
-    ) -> Event | None:
+    def decode(self, address: str, topics: Sequence[bytes], data: bytes) -> Event | None:
         """Decode a log into its event.
 
         Args:
             address: The contract that emitted the log.
             topics: The log's topics.
             data: The log's data.
-            only: If set, skip all other event types.
 
         Returns:
-            The event, or None if it is unknown or skipped.
+            The event, or None if it is unknown.
 
         Raises:
             InvalidLogError: The log is malformed.
@@ -489,9 +486,7 @@ class EventDecoder:
         if not topics:
             return None
         layout = self._layouts.get((address.lower(), bytes(topics[0])))
-        if layout is None or (only is not None and layout.event is not only):
-            return None
-        return layout.decode(topics[1:], data)
+        return None if layout is None else layout.decode(topics[1:], data)
 
 
 @dataclass(frozen=True)

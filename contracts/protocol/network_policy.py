@@ -1,21 +1,13 @@
 """The list of a network's hospital policies. On-chain approvals refer to its digest."""
 
-from typing import Annotated, Literal, Self
+from typing import Annotated, Literal
 
 import rfc8785
-from pydantic import BaseModel, ConfigDict, Field, StringConstraints, ValidationError
+from pydantic import BaseModel, ConfigDict, Field, StringConstraints
 
 from contracts.digests import ZERO_DIGEST, Digest, sha256_digest
-from contracts.errors import ProtocolError
-from contracts.sanitize import describe_validation_error
 
 _SiteName = Annotated[str, StringConstraints(min_length=1, max_length=100)]
-
-
-class InvalidNetworkPolicyError(ProtocolError):
-    """A network policy document is malformed."""
-
-    code = "invalid_network_policy"
 
 
 class NetworkPolicy(BaseModel):
@@ -27,21 +19,6 @@ class NetworkPolicy(BaseModel):
         alias="schema", default="collegium.network-policy/1"
     )
     sites: Annotated[dict[_SiteName, Digest], Field(min_length=1, max_length=100)]
-
-    @classmethod
-    def parse(cls, data: bytes) -> Self:
-        """Parse a network policy from JSON.
-
-        Raises:
-            InvalidNetworkPolicyError: ``data`` is not JSON or violates the schema. The message names the
-                field.
-        """
-        try:
-            return cls.model_validate_json(data)
-        except ValidationError as error:
-            raise InvalidNetworkPolicyError(
-                f"network policy {describe_validation_error(error, 'the document')}"
-            ) from error
 
     def canonical_bytes(self) -> bytes:
         """Serialize as canonical JSON (RFC 8785)."""

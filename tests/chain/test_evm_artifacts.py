@@ -63,7 +63,7 @@ def test_linking_rejects_invalid_addresses(address: str) -> None:
 
 
 def test_loading_an_unknown_contract_fails() -> None:
-    with pytest.raises(abi.MissingContractArtifactError, match="Nothing"):
+    with pytest.raises(FileNotFoundError, match="Nothing"):
         abi.load("Nothing")
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from collegium.chain.key_file import ChainKeyError, InvalidKeyFileError, UnsafeKeyFileError, read_key
+from collegium.chain.key_file import ChainKeyError, read_key
 
 KEY = "0x" + "5a" * 32
 
@@ -25,14 +25,14 @@ def test_a_private_key_file_is_read(key_file: Path) -> None:
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620, 0o602, 0o610, 0o777])
 def test_key_file_accessible_to_others_is_rejected(key_file: Path, mode: int) -> None:
     key_file.chmod(mode)
-    with pytest.raises(UnsafeKeyFileError, match="0600"):
+    with pytest.raises(ChainKeyError, match="0600"):
         read_key(key_file)
 
 
 @pytest.mark.parametrize("text", ["", KEY[:-1], KEY + "00", KEY[2:], "0x" + "zz" * 32, KEY + "\n" + KEY])
 def test_invalid_key_file_is_rejected_without_quoting_it(key_file: Path, text: str) -> None:
     key_file.write_text(text)
-    with pytest.raises(InvalidKeyFileError) as refusal:
+    with pytest.raises(ChainKeyError, match="64 hex digits") as refusal:
         read_key(key_file)
     assert "5a5a" not in str(refusal.value)
 

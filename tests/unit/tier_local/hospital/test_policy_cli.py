@@ -147,7 +147,7 @@ def test_the_networks_policy_names_each_sites_digest(hospital: Hospital) -> None
 def test_network_policy_is_empty_without_site_policies(hospital: Hospital) -> None:
     out = hospital.folder / "out"
     assert write_network_policy(network_file(hospital), out).exit_code == 0
-    assert NetworkPolicy.parse((out / "network-policy.json").read_bytes()).digest == ZERO_DIGEST
+    assert NetworkPolicy.model_validate_json((out / "network-policy.json").read_bytes()).digest == ZERO_DIGEST
 
 
 def test_a_policy_without_a_state_folder_is_bad_input(hospital: Hospital) -> None:
