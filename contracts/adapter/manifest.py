@@ -302,10 +302,6 @@ class Manifest(SpecModel):
 
     def file_header(self) -> bytes:
         """Return the bytes that precede the tensor data: the length prefix and the JSON header."""
-        header = self._header()
-        return len(header).to_bytes(_LENGTH_BYTES, "little") + header
-
-    def _header(self) -> bytes:
         entries: dict[str, object] = {}
         offset = 0
         for spec in self.tensors:
@@ -317,7 +313,8 @@ class Manifest(SpecModel):
             }
             offset = end
         header = json.dumps(entries, separators=(",", ":"), ensure_ascii=True).encode()
-        return header + b" " * (-len(header) % _HEADER_ALIGNMENT_BYTES)
+        header += b" " * (-len(header) % _HEADER_ALIGNMENT_BYTES)
+        return len(header).to_bytes(_LENGTH_BYTES, "little") + header
 
 
 class ChunkReader:
@@ -366,11 +363,6 @@ def _check_finite(name: str, values: FloatArray) -> None:
 
 def _digest_mismatch(digest: str) -> AdapterDigestMismatchError:
     return AdapterDigestMismatchError(f"the adapter's bytes do not have the digest {digest}")
-
-
-def adapter_digest(data: bytes) -> str:
-    """Return an adapter's digest: the SHA-256 of its canonical file."""
-    return sha256_digest(data)
 
 
 def _view(data: Buffer, start: int, spec: TensorSpec) -> FloatArray:

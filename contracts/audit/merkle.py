@@ -13,14 +13,6 @@ def merkle_root(leaves: Sequence[bytes]) -> bytes:
     """Return the root of a tree with at least one leaf."""
     layer = list(leaves)
     while len(layer) > 1:
-        layer = _layer_above(layer)
+        pairs = (sorted(layer[at : at + 2]) for at in range(0, len(layer), 2))
+        layer = [keccak(b"".join(pair)) if len(pair) == 2 else pair[0] for pair in pairs]
     return layer[0]
-
-
-def _layer_above(layer: list[bytes]) -> list[bytes]:
-    above = [_pair(layer[at], layer[at + 1]) for at in range(0, len(layer) - 1, 2)]
-    return above + layer[2 * len(above) :]
-
-
-def _pair(one: bytes, other: bytes) -> bytes:
-    return keccak(min(one, other) + max(one, other))

@@ -6,16 +6,15 @@ importing ``eth_account`` would double a node's import time; a test checks that 
 """
 
 from collections.abc import Sequence
-from functools import cache
 from secrets import token_bytes
 
-from eth_abi.abi import encode
 from eth_keys.datatypes import PrivateKey, Signature
 from eth_keys.exceptions import BadSignature
 from eth_utils.crypto import keccak
 from eth_utils.exceptions import ValidationError
 
 from contracts.errors import InvalidMessageError
+from contracts.protocol.codec import abi_encode
 
 _CURVE_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
 """The order of secp256k1. Private keys are below it."""
@@ -39,13 +38,11 @@ def struct_hash(struct: str, members: Sequence[StructMember]) -> bytes:
         struct: The struct's type name.
         members: Its members, in declaration order.
     """
-    types = ["bytes32"]
-    values: list[object] = [type_hash(struct, tuple((kind, name) for kind, name, _ in members))]
-    for kind, _, value in members:
-        encoded_kind, encoded_value = _encodable(kind, value)
-        types.append(encoded_kind)
-        values.append(encoded_value)
-    return keccak(encode(types, values))
+    declaration = ",".join(f"{kind} {name}" for kind, name, _ in members)
+    # A string is encoded as its hash.
+    types = ["bytes32" if kind == "string" else kind for kind, _, _ in members]
+    values = [keccak(text=str(value)) if kind == "string" else value for kind, _, value in members]
+    return keccak(keccak(text=f"{struct}({declaration})") + abi_encode(types, values))
 
 
 def typed_digest(separator: bytes, hash_of_struct: bytes) -> bytes:
@@ -94,13 +91,11 @@ def recover_signer(digest: bytes, signature: str) -> str:
     try:
         data = bytes.fromhex(signature.removeprefix("0x"))
         if len(data) != _SIGNATURE_BYTES:
-            raise InvalidMessageError(f"the signature cannot be read: it has {len(data)} bytes")
+            raise ValueError(f"it has {len(data)} bytes")
         # Some wallets use 0 and 1 for v instead of 27 and 28.
         v = data[-1] - _V_OFFSET if data[-1] >= _V_OFFSET else data[-1]
         recovered = Signature(data[:-1] + bytes([v])).recover_public_key_from_msg_hash(digest)
     except (BadSignature, ValidationError, ValueError) as error:
-        if isinstance(error, InvalidMessageError):
-            raise
         raise InvalidMessageError(f"the signature cannot be read: {error}") from error
     return str(recovered.to_checksum_address())
 
@@ -131,21 +126,3 @@ def _key(private_key: str | bytes) -> PrivateKey:
     if len(data) != 32 or not 0 < int.from_bytes(data) < _CURVE_ORDER:
         raise ValueError("not a private key")
     return PrivateKey(data)
-
-
-@cache
-def type_hash(struct: str, members: tuple[tuple[str, str], ...]) -> bytes:
-    """Return EIP-712's ``typeHash`` of a flat struct, given its name and (type, name) members."""
-    fields = ",".join(f"{kind} {name}" for kind, name in members)
-    return keccak(text=f"{struct}({fields})")
-
-
-def _encodable(kind: str, value: object) -> tuple[str, object]:
-    """Return a member's type and value as ``hashStruct`` encodes them; a string becomes its hash."""
-    if kind == "string":
-        assert isinstance(value, str)
-        return "bytes32", keccak(text=value)
-    if kind.startswith("bytes"):
-        assert isinstance(value, str)
-        return kind, bytes.fromhex(value[2:])
-    return kind, value

@@ -12,11 +12,12 @@ from pathlib import Path
 import numpy as np
 
 from contracts.adapter.adapter_file import FileTensors
-from contracts.adapter.manifest import MOMENTUM_PREFIX, Buffer, Manifest, NamedTensor, Tensors, adapter_digest
+from contracts.adapter.manifest import MOMENTUM_PREFIX, Buffer, Manifest, NamedTensor, Tensors
 from contracts.adapter.slices import iter_named_slices, join_slices
 from contracts.aggregation import Contribution, aggregate_slices
 from contracts.aggregation.outer_optimiser import new_momentum, step
 from contracts.aggregation.spec import NoOuterOptimiser
+from contracts.digests import sha256_digest
 from contracts.task import TaskSpec
 
 
@@ -87,7 +88,7 @@ def next_parent(spec: TaskSpec, parent: Parent, contributions: Sequence[Contribu
     """
     tensors = join_slices(next_parent_slices(spec, parent, contributions), spec.parent_manifest.layouts)
     data = spec.parent_manifest.encode(tensors)
-    return _parent(adapter_digest(data), data, tensors)
+    return _parent(sha256_digest(data), data, tensors)
 
 
 def next_parent_slices(

@@ -9,7 +9,8 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from contracts.adapter.manifest import FloatArray, Tensors, adapter_digest
+from contracts.adapter.manifest import FloatArray, Tensors
+from contracts.digests import sha256_digest
 from contracts.job import Job, JobFiles
 from contracts.task.parent import extract_adapter
 from deploy.consortium.layout import write_json
@@ -68,7 +69,7 @@ def _scale_update(job: Job, files: JobFiles, out: Path, attack: str) -> None:
     adapter_file.write_bytes(data)
     report_file = out / REPORT_FILE
     report = json.loads(report_file.read_text())
-    write_json(report_file, report | {"adapter_digest": adapter_digest(data)})
+    write_json(report_file, report | {"adapter_digest": sha256_digest(data)})
 
 
 def _scaled(parent: FloatArray, trained: FloatArray, scale: float) -> FloatArray:

@@ -15,7 +15,7 @@ from eth_utils.crypto import keccak
 from web3 import HTTPProvider, Web3
 
 from collegium.chain.transactions import SignedTransaction
-from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec, adapter_digest
+from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec
 from contracts.aggregation import Contribution
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.protocol import abi
@@ -440,7 +440,7 @@ class World:
                 task=task,
                 round=number,
                 context=view.context,
-                aggregate_digest=script.attested.get(voter, adapter_digest(data)),
+                aggregate_digest=script.attested.get(voter, sha256_digest(data)),
                 score_micronats=script.attested_score_micronats,
             )
             signature = attestation.sign(self.deployment.rounds_domain, self.nodes[voter].key)

@@ -4,7 +4,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 
-from contracts.adapter.manifest import FloatArray, Manifest, adapter_digest
+from contracts.adapter.manifest import FloatArray, Manifest
+from contracts.digests import sha256_digest
 from contracts.errors import InvalidAdapterError
 
 SHAPES = hnp.array_shapes(min_dims=1, max_dims=3, max_side=5)
@@ -29,7 +30,7 @@ def test_adapter_round_trips_through_its_file_bit_for_bit(tensors: dict[str, Flo
     manifest = Manifest.from_tensors(tensors)
     data = manifest.encode(tensors)
     assert len(data) == manifest.file_bytes
-    read = manifest.decode(data, digest=adapter_digest(data))
+    read = manifest.decode(data, digest=sha256_digest(data))
     assert list(read) == sorted(tensors)
     for name, array in tensors.items():
         assert read[name].dtype == array.dtype

@@ -23,7 +23,7 @@ from safetensors.numpy import load
 
 from collegium.client.errors import HubRejectedError
 from collegium.system.files import atomic_write
-from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec, adapter_digest
+from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec
 from contracts.api.rounds import RoundResponse
 from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.job import Job, JobFiles
@@ -102,7 +102,7 @@ INITIAL_ADAPTER = make_adapter(0)
 
 def make_spec() -> TaskSpec:
     """A valid task over the small manifest."""
-    return task_spec(MANIFEST, name="simulated", initial_adapter_digest=adapter_digest(INITIAL_ADAPTER))
+    return task_spec(MANIFEST, name="simulated", initial_adapter_digest=sha256_digest(INITIAL_ADAPTER))
 
 
 SPEC = make_spec()
@@ -149,9 +149,9 @@ class SimRound:
     rounds_played: int = 0
     tolerance_micronats: int = 100_000
     results: tuple[settlement.Result, ...] = ()
-    parent_digest: str = adapter_digest(INITIAL_ADAPTER)
+    parent_digest: str = sha256_digest(INITIAL_ADAPTER)
     artifacts: dict[str, bytes] = field(
-        default_factory=lambda: {adapter_digest(INITIAL_ADAPTER): INITIAL_ADAPTER}
+        default_factory=lambda: {sha256_digest(INITIAL_ADAPTER): INITIAL_ADAPTER}
     )
     tallies: dict[str, ProposalTally] = field(default_factory=dict)
     grants: dict[str, str] = field(default_factory=dict)

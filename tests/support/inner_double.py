@@ -17,7 +17,7 @@ from typing import Any
 
 import numpy as np
 
-from contracts.adapter.manifest import adapter_digest
+from contracts.digests import sha256_digest
 from contracts.job import Job, JobFiles
 from contracts.task import TaskSpec
 from contracts.task.proposal import open_proposal
@@ -44,7 +44,7 @@ class InnerDouble(InnerBackend):
             }
         )
         (out / "adapter.safetensors").write_bytes(data)
-        report = {"kind": "train", "task_digest": spec.digest, "adapter_digest": adapter_digest(data)}
+        report = {"kind": "train", "task_digest": spec.digest, "adapter_digest": sha256_digest(data)}
         (out / "report.json").write_text(json.dumps(report))
 
     def evaluate(self, job: Job, files: JobFiles, out: Path) -> EvaluationResult:

@@ -13,9 +13,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from contracts.adapter.manifest import adapter_digest
 from contracts.aggregation import Contribution, aggregate
 from contracts.aggregation.spec import Mean
+from contracts.digests import sha256_digest
 from contracts.protocol.phase import Phase
 from deploy.hub.superlink_client import Registration, fetch_superlink_nodes, register_node, unregister_node
 from orchestrator.chain.ports import RequestRound
@@ -202,7 +202,7 @@ def test_a_round_runs_to_its_end(consortium: Consortium) -> None:
     assert view.phase is Phase.FINAL, consortium.rig.run_log(run_id)
     assert len(view.proposals) == NODES
     assert all(vote.revealed for vote in view.votes)
-    assert view.aggregate_digest == adapter_digest(expected_aggregate(consortium.hub, task))
+    assert view.aggregate_digest == sha256_digest(expected_aggregate(consortium.hub, task))
     assert consortium.world.artifact_path(view.aggregate_digest).exists()
     lines = [json.loads(line) for line in (consortium.folder / "journal.jsonl").read_text().splitlines()]
     stages = [line["stage"] for line in lines if line["task"] == task]

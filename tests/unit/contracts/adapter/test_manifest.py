@@ -8,7 +8,7 @@ import pytest
 import safetensors.numpy
 from pydantic import ValidationError
 
-from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec, adapter_digest
+from contracts.adapter.manifest import FloatArray, Manifest, TensorSpec
 from contracts.digests import sha256_digest
 from contracts.errors import (
     AdapterDigestMismatchError,
@@ -87,7 +87,7 @@ def test_safetensors_library_reads_the_canonical_file() -> None:
     assert read.keys() == good_tensors().keys()
     for name, array in good_tensors().items():
         np.testing.assert_array_equal(read[name], array)
-    assert MANIFEST.encode(MANIFEST.decode(data, digest=adapter_digest(data))) == data
+    assert MANIFEST.encode(MANIFEST.decode(data, digest=sha256_digest(data))) == data
 
 
 def test_order_and_memory_layout_do_not_change_the_bytes() -> None:

@@ -5,8 +5,9 @@ from typing import Any
 import numpy as np
 import pytest
 
-from contracts.adapter.manifest import MOMENTUM_PREFIX, adapter_digest
+from contracts.adapter.manifest import MOMENTUM_PREFIX
 from contracts.aggregation import Contribution
+from contracts.digests import sha256_digest
 from contracts.errors import AdapterDigestMismatchError, InvalidAdapterError, InvalidTaskSpecError
 from contracts.task import TaskSpec
 from contracts.task.parent import extract_adapter, next_parent, read_parent
@@ -14,7 +15,7 @@ from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, SPEC, make_adapt
 from tests.support.task_specs import changed
 
 OUTER = {"name": "nesterov", "momentum_millionths": 900_000, "learning_rate_millionths": 700_000}
-INITIAL_ADAPTER_DIGEST = adapter_digest(INITIAL_ADAPTER)
+INITIAL_ADAPTER_DIGEST = sha256_digest(INITIAL_ADAPTER)
 
 
 def make_spec(**changes: Any) -> TaskSpec:
@@ -24,7 +25,7 @@ def make_spec(**changes: Any) -> TaskSpec:
 def contributions(seeds: range) -> list[Contribution]:
     adapters = [(seed, make_adapter(seed)) for seed in seeds]
     return [
-        Contribution(f"0x{seed:040x}", adapter_digest(data), MANIFEST.decode(data)) for seed, data in adapters
+        Contribution(f"0x{seed:040x}", sha256_digest(data), MANIFEST.decode(data)) for seed, data in adapters
     ]
 
 
@@ -80,9 +81,9 @@ def test_unexpected_or_missing_momentum_is_rejected() -> None:
         read_parent(SPEC, result.digest, result.data)
     proposal = make_adapter(1)
     with pytest.raises(InvalidAdapterError):
-        read_parent(spec, adapter_digest(proposal), proposal)
+        read_parent(spec, sha256_digest(proposal), proposal)
     with pytest.raises(AdapterDigestMismatchError):
-        read_parent(spec, adapter_digest(proposal), result.data)
+        read_parent(spec, sha256_digest(proposal), result.data)
 
 
 def test_adapter_can_be_extracted_from_every_artifact() -> None:

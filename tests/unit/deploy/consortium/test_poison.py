@@ -6,8 +6,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from contracts.adapter.manifest import FloatArray, Manifest, adapter_digest
-from contracts.digests import ZERO_DIGEST
+from contracts.adapter.manifest import FloatArray, Manifest
+from contracts.digests import ZERO_DIGEST, sha256_digest
 from contracts.job import Job, JobFiles
 from contracts.task import TaskSpec
 from deploy.consortium import poison
@@ -24,7 +24,7 @@ MANIFEST = Manifest.from_tensors(PARENT)
 def spec_file(tmp_path: Path) -> Path:
     draft = json.loads((TINY.draft).read_text())
     draft["manifest"] = MANIFEST.model_dump(mode="json")
-    draft["initial_adapter_digest"] = adapter_digest(MANIFEST.encode(PARENT))
+    draft["initial_adapter_digest"] = sha256_digest(MANIFEST.encode(PARENT))
     draft["base_model"]["digest"] = "0x" + "ab" * 32
     spec = TaskSpec.parse(json.dumps(draft).encode())
     file = tmp_path / "task.json"
@@ -52,7 +52,7 @@ def test_its_update_is_flipped_and_scaled_by_five(tmp_path: Path, job: Job) -> N
     np.testing.assert_array_equal(tensors[A], TRAINED[A])
     np.testing.assert_array_equal(tensors[B], np.array([[1.75]], np.float32))
     report = json.loads((tmp_path / "out" / "report.json").read_text())
-    assert report == {"adapter_digest": adapter_digest(data), "kind": "train"}
+    assert report == {"adapter_digest": sha256_digest(data), "kind": "train"}
 
 
 @pytest.mark.parametrize("round_number", [1, 2])

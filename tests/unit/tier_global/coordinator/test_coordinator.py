@@ -11,7 +11,6 @@ import pytest
 from flwr.app import ConfigRecord, RecordDict
 
 from collegium.client.errors import HubUnavailableError
-from contracts.adapter.manifest import adapter_digest
 from contracts.aggregation import Contribution
 from contracts.digests import sha256_digest
 from contracts.protocol.absence import AbsenceReason
@@ -52,7 +51,7 @@ def test_an_honest_round_becomes_final(sim: Sim) -> None:
         for node, proposal in sim.chain.openings.items()
     ]
     aggregate = next_parent(
-        SPEC, read_parent(SPEC, adapter_digest(INITIAL_ADAPTER), INITIAL_ADAPTER), contributions
+        SPEC, read_parent(SPEC, sha256_digest(INITIAL_ADAPTER), INITIAL_ADAPTER), contributions
     )
     assert {attestation.aggregate_digest for attestation in sim.chain.attestations.values()} == {
         aggregate.digest

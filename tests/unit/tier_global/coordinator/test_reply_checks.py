@@ -2,7 +2,6 @@
 
 import pytest
 
-from contracts.adapter.manifest import adapter_digest
 from contracts.api.rounds import RoundResponse
 from contracts.digests import sha256_digest
 from contracts.errors import InvalidMessageError, UnchangedAdapterError
@@ -28,7 +27,7 @@ OTHER_KEY = SigningKey("0x" + "12" * 32)
 NODE, OTHER = KEY.address, OTHER_KEY.address
 ADAPTER = make_adapter(1)
 REPORT = b'{"kind": "train"}'
-PARENT = adapter_digest(INITIAL_ADAPTER)
+PARENT = sha256_digest(INITIAL_ADAPTER)
 CONTEXT, OTHER_CONTEXT = "0x" + "c0" * 16, "0x" + "c1" * 16
 SALT = "0x" + "5a" * 32
 OPENING = Opening(
@@ -36,7 +35,7 @@ OPENING = Opening(
     task=1,
     round=2,
     context=CONTEXT,
-    adapter_digest=adapter_digest(ADAPTER),
+    adapter_digest=sha256_digest(ADAPTER),
     report_digest=sha256_digest(REPORT),
 )
 VIEW = round_with(
@@ -49,7 +48,7 @@ VIEW = round_with(
     proposers=(NODE,),
     voters=(NODE,),
     proposals=tuple(
-        dict(A_PROPOSAL, node=node, adapter_digest=adapter_digest(ADAPTER)) for node in (NODE, OTHER)
+        dict(A_PROPOSAL, node=node, adapter_digest=sha256_digest(ADAPTER)) for node in (NODE, OTHER)
     ),
 )
 Message = Opening | Commit | Reveal | Attestation

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from collegium.client.errors import HubUnavailableError
-from contracts.adapter.manifest import adapter_digest
 from contracts.digests import sha256_digest
 from contracts.job import Job, JobFiles
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE, Opening
@@ -49,7 +48,7 @@ from tier_global.rounds.exchange import (
     TrainRequest,
 )
 
-PARENT = adapter_digest(INITIAL_ADAPTER)
+PARENT = sha256_digest(INITIAL_ADAPTER)
 COMMIT = CommitRequest(task=1, round=1, grant=GRANT)
 ATTEST = AttestRequest(task=1, round=1, grant=GRANT)
 
@@ -82,13 +81,13 @@ def refusal_code(reply: Reply) -> str:
 def propose_others(sim: Sim, adapters: dict[str, bytes]) -> None:
     """Put these adapters on chain as proposals and advance to voting."""
     for node, data in adapters.items():
-        sim.chain.artifacts[adapter_digest(data)] = data
+        sim.chain.artifacts[sha256_digest(data)] = data
         sim.chain.openings[node] = Opening(
             node=node,
             task=1,
             round=1,
             context=sim.chain.context,
-            adapter_digest=adapter_digest(data),
+            adapter_digest=sha256_digest(data),
             report_digest=PARENT,
         )
     sim.chain._enter(Phase.COMMITTING)
@@ -365,8 +364,8 @@ def test_missing_or_substituted_adapters_are_scored_unavailable(sim: Sim) -> Non
     voter = sim.nodes[sim.chain.voters[3]]
     one, other, third = sorted(sim.chain.proposers, key=lambda node: int(node, 16))
     propose_others(sim, {one: make_adapter(1), other: make_adapter(2), third: make_adapter(3)})
-    sim.chain.artifacts[adapter_digest(make_adapter(2))] = make_adapter(8)
-    del sim.chain.artifacts[adapter_digest(make_adapter(3))]
+    sim.chain.artifacts[sha256_digest(make_adapter(2))] = make_adapter(8)
+    del sim.chain.artifacts[sha256_digest(make_adapter(3))]
 
     reply = send(sim, COMMIT, voter)
 
@@ -380,7 +379,7 @@ def test_a_voter_scores_only_if_it_has_most_drawn_proposals(sim: Sim, withheld: 
     adapters = [make_adapter(seed) for seed in (1, 2, 3)]
     propose_others(sim, dict(zip(sim.chain.proposers, adapters, strict=True)))
     for adapter in adapters[:withheld]:
-        del sim.chain.artifacts[adapter_digest(adapter)]
+        del sim.chain.artifacts[sha256_digest(adapter)]
 
     assert isinstance(send(sim, COMMIT, voter), CommitReply)
     assert sum(score != UNAVAILABLE_SCORE for score in voter.stored_scores()) == scored
@@ -402,7 +401,7 @@ def test_a_vote_writes_no_aggregates(sim: Sim) -> None:
     send(sim, COMMIT)
 
     kept = {file.name for file in (first_proposer(sim).folder / "rounds/1-1/files").iterdir()}
-    assert kept == {SPEC.digest, PARENT, *map(adapter_digest, adapters.values())}
+    assert kept == {SPEC.digest, PARENT, *map(sha256_digest, adapters.values())}
 
 
 def test_repeated_request_gets_the_same_commitment(sim: Sim) -> None:
@@ -482,7 +481,7 @@ def test_attestation_after_a_rejection_reuses_the_leave_one_out_loss(sim: Sim) -
 
     assert isinstance(reply, AttestReply)
     # One adapter is left; the mean of one is that adapter.
-    assert reply.attestation.aggregate_digest == adapter_digest(make_adapter(2))
+    assert reply.attestation.aggregate_digest == sha256_digest(make_adapter(2))
     assert voter.inner.jobs["evaluate"] == 1
 
 
@@ -496,7 +495,7 @@ def test_a_voter_that_did_not_score_fetches_what_it_attests(sim: Sim) -> None:
 
 def test_substituted_adapters_are_not_attested(sim: Sim) -> None:
     attesting(sim)
-    sim.chain.artifacts[adapter_digest(make_adapter(2))] = make_adapter(8)
+    sim.chain.artifacts[sha256_digest(make_adapter(2))] = make_adapter(8)
 
     assert refusal_code(send(sim, ATTEST, sim.nodes[sim.chain.voters[2]])) == "hub_unavailable"
 

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from collegium.system.retry import INITIAL_BACKOFF_S, MAX_BACKOFF_S, Backoff
-from contracts.adapter.manifest import adapter_digest
+from contracts.digests import sha256_digest
 from contracts.errors import MissingTensorError
 from tests.support.global_sim import INITIAL_ADAPTER, MANIFEST, SimClock, SimStore
 from tests.support.node_settings import set_settings
@@ -30,7 +30,7 @@ CONFIG: dict[str, Any] = {
 # The folder
 
 
-PARENT = adapter_digest(INITIAL_ADAPTER)
+PARENT = sha256_digest(INITIAL_ADAPTER)
 
 
 def make_round_folder(state_folder: Path, task: int = 1, round_number: int = 1) -> RoundFolder:

@@ -7,7 +7,6 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from contracts.adapter.manifest import adapter_digest
 from contracts.digests import sha256_digest
 from contracts.protocol.messages import BROKEN_SCORE, UNAVAILABLE_SCORE
 from contracts.task.parent import read_parent
@@ -32,7 +31,7 @@ from tier_global.rounds.scoring import (
 from tier_local.messages import Evaluate, FileReference, JobHeader
 
 NODES = tuple(f"0x{number:040x}" for number in range(1, 17))
-PARENT = read_parent(SPEC, adapter_digest(INITIAL_ADAPTER), INITIAL_ADAPTER)
+PARENT = read_parent(SPEC, sha256_digest(INITIAL_ADAPTER), INITIAL_ADAPTER)
 
 
 STORED: dict[str, bytes] = {}
@@ -57,7 +56,7 @@ def at_levels(*levels: float) -> list[ProposalEntry]:
     files = [
         MANIFEST.encode({**PARENT.adapter, "layer.a": np.full((2, 3), level, np.float32)}) for level in levels
     ]
-    return [entry(NODES[place], adapter_digest(data), data) for place, data in enumerate(files)]
+    return [entry(NODES[place], sha256_digest(data), data) for place, data in enumerate(files)]
 
 
 class FakeVoter:
