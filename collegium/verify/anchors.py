@@ -9,8 +9,8 @@ from eth_utils.crypto import keccak
 
 from collegium.chain.client import Rpc
 from collegium.chain.errors import ChainError
-from collegium.chain.logs import iter_log_ranges
-from collegium.chain.values import parse_array, parse_bytes, parse_quantity
+from collegium.chain.logs import iter_log_ranges, parse_log
+from collegium.chain.values import parse_bytes, parse_quantity
 from collegium.verify.chain_source import open_rpc
 from contracts.audit.integrity import AnchoredEpoch
 from contracts.protocol import abi
@@ -54,11 +54,8 @@ def _helper(rpc: Rpc, deployment: Deployment) -> str:
 
 
 def _epoch(log: dict[str, object], trusted: Sequence[str]) -> AnchoredEpoch:
-    topics = [
-        parse_bytes(topic, "topic", length=32) for topic in parse_array(log.get("topics"), "topics of a log")
-    ]
-    data = parse_bytes(log.get("data"), "data of a log", length=96)
-    if len(topics) != 3 or "0x" + topics[0].hex() != _ANCHORED or log.get("removed"):
+    topics, data = parse_log(log)
+    if len(topics) != 3 or len(data) != 96 or "0x" + topics[0].hex() != _ANCHORED or log.get("removed"):
         raise ChainError("the endpoint returned a log that was not requested")
     try:
         root, first, last = decode(["bytes32", "uint64", "uint64"], data)

@@ -16,10 +16,10 @@ from collegium.verify import checks
 from collegium.verify.artifact_source import open_source
 from collegium.verify.command import (
     DeploymentOption,
-    NoVerdictOnError,
     RpcUrlsOption,
     TaskOption,
     TimeoutOption,
+    no_verdict_on_error,
     read_token,
     time_limit,
 )
@@ -95,7 +95,7 @@ def verify(
 
     Exit code: 0 ok, 1 wrong fact, 2 no verdict, 3 ok under a stated condition, 4 timed out.
     """
-    with NoVerdictOnError(as_json):
+    with no_verdict_on_error(as_json):
         if bundle is not None and (watch or token_file or _is_given(context, "artifacts")):
             raise InvalidInputError("--bundle takes no --watch, --artifacts or --token-file")
         if anchored_by and (bundle is None or not all(map(is_address, anchored_by))):

@@ -1,13 +1,12 @@
 """Options, input files, time limit and error handling shared by the verifier's commands."""
 
 import signal
-import sys
 import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from types import FrameType, TracebackType
-from typing import Annotated, Literal
+from types import FrameType
+from typing import Annotated
 
 import typer
 
@@ -35,31 +34,25 @@ TimeoutOption = Annotated[
 _ALARM_AGAIN_S = 5.0
 
 
-class NoVerdictOnError:
-    """Context manager that turns errors into exit code 2 or 4. Python's default, 1, means a wrong fact."""
-
-    def __init__(self, as_json: bool) -> None:
-        self._as_json = as_json
-
-    def __enter__(self) -> None:
-        """Nothing to set up."""
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> Literal[False]:
-        if error is None or isinstance(error, (typer.Exit, SystemExit)):
-            return False
-        if isinstance(error, VerificationTimeoutError):
-            print_no_verdict(str(error), self._as_json, "timed_out")
-            raise typer.Exit(ExitCode.TIMED_OUT) from error
+@contextmanager
+def no_verdict_on_error(as_json: bool) -> Iterator[None]:
+    """Turn the block's errors into exit code 2 or 4. Python's default, 1, means a wrong fact."""
+    try:
+        yield
+    except (typer.Exit, SystemExit):
+        raise
+    except VerificationTimeoutError as error:
+        print_no_verdict(str(error), as_json, "timed_out")
+        raise typer.Exit(ExitCode.TIMED_OUT) from error
+    except BaseException as error:
         if isinstance(error, (*NO_VERDICT_ERRORS, ProtocolError, ChainKeyError, OSError)):
             text = str(error)
         elif isinstance(error, KeyboardInterrupt):
             text = "interrupted"
         else:
-            traceback.print_exception(error, file=sys.stderr)
+            traceback.print_exception(error)
             text = f"the verifier failed: {error!r}"
-        print_no_verdict(text, self._as_json, "no_verdict")
+        print_no_verdict(text, as_json, "no_verdict")
         raise typer.Exit(ExitCode.NO_VERDICT) from error
 
 

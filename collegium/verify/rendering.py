@@ -79,21 +79,15 @@ def _print_result(verdict: Verdict, console: Console) -> None:
     numbered = enumerate(verdict.rounds, start=1)
     models = {number: view.aggregate_digest for number, view in numbered if view.phase is Phase.FINAL}
     if models:
-        print_line(console, "the model after each final round, by its file's SHA-256:", "default")
+        print_line(console, "the model after each final round, by its file's SHA-256:")
     for number, digest in models.items():
-        print_line(console, f"{number:>5}  {digest.removeprefix('0x')}", "default")
+        print_line(console, f"{number:>5}  {digest.removeprefix('0x')}")
     for note in verdict.notes:
         print_line(console, f"not checked: {note}", "yellow")
-    print_line(
-        console, f"signed: {verdict.actions} governance actions, {verdict.signatures} messages", "default"
-    )
+    print_line(console, f"signed: {verdict.actions} governance actions, {verdict.signatures} messages")
     if log := verdict.audit_log:
-        print_line(
-            console, "bundle: artifacts and audit log only; chain data comes from your endpoint", "default"
-        )
-        print_line(
-            console, f"audit log: {log.rows} rows, {log.anchored_rows} of them match anchors", "default"
-        )
+        print_line(console, "bundle: artifacts and audit log only; chain data comes from your endpoint")
+        print_line(console, f"audit log: {log.rows} rows, {log.anchored_rows} of them match anchors")
     pinned = " and ".join(verdict.pinned) or "nothing, so all keys come from the endpoint (see --signers)"
     print_line(console, f"pinned: {pinned}", "default" if verdict.pinned else "yellow")
     unchecked = f", {verdict.facts_unchecked} could not be checked" if verdict.facts_unchecked else ""
@@ -104,7 +98,7 @@ def _print_result(verdict: Verdict, console: Console) -> None:
         print_line(console, f"ok: {agree}", "green")
     else:
         print_line(console, f"WRONG: {verdict.wrong.message}", "bold red")
-        print_line(console, f"suspect {verdict.wrong.suspect.advice}", "default")
+        print_line(console, f"suspect {verdict.wrong.suspect.advice}")
 
 
 def print_no_verdict(reason: str, as_json: bool, code: str) -> None:
@@ -120,7 +114,7 @@ def print_no_verdict(reason: str, as_json: bool, code: str) -> None:
     print_line(Console(stderr=True), f"no verdict: {reason}", "red")
 
 
-def print_line(console: Console, message: str, style: str) -> None:
+def print_line(console: Console, message: str, style: str = "default") -> None:
     """Print one line with control characters replaced by dots, since a hostile endpoint may supply the text.
 
     Args:

@@ -40,21 +40,11 @@ from contracts.protocol.messages import (
     Proposal,
     Revocation,
     Rotation,
+    SignedMessage,
 )
 from contracts.protocol.signatures import recover_signer
 
-_Message = type[
-    Rotation
-    | GroupConsent
-    | PayeeChange
-    | OwnerChange
-    | Approval
-    | Revocation
-    | Proposal
-    | Commit
-    | Attestation
-]
-_MESSAGES: dict[type[SignedEvent], tuple[_Message, ContractName]] = {
+_MESSAGES: dict[type[SignedEvent], tuple[type[SignedMessage], ContractName]] = {
     SignerRotated: (Rotation, "Registry"),
     ConsentGiven: (GroupConsent, "Registry"),
     PayeeChanged: (PayeeChange, "Registry"),

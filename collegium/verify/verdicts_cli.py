@@ -13,10 +13,10 @@ from collegium.cli.exit_codes import ExitCode
 from collegium.system.text_file import read_text
 from collegium.verify.command import (
     DeploymentOption,
-    NoVerdictOnError,
     RpcUrlsOption,
     TaskOption,
     TimeoutOption,
+    no_verdict_on_error,
     time_limit,
 )
 from collegium.verify.comparison import Comparison, MismatchError
@@ -51,7 +51,7 @@ def verdicts(
 
     Exit code: 0 enough, 1 one of them objects, 2 too few or an error, 4 timed out.
     """
-    with NoVerdictOnError(as_json=False), time_limit(timeout_s):
+    with no_verdict_on_error(as_json=False), time_limit(timeout_s):
         if not all(map(is_address, validator)):
             raise InvalidInputError("--validator takes an account: 0x and 40 hex digits")
         trusted = {str(to_checksum_address(each)) for each in validator}
@@ -73,7 +73,7 @@ def verdicts(
             if verdict.round == target.round:
                 agreeing.add(verdict.validator)
         for account in sorted(trusted):
-            print_line(Console(), f"{account}  {'ok' if account in agreeing else 'no verdict'}", "default")
+            print_line(Console(), f"{account}  {'ok' if account in agreeing else 'no verdict'}")
         count = f"{len(agreeing)} of {len(trusted)} validators signed round {target.round}"
         if len(agreeing) < (at_least or len(trusted)):
             raise VerificationError(f"{count}; needed: {at_least or len(trusted)}")

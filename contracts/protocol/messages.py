@@ -117,7 +117,7 @@ class _Message(BaseModel):
             raise InvalidMessageError(f"{cls.__name__.lower()}.{describe_validation_error(error)}") from error
 
 
-class _SignedMessage(_Message):
+class SignedMessage(_Message):
     """Base class for messages that are signed as EIP-712 typed data."""
 
     STRUCT: ClassVar[str]
@@ -135,7 +135,7 @@ class _SignedMessage(_Message):
         return sign(self.digest(domain), private_key)
 
 
-class Approval(_SignedMessage):
+class Approval(SignedMessage):
     """A node's consent to a task's terms (including the spec) under its own policy. Sent to ``Tasks``."""
 
     STRUCT = "address node,uint64 task,bytes32 termsDigest,bytes32 policyDigest,uint256 nonce,uint64 expiry"
@@ -147,7 +147,7 @@ class Approval(_SignedMessage):
     expiry_unix_s: UnixSeconds
 
 
-class Revocation(_SignedMessage):
+class Revocation(SignedMessage):
     """Withdraws a node's approval of a task, from the next round on. Sent to ``Tasks``."""
 
     STRUCT = "address node,uint64 task,uint256 nonce,uint64 expiry"
@@ -157,7 +157,7 @@ class Revocation(_SignedMessage):
     expiry_unix_s: UnixSeconds
 
 
-class Rotation(_SignedMessage):
+class Rotation(SignedMessage):
     """Replaces a node's signing key; signed by the node's own account (registry)."""
 
     STRUCT = "address node,address signer,uint256 nonce,uint64 expiry"
@@ -167,7 +167,7 @@ class Rotation(_SignedMessage):
     expiry_unix_s: UnixSeconds
 
 
-class GroupConsent(_SignedMessage):
+class GroupConsent(SignedMessage):
     """Lets the council admit ``member`` to a group, once, with the signing key ``signer``, until the expiry.
 
     Signed by the account of ``node``, the group's owner (registry).
@@ -182,7 +182,7 @@ class GroupConsent(_SignedMessage):
     expiry_unix_s: UnixSeconds
 
 
-class PayeeChange(_SignedMessage):
+class PayeeChange(SignedMessage):
     """Directs a group's pay to ``payee``; signed by the account of ``node``, the group's owner (registry)."""
 
     STRUCT = "address node,uint64 group,address payee,uint256 nonce,uint64 expiry"
@@ -193,7 +193,7 @@ class PayeeChange(_SignedMessage):
     expiry_unix_s: UnixSeconds
 
 
-class OwnerChange(_SignedMessage):
+class OwnerChange(SignedMessage):
     """Makes ``owner``, an admitted node of a group, its owner and payee.
 
     Signed by the account of ``node``, the group's current owner (registry).
@@ -207,7 +207,7 @@ class OwnerChange(_SignedMessage):
     expiry_unix_s: UnixSeconds
 
 
-class Proposal(_SignedMessage):
+class Proposal(SignedMessage):
     """A proposer's hash commitment (seal) to its adapter, which keeps others from copying it."""
 
     STRUCT = "address node,uint64 task,uint32 round,bytes16 context,bytes32 seal"
@@ -246,7 +246,7 @@ class Opening(_Message):
         return Proposal(node=self.node, task=self.task, round=self.round, context=self.context, seal=seal)
 
 
-class Commit(_SignedMessage):
+class Commit(SignedMessage):
     """A voter's hash commitment to scores that it reveals later."""
 
     STRUCT = "address node,uint64 task,uint32 round,bytes16 context,bytes32 commitment"
@@ -291,7 +291,7 @@ class Reveal(_Message):
         )
 
 
-class Attestation(_SignedMessage):
+class Attestation(SignedMessage):
     """A voter's statement of the aggregate's digest, and of loss(parent) − loss(aggregate) on its data."""
 
     STRUCT = "address node,uint64 task,uint32 round,bytes16 context,bytes32 aggregateDigest,int32 score"
@@ -303,7 +303,7 @@ class Attestation(_SignedMessage):
     score_micronats: Annotated[int, Field(ge=-SCORE_LIMIT_MICRONATS, le=SCORE_LIMIT_MICRONATS)]
 
 
-class Enrolment(_SignedMessage):
+class Enrolment(SignedMessage):
     """A network's statement of its keys, in response to an invite. Signed by the node's own account.
 
     It uses the registry's EIP-712 domain, but only the hub verifies it. ``flower_key`` is the SuperNode's
