@@ -81,24 +81,10 @@ class EventStream:
                     if name in ("id", "data"):  # A hostile hub could send endless other fields.
                         fields[name] = value.removeprefix(" ")
                     continue
-                event, fields = self._event(fields), {}
-                if event is not None:
-                    yield event
-
-    def _event(self, fields: dict[str, str]) -> tuple[Event, ...] | None:
-        """Parse the fields of one server-sent event. Returns None for a heartbeat."""
-        if "id" not in fields:
-            return None
-        try:
-            number = int(fields["id"])
-            if "data" not in fields:
-                self.last_id = number
-                return ()
-            event = Event.model_validate_json(fields["data"]).model_copy(update={"id": number})
-        except ValueError as error:
-            raise HubUnavailableError("the hub's event stream cannot be parsed") from error
-        self.last_id = number
-        return (event,)
+                if "id" in fields:  # A heartbeat has none.
+                    self.last_id, events = _parse_event(fields)
+                    yield events
+                fields = {}
 
     def _wait(self, error: HubUnavailableError) -> None:
         """Back off before reconnecting, or raise ``error`` if the outage has lasted too long."""
@@ -117,6 +103,17 @@ class EventStream:
 
     def _left_s(self) -> float:
         return max(0.01, self._end_s - time.monotonic())
+
+
+def _parse_event(fields: dict[str, str]) -> tuple[int, tuple[Event, ...]]:
+    """Return the ID of a server-sent event, and the event itself unless it has no data."""
+    try:
+        number = int(fields["id"])
+        if "data" not in fields:
+            return number, ()
+        return number, (Event.model_validate_json(fields["data"]).model_copy(update={"id": number}),)
+    except ValueError as error:
+        raise HubUnavailableError("the hub's event stream cannot be parsed") from error
 
 
 def _lines(response: httpx.Response) -> Iterator[str]:

@@ -66,7 +66,8 @@ class Session:
 
     def get(self, path: str, **query: str | int | None) -> Any:
         """Send a GET request and return its JSON. Query parameters that are None are omitted."""
-        return _json(self.send("GET", path, params=_drop_none(query)))
+        given = {name: value for name, value in query.items() if value is not None}
+        return _json(self.send("GET", path, params=given))
 
     def items(self, path: str, **query: str | int | None) -> Iterator[Any]:
         """Yield the items of a paginated list, fetching pages on demand."""
@@ -199,10 +200,6 @@ def _is_transient(error: BaseException) -> bool:
     if isinstance(error, HubUnavailableError):
         return error.status == httpx.codes.SERVICE_UNAVAILABLE
     return isinstance(error, httpx.HTTPError)
-
-
-def _drop_none(query: Mapping[str, str | int | None]) -> dict[str, str | int]:
-    return {name: value for name, value in query.items() if value is not None}
 
 
 def _condition(if_match: str | None) -> dict[str, str]:

@@ -6,10 +6,9 @@ and port but never the rest of the URL, which may contain an API key.
 
 import socket
 import ssl
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import partial
 
 import httpcore
 import httpx
@@ -113,7 +112,7 @@ class Transport(httpx.BaseTransport):
             if route.proxy and response.status == httpx.codes.PROXY_AUTHENTICATION_REQUIRED:
                 response.close()
                 raise httpcore.ProxyError("407 Proxy Authentication Required")
-        body = _Body(response, partial(_translate_errors, route))
+        body = _Body(response, route)
         return httpx.Response(
             response.status, headers=response.headers, stream=body, extensions=response.extensions
         )
@@ -125,13 +124,11 @@ class Transport(httpx.BaseTransport):
 
 
 class _Body(httpx.SyncByteStream):
-    def __init__(
-        self, response: httpcore.Response, translate_errors: Callable[[], AbstractContextManager[None]]
-    ) -> None:
-        self._response, self._translate_errors = response, translate_errors
+    def __init__(self, response: httpcore.Response, route: _Route) -> None:
+        self._response, self._route = response, route
 
     def __iter__(self) -> Iterator[bytes]:
-        with self._translate_errors():
+        with _translate_errors(self._route):
             yield from self._response.iter_stream()
 
     def close(self) -> None:
