@@ -200,10 +200,10 @@ def write_policy(world: LocalWorld, site: str, **changes: Any) -> Path:
 @shared_nvflare_process()
 def provision_locally(folder: Path, network: str, host: str, port: int, sites: Sequence[str]) -> None:
     """Create a CA and the kits of the server, the sites and the node, each in a subfolder."""
-    ca = create_ca(folder / "ca", network, host, port)
+    create_ca(folder / "ca", network, host, port)
     subfolders = {host: "server", **{site: site for site in sites}, build_admin_name(network): "admin"}
     for name, subfolder in subfolders.items():
-        issue_kit(ca.folder, network, name, folder / subfolder)
+        issue_kit(folder / "ca", network, name, folder / subfolder)
 
 
 def provision(

@@ -7,7 +7,7 @@ it.
 
 import hashlib
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
@@ -256,10 +256,8 @@ class Kit:
         """
         _write_json(self.folder / "local" / "authorization.json", _AUTHORIZATION)
         _write_json(self.folder / "local" / "comm_config.json", _COMM_CONFIG)
-        if self.role is Role.SERVER:
-            _write_json(self.folder / "local" / "resources.json", self._server_resources())
-        elif self.role is Role.SITE:
-            _write_json(self.folder / "local" / "resources.json", self._site_resources())
+        if self.role is not Role.ADMIN:
+            _write_json(self.folder / "local" / "resources.json", self._build_resources())
 
     def update_storage_paths(self) -> None:
         """Point a server's job storage at the kit's current folder, as NVFlare needs absolute paths."""
@@ -274,18 +272,26 @@ class Kit:
         make_output_folder(self.site_files_folder)
         site.write(self.site_files_folder / f"{site.site}.json")
 
-    def _server_resources(self) -> Mapping[str, Any]:
-        resources = self._default_resources()
-        resources["class_allow_list"] = [CONTROLLER_CLASS]
-        resources["servers"][0]["admin_timeout"] = _ADMIN_TIMEOUT_SECONDS
-        resources["components"].append({"id": "dispatcher", "path": _DISPATCHER_CLASS, "args": {}})
+    def _build_resources(self) -> dict[str, Any]:
+        defaults = self.folder / "local" / "resources.json.default"
+        resources: dict[str, Any] = json.loads(defaults.read_bytes())
         for component in resources["components"]:
-            if component["id"] == "job_scheduler":
+            if component["id"] == _LAUNCHER:
+                component["path"] = _LAUNCHER_CLASS[self.role]
+            elif component["id"] == "job_scheduler":
                 component["path"] = _SCHEDULER_CLASS
                 component["args"] |= _SCHEDULE | {"max_jobs": MAX_STANDING_JOBS}
-            elif component["id"] == _LAUNCHER:
-                component["path"] = _LAUNCHER_CLASS[Role.SERVER]
-        return self._with_local_storage(resources)
+        if self.role is Role.SERVER:
+            resources["class_allow_list"] = [CONTROLLER_CLASS]
+            resources["servers"][0]["admin_timeout"] = _ADMIN_TIMEOUT_SECONDS
+            resources["components"].append({"id": "dispatcher", "path": _DISPATCHER_CLASS, "args": {}})
+            return self._with_local_storage(resources)
+        resources["class_allow_list"] = [EXECUTOR_CLASS]
+        resources["client"]["communication_timeout"] = _REQUEST_TIMEOUT_SECONDS
+        # Keep logs at the hospital: by default NVFlare streams errors to the server.
+        resources["allow_log_streaming"] = False
+        resources["components"] = [c for c in resources["components"] if c["id"] != _LOG_STREAMER]
+        return resources
 
     def _with_local_storage(self, resources: dict[str, Any]) -> dict[str, Any]:
         """Move storage into the kit. NVFlare defaults to a temporary folder that all servers share."""
@@ -294,24 +300,6 @@ class Kit:
         for component in resources["components"]:
             if component["id"] == "job_manager":
                 component["args"]["uri_root"] = str(self.workspace / "jobs")
-        return resources
-
-    def _site_resources(self) -> Mapping[str, Any]:
-        resources = self._default_resources()
-        resources["class_allow_list"] = [EXECUTOR_CLASS]
-        resources["client"]["communication_timeout"] = _REQUEST_TIMEOUT_SECONDS
-        # Keep logs at the hospital: by default NVFlare streams errors to the server.
-        resources["allow_log_streaming"] = False
-        resources["components"] = [c for c in resources["components"] if c["id"] != _LOG_STREAMER]
-        for component in resources["components"]:
-            if component["id"] == _LAUNCHER:
-                component["path"] = _LAUNCHER_CLASS[Role.SITE]
-        return resources
-
-    def _default_resources(self) -> dict[str, Any]:
-        resources: dict[str, Any] = json.loads(
-            (self.folder / "local" / "resources.json.default").read_bytes()
-        )
         return resources
 
 

@@ -23,7 +23,6 @@ import zipfile
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass
 from pathlib import Path
 from site import getuserbase
 from typing import Any
@@ -55,15 +54,6 @@ _shared_process: ContextVar[WarmProcess | None] = ContextVar("nvflare_process", 
 _MAX_REQUEST_BYTES = 1 << 20
 
 
-@dataclass(frozen=True)
-class CertificateAuthority:
-    """A network's CA: a folder that only the network's operator has."""
-
-    folder: Path
-    fingerprint: str
-    """SHA-256 of its certificate; participants compare it when they install their kits."""
-
-
 class SigningRequest(BaseModel):
     """The identity and key fingerprint that a certificate signing request claims."""
 
@@ -80,7 +70,7 @@ class SigningRequest(BaseModel):
         return _ROLE[self.kind]
 
 
-def create_ca(folder: Path, network: str, server_host: str, server_port: int) -> CertificateAuthority:
+def create_ca(folder: Path, network: str, server_host: str, server_port: int) -> None:
     """Create a network's certificate authority: write its private key and root certificate to `folder`.
 
     Args:
@@ -108,7 +98,6 @@ def create_ca(folder: Path, network: str, server_host: str, server_port: int) ->
             *("--valid-days", str(CA_VALIDITY_DAYS)),
         )
         staging.rename(folder)
-    return CertificateAuthority(folder, read_ca_fingerprint(folder))
 
 
 def read_server_address(ca_folder: Path) -> tuple[str, int]:
@@ -280,7 +269,7 @@ def install_kit(request_folder: Path, signed_file: Path, ca_fingerprint: str, ki
         packaged = Kit.load(Path(staging["output_dir"]))
         packaged.key_file.chmod(0o600)
         if (kit_folder / "startup").exists():
-            _replace_credentials(packaged.folder, kit_folder)
+            _replace_credentials(Kit.load(kit_folder), packaged)
         else:
             packaged.write_local_config()
             # Move `startup` last, so that a usable kit never exists with NVFlare's default permissions.
@@ -368,11 +357,10 @@ def _format_fingerprint(fingerprint: str) -> str:
     return "SHA256:" + ":".join(re.findall("..", _normalize_fingerprint(fingerprint).upper()))
 
 
-def _replace_credentials(packaged: Path, kit_folder: Path) -> None:
-    new, old = Kit.load(packaged), Kit.load(kit_folder)
+def _replace_credentials(old: Kit, new: Kit) -> None:
     if new.role is not old.role:
         raise InvalidInputError(
-            f"{kit_folder} is the kit of a {old.role}, but the certificate is for a {new.role}"
+            f"{old.folder} is the kit of a {old.role}, but the certificate is for a {new.role}"
         )
     # Replace the key first. A process that starts in between reports a mismatched pair.
     for source, target in ((new.key_file, old.key_file), (new.certificate_file, old.certificate_file)):

@@ -13,7 +13,6 @@ import socket
 import subprocess
 import sys
 import time
-from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import BinaryIO
@@ -43,10 +42,6 @@ _RESTART_SECONDS = 5.0
 _DAY_SECONDS = 86_400.0
 
 
-class AlreadyRunningError(InvalidInputError):
-    """Another process is already running this kit."""
-
-
 def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
     """Run an NVFlare server or site in a sandbox until SIGTERM, SIGINT or SIGHUP, then stop its processes.
 
@@ -70,12 +65,11 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
     with (kit.folder / _LOCK_FILE).open("a+b") as lock, serve_launches(plan) as launcher_environment:
         _acquire_lock(lock, kit)
         kit.update_storage_paths()
-        watch = _CertificateWatch(kit)
         has_settled = False
         while True:
             started_s = time.monotonic()
             with ProcessTree.create(grace_seconds=_GRACE_SECONDS, exit_with_parent=exit_with_parent) as tree:
-                exit_code = _run(kit, tree, watch, signals, launcher_environment)
+                exit_code = _run(kit, tree, signals, launcher_environment)
             if exit_code is None:
                 return
             message = f"NVFlare ended with exit code {exit_code}; the log is {kit.folder / LOG_FILE}"
@@ -89,19 +83,19 @@ def serve(kit: Kit, exit_with_parent: int | None = None) -> None:
 
 
 def _run(
-    kit: Kit,
-    tree: ProcessTree,
-    watch: "_CertificateWatch",
-    signals: SignalWaiter,
-    launcher_environment: dict[str, str],
+    kit: Kit, tree: ProcessTree, signals: SignalWaiter, launcher_environment: dict[str, str]
 ) -> int | None:
     """Run NVFlare once; return its exit code, or None if a stop signal arrived."""
     command, environment = build_sandboxed_command(kit)
     environment |= launcher_environment
     with (kit.folder / LOG_FILE).open("ab") as log:
         process = tree.start(command, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+    next_certificate_check_s = 0.0
     while not signals.should_stop:
-        watch.check(time.monotonic(), datetime.now(UTC))
+        if time.monotonic() >= next_certificate_check_s:
+            next_certificate_check_s = time.monotonic() + _DAY_SECONDS
+            if (found := check_certificate(kit, datetime.now(UTC))).state != "ok":
+                sys.stderr.write(f"{kit.name}, {found.name}: {found.detail}\n")
         rotate_log(kit)
         if (exit_code := process.poll()) is not None:
             return exit_code
@@ -126,22 +120,6 @@ def rotate_log(kit: Kit) -> None:
                 os.truncate(log, 0)
 
 
-class _CertificateWatch:
-    """Warns on stderr, once a day, if the kit's certificate expires soon."""
-
-    def __init__(self, kit: Kit) -> None:
-        self._kit = kit
-        self._next_check_s = 0.0
-
-    def check(self, monotonic_s: float, now: datetime) -> None:
-        """Check the certificate, unless that was done in the last 24 hours."""
-        if monotonic_s < self._next_check_s:
-            return
-        self._next_check_s = monotonic_s + _DAY_SECONDS
-        if (found := check_certificate(self._kit, now)).state != "ok":
-            sys.stderr.write(f"{self._kit.name}, {found.name}: {found.detail}\n")
-
-
 def get_running_pid(kit: Kit) -> int | None:
     """Return the id of the process that runs a startup kit's NVFlare server or site, or None if stopped."""
     try:
@@ -160,16 +138,17 @@ def has_changed_since_start(kit: Kit, file: Path) -> bool:
 
 def _acquire_lock(lock: BinaryIO, kit: Kit) -> None:
     if not try_instance_lock(lock):
-        raise AlreadyRunningError(
-            f"the kit {kit.folder} is already running as process {get_running_pid(kit)}"
-        )
+        raise InvalidInputError(f"the kit {kit.folder} is already running as process {get_running_pid(kit)}")
     lock.truncate(0)
     lock.write(str(os.getpid()).encode())
     lock.flush()
 
 
 def _require_servable(kit: Kit) -> None:
-    build_command(kit)
+    if kit.role is Role.ADMIN:
+        raise InvalidInputError(
+            f"{kit.folder} has the role {kit.role}; only a server or site kit can be started"
+        )
     build_kit_profile(kit)
     if (found := check_certificate(kit, datetime.now(UTC))).state == "failed":
         raise InvalidInputError(f"{kit.name}, {found.name}: {found.detail}")
@@ -201,30 +180,18 @@ def build_sandboxed_command(kit: Kit) -> tuple[list[str], dict[str, str]]:
     Also creates the kit's writable folders and symlinks, and empties its folder for temporary files.
 
     Raises:
-        InvalidInputError: The kit is an admin's, or lacks the site's settings.
+        InvalidInputError: A site's kit lacks the site's settings.
     """
     profile = build_kit_profile(kit)
     make_workspace(kit, profile)
     scratch = str(scratch_folder(kit))
     environment = build_environment(kit) | {"TMPDIR": scratch, "HOME": scratch}
-    return profile.command(build_command(replace(kit, folder=kit.workspace))), environment
-
-
-def build_command(kit: Kit) -> list[str]:
-    """Return the command line that starts the patched NVFlare server or site of a kit, without a sandbox.
-
-    Raises:
-        InvalidInputError: The kit is an admin's.
-    """
-    if kit.role is Role.ADMIN:
-        raise InvalidInputError(
-            f"{kit.folder} has the role {kit.role}; only a server or site kit can be started"
-        )
     own = [f"uid={kit.name}"] if kit.role is Role.SITE else []
-    return [
-        *(sys.executable, "-P", "-m", _MODULE, "-m", str(kit.folder), "-s", kit.startup_file_name),
+    command = [
+        *(sys.executable, "-P", "-m", _MODULE, "-m", str(kit.workspace), "-s", kit.startup_file_name),
         *("--set", "secure_train=true", *own, f"org={kit.certificate().organization}", "config_folder="),
     ]
+    return profile.command(command), environment
 
 
 def build_environment(kit: Kit) -> dict[str, str]:

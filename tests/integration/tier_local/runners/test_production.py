@@ -55,7 +55,7 @@ from tier_local.provisioning.provision import (
     sign_request,
 )
 from tier_local.runners.network_status import get_network_status
-from tier_local.runners.participant import LOG_FILE, AlreadyRunningError, get_running_pid, serve
+from tier_local.runners.participant import LOG_FILE, get_running_pid, serve
 from tier_local.site.policy.egress import EgressEvent, read_rows, verify_log
 from tier_local.site.policy.schema import read_policy
 from tier_local.training.learner import Learner
@@ -494,7 +494,7 @@ def test_a_job_is_aborted_at_its_deadline(federation: Federation, tmp_path: Path
 def test_kit_cannot_be_served_twice_at_once(federation: Federation) -> None:
     kit = federation.kits["hospital-1"]
     assert get_running_pid(kit) == federation.processes["hospital-1"].pid
-    with pytest.raises(AlreadyRunningError, match="already running"):
+    with pytest.raises(InvalidInputError, match="already running"):
         serve(kit)
     with pytest.raises(InvalidInputError, match="role admin"):
         serve(federation.admin)
