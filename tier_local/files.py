@@ -1,4 +1,4 @@
-"""File helpers of the local tier: reading inputs, memory mapping, locking and retention."""
+"""File helpers of the local tier: reading inputs, memory mapping, and output folders."""
 
 import os
 import tempfile
@@ -114,13 +114,3 @@ def list_newest_first(folder: Path) -> list[Path]:
     """List a folder's files, most recently modified first, skipping half-written temporary files."""
     files = [file for file in folder.iterdir() if not file.name.startswith(PARTIAL_PREFIX)]
     return sorted(files, key=lambda file: file.lstat().st_mtime_ns, reverse=True)
-
-
-def prune_old_files(file: Path, max_files: int) -> None:
-    """Delete the oldest files in the folder of `file`, so that at most `max_files` remain, including it.
-
-    Half-written temporary files are deleted too, so the caller must hold the lock that writers take.
-    """
-    others = [other for other in list_newest_first(file.parent) if other != file]
-    for other in set(file.parent.iterdir()) - {file, *others[: max_files - 1]}:
-        other.unlink()

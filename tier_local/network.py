@@ -160,11 +160,6 @@ class Network(BaseModel):
         """The number of sites that must reply for a job to succeed: `min_sites`, or else all of them."""
         return len(self.sites) if self.min_sites is None else self.min_sites
 
-    @property
-    def approved_policy_digests(self) -> dict[SiteName, Digest]:
-        """The approved policy digest of each site that has one."""
-        return {site.name: site.policy_digest for site in self.sites if site.policy_digest is not None}
-
     def build_roster(self, deadline_unix_s: float) -> Roster:
         """Return whom the server asks, and for how long, in a job that starts now and has this deadline."""
         if self.reply_timeout_seconds is None:
@@ -178,7 +173,9 @@ class Network(BaseModel):
             sites=tuple(sorted(site.name for site in self.sites)),
             min_sites=self.required_sites,
             reply_deadline_unix_s=reply_deadline_unix_s,
-            approved_policy_digests=self.approved_policy_digests,
+            approved_policy_digests={
+                site.name: site.policy_digest for site in self.sites if site.policy_digest
+            },
         )
 
     @classmethod

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import BinaryIO, Protocol
 
-from contracts.adapter.manifest import Buffer, FloatArray, Manifest, Tensors
+from contracts.adapter.manifest import Buffer, FloatArray, Manifest
 from contracts.buffers import map_file
 from tier_local.messages import FileReference
 
@@ -39,24 +39,6 @@ class FileTransport(FileSource, Protocol):
 
     def publish(self, file: BinaryIO) -> FileReference:
         """Make a file available for download. Takes ownership of it; it must not change afterwards."""
-
-
-def publish_adapter(
-    transport: FileTransport, manifest: Manifest, adapter: Tensors, folder: Path
-) -> FileReference:
-    """Write an adapter to a temporary safetensors file, offer it for download, and return its address.
-
-    Args:
-        transport: Serves the file.
-        manifest: The expected tensor names, shapes and dtypes.
-        adapter: The tensors.
-        folder: Where to create the temporary file.
-
-    Raises:
-        InvalidAdapterError: The adapter does not match the manifest.
-        OSError: The disk is full.
-    """
-    return publish_chunks(transport, manifest.iter_chunks(adapter), folder)
 
 
 def publish_chunks(transport: FileTransport, chunks: Iterable[Buffer], folder: Path) -> FileReference:

@@ -24,7 +24,7 @@ from tier_local.site.cache import SiteCache
 from tier_local.site.handlers import handle_request
 from tier_local.site.settings import SiteFile
 from tier_local.tasks.task import Task
-from tier_local.transfers import publish_adapter
+from tier_local.transfers import publish_chunks
 
 WORD = "Zyxwvut"
 RECORDS = 8
@@ -69,7 +69,9 @@ def run_request(
 ) -> Meta:
     """Have the hospital train or evaluate the adapter ``parent``, and return its reply."""
     transport = TransportDouble()
-    offered = publish_adapter(transport, spec.manifest, spec.manifest.decode(parent), site.data_folder.parent)
+    offered = publish_chunks(
+        transport, spec.manifest.iter_chunks(spec.manifest.decode(parent)), site.data_folder.parent
+    )
     request = build_request(
         spec,
         kind,

@@ -18,7 +18,7 @@ from tier_local.site.cache import SiteCache
 from tier_local.site.handlers import handle_request
 from tier_local.site.policy import consent
 from tier_local.site.settings import SiteFile
-from tier_local.transfers import fetch_adapter, publish_adapter
+from tier_local.transfers import fetch_adapter, publish_chunks
 
 
 @dataclass
@@ -54,7 +54,7 @@ class TrainingSite:
             state_folder=self.state,
         )
         parent = spec.manifest.decode(self.world.initial_adapter_file.read_bytes())
-        adapters = {PARENT: publish_adapter(self.transport, spec.manifest, parent, folder)}
+        adapters = {PARENT: publish_chunks(self.transport, spec.manifest.iter_chunks(parent), folder)}
         request = build_request(spec, inner_round=inner_round, **({"adapters": adapters} | changes))
         return handle_request(site, encode_request(request), self.transport, self.cache)
 

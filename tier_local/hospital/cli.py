@@ -615,7 +615,7 @@ def _parse_digest(text: str) -> str:
 def _restart_hint(hospital: "HospitalSettings") -> str:
     from tier_local.runners.sandbox_profiles import has_dedicated_folder
 
-    if has_dedicated_folder(hospital.site_file(), hospital.policy_file):
+    if has_dedicated_folder(hospital.site_file()):
         return ""
     return (
         " The policy shares its folder with other files, so restart the site: until then it refuses all work."

@@ -108,7 +108,7 @@ def _check_policy(hospital: HospitalSettings) -> str:
     if not uses >= {"train", "evaluate"}:
         raise InnerRoundError(f"in {file}, `datasets` must permit `train` and `evaluate` on {folder}")
     found = f"{file} has the digest {policy.digest}"
-    if not has_dedicated_folder(hospital.site_file(), file):
+    if not has_dedicated_folder(hospital.site_file()):
         found += "; its folder contains other files, so restart the site after replacing the policy file"
     return found
 

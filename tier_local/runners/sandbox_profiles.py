@@ -97,16 +97,16 @@ def _readable_paths(site: SiteFile) -> Iterator[Path]:
     # Listed separately, because they may be symlinks to another disk.
     yield from (site.data_folder / name for name in (TRAINING_FILE, HELDOUT_FILE))
     if site.policy_file.exists():
-        yield site.policy_file.parent if has_dedicated_folder(site, site.policy_file) else site.policy_file
+        yield site.policy_file.parent if has_dedicated_folder(site) else site.policy_file
 
 
-def has_dedicated_folder(site: SiteFile, policy_file: Path) -> bool:
+def has_dedicated_folder(site: SiteFile) -> bool:
     """Return whether a site's policy file is in a folder that holds nothing but that site's own files.
 
     If so, the site's sandbox may read the whole folder, and so notices when the policy file is replaced.
     Otherwise it may read only the file that exists at start-up.
     """
-    own = {policy_file, site.data_folder, site.state_folder, site.model_cache}
+    own = {site.policy_file, site.data_folder, site.state_folder, site.model_cache}
     own |= {site.data_folder / name for name in (TRAINING_FILE, HELDOUT_FILE)}
     # Empty files, such as the kill switch, reveal nothing.
-    return all(path in own or path.lstat().st_size == 0 for path in policy_file.parent.iterdir())
+    return all(path in own or path.lstat().st_size == 0 for path in site.policy_file.parent.iterdir())

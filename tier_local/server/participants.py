@@ -17,7 +17,7 @@ from tier_local.network import Roster
 from tier_local.report import ExclusionReason
 from tier_local.rules import Rule
 from tier_local.server.replies import ReplyReader
-from tier_local.transfers import FileTransport, publish_adapter, publish_chunks
+from tier_local.transfers import FileTransport, publish_chunks
 
 T = TypeVar("T")
 
@@ -63,7 +63,8 @@ class Delivery(Generic[T]):
     def publish(self, transport: FileTransport, manifest: Manifest, folder: Path) -> Request:
         """Offer the files for download from copies in `folder`; return the request with their addresses."""
         adapters = {
-            name: publish_adapter(transport, manifest, each, folder) for name, each in self.adapters.items()
+            name: publish_chunks(transport, manifest.iter_chunks(each), folder)
+            for name, each in self.adapters.items()
         }
         proposals, updates = (
             {name: publish_chunks(transport, split_buffer(data), folder) for name, data in each.items()}

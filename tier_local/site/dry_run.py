@@ -139,7 +139,7 @@ def _run_trial_round(
 
 
 def _main(folder: Path) -> None:
-    site, task = SiteFile.read(folder / "site.json"), folder / "task.json"
+    site, task = SiteFile.load(folder, "site"), folder / "task.json"
     checks = _run_checks(site, TaskSpec.parse(task.read_bytes())) if task.exists() else [_check_device(site)]
     # Unbuffered, so that earlier results survive if this process is killed.
     with (folder / "checks.jsonl").open("wb", buffering=0) as file:

@@ -82,18 +82,13 @@ class SiteFile(BaseModel):
         """
         path = folder / f"{site}.json"
         try:
-            return cls.read(path)
+            return cls.model_validate_json(path.read_bytes())
         except OSError as error:
             raise InvalidInputError(f"cannot read the site file {path}: {error.strerror}") from error
         except ValidationError as error:
             raise InvalidInputError(
                 f"site file {path}: {describe_validation_error(error, 'the file')}"
             ) from error
-
-    @classmethod
-    def read(cls, path: Path) -> Self:
-        """Read and validate the JSON file at `path`."""
-        return cls.model_validate_json(path.read_bytes())
 
     def write(self, path: Path) -> None:
         """Write this object to `path` as JSON."""

@@ -15,7 +15,7 @@ from contracts.digests import is_digest
 from contracts.errors import InvalidTaskSpecError
 from contracts.task import MAX_SPEC_BYTES, TaskSpec
 from tier_local.errors import InvalidInputError
-from tier_local.files import list_newest_first, prune_old_files, read_user_text
+from tier_local.files import list_newest_first, read_user_text
 from tier_local.site.policy.schema import DATASET_NAME_PATTERN, MAX_POLICY_BYTES, Policy, read_policy
 
 OFFERED_TASKS_FOLDER = "offered-tasks"
@@ -43,7 +43,10 @@ def store_offered_task(state_folder: Path, spec: TaskSpec) -> None:
         else:
             # Parsed again: the canonical form can be longer than what was sent, and must stay readable.
             atomic_write(file, TaskSpec.parse(spec.canonical_bytes()).canonical_bytes(), is_private=True)
-        prune_old_files(file, MAX_OFFERED_TASKS)
+        others = [other for other in list_newest_first(folder) if other != file]
+        # This includes what a killed writer has left.
+        for old in set(folder.iterdir()) - {file, *others[: MAX_OFFERED_TASKS - 1]}:
+            old.unlink()
 
 
 def list_offered_tasks(state_folder: Path) -> list[TaskSpec]:

@@ -38,7 +38,7 @@ from tier_local.site.handlers import handle_request
 from tier_local.site.policy import consent
 from tier_local.site.policy.egress import UnmaskingEvent, read_rows
 from tier_local.site.settings import SiteFile
-from tier_local.transfers import publish_adapter
+from tier_local.transfers import publish_chunks
 
 pytestmark = pytest.mark.usefixtures("no_memory_limit")
 ROWS = [make_table(20 * size, size) for size in (1, 2, 3, 5)]
@@ -314,7 +314,7 @@ def test_different_parents_are_refused(tmp_path: Path, intercept: Any) -> None:
         }
         return {
             "job": request.job.model_copy(update={"parent_digest": "0x" + "11" * 32}),
-            "adapters": {PARENT: publish_adapter(transport, manifest, parent, tmp_path)},
+            "adapters": {PARENT: publish_chunks(transport, manifest.iter_chunks(parent), tmp_path)},
         }
 
     intercept(change)

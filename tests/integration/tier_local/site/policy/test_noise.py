@@ -21,7 +21,7 @@ from tier_local.models import model_cache
 from tier_local.models.tokenizer import load_tokenizer
 from tier_local.site.handlers import handle_request
 from tier_local.site.policy.egress import EgressEvent, read_rows
-from tier_local.transfers import fetch_adapter, publish_adapter
+from tier_local.transfers import fetch_adapter, publish_chunks
 
 
 def build_trap(spec: TaskSpec, model_folder: Path, text: str) -> dict[str, np.ndarray]:
@@ -79,7 +79,7 @@ def test_a_parent_that_overflows_on_one_token_reveals_nothing_by_equal_replies(
             "train",
             parent_digest=sha256_digest(spec.manifest.encode(parent)),
             round_number=round_number,
-            adapters={PARENT: publish_adapter(transport, spec.manifest, parent, tmp_path)},
+            adapters={PARENT: publish_chunks(transport, spec.manifest.iter_chunks(parent), tmp_path)},
         )
         reply = handle_request(site, encode_request(request), transport)
         assert decode_failure(reply) is None

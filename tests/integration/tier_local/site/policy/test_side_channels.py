@@ -37,7 +37,7 @@ from tier_local.site.policy.egress import EgressEvent, read_rows
 from tier_local.site.settings import SiteFile
 from tier_local.training.learner import Learner
 from tier_local.training.scoring import MAX_LOSS_NATS
-from tier_local.transfers import publish_adapter
+from tier_local.transfers import publish_chunks
 
 TRIGGER = "q"
 """A letter that ``write_records`` never uses."""
@@ -114,7 +114,9 @@ def send_request(site: SiteFile, spec: TaskSpec, parent: Tensors, kind: str, **m
         "kind": kind,
         "parent_digest": sha256_digest(spec.manifest.encode(parent)),
         "round_number": 1,
-        "adapters": {PARENT: publish_adapter(transport, spec.manifest, parent, site.data_folder.parent)},
+        "adapters": {
+            PARENT: publish_chunks(transport, spec.manifest.iter_chunks(parent), site.data_folder.parent)
+        },
     }
     return handlers.handle_request(site, encode_request(build_request(spec, **fields, **more)), transport)
 
