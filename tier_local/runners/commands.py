@@ -221,7 +221,7 @@ def _read_inputs(job: Job, files: JobFiles, folder: Path) -> dict[str, Buffer]:
     """Return copies of a job's files, by digest. Only the sites can validate the proposals."""
     inputs: dict[str, Buffer] = {digest: mmap_copy(files[digest], folder) for digest in job.proposal_digests}
     for name, digest in job.adapters.items():
-        inputs[digest] = read_adapter(job.spec, files[digest], name, folder)
+        inputs[digest], _ = _read_adapter(job.spec, files[digest], name, folder)
         if sha256_digest(inputs[digest]) != digest:
             raise InvalidInputError(f"adapter {name} ({files[digest]}): its digest is not {digest}")
     return inputs
@@ -288,33 +288,6 @@ def read_spec(path: Path) -> TaskSpec:
         raise InvalidInputError(f"task spec {path}: {error}") from error
 
 
-def read_adapter(spec: TaskSpec, path: Path, name: str, folder: Path | None = None) -> Buffer:
-    """Read an adapter file, and check it against the tensor names and shapes in the task's manifest.
-
-    A parent's file may also hold the momentum of the optimizer that the outer tier applies between rounds.
-
-    Args:
-        spec: The task whose manifest the file must match.
-        path: The safetensors file.
-        name: Names the adapter in error messages.
-        folder: Where to keep the copy. Defaults to the system's temporary folder.
-
-    Returns:
-        A memory-mapped copy of the file.
-
-    Raises:
-        InvalidInputError: The file is unreadable or does not match the manifest.
-    """
-    try:
-        data = mmap_copy(path, folder)
-        extract_adapter(spec, data)
-    except OSError as error:
-        raise InvalidInputError(f"cannot read the adapter {name} {path}: {error.strerror}") from error
-    except ProtocolError as error:
-        raise InvalidInputError(f"adapter {name} ({path}): {error}") from error
-    return data
-
-
 def load_adapter_tensors(spec: TaskSpec, path: Path, name: str) -> Tensors:
     """Load an adapter's float32 tensors from a file, checking their names and shapes against the task.
 
@@ -328,4 +301,15 @@ def load_adapter_tensors(spec: TaskSpec, path: Path, name: str) -> Tensors:
     Raises:
         InvalidInputError: The file is unreadable or does not match the manifest.
     """
-    return extract_adapter(spec, read_adapter(spec, path, name))
+    return _read_adapter(spec, path, name, None)[1]
+
+
+def _read_adapter(spec: TaskSpec, path: Path, name: str, folder: Path | None) -> tuple[Buffer, Tensors]:
+    """Return a memory-mapped copy of an adapter's file in `folder`, and its validated tensors."""
+    try:
+        data = mmap_copy(path, folder)
+        return data, extract_adapter(spec, data)
+    except OSError as error:
+        raise InvalidInputError(f"cannot read the adapter {name} {path}: {error.strerror}") from error
+    except ProtocolError as error:
+        raise InvalidInputError(f"adapter {name} ({path}): {error}") from error
