@@ -13,7 +13,7 @@ from tier_local.errors import (
     redact_error,
 )
 from tier_local.rules import Rule
-from tier_local.site.policy.budgets import exceeds_reply_limit
+from tier_local.site.policy.budgets import require_replies
 from tier_local.site.policy.egress import Payload, lock_egress_log
 from tier_local.site.policy.resources import to_memory_refusal
 from tier_local.site.policy.schema import Policy, read_policy
@@ -85,10 +85,12 @@ def _append(scope: Scope, policy: Policy | None, error: InnerRoundError) -> Inne
     with lock_egress_log(scope.settings.state_folder) as log:
         now_unix_s = max(int(scope.clock()), log.newest_unix_s)
         is_counted = scope.has_opened_records
-        if is_counted and policy is not None and exceeds_reply_limit(policy, log.rows, now_unix_s):
-            # Concurrent jobs used up the quota, so the outcome of this job must not be revealed.
-            error = PolicyRefusalError(Rule.REPLIES_PER_DAY, "the limit was reached during the work")
-            is_counted = False
+        if is_counted and policy is not None:
+            try:
+                require_replies(policy, log.rows, now_unix_s)
+            except PolicyRefusalError as refusal:
+                # Concurrent jobs used up the quota, so the outcome of this job must not be revealed.
+                error, is_counted = refusal, False
         body = {"exit_code": int(error.exit_code), "message": str(error)}
         payload = Payload.from_json("refusal" if isinstance(error, PolicyRefusalError) else "failure", body)
         event = scope.build_event(policy, now_unix_s, [payload])

@@ -44,19 +44,13 @@ def round_down_count(records: int, min_group_records: int) -> int:
     return records - records % min_group_records
 
 
-def exceeds_reply_limit(policy: Policy, rows: Sequence[EgressRow], now_unix_s: int, replies: int = 1) -> bool:
-    """Return whether this many more replies would exceed the policy's `max_replies_per_day`."""
-    limit = policy.max_replies_per_day
-    return limit is not None and count_replies_in_day(rows, now_unix_s) + replies > limit
-
-
 def require_replies(policy: Policy, rows: Sequence[EgressRow], now_unix_s: int, replies: int = 1) -> None:
     """Raise `PolicyRefusalError` if this many more replies would exceed the policy's daily limit."""
-    if exceeds_reply_limit(policy, rows, now_unix_s, replies):
+    limit = policy.max_replies_per_day
+    if limit is not None and count_replies_in_day(rows, now_unix_s) + replies > limit:
         raise PolicyRefusalError(
             Rule.REPLIES_PER_DAY,
-            f"the job would exceed {policy.max_replies_per_day} replies in 24 hours; "
-            "wait, or raise max_replies_per_day",
+            f"the job would exceed {limit} replies in 24 hours; wait, or raise max_replies_per_day",
         )
 
 

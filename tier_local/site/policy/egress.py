@@ -14,7 +14,7 @@ can rewrite the log, so the head's hash should regularly be copied off the machi
 
 import os
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import lru_cache
 from operator import not_
 from pathlib import Path
@@ -201,17 +201,19 @@ def lock_egress_log(folder: Path) -> Iterator[EgressLog]:
     Raises:
         PolicyRefusalError: The log cannot be read or written, or has been tampered with.
     """
-    try:
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        lock = os.open(folder / _LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-    except OSError as error:
-        raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder}: {error.strerror}") from error
-    try:
-        wait_for_lock(lock)
-        with _open_log(folder) as log:
-            yield log
-    finally:
-        os.close(lock)
+    flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC
+    with ExitStack() as opened:
+        try:
+            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            opened.callback(os.close, lock := os.open(folder / _LOCK_FILE, flags, 0o600))
+            wait_for_lock(lock)
+            opened.callback(os.close, descriptor := os.open(folder / LOG_FILE, flags | os.O_APPEND, 0o600))
+            data = (folder / LOG_FILE).read_bytes()
+            rows = _get_verifier(folder).verify(data)
+            _drop_partial_line(folder, descriptor, data)
+        except (OSError, ValueError) as error:
+            raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder}: {error}") from error
+        yield EgressLog(folder, descriptor, rows)
 
 
 def read_rows(folder: Path) -> tuple[EgressRow, ...]:
@@ -246,20 +248,6 @@ def verify_log(folder: Path, rows: Sequence[EgressRow]) -> tuple[Tampering, ...]
     return problems
 
 
-@contextmanager
-def _open_log(folder: Path) -> Iterator[EgressLog]:
-    try:
-        flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_CLOEXEC
-        descriptor = os.open(folder / LOG_FILE, flags, 0o600)
-    except OSError as error:
-        raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder / LOG_FILE}: {error.strerror}") from error
-    try:
-        rows = _read_verified_rows(folder, descriptor)
-        yield EgressLog(folder, descriptor, rows)
-    finally:
-        os.close(descriptor)
-
-
 class _IncrementalVerifier:
     """Verifies a log, without parsing and hashing again the part that is unchanged since the last call.
 
@@ -270,14 +258,15 @@ class _IncrementalVerifier:
         self._folder, self._data = folder, b""
         self._rows: list[EgressRow] = []
 
-    def verify(self, data: bytes) -> tuple[list[EgressRow], tuple[Tampering, ...]]:
+    def verify(self, data: bytes) -> list[EgressRow]:
+        """Return the rows. Raises `ValueError` if one is invalid, or the log was tampered with."""
         rows = self._extend(data)
         if rows is None:
             rows = list(_parse_rows(data))
             if tampering := verify_log(self._folder, rows):
-                return rows, tampering
+                raise ValueError(tampering[0].sentence)
         self._data, self._rows = data[: data.rfind(b"\n") + 1], rows
-        return rows.copy(), ()
+        return rows.copy()
 
     def _extend(self, data: bytes) -> list[EgressRow] | None:
         """Return all rows if `data` continues the verified chain up to the head file, else None."""
@@ -295,19 +284,6 @@ class _IncrementalVerifier:
 @lru_cache(maxsize=16)
 def _get_verifier(folder: Path) -> _IncrementalVerifier:
     return _IncrementalVerifier(folder)
-
-
-def _read_verified_rows(folder: Path, descriptor: int) -> list[EgressRow]:
-    try:
-        data = (folder / LOG_FILE).read_bytes()
-        rows, tampering = _get_verifier(folder).verify(data)
-        if not tampering:
-            _drop_partial_line(folder, descriptor, data)
-    except (OSError, ValueError) as error:
-        raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder}: {error}") from error
-    if tampering:
-        raise PolicyRefusalError(Rule.EGRESS_LOG, f"{folder}: {tampering[0].sentence}")
-    return rows
 
 
 def _drop_partial_line(folder: Path, descriptor: int, data: bytes) -> None:

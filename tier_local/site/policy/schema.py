@@ -445,7 +445,7 @@ def parse_policy(data: str) -> Policy:
     """Parse a policy from JSON. Raises `ValueError`, which names the invalid field."""
     try:
         # Pydantic would silently keep the last of two duplicate keys, so check for them first.
-        json.loads(data, object_pairs_hook=_reject_duplicate_keys, parse_constant=_reject_json_constant)
+        json.loads(data, object_pairs_hook=_reject_duplicate_keys)
         return Policy.model_validate_json(data)
     except ValidationError as error:
         raise ValueError(describe_validation_error(error, "the policy")) from None
@@ -458,7 +458,3 @@ def _reject_duplicate_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     if len(set(names)) != len(names):
         raise ValueError("a field appears twice")
     return dict(pairs)
-
-
-def _reject_json_constant(name: str) -> float:
-    raise ValueError(f"{name} is not a valid number in a policy")
