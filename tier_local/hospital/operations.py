@@ -265,12 +265,7 @@ class Hospital:
         """Return the offered tasks, newest first, followed by the other approved ones."""
         policy, names = self.read_policy(), {spec.digest: spec.name for spec in self.list_offers()}
         return [
-            TaskSummary(
-                digest=digest,
-                name=names.get(digest),
-                status=self._get_status(digest, policy),
-                dataset=policy.task_datasets.get(digest, DEFAULT_DATASET),
-            )
+            self._summarize_task(digest, names.get(digest), policy)
             for digest in dict.fromkeys([*names, *(() if policy.tasks == "any" else policy.tasks)])
         ]
 
@@ -299,14 +294,8 @@ class Hospital:
     def review_task(self, spec: TaskSpec) -> TaskReview:
         """Describe a task for the person who decides about it."""
         policy = self.read_policy()
-        return TaskReview(
-            digest=spec.digest,
-            name=spec.name,
-            status=self._get_status(spec.digest, policy),
-            dataset=policy.task_datasets.get(spec.digest, DEFAULT_DATASET),
-            description=describe_task(spec),
-            warnings=list(find_risks(spec, policy)),
-        )
+        summary = self._summarize_task(spec.digest, spec.name, policy)
+        return TaskReview(**dict(summary), description=describe_task(spec), warnings=find_risks(spec, policy))
 
     def approve_task(self, digest: str, dataset: str | None = None) -> None:
         """Let a task use a data set, even if it was refused before. None keeps the task's current one."""
@@ -569,6 +558,10 @@ class Hospital:
         with tempfile.TemporaryDirectory() as folder:
             Path(folder, SIGNED_FILE).write_bytes(signed)
             provisioning.install_certificate(self.settings, Path(folder, SIGNED_FILE))
+
+    def _summarize_task(self, digest: str, name: str | None, policy: Policy) -> TaskSummary:
+        dataset = policy.task_datasets.get(digest, DEFAULT_DATASET)
+        return TaskSummary(digest=digest, name=name, status=self._get_status(digest, policy), dataset=dataset)
 
     def _summarize_plugin(self, digest: str, policy: Policy) -> PluginSummary:
         try:

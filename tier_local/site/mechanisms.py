@@ -166,7 +166,7 @@ class _Plain(Mechanism):
 
     def count(self, kind: AnyKind, selection: Selection) -> DatasetStatistics:
         min_records = self._scope.require_policy().min_group_records
-        return compute_statistics(kind, self._strata, selection.training, selection.heldout, min_records)
+        return compute_statistics(kind, self._strata, selection, min_records)
 
 
 @dataclass(frozen=True)
@@ -237,9 +237,7 @@ class _Private(Mechanism):
         }
 
     def count(self, kind: AnyKind, selection: Selection) -> DatasetStatistics:
-        return compute_private_statistics(
-            kind, self._strata, selection.training, selection.heldout, self._settings
-        )
+        return compute_private_statistics(kind, self._strata, selection, self._settings)
 
     @property
     def _cost(self) -> int:

@@ -8,18 +8,14 @@ from itertools import islice
 from contracts.api.statistics import MAX_FEATURES, DatasetStatistics
 from contracts.task.privacy import DifferentialPrivacy
 from tier_local.data.records import Record, group_by_unit
-from tier_local.kinds.base import AnyKind, EncodedDataset
+from tier_local.kinds.base import AnyKind
 from tier_local.privacy.noise import sample_gaussian, sample_patients
 from tier_local.site.policy.budgets import round_down_count
-from tier_local.training.task_model import AnyExample
+from tier_local.site.records import Selection
 
 
 def compute_statistics(
-    kind: AnyKind,
-    strata: Sequence[str],
-    training: EncodedDataset[AnyExample],
-    heldout: EncodedDataset[AnyExample],
-    min_cell_size: int,
+    kind: AnyKind, strata: Sequence[str], selection: Selection, min_cell_size: int
 ) -> DatasetStatistics:
     """Count a site's usable records by label and by each feature's bins.
 
@@ -29,8 +25,7 @@ def compute_statistics(
     Args:
         kind: Defines the bins, from the task alone.
         strata: The names of the task's labels or strata.
-        training: The training records.
-        heldout: The held-out records.
+        selection: The training and the held-out records.
         min_cell_size: A cell with fewer patients is reported as 0.
     """
 
@@ -42,51 +37,43 @@ def compute_statistics(
         limit = by_patient[-min_cell_size]
         return round_down_count(sum(min(each, limit) for each in by_patient), min_cell_size)
 
-    records = training.records + heldout.records
-    patients = round_down_count(len({record.patient for record in records} - {None}), min_cell_size)
-    return _count_cells(kind, strata, training, heldout, count).model_copy(update={"patients": patients})
+    patients = round_down_count(len({record.patient for record in selection.records} - {None}), min_cell_size)
+    return _count_cells(kind, strata, selection, count).model_copy(update={"patients": patients})
 
 
 def compute_private_statistics(
-    kind: AnyKind,
-    strata: Sequence[str],
-    training: EncodedDataset[AnyExample],
-    heldout: EncodedDataset[AnyExample],
-    settings: DifferentialPrivacy,
+    kind: AnyKind, strata: Sequence[str], selection: Selection, settings: DifferentialPrivacy
 ) -> DatasetStatistics:
     """Count like `compute_statistics`, but one random record of each patient, and with Gaussian noise."""
-    records, boundary = training.records + heldout.records, len(training.records)
+    records, boundary = selection.records, len(selection.training.records)
     chosen = {index for (index,) in sample_patients(group_by_unit(records, settings.unit), 1.0, 1)}
     is_chosen = [index in chosen for index in range(len(records))]
     # A record adds 1 to the total, to the held-out total, to its label, and to one bin of each feature.
     std = settings.statistics_noise_multiplier * math.sqrt(3 + min(len(kind.list_bins()), MAX_FEATURES))
+    sample = Selection(
+        selection.training.filter(is_chosen[:boundary]), selection.heldout.filter(is_chosen[boundary:])
+    )
     counts = _count_cells(
-        kind,
-        strata,
-        training.filter(is_chosen[:boundary]),
-        heldout.filter(is_chosen[boundary:]),
-        lambda cell: max(0, round(len(cell) + sample_gaussian(1, std)[0])),
+        kind, strata, sample, lambda cell: max(0, round(len(cell) + sample_gaussian(1, std)[0]))
     )
     return counts.model_copy(update={"patients": counts.records if settings.unit == "patient" else 0})
 
 
 def _count_cells(
-    kind: AnyKind,
-    strata: Sequence[str],
-    training: EncodedDataset[AnyExample],
-    heldout: EncodedDataset[AnyExample],
-    count: Callable[[Sequence[Record]], int],
+    kind: AnyKind, strata: Sequence[str], selection: Selection, count: Callable[[Sequence[Record]], int]
 ) -> DatasetStatistics:
-    records, bins = training.records + heldout.records, kind.list_bins()
+    records, bins = selection.records, kind.list_bins()
     cells: defaultdict[tuple[str | None, str], list[Record]] = defaultdict(list)
-    for record, example in zip(records, training.examples + heldout.examples, strict=True):
+    for record, example in zip(
+        records, selection.training.examples + selection.heldout.examples, strict=True
+    ):
         cells[None, strata[example.stratum]].append(record)
         for feature, index in zip(bins, kind.assign_bins(example), strict=True):
             cells[feature, bins[feature][index]].append(record)
     return DatasetStatistics(
         sites=1,
         records=count(records),
-        heldout_records=count(heldout.records),
+        heldout_records=count(selection.heldout.records),
         patients=0,
         labels={name: count(cells[None, name]) for name in strata if len(strata) > 1},
         features={
