@@ -17,12 +17,8 @@ import typer
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import fail, progress_bars
-from collegium.system.privileges import (
-    InstallationUnreadableError,
-    UnsafePathError,
-    become_owner,
-    require_root_only,
-)
+from collegium.machine.errors import exit_on_error
+from collegium.system.privileges import UnsafePathError, become_owner, require_root_only
 from tier_local.errors import InnerRoundError, InvalidInputError
 
 DEFAULT_JOB_SECONDS = 3600.0
@@ -147,10 +143,8 @@ def serve(
     from tier_local.provisioning.kit import Kit
     from tier_local.runners import participant
 
-    try:
+    with exit_on_error(as_json=False):
         become_owner(kit)
-    except (InstallationUnreadableError, UnsafePathError) as error:
-        raise InvalidInputError(str(error)) from error
     participant.serve(Kit.load(kit), exit_with_parent)
 
 

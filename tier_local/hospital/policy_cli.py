@@ -10,6 +10,8 @@ import typer
 
 from collegium.cli.exit_codes import ExitCode
 from collegium.cli.output import JsonOption, fail, print_result
+from collegium.machine.errors import exit_on_error
+from collegium.system.privileges import become_owner
 from tier_local.errors import PolicyRefusalError
 from tier_local.hospital.cli import read_spec_option
 
@@ -86,19 +88,11 @@ def verify(folder: StateArgument, as_json: JsonOption = False) -> None:
     print_result({"rows": len(rows), "head": head}, f"{len(rows)} rows are intact", as_json)
 
 
-def _become_owner(path: Path, as_json: bool) -> None:
-    from collegium.system.privileges import InstallationUnreadableError, UnsafePathError, become_owner
-
-    try:
-        become_owner(path)
-    except (InstallationUnreadableError, UnsafePathError) as error:
-        fail(ExitCode.BAD_INPUT, str(error), as_json)
-
-
 def _load_policy(file: Path, as_json: bool) -> "Policy":
     from tier_local.site.policy.schema import read_policy
 
-    _become_owner(file, as_json)
+    with exit_on_error(as_json):
+        become_owner(file)
     try:
         return read_policy(file)
     except PolicyRefusalError as error:
@@ -119,7 +113,8 @@ def _find_refusals(file: Path, policy: "Policy", spec: "TaskSpec") -> Iterator[P
 def _load_rows(folder: Path, as_json: bool) -> "tuple[EgressRow, ...]":
     from tier_local.site.policy.egress import read_rows
 
-    _become_owner(folder, as_json)
+    with exit_on_error(as_json):
+        become_owner(folder)
     try:
         return read_rows(folder)
     except OSError as error:
